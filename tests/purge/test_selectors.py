@@ -6,7 +6,7 @@ import pytest
 
 from neuro.cache.key import primary_of, variant_key, variant_suffix
 from neuro.cache.purging.purge import PurgeInvalid, Selector, parse_selector
-from neuro.cache.purging.request import parse_document
+from neuro.cache.purging.request import parse_document, parse_method
 from neuro.cache.purging.window import PurgeWindow
 from neuro.cli.ctl.purge import _print_answer
 from neuro.http.caching.surrogate import parse_tags
@@ -123,3 +123,47 @@ def test_a_purge_in_a_group_is_not_taken_for_nothing(
     """Others may have held what the node that was asked had not."""
     _print_answer("plain", ANSWER | {"nodes": nodes})
     assert capsys.readouterr().out == told
+
+
+REGEX = ((b"X-Purge-Method", b"regex"),)
+
+
+@pytest.mark.parametrize(
+    ("target", "lines", "kind", "path"),
+    [
+        ("/.*", REGEX, "prefix", "/"),
+        ("/index.php/tag/a-b/.*", REGEX, "prefix", "/index.php/tag/a-b/"),
+        (r"/a\.b/(.*)$", REGEX, "prefix", "/a.b/"),
+        ("/.*", (), "prefix", "/"),
+        ("/news/*", (), "prefix", "/news/"),
+        ("/?p=1", ((b"X-Purge-Method", b"default"),), "url", "/?p=1"),
+        ("/a*", ((b"X-Purge-Method", b"exact"),), "url", "/a*"),
+        ("/a*", ((b"NeuroCache-Purge", b"url"),), "url", "/a*"),
+    ],
+)
+def test_plugins_for_other_caches_purge_what_they_mean(
+    target: str, lines: tuple[tuple[bytes, bytes], ...], kind: str, path: str
+) -> None:
+    asked = parse_method(f"http://[::1]{target}", Fields(lines))
+    assert asked.selectors == (parse_selector(kind, f"http://[::1]{path}"),)
+
+
+@pytest.mark.parametrize(
+    ("target", "lines"),
+    [
+        *((target, REGEX) for target in ("/a", "/(a|b)/.*", "/.*/feed/.*", r"/\d.*", "/a?.*")),
+        ("/.*/feed/.*", ()),
+        ("/*.css*", ()),
+        ("/", ((b"X-Purge-Method", b"tags"),)),
+        ("/", REGEX * 2),
+        ("/", ((b"NeuroCache-Purge", b"all"),) * 2),
+        ("/", ((b"X-Purge-Regex", b".*"),)),
+        ("/", ((b"X-Magento-Tags-Pattern", b".*"),)),
+        ("/", ((b"Surrogate-Key", b"front"),)),
+    ],
+)
+def test_a_purge_that_is_not_understood_is_not_taken_for_one_of_its_url(
+    target: str, lines: tuple[tuple[bytes, bytes], ...]
+) -> None:
+    with pytest.raises(PurgeInvalid, match="prefix"):
+        parse_method(f"http://h{target}", Fields(lines))

@@ -5,6 +5,7 @@ Owns both forms. Never: who may ask, or carrying it out.
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
@@ -27,6 +28,14 @@ _SWITCHES: Final = ("all", "soft", "dry_run")
 SOFT: Final = b"neurocache-purge-soft"
 DRY_RUN: Final = b"neurocache-purge-dry-run"
 WHAT: Final = b"neurocache-purge"
+_OF_OTHER_CACHES: Final = (
+    b"cache-tag cache-tags purge-cache-tags surrogate-key x-ban-regex x-ban-url x-cache-tags "
+    b"x-cache-tags-pattern x-magento-tags-pattern x-purge-regex xkey xkey-purge xkey-softpurge"
+).split()
+"""Fields by which plugins name something else than the URL that they send PURGE to."""
+_BEGINNING: Final = re.compile(r"((?:[^\\^$*+?()\[\]{}|]|\\\W)*)(?:\.\*|\(\.\*\))\$?")
+"""A regular expression that says only how a URL begins. Its dots are taken for dots."""
+_WAYS: Final = "`NeuroCache-Purge` says what is meant: url, prefix, host, tag or all"
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,9 +94,11 @@ def parse_method(url: str, fields: Fields) -> PurgeRequest:
     Raises:
         PurgeInvalid: the field says something else, or names nothing.
     """
-
-    what = (fields.get_single(WHAT) or b"url").decode("latin-1").lower()
-    if what == Kind.TAG:
+    what = (fields.combined(WHAT) or b"").decode("latin-1").lower()
+    selectors: tuple[Selector, ...]
+    if not what:
+        selectors = (_read_plugin(url, fields),)
+    elif what == Kind.TAG:
         selectors = tuple(Selector(Kind.TAG, tag) for tag in parse_tags(fields))
         if not selectors:
             raise PurgeInvalid("`Surrogate-Key` or `Cache-Tag` names the tags")
@@ -97,6 +108,30 @@ def parse_method(url: str, fields: Fields) -> PurgeRequest:
     else:
         selectors = (parse_selector(what, "" if what == Kind.ALL else url),)
     return PurgeRequest(selectors, _is_on(fields, SOFT), _is_on(fields, DRY_RUN))
+
+
+def _read_plugin(url: str, fields: Fields) -> Selector:
+    """What a plugin for Varnish or nginx means. Never less: it would be told 200, and old pages
+    would stay."""
+    for name in _OF_OTHER_CACHES:
+        if name in fields:
+            raise PurgeInvalid(f"nothing is purged by `{name.decode()}` alone; {_WAYS}")
+    method = (fields.combined(b"x-purge-method") or b"default").decode("latin-1").lower()
+    if method not in ("default", "exact", "regex"):
+        raise PurgeInvalid(f"`X-Purge-Method` is default, exact or regex; or {_WAYS}")
+    if method == "exact" or (method == "default" and not url.endswith("*")):
+        return parse_selector(Kind.URL, url)
+    authority, slash, rest = url.partition("://")[2].partition("/")
+    if method == "default" and not rest.endswith(".*") and rest.count("*") == 1:
+        return parse_selector(Kind.PREFIX, url.removesuffix("*"))
+    found = _BEGINNING.fullmatch(rest)
+    if found is None:
+        raise PurgeInvalid(
+            f"the pattern `/{rest[:80]}` is not understood, and nothing is purged; "
+            "write a prefix with `.*` behind it, like `/news/.*`"
+        )
+    start = re.sub(r"\\(.)", r"\1", found[1])
+    return parse_selector(Kind.PREFIX, f"http://{authority}{slash}{start}")
 
 
 def _is_on(fields: Fields, name: bytes) -> bool:
