@@ -56,7 +56,13 @@ from neuro.cache.slicing.slices import is_manifest
 from neuro.cache.variants import place_variant, selecting_names
 from neuro.http.caching.deception import is_deceptive
 from neuro.http.caching.freshness import Freshness, single_date_s, with_date
-from neuro.http.caching.invalidation import origin_of, same_origin_uri, spoiled_groups, spoiled_uris
+from neuro.http.caching.invalidation import (
+    origin_of,
+    same_origin_uri,
+    spoiled_destination,
+    spoiled_groups,
+    spoiled_uris,
+)
 from neuro.http.caching.surrogate import SURROGATE_CONTROL, SURROGATE_KEY, TAG_FIELDS
 from neuro.http.caching.validation import (
     has_validator,
@@ -144,6 +150,7 @@ def _spoiled_keys(
 ) -> tuple[bytes, ...]:
     # Site keys are target URIs themselves; the object API invalidates by its own rules.
     uris = spoiled_uris(method, request.key, response.status, response.fields)
+    uris += spoiled_destination(method, request.key, response.status, request.fields)
     return tuple(key for uri in uris for key in target_uri_keys(uri))
 
 

@@ -36,3 +36,31 @@ async def test_an_answer_from_before_a_change_is_not_kept(
     go_on.set()
     assert (await before).body == b"first"
     assert (await edge.get(b"/page")).body == b"first, second"
+
+
+@pytest.mark.parametrize(
+    ("method", "status", "expected"),
+    [
+        (b"MOVE", b"204 No Content", b"new"),
+        (b"COPY", b"201 Created", b"new"),
+        (b"MOVE", b"403 Forbidden", b"old"),
+        (b"POST", b"204 No Content", b"old"),
+    ],
+)
+async def test_a_file_that_another_was_moved_over_is_fetched_anew(
+    edge: Any, origin: Any, method: bytes, status: bytes, expected: bytes
+) -> None:
+    """So programs save by WebDAV. Source: RFC 4918 section 10.3."""
+    versions = iter((b"old", b"new"))
+
+    @origin.on(b"/file")
+    async def give(request: Any) -> None:
+        await request.answer(next(versions), FRESH)
+
+    @origin.on(b"/file.tmp")
+    async def move(request: Any) -> None:
+        await request.answer(b"", status=status)
+
+    await edge.get(b"/file")
+    await edge.ask(method, b"/file.tmp", b"Destination: http://site.test/file")
+    assert (await edge.get(b"/file")).body == expected

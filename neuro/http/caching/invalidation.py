@@ -39,6 +39,17 @@ def spoiled_uris(method: bytes, target_uri: bytes, status: int, response: Fields
     return uris
 
 
+def spoiled_destination(
+    method: bytes, target_uri: bytes, status: int, request: Fields
+) -> list[bytes]:
+    """The URI that WebDAV has copied or moved something to: programs save by moving a new file
+    over the old one, and no field of the response names that. Source: RFC 4918 section 10.3."""
+    if method not in (b"COPY", b"MOVE") or not is_non_error(status):
+        return []
+    uri = same_origin_uri(target_uri, request.get_single(b"destination") or b"")
+    return [] if uri is None else [uri]
+
+
 def same_origin_uri(base: bytes, reference: bytes) -> bytes | None:
     """The reference resolved against the base, without fragment, or None for another origin.
 
