@@ -66,13 +66,17 @@ async def test_a_part_that_calls_itself_200_is_not_kept_as_the_whole(
     assert (await edge.get(b"/a")).body == b"0123456789"
 
 
-@pytest.mark.parametrize("stored", [b'"1-gzip"', b'W/"1"'], ids=["Apache", "nginx"])
+@pytest.mark.parametrize(
+    ("stored", "known"),
+    [(b'"1-gzip"', b'"1"'), (b'"1-gzip"', b'"1-gzip"'), (b'W/"1"', b'W/"1"')],
+    ids=["Apache", "Jetty", "nginx"],
+)
 async def test_a_304_renews_what_its_server_has_compressed_under_another_tag(
-    edge: Edge, origin: Origin, stored: bytes
+    edge: Edge, origin: Origin, stored: bytes, known: bytes
 ) -> None:
     @origin.on(b"/a")
     async def answer(request: OriginRequest) -> None:
-        if request.get(b"if-none-match") == stored:
+        if known in (request.get(b"if-none-match") or b"").split(b", "):
             await request.answer(b"", FRESH, b'ETag: "1"', status=b"304 Not Modified")
         else:
             await request.answer(b"zip", *EXPIRED, b"Content-Encoding: gzip", b"ETag: " + stored)

@@ -73,13 +73,15 @@ def has_validator(fields: Fields, now_s: int) -> bool:
 def validators_of(stored: Fields, now_s: int) -> list[FieldLine]:
     """Precondition lines for a revalidation of the stored response; empty: it has no validator.
 
-    The bytes of Last-Modified are sent back as they came.
+    The bytes of Last-Modified are sent back as they came. A tag with a coding in it is sent
+    without that, too: Apache does not know its own again, and would send the whole body each time.
     Source: RFC 9111 section 4.3.1.
     """
     lines: list[FieldLine] = []
     etag = stored_etag(stored)
     if etag is not None:
-        lines.append((b"If-None-Match", etag))
+        plain = _CODING_IN_TAG.sub(b'"', etag) if b"content-encoding" in stored else etag
+        lines.append((b"If-None-Match", etag if plain == etag else etag + b", " + plain))
     if single_date_s(stored, b"last-modified", now_s) is not None:
         lines.append((b"If-Modified-Since", stored.get(b"last-modified") or b""))
     return lines
