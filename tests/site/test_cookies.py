@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from neuro.config.sites.kinds import OriginEntry
-from neuro.config.sites.rules import HeaderEdit, TtlRule
+from neuro.config.sites.rules import BypassRule, HeaderEdit, TtlRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from tests.nodes.peer_group import run_group
 
@@ -423,3 +423,22 @@ async def test_who_has_signed_in_renews_a_stale_page_for_all_as_a_stranger(
     assert origin.requests[-1].get(b"cookie") is None
     assert (await edge.get(b"/")).body == b"stranger"
     assert (await edge.get(b"/", BOB)).body == b"session=bob"
+
+
+async def test_who_may_have_signed_in_can_pass_the_cache_whatever_his_cookie_is_called(
+    start_edge: Any, origin: Any
+) -> None:
+    """Next.js lets all share a page that its middleware guards; a picture is shared by any rule."""
+    greets(origin, b"/members", HTML, STATED)
+    greets(origin, b"/avatar", b"Content-Type: image/png")
+    greets(origin, b"/static/..%2fmembers", HTML, STATED)
+    greets(origin, b"/static/a.css", b"Content-Type: text/css")
+    rule = BypassRule(signed_in=True, except_path=("/static/*",))
+    async with start_edge(origin.url, rules=replace(ruled(), bypass=(rule,))) as edge:
+        for path in (b"/members", b"/avatar", b"/static/..%2fmembers"):
+            assert (await edge.get(path, BOB)).body == b"hello bob"
+            assert (await edge.get(path, VISITOR)).body == b"hello stranger"
+            assert b"; hit" in (await edge.get(path, VISITOR)).cache_status
+            assert (await edge.get(path, VISITOR + b"; session=al")).body == b"hello al"
+        await edge.get(b"/static/a.css", BOB)
+        assert b"; hit" in (await edge.get(b"/static/a.css", ALICE)).cache_status

@@ -103,6 +103,15 @@ class BypassRule:
     """Requests that neither read nor write the cache. All conditions of one rule must hold."""
 
     path: tuple[str, ...] = setting(_PATHS, "Paths it is for", default=("/*",))
+    except_path: tuple[str, ...] = setting(
+        _PATHS, "Paths among them that it is not for", default=()
+    )
+    signed_in: bool = setting(
+        BOOLEAN,
+        "Requests with a cookie that may mean a login: any but the well-known harmless ones and "
+        "those of `[site.key]`",
+        default=False,
+    )
     cookies: tuple[str, ...] = setting(
         array(COOKIE_NAME, plural="cookies"),
         "Requests with one of these cookies; a name may end with `*`, and `*` alone is any cookie",

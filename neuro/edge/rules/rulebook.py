@@ -84,8 +84,11 @@ class Shaped:
 
 
 class _Bypass:
-    def __init__(self, config: BypassRule) -> None:
+    def __init__(self, config: BypassRule, harmless: HarmlessCookies) -> None:
         self.paths = PathSet(config.path)
+        self._exceptions = PathSet(config.except_path)
+        self._harmless = harmless if config.signed_in else None
+        self.reads_cookies = config.signed_in or bool(config.cookies)
         self.cookies = tuple(name.encode("ascii") for name in config.cookies)
         self.headers = tuple(name.encode("ascii") for name in config.headers)
 
@@ -93,6 +96,10 @@ class _Bypass:
         if not self.paths.protects(path):
             return False
         if self.cookies and not has_cookie(fields, self.cookies):
+            return False
+        if self._harmless is not None and self._harmless.are_all_of(fields):
+            return False
+        if self._exceptions.patterns and self._exceptions.covers(path, normal_path(path)):
             return False
         return not self.headers or any(name in fields for name in self.headers)
 
@@ -122,7 +129,6 @@ class SiteRules:
         self._ttl = TtlRules(config.ttl)
         self._allow = NetworkSet(config.access.allow)
         self._deny = NetworkSet(config.access.deny)
-        self._bypass = [_Bypass(rule) for rule in config.bypass]
         self._redirects = [(PathPattern(rule.path), rule) for rule in config.redirect]
         self._rewrites = [(PathPattern(rule.path), rule) for rule in config.rewrite]
         self._request_edits = Edits(config.request_headers)
@@ -141,6 +147,7 @@ class SiteRules:
         keyed = [name for name in config.key.cookies if not name.endswith("*")]
         names = ["*"] if is_cut(b"cookie") else [*keyed, *config.key.harmless_cookies]
         self.harmless_cookies = HarmlessCookies(name.encode("ascii") for name in names)
+        self._bypass = [_Bypass(rule, self.harmless_cookies) for rule in config.bypass]
         self._response_edits = Edits(config.response_headers)
         self._signed = PathSet(config.signed.paths)
         self._secrets = {
@@ -167,7 +174,7 @@ class SiteRules:
         asks_all = self._allow or self._deny or self.limits.counts_hits or self.selection.is_needed
         if asks_all or any(rule.headers and rule.paths.is_any for rule in self._bypass):
             flags |= rules_hosts.ALWAYS_PYTHON
-        if any(rule.cookies and rule.paths.is_any for rule in self._bypass):
+        if any(rule.reads_cookies and rule.paths.is_any for rule in self._bypass):
             flags |= rules_hosts.PYTHON_WITH_COOKIE
         if self.cors.is_needed and not self.cors.is_open:
             flags |= rules_hosts.PYTHON_WITH_ORIGIN
@@ -189,7 +196,7 @@ class SiteRules:
         sets += [
             rule.paths
             for rule in self._bypass
-            if rule.paths.is_any and not rule.cookies and not rule.headers
+            if rule.paths.is_any and not rule.reads_cookies and not rule.headers
         ]
         texts = [pattern.text for paths in sets for pattern in paths.patterns]
         texts += [pattern.text for pattern, _ in self._redirects]
