@@ -14,6 +14,7 @@ PYTHON := $(BIN)/python
 SETUP_STAMP := $(VENV)/.neurocache-setup
 NODE_STAMP := $(VENV)/.neurocache-node
 TOOLS_STAMP := $(VENV)/.neurocache-tools
+APPLICATIONS_STAMP := build/out/applications/.fetched
 # Not pyproject.toml: it changes often, and every package it names is pinned in constraints.txt.
 SETUP_INPUTS := constraints.txt packaging/make_venv.sh
 
@@ -24,7 +25,7 @@ TEST_PROCESSES ?= 3
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-control sim soak soak-sim soak-seeds soak-cache soak-parts soak-clients soak-sharing soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-applications test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-control sim soak soak-sim soak-seeds soak-cache soak-parts soak-clients soak-sharing soak-upgrade freeze docs clean
 
 program: freeze ## dist/neurocache: the whole program as one file; what `make` alone does
 	@$(PYTHON) packaging/one_file.py
@@ -79,6 +80,13 @@ test: ## every test: Zig, thread sanitizer, pytest; installs the programs it dri
 	@$(MAKE) --no-print-directory --jobs 2 test-programs test-torch test-zig
 	@$(MAKE) --no-print-directory test-race
 	@$(MAKE) --no-print-directory test-python
+
+test-applications: tools test-programs $(APPLICATIONS_STAMP) ## each recipe of docs/recipes in front of the real thing; fetches 1.2 GB into build/out
+	@NEUROCACHE_REQUIRE_ALL=1 $(PYTHON) -m pytest tests/applications/test_*.py $(PYTEST_ARGS)
+
+$(APPLICATIONS_STAMP): tests/applications/install.sh tests/applications/nextjs/package-lock.json | $(NODE_STAMP)
+	@PYTHON=$(PYTHON) tests/applications/install.sh $(@D)
+	@touch $@
 
 test-programs:
 	@packaging/test_programs.sh

@@ -18,10 +18,12 @@ from neuro.cli.local import findings
 from neuro.cli.local.config import render_file
 from neuro.cli.local.doctor import Redactor
 from neuro.cli.local.findings import look_at_certificates, look_at_https
+from neuro.cli.local.recipes import RECIPES
 from neuro.cli.main import main
 from neuro.config import OPTIONS, load_config
 from tests.certificate_files import issue, write
 from tests.ports import reserve_port
+from tests.tidy.repository import ROOT
 
 
 @pytest.fixture(autouse=True)
@@ -257,6 +259,41 @@ def test_config_init_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) ->
         "admin": {"bind": admin},
     }
     assert run(capsys, "config", "init", "--nonsense")[0] == exit_codes.USAGE
+
+
+@pytest.mark.parametrize("name", RECIPES)
+def test_a_recipe_s_page_shows_the_lines_that_config_init_writes(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setenv("NEUROCACHE_ADMIN", f"127.0.0.1:{reserve_port()}")  # no running node's
+    assert run(capsys, "config", "init", "--for", name)[0] == exit_codes.OK
+    page = (ROOT / f"docs/recipes/{name}.md").read_text()
+    written = Path("neurocache.toml").read_text()
+    assert f"```toml\n{written}```" in page, f"paste `neurocache config init - --for {name}`"
+    assert run(capsys, "config", "validate")[0] == exit_codes.OK
+    assert name in run(capsys, "config", "init", "--help")[1]
+    assert (ROOT / f"tests/applications/test_{name}.py").exists()
+
+
+def test_a_recipe_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) -> None:
+    admin = f"127.0.0.1:{reserve_port()}"
+    words = (
+        "--admin",
+        admin,
+        "--origin",
+        "https://10.0.0.5",
+        "--origin-host",
+        "example.org",
+        "--purge-from",
+        "10.0.0.5",
+    )
+    assert run(capsys, "config", "init", "--for", "wordpress", *words)[0] == exit_codes.OK
+    tables = tomllib.loads(Path("neurocache.toml").read_text())
+    (site,) = tables.pop("site")
+    assert (site["origins"], site["origin_host"]) == (["https://10.0.0.5"], "example.org")
+    assert tables == {"admin": {"bind": admin, "purge_from": "10.0.0.5/32"}}
+    assert run(capsys, "config", "validate")[0] == exit_codes.OK
+    assert run(capsys, "config", "init", "-", "--for", "drupal")[0] == exit_codes.USAGE
 
 
 def test_config_init_never_replaces_a_file(capsys: pytest.CaptureFixture[str]) -> None:

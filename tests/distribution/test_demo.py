@@ -11,6 +11,7 @@ import pytest
 import smoke
 
 import processes
+from neuro.cli.local.recipes import RECIPES
 from tests.nodes.program import find_one_file
 from tests.ports import reserve_ports
 from tests.programs import environment_program
@@ -23,6 +24,12 @@ def test_installed_program_passes_the_smoke_test() -> None:
 
 def test_the_one_file_passes_the_smoke_test() -> None:
     assert "; hit" in smoke.smoke(str(find_one_file()))
+
+
+def test_the_one_file_has_the_recipes(tmp_path: Path) -> None:
+    words = ("config", "init", "-", "--for", "django", f"--admin=127.0.0.1:{reserve_ports(1)[0]}")
+    said = subprocess.check_output([find_one_file(), *words], cwd=tmp_path, text=True)
+    assert said.endswith(RECIPES["django"].rules)
 
 
 def test_demo_says_what_to_try_and_one_signal_ends_both_processes(tmp_path: Path) -> None:

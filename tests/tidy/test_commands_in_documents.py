@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 DOCUMENTS = [
     ROOT / "README.md",
     *sorted((ROOT / "docs/guides").glob("*.md")),
+    *sorted((ROOT / "docs/recipes").glob("*.md")),
     *sorted((ROOT / "docs/reference").glob("*.md")),
 ]
 BLOCK = re.compile(r"^```(?:sh|console)\n(.*?)^```", re.MULTILINE | re.DOTALL)

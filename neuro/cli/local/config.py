@@ -1,6 +1,7 @@
 """`neurocache config init | show | validate`: the configuration as a file, and as it counts.
 
-Owns the file that `init` writes. Every text in it comes from the schema, so that it can not age.
+Owns the file that `init` writes. Every text in it comes from the schema, so that it can not age;
+those of `--for` from recipes.py.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from neuro.cli import exit_codes
+from neuro.cli.local.recipes import RECIPES
 from neuro.cli.local.words import JSON, OwnOption, Usage, load, load_running
 from neuro.cli.messages import print_detail, print_error, suggest
 from neuro.cli.serve import render_effective
@@ -28,10 +30,14 @@ INIT: Final = Usage(
     "config init [FILE]",
     "Write a commented configuration file: ./neurocache.toml, or `-` for standard output.\n"
     "It holds the options given here, and those that a running node was started with",
-    (OwnOption("--all", "every option, not only those that most people set"),),
+    (
+        OwnOption("--all", "every option, not only those that most people set"),
+        OwnOption("--for", f"a site for an application: {', '.join(RECIPES)}", "NAME"),
+    ),
     (
         "neurocache config init",
         "neurocache config init site.toml --origin http://127.0.0.1:9000",
+        "neurocache config init --for wordpress --origin http://127.0.0.1:9000",
         "neurocache config init - --all | less",
     ),
 )
@@ -70,6 +76,11 @@ def main(words: Sequence[str]) -> int:
 
 def _init(words: Sequence[str]) -> int:
     given, others = INIT.take(words)
+    name = given.get("--for")
+    if name is not None and name not in RECIPES:
+        refuse_words(f"there is no recipe for `{name}`", f"`--for` takes {', '.join(RECIPES)}")
+    if name is not None and "--all" in given:
+        refuse_words("`--for` writes only what its application needs", "leave out `--all`")
     is_named = bool(others) and (others[0] == "-" or not others[0].startswith("-"))
     file = Path(others.pop(0) if is_named else "neurocache.toml")
     if file.exists():
@@ -80,7 +91,7 @@ def _init(words: Sequence[str]) -> int:
     except ConfigError as error:
         return _tell_faults(error)
     chosen = {item.option.path: item.value for item in values if item.source.startswith("--")}
-    text = render_file(chosen, wants_all="--all" in given)
+    text = render_recipe(name, chosen) if name else render_file(chosen, wants_all="--all" in given)
     if str(file) == "-":
         sys.stdout.write(text)
         return exit_codes.OK
@@ -112,6 +123,36 @@ def render_file(chosen: Mapping[str, object], *, wants_all: bool) -> str:
     return "\n".join(lines)
 
 
+def render_recipe(name: str, chosen: Mapping[str, object]) -> str:
+    """A file with the site for an application, and with these values, by path."""
+    recipe = RECIPES[name]
+    site = {"origin.url": json.dumps(_SAMPLES["origin.url"])}
+    sections: dict[str, list[str]] = {}
+    for option in OPTIONS:
+        if option.path in chosen and option.path in _OF_SITE:
+            site[option.path] = _write(option, chosen[option.path])
+        elif option.path in chosen:
+            line = f"{option.key} = {_write(option, chosen[option.path])}\n"
+            sections.setdefault(option.section, []).append(line)
+        elif option.path == "admin.purge_from" and recipe.purges:
+            sections.setdefault(option.section, []).append(_PURGE_FROM)
+    tables = [f"[{section}]\n{''.join(lines)}" for section, lines in sections.items()]
+    keys = "".join(f"{_OF_SITE[path].format(value)}\n" for path, value in site.items())
+    return "\n".join([*tables, f'[[site]]\nhosts = ["*"]\n{keys}', recipe.rules])
+
+
+_OF_SITE: Final = {
+    "origin.url": "origins = [{}]",
+    "origin.host": "origin_host = {}",
+    "origin.tls_ca_file": "tls_ca_file = {}",
+    "origin.tls_server_name": "tls_server_name = {}",
+}
+"""Options of the default site, as a `[[site]]` says them."""
+_PURGE_FROM: Final = """\
+# Where the application runs. Behind a proxy on this machine that would be everybody, until the
+# proxy stands in `edge.trusted_proxies` and writes X-Forwarded-For.
+purge_from = ["127.0.0.1"]
+"""
 _SAMPLES: Final = {"origin.url": "http://127.0.0.1:9000", "log.access_file": "access.log"}
 """Of options without a default that are worth an example."""
 

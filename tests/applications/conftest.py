@@ -1,0 +1,31 @@
+"""A node with an application's recipe, and a browser. The suite runs the two quickest tests."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.applications.harness import Site, open_site
+from tests.web.browser import open_browser
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterator
+
+    from playwright.async_api import Browser
+
+# They run when they are named, as `make test-applications` does, which fetches what they need.
+collect_ignore = [f"test_{name}.py" for name in ("nextjs", "php", "video", "webdav", "wordpress")]
+
+
+@pytest.fixture
+def site(request: pytest.FixtureRequest) -> Iterator[Site]:
+    """With the recipe that the test's file is named after."""
+    with open_site(request.path.stem.removeprefix("test_")) as opened:
+        yield opened
+
+
+@pytest.fixture
+async def browser() -> AsyncIterator[Browser]:
+    async with open_browser("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost") as opened:
+        yield opened

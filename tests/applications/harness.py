@@ -1,0 +1,280 @@
+"""A real application behind a real node that `config init --for` has set up, and its visitors.
+
+Owns: starting and ending them, and pasting from the recipe's page. Never: a line of configuration
+for the node beside ports and memory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shlex
+import signal
+import socket
+import subprocess
+import tempfile
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import httpx
+import pytest
+
+from tests.nodes.program import SOURCES
+from tests.nodes.serving import (
+    DEADLINE_S,
+    ServedNode,
+    clean_environment,
+    read_nginx_log,
+    served,
+    wait_until,
+)
+from tests.ports import reserve_ports
+from tests.programs import SEARCH_PATH
+from tests.tidy.repository import ROOT
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from playwright.async_api import Browser, Page
+
+HERE = Path(__file__).parent
+FETCHED = ROOT / "build/out/applications"
+DEBIAN = FETCHED / "debian"
+ENCODINGS = ("gzip, deflate, br, zstd", "gzip, deflate, br", "gzip, deflate", "identity")
+PASSWORD = "wonderland"
+LONG_S = 280
+"""For a build or an installation on a busy machine."""
+
+_NGINX = """
+daemon off; master_process off; pid nginx.pid; error_log stderr; events {{}}
+http {{
+    log_format short '$status $body_bytes_sent $uri'; access_log access.log short;
+    client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .;
+    scgi_temp_path .;
+    include /etc/nginx/mime.types; default_type application/octet-stream; gzip on;
+    server {{ listen 127.0.0.1:{port}; root www; autoindex on; }}
+}}
+"""
+_APACHE = """
+ServerName localhost
+Listen 127.0.0.1:{port}
+PidFile apache.pid
+ErrorLog apache.log
+DefaultRuntimeDir .
+User nobody
+Group nogroup
+DocumentRoot {folder}/www
+TypesConfig {debian}/etc/mime.types
+DirectoryIndex index.php
+AddOutputFilterByType DEFLATE text/html text/plain text/css text/javascript
+"""
+_MODULES = "mpm_prefork authz_core dir mime filter deflate"
+_EXTENSIONS = "ctype dom iconv mysqlnd mysqli simplexml tokenizer xml"
+
+
+class Site:
+    """The node is ready; the test starts the application at `port`, with its files in `www`."""
+
+    def __init__(
+        self, name: str, folder: Path, node: ServedNode, port: int, stack: contextlib.ExitStack
+    ) -> None:
+        self.folder, self.node, self.port, self._stack = folder, node, port, stack
+        self.www = folder / "www"
+        self.host = f"localhost:{node.edge.port}"
+        self.url = f"https://{self.host}"
+        self._page = (ROOT / f"docs/recipes/{name}.md").read_text()
+        self._visitor_count = 0
+        self._client = stack.enter_context(
+            httpx.HTTPTransport(verify=False)  # below the client, which would keep cookies
+        )
+
+    def paste(self, language: str) -> list[str]:
+        """The page's blocks in a language, with the names of this site and node."""
+        page = self._page.replace("example.org", self.host)
+        page = page.replace("127.0.0.1:8080", str(self.node.edge))
+        return re.findall(rf"```{language}\n(.*?)```", page, re.DOTALL)
+
+    def purge_by_hand(self) -> None:
+        """The page's last command."""
+        _, *words = shlex.split(self.paste("sh")[-1])
+        self.run(*SOURCES, *words, "--admin", str(self.node.admin))
+
+    def write(self, name: str, text: str) -> Path:
+        """A file below the folder."""
+        file = self.folder / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(text)
+        return file
+
+    def run(self, *command: str | Path, **variables: str) -> str:
+        """What a program has printed that ended well."""
+        return _run(self.folder, *command, **variables)
+
+    def start(
+        self, *command: str | Path, port: int = 0, **variables: str
+    ) -> subprocess.Popen[bytes]:
+        """A server that listens; what it says is shown when the test fails."""
+        process = subprocess.Popen(
+            command, cwd=self.folder, env=_environment(command) | variables, start_new_session=True
+        )
+        self._stack.callback(stop, process)
+
+        def listens() -> bool:
+            assert process.poll() is None, f"{command[0]} has ended"
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", port or self.port)) == 0
+
+        wait_until(listens, f"{command[0]} listens")
+        return process
+
+    def start_nginx(self) -> subprocess.Popen[bytes]:
+        """For the files."""
+        file = self.write("nginx.conf", _NGINX.format(port=self.port))
+        return self.start("nginx", "-e", "stderr", "-p", self.folder, "-c", file)
+
+    def sent(self) -> list[tuple[int, int, str]]:
+        """Status, bytes and path of what nginx has answered since the last call."""
+        file = self.folder / "access.log"
+        rows = [line.split() for line in read_nginx_log(file, self.port)]
+        file.write_text("")
+        return [(int(status), int(size), path) for status, size, path in rows]
+
+    def start_apache(self, lines: str = "", modules: str = "") -> subprocess.Popen[bytes]:
+        """With PHP, and with the compression that Debian turns on."""
+        found = DEBIAN / "usr/lib/apache2/modules"
+        loads = [
+            f"LoadModule {name}_module {found}/mod_{name}.so"
+            for name in f"{_MODULES} {modules}".split()
+        ]
+        loads += [f"LoadModule php_module {file}" for file in found.glob("libphp*.so")]
+        loads += ["AddHandler application/x-httpd-php .php"]
+        common = _APACHE.format(port=self.port, folder=self.folder, debian=DEBIAN)
+        file = self.write("apache.conf", "\n".join([*loads, common, lines, ""]))
+        settings = [
+            f"extension={extension}"
+            for name in _EXTENSIONS.split()
+            for extension in DEBIAN.glob(f"usr/lib/php/*/{name}.so")
+        ]
+        settings += [f"zend_extension={file}" for file in DEBIAN.glob("usr/lib/php/*/opcache.so")]
+        settings += [f"session.save_path={self.folder}", "display_errors=0", "log_errors=1"]
+        self.write("php.ini", "\n".join([*settings, "max_execution_time=0"]))
+        if os.geteuid() == 0:  # then Apache works as nobody
+            self.run("chown", "-R", "nobody", ".")
+        self._stack.callback(lambda: print((self.folder / "apache.log").read_text()))
+        command = (DEBIAN / "usr/sbin/apache2", "-DFOREGROUND", "-d", self.folder, "-f", file)
+        return self.start(*command, PHPRC=str(self.folder), PHP_INI_SCAN_DIR="")
+
+    def ask(self, path: str, method: str = "GET", **fields: str) -> httpx.Response:
+        """A new visitor, with cookies of analytics that nobody else has."""
+        self._visitor_count += 1
+        cookie = f"_ga=GA1.1.{self._visitor_count}; _fbp=fb.1.{self._visitor_count}"
+        headers = {"cookie": cookie, "accept": "*/*", "accept-encoding": ENCODINGS[0]}
+        headers |= {name.replace("_", "-"): value for name, value in fields.items()}
+        timeouts = {"timeout": httpx.Timeout(DEADLINE_S).as_dict()}
+        request = httpx.Request(method, self.url + path, headers=headers, extensions=timeouts)
+        answer = self._client.handle_request(request)
+        answer.read()
+        return answer
+
+    def visit(self, path: str, **fields: str) -> list[httpx.Response]:
+        """One visitor for each kind of browser."""
+        return [self.ask(path, accept_encoding=value, **fields) for value in ENCODINGS]
+
+    def shared(self, path: str, **fields: str) -> str:
+        """The one text that all visitors get; from the second of each kind on, without the origin."""
+        self.visit(path, **fields)
+        answers = self.visit(path, **fields)
+        for answer in answers:
+            assert (answer.status_code, is_hit(answer)) == (200, True), answer.headers
+        (text,) = {answer.text for answer in answers}
+        return text
+
+    def wait_for(self, path: str, text: str) -> None:
+        """For applications that purge after they have answered; no lifetime is so short."""
+        wait_until(lambda: text in self.ask(path).text, f"`{text}` at {path}")
+        assert text in self.shared(path)
+
+    def unshared(self, path: str, **fields: str) -> str:
+        """All that visitors get who are each answered by the origin."""
+        answers = self.visit(path, **fields) + self.visit(path, **fields)
+        assert not [answer.headers for answer in answers if is_hit(answer)]
+        return "".join(answer.text for answer in answers)
+
+    async def open(self, browser: Browser, path: str) -> Page:
+        """A person in a browser of his own, who has cookies of analytics too."""
+        context = await browser.new_context(base_url=self.url, ignore_https_errors=True)
+        context.set_default_timeout(DEADLINE_S * 2_000)
+        await context.add_cookies([{"name": "_ga", "value": "GA1.1.0", "url": self.url}])
+        page = await context.new_page()
+        await page.goto(path)
+        return page
+
+
+def is_hit(answer: httpx.Response) -> bool:
+    """Whether the node has answered by itself."""
+    return "; hit" in answer.headers["cache-status"]
+
+
+def is_confirmed(answer: httpx.Response) -> bool:
+    """Whether the origin was asked, and has sent no body."""
+    return "fwd-status=304" in answer.headers["cache-status"]
+
+
+async def read(page: Page, path: str) -> str:
+    """What a person sees there."""
+    await page.goto(path)
+    return await page.inner_text("body")
+
+
+def stop(process: subprocess.Popen[bytes]) -> None:
+    """Ends a server with its workers."""
+    if process.poll() is None:
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+
+
+@contextlib.contextmanager
+def open_site(name: str) -> Iterator[Site]:
+    """Not below pytest's folder, into which the user of a web server may not look."""
+    with contextlib.ExitStack() as stack:
+        home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"{name}-")))
+        home.chmod(0o755)
+        folder = home / "application"
+        (folder / "www").mkdir(parents=True)
+        port, admin = reserve_ports(2)
+        words = ("--admin", f"127.0.0.1:{admin}", "--memory", "128MiB")
+        origin = f"http://127.0.0.1:{port}"
+        _run(folder, *SOURCES, "config", "init", "--for", name, "--origin", origin, *words)
+        node = stack.enter_context(served(home, "--config", f"{folder}/neurocache.toml", *words))
+        yield Site(name, folder, node, port, stack)
+        assert not [line for line in node.log() if line["level"] == "error"]
+
+
+def _run(folder: Path, *command: str | Path, **variables: str) -> str:
+    done = subprocess.run(
+        command,
+        cwd=folder,
+        env=_environment(command) | variables,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=LONG_S,
+        check=False,
+    )
+    assert done.returncode == 0, f"{command}\n{done.stdout[-4_000:]}\n{done.stderr[-4_000:]}"
+    return done.stdout
+
+
+def _environment(command: tuple[str | Path, ...]) -> dict[str, str]:
+    """Without proxies and settings of this machine's clients; what was fetched finds its libraries."""
+    kept = ("HOME", "LANG", "PYTHONPATH", "TMPDIR")
+    found = {name: value for name, value in clean_environment().items() if name in kept}
+    if Path(command[0]).is_relative_to(DEBIAN):
+        if not DEBIAN.exists():
+            pytest.fail("the applications are not there: run `make test-applications`")
+        places = ("lib/*-gnu", "usr/lib/*-gnu", "usr/lib/*-gnu/*blas", "usr/lib/*-gnu/lapack")
+        places += ("usr/lib/*-gnu/pulseaudio",)
+        folders = (str(folder) for place in places for folder in DEBIAN.glob(place))
+        found["LD_LIBRARY_PATH"] = os.pathsep.join(folders)
+    return found | {"PATH": SEARCH_PATH}

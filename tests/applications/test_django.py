@@ -1,0 +1,60 @@
+"""Django with its admin, in a browser."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.applications.harness import HERE, PASSWORD, Site, is_hit, read
+
+if TYPE_CHECKING:
+    from playwright.async_api import Browser, Page
+
+STYLE = "/static/admin/css/base.css"
+
+
+async def log_in(site: Site, browser: Browser, name: str) -> Page:
+    page = await site.open(browser, "/admin/")
+    await page.fill("#id_username", name)
+    await page.fill("#id_password", PASSWORD)
+    await page.click("[type=submit]")
+    await page.wait_for_selector("#user-tools")
+    return page
+
+
+@pytest.mark.needs("chromium")
+async def test_editors_see_their_own_pages_and_visitors_share_what_was_saved(
+    site: Site, browser: Browser
+) -> None:
+    settings, purge = site.paste("python")
+    site.write("pasted_settings.py", settings)
+    site.write("pasted_purge.py", purge)
+    site.start(sys.executable, HERE / "django_site.py", str(site.port), PASSWORD)
+    alice, bob = await log_in(site, browser, "alice"), await log_in(site, browser, "bob")
+    for path in ("/news/", "/stated/"):
+        assert "hello alice" in await read(alice, path)
+        assert "stranger: first words" in site.shared(path)
+        assert "hello bob" in await read(bob, path)
+    assert is_hit(site.ask("/news/?utm_source=mail", cookie="csrftoken=" + "a" * 32))
+    assert "Ja, hello" in site.shared("/news/", cookie="django_language=de")
+    assert "Oui, hello" in site.shared("/news/", accept_language="fr")
+    assert "csrfmiddlewaretoken" in site.unshared("/form/", cookie="csrftoken=" + "a" * 32)
+    assert "alice" not in site.unshared("/admin/")
+
+    await alice.goto("/admin/flatpages/flatpage/1/change/")
+    await alice.fill("#id_content", "second words")
+    await alice.click("[name=_save]")
+    await alice.wait_for_selector(".messagelist .success")
+    assert "Yes, hello\nstranger: second words" in site.shared("/news/")
+
+    await alice.click("#logout-form button")
+    await alice.wait_for_selector("text=Log in again")
+    assert "stranger: second words" in await read(alice, "/news/")
+    assert "bob: second words" in await read(bob, "/news/")
+
+    site.shared(STYLE)
+    assert is_hit(site.ask(STYLE, cookie="who=somebody"))
+    site.purge_by_hand()
+    assert not is_hit(site.ask(STYLE))

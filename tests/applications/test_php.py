@@ -1,0 +1,69 @@
+"""A PHP site with sessions behind Apache, in a browser."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from tests.applications.harness import Site, is_hit, read
+
+if TYPE_CHECKING:
+    from playwright.async_api import Browser, Page
+
+INDEX = """<?php
+require 'pasted.php';
+if (isset($_POST['name'])) { session_start(); $_SESSION['name'] = $_POST['name']; }
+if (isset($_POST['text'])) { file_put_contents('../text', $_POST['text']); purge('/?page=*'); }
+if (isset($_POST['leave'])) { session_destroy(); $_SESSION = []; setcookie(session_name(), '', 1); }
+echo 'hello ', $_SESSION['name'] ?? 'stranger', ': ', file_get_contents('../text');
+foreach (['name', 'text', 'leave'] as $field) echo "<form method=post><input name=$field></form>";
+echo '<!--', str_repeat('long ', 300), '-->';
+"""
+# As scripts do that send pictures: without PHP's own `no-store`.
+AVATAR = """<?php
+session_cache_limiter('');
+require 'pasted.php';
+header('Content-Type: image/svg+xml');
+echo '<svg xmlns="http://www.w3.org/2000/svg"><text>', $_SESSION['name'] ?? 'stranger', '</text></svg>';
+"""
+
+
+async def send(page: Page, field: str, value: str) -> None:
+    await page.goto("/")
+    await page.fill(f"[name={field}]", value)
+    async with page.expect_navigation():
+        await page.keyboard.press("Enter")
+
+
+async def test_sessions_stay_apart_and_visitors_share_what_was_saved(
+    site: Site, browser: Browser
+) -> None:
+    site.write("text", "first words")
+    site.write("www/pasted.php", "<?php\n" + "".join(site.paste("php")))
+    site.write("www/index.php", INDEX)
+    site.write("www/avatar.php", AVATAR)
+    site.write("www/cart.php", "<?php session_start(); echo 'a cart';")
+    site.write("www/assets/site.css", "p { margin: 0 }\n" * 100)
+    site.start_apache()
+    people = {name: await site.open(browser, "/") for name in ("alice", "bob")}
+    for name, page in people.items():
+        await send(page, "name", name)
+        for path in ("/?page=1", "/avatar.php"):
+            await page.goto(path)
+            assert name in await page.content()
+            assert "stranger" in site.shared(path)
+    assert "a cart" in site.unshared("/cart.php")
+
+    await send(people["alice"], "text", "second words")
+    assert "stranger: second words" in site.shared("/?page=1")
+
+    await send(people["alice"], "leave", "now")
+    answer = await people["alice"].goto("/?page=1")
+    assert answer is not None and "; hit" in answer.headers["cache-status"]
+    assert "stranger: second words" in await answer.text()
+    assert "bob: second words" in await read(people["bob"], "/?page=1")
+
+    site.shared("/assets/site.css")
+    assert is_hit(site.ask("/assets/site.css", cookie="PHPSESSID=somebody"))
+    site.write("www/assets/site.css", "p { margin: 1em }")
+    site.purge_by_hand()
+    assert site.shared("/assets/site.css") == "p { margin: 1em }"

@@ -1,0 +1,77 @@
+"""Films behind nginx, with ffmpeg as their maker and their player."""
+
+from __future__ import annotations
+
+import os
+
+from tests.applications.harness import DEBIAN, Site
+from tests.nodes.serving import wait_until
+
+FILM = "films/sintel"
+
+
+def ffmpeg(site: Site, words: str) -> str:
+    return site.run(DEBIAN / "usr/bin/ffmpeg", "-v", "error", "-xerror", "-y", *words.split())
+
+
+def encode(site: Site, seed: int) -> None:
+    """Twelve seconds of noise, which does not compress: as one file, and as HLS of three kinds."""
+    (site.www / FILM).mkdir(parents=True, exist_ok=True)
+    source = f"-f lavfi -i testsrc=d=12:s=320x240,noise=alls=99:allf=t:all_seed={seed}"
+    ffmpeg(site, f"{source} -c:v libx264 -preset ultrafast -g 25 -pix_fmt yuv420p www/{FILM}/a.mp4")
+    for name, words in (
+        ("ts", ""),
+        ("fmp4", "-hls_segment_type fmp4"),
+        ("ranges", "-hls_flags single_file"),
+    ):
+        copy = f"-i www/{FILM}/a.mp4 -c copy -hls_time 2 -hls_playlist_type vod"
+        ffmpeg(site, f"{copy} {words} www/{FILM}/{name}.m3u8")
+    for file in (site.www / FILM).iterdir():
+        os.utime(file, (1_600_000_000 + seed,) * 2)
+
+
+def play(site: Site, name: str, before: str = "") -> None:
+    """Each frame is that of the file."""
+    got, wanted = (
+        ffmpeg(site, f"{before} -i {place}/{FILM}/{name} -c copy -f framemd5 -")
+        for place in (site.url, "www")
+    )
+    assert got == wanted
+    assert got.count("\n0,") >= 25
+
+
+def test_a_film_leaves_the_origin_once_and_only_as_far_as_it_is_watched(site: Site) -> None:
+    names = ("a.mp4", "ts.m3u8", "fmp4.m3u8", "ranges.m3u8")
+    encode(site, 1)
+    site.start_nginx()
+    film = (site.www / FILM / "a.mp4").read_bytes()
+    part = site.ask(f"/{FILM}/a.mp4", range="bytes=-1000")
+    assert (part.status_code, part.content) == (206, film[-1000:])
+    assert sum(size for _, size, _ in site.sent()) < len(film) / 2
+    play(site, "a.mp4", "-ss 10")
+    for name in names:
+        play(site, name)
+    site.sent()
+    for name in names:
+        play(site, name)
+    for answer in site.visit(f"/{FILM}/a.mp4", range="bytes=1000000-2999999"):
+        assert answer.content == film[1_000_000:3_000_000]
+    for viewer in ("who=alice", "who=bob"):
+        segment = site.ask(f"/{FILM}/fmp41.m4s", cookie=viewer)
+        assert segment.content == (site.www / FILM / "fmp41.m4s").read_bytes()
+    assert not [row for row in site.sent() if not row[2].endswith(".m3u8")]
+
+    encode(site, 2)
+    site.purge_by_hand()
+    for name in names:
+        play(site, name)
+
+
+def test_a_live_playlist_moves_on_and_a_segment_that_was_late_is_found(site: Site) -> None:
+    os.utime(site.write("www/live.m3u8", "#EXTM3U\n"), (1_600_000_000,) * 2)
+    site.start_nginx()
+    assert {answer.text for answer in site.visit("/live.m3u8")} == {"#EXTM3U\n"}
+    assert site.ask("/live0.ts").status_code == 404
+    ffmpeg(site, "-f lavfi -i testsrc=d=1 -hls_flags omit_endlist www/live.m3u8")
+    assert site.ask("/live0.ts").content == (site.www / "live0.ts").read_bytes()
+    wait_until(lambda: all("live0.ts" in one.text for one in site.visit("/live.m3u8")), "the list")

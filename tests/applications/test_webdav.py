@@ -1,0 +1,96 @@
+"""Apache's WebDAV, with rclone as its users' client and litmus as its examiner."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import random
+import subprocess
+
+from tests.applications.harness import DEBIAN, PASSWORD, Site, is_confirmed, stop
+from tests.nodes.serving import wait_until
+
+MODULES = "dav dav_fs auth_basic authn_core authn_file authz_user headers"
+SERVER = """
+DavLockDB {folder}/locks
+<Location />
+    Dav On
+    DirectoryIndex disabled
+    AuthType Basic
+    AuthName files
+    AuthUserFile {folder}/users
+    Require valid-user
+</Location>
+<Location /alice/>
+    Require user alice
+</Location>
+<Location /public/>
+    Require method GET
+    Require valid-user
+</Location>
+"""
+
+
+def start(site: Site) -> subprocess.Popen[bytes]:
+    digest = base64.b64encode(hashlib.sha1(PASSWORD.encode()).digest()).decode()
+    site.write("users", f"alice:{{SHA}}{digest}\nbob:{{SHA}}{digest}\n")
+    return site.start_apache(SERVER.format(folder=site.folder) + site.paste("apache")[0], MODULES)
+
+
+def rclone(site: Site, *words: str) -> str:
+    """As alice."""
+    program = DEBIAN / "usr/bin/rclone"
+    return site.run(
+        *(program, "--config=", "--no-check-certificate", "--retries=1", *words),
+        RCLONE_WEBDAV_URL=site.url,
+        RCLONE_WEBDAV_USER="alice",
+        RCLONE_WEBDAV_PASS=site.run(program, "--config=", "obscure", PASSWORD).strip(),
+    )
+
+
+def test_private_files_stay_private_and_public_ones_are_never_old(site: Site) -> None:
+    server = start(site)
+    site.write("mine/diary ü.txt", "dear diary " * 500)
+    (site.folder / "mine/large").write_bytes(random.Random(1).randbytes(40 << 20))
+    rclone(site, "copy", "mine", ":webdav:alice")
+    rclone(site, "check", "--download", "mine", ":webdav:alice")
+    bob = "Basic " + base64.b64encode(f"bob:{PASSWORD}".encode()).decode()
+    for fields in ({}, {"authorization": bob}):
+        assert {answer.status_code for answer in site.visit("/alice/diary ü.txt", **fields)} == {
+            401
+        }
+
+    # As editors save: a new file is moved over the old one. Then a whole folder is.
+    for source, target in (("new/a.txt", "public/notes/a.txt"), ("new", "public/notes")) * 2:
+        text = f"{random.random()} " * 500
+        site.write("draft/a.txt", text)
+        rclone(site, "copy", "draft", ":webdav:new")
+        rclone(site, "moveto", "--ignore-times", f":webdav:{source}", f":webdav:{target}")
+        assert {answer.text for answer in site.visit("/public/notes/a.txt")} == {text}
+    # Apache gives a file another tag in its first second.
+    wait_until(lambda: all(map(is_confirmed, site.visit("/public/notes/a.txt"))), "304 for all")
+    rclone(site, "purge", ":webdav:public/notes")
+    assert {answer.status_code for answer in site.visit("/public/notes/a.txt")} == {404}
+
+    rclone(site, "copy", "draft", ":webdav:public")
+    site.visit("/public/a.txt")
+    stop(server)
+    assert site.ask("/public/a.txt").status_code == 200
+    site.purge_by_hand()
+    assert site.ask("/public/a.txt").status_code == 502
+
+
+def test_litmus_finds_nothing_that_it_does_not_find_without_the_node(site: Site) -> None:
+    start(site)
+
+    def examine(url: str) -> list[str]:
+        said = site.run(
+            *(DEBIAN / "usr/bin/litmus", "--keep-going", url, "alice", PASSWORD),
+            TESTROOT=str(DEBIAN / "usr/libexec/litmus"),
+            HTDOCS=str(DEBIAN / "usr/share/litmus/htdocs"),
+        )
+        return [line for line in said.splitlines() if "summary" in line or "WARNING" in line]
+
+    alone = examine(f"http://127.0.0.1:{site.port}/")
+    assert "".join(alone).count("summary") == 5
+    assert examine(f"http://{site.host}/") == alone

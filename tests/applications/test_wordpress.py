@@ -1,0 +1,138 @@
+"""Debian's WordPress behind Apache with MariaDB, in a browser."""
+
+from __future__ import annotations
+
+import getpass
+import shutil
+from typing import TYPE_CHECKING
+
+from tests.applications.harness import DEBIAN, PASSWORD, Site, is_hit, read, stop
+from tests.ports import reserve_port
+
+if TYPE_CHECKING:
+    import subprocess
+
+    from playwright.async_api import Browser, Page
+
+POST = "/hello-world/"
+CONFIG = """<?php
+define('DB_NAME', 'wordpress'); define('DB_USER', 'any'); define('DB_PASSWORD', '');
+define('DB_HOST', '127.0.0.1:{port}'); define('WP_DEFAULT_THEME', 'twentytwentythree');
+define('WP_HOME', '{url}'); define('WP_SITEURL', '{url}');
+define('DISABLE_WP_CRON', true); define('WP_HTTP_BLOCK_EXTERNAL', true);
+define('WP_ACCESSIBLE_HOSTS', '127.0.0.1');
+$table_prefix = 'wp_';
+{pasted}
+require_once ABSPATH . 'wp-settings.php';
+"""
+INSTALL = f"""<?php
+define('WP_INSTALLING', true);
+function wp_new_blog_notification() {{}}
+require 'wp-load.php';
+require 'wp-admin/includes/upgrade.php';
+wp_install('First name', 'alice', 'alice@example.org', true, '', '{PASSWORD}');
+wp_insert_user(['user_login' => 'bob', 'user_pass' => '{PASSWORD}', 'role' => 'editor']);
+wp_insert_post(['post_name' => 'locked', 'post_title' => 'Locked', 'post_status' => 'publish',
+    'post_content' => 'for friends', 'post_password' => '{PASSWORD}']);
+$wp_rewrite->set_permalink_structure('/%postname%/');
+delete_option('rewrite_rules');
+echo 'installed';
+"""
+# The requests of Proxy Cache Purge: for each URL of a post, and for the whole site.
+PLUGIN = """<?php
+function send_purge($target, $method) {
+    $headers = ['host' => $_SERVER['HTTP_HOST'], 'X-Purge-Method' => $method];
+    $request = ['method' => 'PURGE', 'headers' => $headers, 'timeout' => 60];
+    wp_remote_request('http://' . VHP_VARNISH_IP . $target, $request);
+}
+if (!wp_installing()) add_action('save_post', function ($id) {
+    foreach ([get_permalink($id), home_url('/'), get_bloginfo('rss2_url')] as $url)
+        add_action('shutdown', fn() => send_purge(wp_make_link_relative($url), 'default'));
+});
+if (!wp_installing()) add_action('update_option_blogname', fn() => send_purge('/.*', 'regex'));
+"""
+SAVE = """async () => {
+    wp.data.dispatch('core/editor').editPost({title: 'Second title'});
+    await wp.data.dispatch('core/editor').savePost();
+}"""
+
+
+def install(site: Site) -> subprocess.Popen[bytes]:
+    """Gives the database."""
+    port = reserve_port()
+    shutil.copytree(
+        DEBIAN / "usr/share/wordpress",
+        site.www,
+        dirs_exist_ok=True,
+        ignore=shutil.ignore_patterns(".htaccess"),
+    )
+    pasted = "".join(site.paste("php"))
+    site.write("www/wp-config.php", CONFIG.format(port=port, url=site.url, pasted=pasted))
+    site.write("www/wp-content/mu-plugins/purge.php", PLUGIN)
+    site.write("www/install.php", INSTALL)
+    site.start_apache("FallbackResource /index.php")
+    (site.folder / "database/wordpress").mkdir(parents=True)
+    options = f"--no-defaults --skip-grant-tables --bind-address=127.0.0.1 --port={port}".split()
+    options += [f"--user={getpass.getuser()}", f"--basedir={DEBIAN}/usr", "--socket=socket"]
+    options += [f"--datadir={site.folder}/database", "--innodb-flush-log-at-trx-commit=0"]
+    database = site.start(DEBIAN / "usr/sbin/mariadbd", *options, port=port)
+    assert site.ask("/install.php", "POST").text == "installed"
+    return database
+
+
+async def log_in(site: Site, browser: Browser, name: str) -> Page:
+    page = await site.open(browser, "/wp-login.php")
+    # Not by typing: a script of the page moves the focus a moment after it has loaded.
+    await page.evaluate(
+        "([name, word]) => { user_login.value = name; user_pass.value = word }", [name, PASSWORD]
+    )
+    await page.click("#wp-submit")
+    await page.wait_for_selector("#wpadminbar")
+    return page
+
+
+async def test_editors_see_their_own_pages_and_visitors_share_what_was_saved(
+    site: Site, browser: Browser
+) -> None:
+    database = install(site)
+    people = {name: await log_in(site, browser, name) for name in ("alice", "bob")}
+    for name, page in people.items():
+        assert f"Howdy, {name}" in await read(page, POST)
+        assert "Howdy" not in site.shared(POST)
+    for path in ("/wp-login.php", "/wp-admin/", "/wp-admin/admin-ajax.php", "/wp-cron.php"):
+        assert "alice" not in site.unshared(path)
+
+    friend = await site.open(browser, "/locked/")
+    await friend.fill("[name=post_password]", PASSWORD)
+    await friend.keyboard.press("Enter")
+    await friend.wait_for_selector("text=for friends")
+    assert "for friends" not in "".join(answer.text for answer in site.visit("/locked/"))
+
+    alice, pages = people["alice"], (POST, "/", "/feed/")
+    assert all("Hello world!" in site.shared(path) for path in pages)
+    await alice.goto("/wp-admin/post.php?post=1&action=edit")
+    await alice.wait_for_function("window.wp?.data?.select('core/editor').getCurrentPostId()")
+    await alice.evaluate(SAVE)
+    for path in pages:
+        site.wait_for(path, "Second title")
+
+    others = (*pages, "/category/uncategorized/", "/wp-json/")
+    assert all("First name" in site.shared(path) for path in others)
+    await alice.goto("/wp-admin/options-general.php")
+    await alice.fill("#blogname", "Second name")
+    await alice.click("#submit")
+    await alice.wait_for_selector("text=Settings saved")
+    assert all("Second name" in site.shared(path) for path in others)
+
+    await alice.goto(await alice.get_attribute("#wp-admin-bar-logout a", "href") or "")
+    answer = await alice.goto(POST)
+    assert answer is not None and "; hit" in answer.headers["cache-status"]
+    assert "Howdy, bob" in await read(people["bob"], POST)
+
+    site.purge_by_hand()
+    assert not is_hit(site.ask(POST))
+    site.shared(POST)
+    stop(database)
+    assert site.ask(POST, "PURGE", neurocache_purge_soft="1").status_code == 200
+    assert site.ask("/never-seen/").status_code == 500
+    assert "Second title" in site.ask(POST).text
