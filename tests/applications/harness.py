@@ -70,6 +70,7 @@ DirectoryIndex index.php
 AddOutputFilterByType DEFLATE text/html text/plain text/css text/javascript
 """
 _MODULES = "mpm_prefork authz_core dir mime filter deflate"
+_LIBRARIES = ("lib/*-gnu", *(f"usr/lib/*-gnu/{end}" for end in ("", "blas", "lapack", "pulse*")))
 _EXTENSIONS = "ctype dom iconv mysqlnd mysqli simplexml tokenizer xml"
 
 
@@ -182,18 +183,13 @@ class Site:
         return [self.ask(path, accept_encoding=value, **fields) for value in ENCODINGS]
 
     def shared(self, path: str, **fields: str) -> str:
-        """The one text that all visitors get; from the second of each kind on, without the origin."""
+        """The one text that all visitors get; the second of each kind as a hit."""
         self.visit(path, **fields)
         answers = self.visit(path, **fields)
         for answer in answers:
             assert (answer.status_code, is_hit(answer)) == (200, True), answer.headers
         (text,) = {answer.text for answer in answers}
         return text
-
-    def wait_for(self, path: str, text: str) -> None:
-        """For applications that purge after they have answered; no lifetime is so short."""
-        wait_until(lambda: text in self.ask(path).text, f"`{text}` at {path}")
-        assert text in self.shared(path)
 
     def unshared(self, path: str, **fields: str) -> str:
         """All that visitors get who are each answered by the origin."""
@@ -267,14 +263,12 @@ def _run(folder: Path, *command: str | Path, **variables: str) -> str:
 
 
 def _environment(command: tuple[str | Path, ...]) -> dict[str, str]:
-    """Without proxies and settings of this machine's clients; what was fetched finds its libraries."""
+    """Without this machine's settings for clients; what was fetched finds its libraries."""
     kept = ("HOME", "LANG", "PYTHONPATH", "TMPDIR")
     found = {name: value for name, value in clean_environment().items() if name in kept}
     if Path(command[0]).is_relative_to(DEBIAN):
         if not DEBIAN.exists():
             pytest.fail("the applications are not there: run `make test-applications`")
-        places = ("lib/*-gnu", "usr/lib/*-gnu", "usr/lib/*-gnu/*blas", "usr/lib/*-gnu/lapack")
-        places += ("usr/lib/*-gnu/pulseaudio",)
-        folders = (str(folder) for place in places for folder in DEBIAN.glob(place))
+        folders = (str(folder) for place in _LIBRARIES for folder in DEBIAN.glob(place))
         found["LD_LIBRARY_PATH"] = os.pathsep.join(folders)
     return found | {"PATH": SEARCH_PATH}

@@ -62,8 +62,8 @@ def fetch(site: Site, machine: str) -> list[str]:
     for words in (("update", "--error-on=any"), ("download", "g++")):
         site.run("apt-get", *words, APT_CONFIG=str(settings))
     pip = (sys.executable, "-m", "pip", "--isolated", "--disable-pip-version-check", "download")
-    words = ("--no-cache-dir", "-i", f"http://{site.host}/simple/")
-    site.run(*pip, *words, "tool", PIP_CONFIG_FILE=os.devnull)
+    index = f"http://{site.host}/simple/"
+    site.run(*pip, "--no-cache-dir", "-i", index, "tool", PIP_CONFIG_FILE=os.devnull)
     files = sorted([*site.folder.glob("*.deb"), *site.folder.glob("*.whl")])
     for file in files:
         file.unlink()

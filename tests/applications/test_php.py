@@ -23,7 +23,8 @@ AVATAR = """<?php
 session_cache_limiter('');
 require 'pasted.php';
 header('Content-Type: image/svg+xml');
-echo '<svg xmlns="http://www.w3.org/2000/svg"><text>', $_SESSION['name'] ?? 'stranger', '</text></svg>';
+echo '<svg xmlns="http://www.w3.org/2000/svg"><text>';
+echo $_SESSION['name'] ?? 'stranger', '</text></svg>';
 """
 
 

@@ -41,7 +41,8 @@ def rclone(site: Site, *words: str) -> str:
     """As alice."""
     program = DEBIAN / "usr/bin/rclone"
     return site.run(
-        *(program, "--config=", "--no-check-certificate", "--retries=1", *words),
+        program,
+        *("--config=", "--no-check-certificate", "--retries=1", *words),
         RCLONE_WEBDAV_URL=site.url,
         RCLONE_WEBDAV_USER="alice",
         RCLONE_WEBDAV_PASS=site.run(program, "--config=", "obscure", PASSWORD).strip(),

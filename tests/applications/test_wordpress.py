@@ -113,8 +113,7 @@ async def test_editors_see_their_own_pages_and_visitors_share_what_was_saved(
     await alice.goto("/wp-admin/post.php?post=1&action=edit")
     await alice.wait_for_function("window.wp?.data?.select('core/editor').getCurrentPostId()")
     await alice.evaluate(SAVE)
-    for path in pages:
-        site.wait_for(path, "Second title")
+    assert all("Second title" in site.shared(path) for path in pages)
 
     others = (*pages, "/category/uncategorized/", "/wp-json/")
     assert all("First name" in site.shared(path) for path in others)
