@@ -55,6 +55,7 @@ _DJANGO: Final = f"""\
 [site.key]
 ignore_tracking_parameters = true
 # Django says `Vary: Cookie`, which would give each visitor a copy of his own: only this one counts.
+# Never without `signed_in` below, which then keeps sessions apart.
 cookies = ["django_language"]
 # A page that holds the token sets this cookie anew, and so is never stored.
 harmless_cookies = ["csrftoken"]
