@@ -11,7 +11,7 @@ cdef extern from "neurocache.h" nogil:
     uint32_t NC_TIME_NEVER, NC_PAGE_BYTES, NC_KEY_BYTES_MAX, NC_ABI_VERSION
     uint32_t NC_SIZE_CLASS_NONE
     int NC_OK, NC_NOT_FOUND, NC_NO_SPACE, NC_TOO_LARGE, NC_INVALID, NC_BUSY, NC_WRONG_STATE
-    int NC_SYSTEM, NC_NO_MEMORY, NC_INCOMPLETE, NC_FULL, NC_CORRUPT
+    int NC_SYSTEM, NC_NO_MEMORY, NC_INCOMPLETE, NC_FULL, NC_CORRUPT, NC_WOULD_WAIT
     int NC_OBJECT_NEEDS_PYTHON, NC_OBJECT_AUTHORIZED_OK, NC_OBJECT_BODILESS, NC_OBJECT_PREFETCHED
     int NC_OBJECT_VARIANTS
 
@@ -30,6 +30,7 @@ cdef extern from "neurocache.h" nogil:
         uint32_t reader_count_max
         uint32_t fail_allocation
         uint64_t scrub_bytes_per_s
+        uint64_t memory_bytes
 
     ctypedef struct nc_attachment:
         uint64_t objects, bytes, torn, superseded, duration_us
@@ -154,6 +155,8 @@ cdef extern from "neurocache.h" nogil:
         uint64_t objects_relocated, relocated_bytes
         uint64_t sync_failures, objects_restored, objects_torn
         uint64_t index_slots, index_used
+        uint64_t memory_bytes_max, memory_bytes, head_bytes, reclaimed_bytes
+        uint64_t disk_reads, disk_read_bytes, disk_read_us, disk_written_bytes, disk_errors
         uint32_t size_class_count
         nc_size_class_stats size_class[48]
 

@@ -23,7 +23,10 @@ def crc32c(data: bytes | bytearray | memoryview, value: int = 0) -> int:
 
 @final
 class Slab:
-    """One arena. `close()` is idempotent and raises SlabBusy while objects are held."""
+    """One arena. `close()` is idempotent and raises SlabBusy while objects are held.
+
+    With `may_wait=False` a call raises BlockingIOError where it would wait for the disk or for readers.
+    """
 
     def __init__(
         self,
@@ -35,6 +38,7 @@ class Slab:
         reader_count_max: int = 0,
         fail_allocation: int = 0,
         scrub_bytes_per_s: int = 0,
+        memory_bytes: int = 0,
     ) -> None: ...
     def acquire(self, key: bytes, touch: bool = True) -> Object | None: ...
     def pin(self, handle: int) -> Object | None:
@@ -57,6 +61,7 @@ class Slab:
         stale_while_revalidate_s: int = 0,
         stale_if_error_s: int = 0,
         flags: int = 0,
+        may_wait: bool = True,
     ) -> Fill: ...
     def delete(self, key: bytes) -> bool: ...
     def flush(self) -> None:
@@ -129,6 +134,12 @@ class Object:
     def stale_if_error_s(self) -> int: ...
     def chunk(self, offset: int) -> memoryview:
         """Zero-copy, read-only; empty at the end. The object stays pinned while the view lives."""
+    def load(self, offset: int, length: int, *, may_wait: bool = True) -> None:
+        """Afterwards these bytes of the body are in memory, and it is not in doubt.
+
+        Raises:
+            ObjectCorrupt: it is not what was written, or the disk cannot read it.
+        """
     def read(self) -> bytes: ...
     def refresh(
         self, born: int, expires: int, stale_while_revalidate_s: int, stale_if_error_s: int
@@ -157,7 +168,10 @@ class Fill:
     def buffer(self) -> memoryview:
         """Writable room for the next body bytes, 1 or more; good until the next call on this fill."""
     def advance(self, count: int) -> None: ...
-    def write(self, data: bytes | bytearray | memoryview) -> None: ...
+    def write(self, data: bytes | bytearray | memoryview, *, may_wait: bool = True) -> None:
+        """Where it fails, `filled` says how far it came."""
+    def compact(self, *, may_wait: bool = True) -> None:
+        """A body of unknown length has ended: it is copied to slots that fit, at `publish` otherwise."""
     def publish(self) -> Object: ...
     def complete_unindexed(self) -> Object: ...
     def abort(self) -> None: ...

@@ -27,10 +27,13 @@ cdef extern from "neurocache.h" nogil:
     uint32_t nc_crc32c(uint32_t, const uint8_t *, uint64_t) noexcept
     nc_status nc_slab_open(const nc_slab_options *, nc_slab **, int32_t *) noexcept
     nc_status nc_slab_close(nc_slab *) noexcept
-    nc_status nc_fill_begin(nc_slab *, const nc_fill_spec *, nc_object *) noexcept
+    nc_status nc_fill_begin(nc_slab *, const nc_fill_spec *, int32_t, nc_object *) noexcept
+    nc_status nc_fill_write(
+        nc_slab *, nc_object, const uint8_t *, uint64_t, int32_t, uint64_t *) noexcept
+    nc_status nc_fill_compact(nc_slab *, nc_object, int32_t, nc_object *) noexcept
     nc_status nc_fill_buffer(nc_slab *, nc_object, uint8_t **, uint64_t *) noexcept
     nc_status nc_fill_advance(nc_slab *, nc_object, uint64_t) noexcept
-    nc_status nc_fill_publish(nc_slab *, nc_object, nc_object *) noexcept
+    nc_status nc_fill_publish(nc_slab *, nc_object, nc_object, nc_object *) noexcept
     nc_status nc_fill_complete_unindexed(nc_slab *, nc_object) noexcept
     nc_status nc_fill_abort(nc_slab *, nc_object) noexcept
     nc_status nc_object_acquire(
@@ -40,6 +43,7 @@ cdef extern from "neurocache.h" nogil:
     nc_status nc_object_describe(nc_slab *, nc_object, nc_object_info *) noexcept
     nc_status nc_object_chunk(
         nc_slab *, nc_object, uint64_t, const uint8_t **, uint64_t *) noexcept
+    nc_status nc_object_load(nc_slab *, nc_object, uint64_t, uint64_t, int32_t) noexcept
     nc_status nc_object_refresh(
         nc_slab *, nc_object, uint32_t, uint32_t, uint32_t, uint32_t) noexcept
     nc_status nc_object_delete(nc_slab *, const uint8_t *, uint64_t) noexcept
@@ -108,6 +112,8 @@ cdef object status_error(nc_status status, str operation):
         return WrongState(f"{operation}: the object is gone", operation=operation)
     if status == NC_CORRUPT:
         return ObjectCorrupt(f"{operation}: the bytes are not those that were written")
+    if status == NC_WOULD_WAIT:
+        return BlockingIOError(f"{operation}: it would wait for the disk, or for readers")
     if status == NC_FULL:
         return EngineFull(f"{operation}: the queue is full")
     if status == NC_NO_MEMORY:
@@ -167,7 +173,7 @@ cdef class Slab:
         self.calls = 0
 
     def __init__(self, arena_bytes, *, path=None, object_bytes_max=0, hash_key=(0, 0),
-                 reader_count_max=0, fail_allocation=0, scrub_bytes_per_s=0):
+                 reader_count_max=0, fail_allocation=0, scrub_bytes_per_s=0, memory_bytes=0):
         cdef nc_slab_options options
         cdef int32_t error = 0
         cdef nc_status status
@@ -184,6 +190,7 @@ cdef class Slab:
         options.reader_count_max = reader_count_max
         options.fail_allocation = fail_allocation
         options.scrub_bytes_per_s = scrub_bytes_per_s
+        options.memory_bytes = memory_bytes
         with nogil:
             status = nc_slab_open(&options, &self.pointer, &error)
         if status == NC_SYSTEM:
@@ -223,7 +230,7 @@ cdef class Slab:
                    bytes fields_304 not None, bytes meta not None, body_length,
                    uint32_t etag_offset=0, uint32_t etag_length=0, uint32_t last_modified=0,
                    uint32_t born, uint32_t expires, uint32_t stale_while_revalidate_s=0,
-                   uint32_t stale_if_error_s=0, uint32_t flags=0):
+                   uint32_t stale_if_error_s=0, uint32_t flags=0, bint may_wait=True):
         cdef nc_slab *slab = self.open_pointer()
         cdef nc_fill_spec spec
         cdef nc_object handle = 0
@@ -251,13 +258,14 @@ cdef class Slab:
         spec.status = <uint16_t>status
         self.calls += 1
         with nogil:
-            result = nc_fill_begin(slab, &spec, &handle)
+            result = nc_fill_begin(slab, &spec, may_wait, &handle)
         self.calls -= 1
         check_status(result, "begin fill")
         cdef Fill fill = Fill.__new__(Fill)
         fill.slab = self
         fill.object_handle = handle
         fill.is_open = True
+        fill.is_compacted = body_length is not None
         return fill
 
     def delete(self, bytes key not None):

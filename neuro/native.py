@@ -104,7 +104,7 @@ if TYPE_CHECKING:
         watch_changes,
     )
 
-ABI_VERSION = 8
+ABI_VERSION = 9
 """The NC_ABI_VERSION of zig/include/neurocache.h that this package is written for."""
 
 _LINKED_MODULE = "neuro._core.slab"

@@ -10,6 +10,18 @@ cdef Object wrap_object(Slab slab, nc_object handle):
     return wrapped
 
 
+cdef int begin_call(Slab slab, nc_object handle) except -1:
+    """Before the GIL is given up: another thread may release the object then, or abort the fill."""
+    check_status(nc_object_pin(slab.pointer, handle), "pin")
+    slab.calls += 1
+    return 0
+
+
+cdef void end_call(Slab slab, nc_object handle) noexcept:
+    slab.calls -= 1
+    nc_object_unpin(slab.pointer, handle)
+
+
 @cython.no_gc_clear  # its end needs the slab
 cdef class Object:
     cdef Slab slab
@@ -114,6 +126,18 @@ cdef class Object:
             nc_object_chunk(self.slab.pointer, self.object_handle, offset, &data, &length), "chunk")
         return memoryview(make_view(self.slab, self.object_handle, data, length, True))
 
+    def load(self, uint64_t offset, uint64_t length, *, bint may_wait=True):
+        cdef nc_slab *slab = self.slab.pointer
+        cdef nc_status status
+        self.describe()
+        status = nc_object_load(slab, self.object_handle, offset, length, False)
+        if status == NC_WOULD_WAIT and may_wait:
+            begin_call(self.slab, self.object_handle)
+            with nogil:
+                status = nc_object_load(slab, self.object_handle, offset, length, True)
+            end_call(self.slab, self.object_handle)
+        check_status(status, "load")
+
     def read(self):
         """The whole of what is filled, copied."""
         cdef const uint8_t *data = NULL
@@ -192,6 +216,9 @@ cdef class Fill:
     cdef nc_object object_handle
     cdef uint64_t written
     cdef bint is_open
+    cdef bint is_compacted
+    # What is published in its place; 0: itself.
+    cdef nc_object copy
     # The view given last: released at the next call, so that it cannot be written by mistake.
     cdef object room
 
@@ -199,8 +226,18 @@ cdef class Fill:
         raise TypeError("fills come from Slab.begin_fill")
 
     def __dealloc__(self):
+        self.give_up()
+
+    cdef void give_up(self) noexcept:
         if self.is_open:
+            self.is_open = False
             nc_fill_abort(self.slab.pointer, self.object_handle)
+        self.drop_copy()
+
+    cdef void drop_copy(self) noexcept:
+        if self.copy:
+            nc_fill_abort(self.slab.pointer, self.copy)
+            self.copy = 0
 
     cdef int settle(self, str operation) except -1:
         room, self.room = self.room, None
@@ -230,21 +267,17 @@ cdef class Fill:
         check_status(status, "describe")
         return info.pins - 2  # the writer's and this one
 
-    cdef int take_room(self, uint8_t **data, uint64_t *length) except -1:
-        cdef nc_status status
-        self.slab.calls += 1
-        with nogil:
-            status = nc_fill_buffer(self.slab.pointer, self.object_handle, data, length)
-        self.slab.calls -= 1
-        check_status(status, "fill buffer")
-        return 0
-
     def buffer(self):
         """Writable room for the next body bytes, 1 or more; good until the next call on this fill."""
         cdef uint8_t *data = NULL
         cdef uint64_t length = 0
+        cdef nc_status status
         self.settle("buffer")
-        self.take_room(&data, &length)
+        begin_call(self.slab, self.object_handle)
+        with nogil:
+            status = nc_fill_buffer(self.slab.pointer, self.object_handle, &data, &length)
+        end_call(self.slab, self.object_handle)
+        check_status(status, "fill buffer")
         self.room = memoryview(make_view(self.slab, self.object_handle, data, length, False))
         return self.room
 
@@ -253,46 +286,58 @@ cdef class Fill:
         check_status(nc_fill_advance(self.slab.pointer, self.object_handle, count), "advance")
         self.written += count
 
-    def write(self, data):
+    def write(self, data, *, bint may_wait=True):
+        cdef nc_slab *slab = self.slab.pointer
         cdef Py_buffer source
-        cdef uint8_t *target = NULL
-        cdef uint64_t length = 0
-        cdef Py_ssize_t offset = 0
+        cdef uint64_t count = 0
+        cdef nc_status status
         self.settle("write")
         PyObject_GetBuffer(data, &source, PyBUF_SIMPLE)
         try:
-            while offset < source.len:
-                self.take_room(&target, &length)
-                length = min(length, <uint64_t>(source.len - offset))
-                if <Py_ssize_t>length < NOGIL_COPY_BYTES:
-                    memcpy(target, <const char *>source.buf + offset, length)
-                    status = nc_fill_advance(self.slab.pointer, self.object_handle, length)
-                else:
-                    with nogil:
-                        memcpy(target, <const char *>source.buf + offset, length)
-                        status = nc_fill_advance(self.slab.pointer, self.object_handle, length)
-                check_status(status, "advance")
-                self.written += length
-                offset += length
+            if may_wait or source.len >= NOGIL_COPY_BYTES:
+                begin_call(self.slab, self.object_handle)
+                with nogil:
+                    status = nc_fill_write(
+                        slab, self.object_handle, <uint8_t *>source.buf, source.len, may_wait, &count)
+                end_call(self.slab, self.object_handle)
+            else:
+                status = nc_fill_write(
+                    slab, self.object_handle, <uint8_t *>source.buf, source.len, False, &count)
         finally:
             PyBuffer_Release(&source)
+        self.written += count
+        check_status(status, "write")
+
+    def compact(self, *, bint may_wait=True):
+        cdef nc_object copy = 0
+        cdef nc_status status
+        self.settle("compact")
+        if self.is_compacted:
+            return
+        begin_call(self.slab, self.object_handle)
+        with nogil:
+            status = nc_fill_compact(self.slab.pointer, self.object_handle, may_wait, &copy)
+        end_call(self.slab, self.object_handle)
+        check_status(status, "compact")
+        self.copy, self.is_compacted = copy, True
+        if not self.is_open:  # aborted meanwhile
+            self.drop_copy()
 
     def publish(self):
         cdef nc_object stored = 0
-        cdef nc_status status
         self.settle("publish")
-        self.slab.calls += 1
-        with nogil:
-            status = nc_fill_publish(self.slab.pointer, self.object_handle, &stored)
-        self.slab.calls -= 1
-        check_status(status, "publish")
-        self.is_open = False
+        if not self.is_compacted:
+            self.compact()
+        check_status(
+            nc_fill_publish(self.slab.pointer, self.object_handle, self.copy, &stored), "publish")
+        self.is_open, self.copy = False, 0
         return wrap_object(self.slab, stored)
 
     def complete_unindexed(self):
         self.settle("complete")
         check_status(nc_fill_complete_unindexed(self.slab.pointer, self.object_handle), "complete")
         self.is_open = False
+        self.drop_copy()
         return wrap_object(self.slab, self.object_handle)
 
     def abort(self):
@@ -300,6 +345,4 @@ cdef class Fill:
         room, self.room = self.room, None
         if room is not None:
             room.release()
-        if self.is_open:
-            self.is_open = False
-            nc_fill_abort(self.slab.pointer, self.object_handle)
+        self.give_up()

@@ -28,10 +28,10 @@ _TWINS: Final = {
     "--address": "--edge",
     "--backend": "--origin",
     "--bind": "--edge",
-    "--cache-size": "--memory",
     "--config-file": "--config",
     "--data-dir": "--data",
     "--datadir": "--data",
+    "--disk": "--cache-size",
     "--initial-cluster": "--peers",
     "--listen": "--edge",
     "--listen-client-urls": "--client-bind",
@@ -39,8 +39,8 @@ _TWINS: Final = {
     "--port": "--edge",
     "--proxy": "--origin",
     "--proxy-pass": "--origin",
-    "--size": "--memory",
-    "--storage": "--memory",
+    "--size": "--cache-size",
+    "--storage": "--cache-size",
     "--to": "--origin",
     "--upstream": "--origin",
     "--workers": "--threads",
@@ -53,7 +53,7 @@ _TWINS: Final = {
     "-n": "--id",
     "-o": "--origin",
     "-p": "--edge",
-    "-s": "--memory",
+    "-s": "--cache-size",
 }
 """Options of nginx, varnishd, Caddy, etcd and others, and ours. Named rather than taken: their
 values are written in other ways."""

@@ -22,8 +22,8 @@ COMMON: Final = {
         *("https.certificates", "https.names", "https.redirect"),
     ),
     "this machine": (
-        *("node.memory", "node.data_dir", "node.insecure", "admin.bind", "objects.token_file"),
-        *("log.access", "log.access_file"),
+        *("node.cache_size", "node.memory", "node.data_dir", "node.insecure", "admin.bind"),
+        *("objects.token_file", "log.access", "log.access_file"),
     ),
     "several nodes": (
         *("node.id", "cluster.peers"),

@@ -57,8 +57,8 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
         yield fault("admin.bind", f"`{admin}` is the address of the edge as well")
     if values["edge.proxy_protocol"] and not values["edge.trusted_proxies"]:
         yield fault("edge.proxy_protocol", "name who speaks it in `edge.trusted_proxies`")
-    if values["cache.object_bytes_max"] > values["node.memory"]:
-        yield fault("cache.object_bytes_max", "larger than `node.memory`")
+    if values["cache.object_bytes_max"] > values["node.cache_size"]:
+        yield fault("cache.object_bytes_max", "larger than `node.cache_size`")
     for path in _WHOLE_SECONDS:
         if values[path] % _MS_PER_S:
             yield fault(path, "must be whole seconds")

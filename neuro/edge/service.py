@@ -152,7 +152,7 @@ class EdgeService:
         """From `start` on other nodes are asked for what is missed, and answered."""
         self.peers = PeerContent(
             parts,
-            slab=self._store.slab,
+            store=self._store,
             notices=self._notices,
             handler=self._handler,
             clock=self._clock,

@@ -18,6 +18,7 @@ from neuro.admin.server import AdminServer
 from neuro.cache.habits.visits import GAP_MS, VisitLimits
 from neuro.clock import SystemClock
 from neuro.config.sections.https import find_names
+from neuro.config.sizes import ARENA_FILE_NAME, choose_memory_bytes, find_machine_bytes
 from neuro.edge.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.edge.service import EdgeService
 from neuro.edge.site.visits import VisitSettings, VisitWatch
@@ -71,7 +72,6 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.server")
 
-ARENA_FILE_NAME = "arena"
 SCRUB_BYTES_PER_S = 4 << 20
 """Compared with their checksums: 256 MiB in a minute, for less than a thousandth of a CPU."""
 CONNECTIONS_POLL_S = 0.02
@@ -299,19 +299,22 @@ class Node:
 
     def _open_store(self) -> ObjectStore:
         node = self._config.node
+        path = node.data_dir / ARENA_FILE_NAME
+        memory = choose_memory_bytes(node.cache_size_bytes, node.memory_bytes, find_machine_bytes())
         try:
             return ObjectStore.open(
-                node.memory_bytes,
-                path=str(node.data_dir / ARENA_FILE_NAME),
+                node.cache_size_bytes,
+                path=str(path),
+                memory_bytes=memory,
                 object_bytes_max=self._config.cache.object_bytes_max,
                 scrub_bytes_per_s=SCRUB_BYTES_PER_S,
                 identity=name_arena(self._config),
             )
         except (OSError, MemoryError, SlabError) as error:
-            size = format_size_bytes(node.memory_bytes)
+            size = format_size_bytes(node.cache_size_bytes)
             raise StartError(
                 f"the slab of {size} cannot be opened in `{node.data_dir}`: {error}",
-                hint="choose less with `--memory SIZE`, or another place with `--data DIR`",
+                hint="choose less with `--cache-size SIZE`, or another place with `--data DIR`",
             ) from error
 
     def _open_purge_log(self) -> LocalPurgeLog:

@@ -7,6 +7,7 @@ of heads and bodies, not of offsets into field blocks.
 from __future__ import annotations
 
 import asyncio
+import functools
 import secrets
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,6 +18,7 @@ from neuro.store.attachment import Attachment, claim_arena
 from neuro.store.files import check_room
 from neuro.store.head import ObjectHead
 from neuro.store.stats import SlabStats
+from neuro.store.transfers import Begin, Transfers
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -99,6 +101,7 @@ class ObjectStore:
 
     def __init__(self, slab: Slab, *, is_file: bool = False, is_claimed: bool = True) -> None:
         self.slab = slab
+        self.transfers = Transfers()
         self._is_file = is_file
         self.is_claimed = is_claimed  # False: objects of another identity were dropped
 
@@ -108,12 +111,14 @@ class ObjectStore:
         arena_bytes: int,
         *,
         path: str | None = None,
+        memory_bytes: int = 0,
         object_bytes_max: int = 0,
         scrub_bytes_per_s: int = 0,
         identity: bytes | None = None,
     ) -> Self:
         """A store over the arena file at `path`, or over memory of its own.
 
+        So many bytes of a file as `memory_bytes` says may be in memory; 0: all.
         Objects of an earlier process appear while the store is used already; see `attachment`.
         `identity` says whose responses these are: a file of another identity is emptied.
 
@@ -132,6 +137,7 @@ class ObjectStore:
         slab = Slab(
             arena_bytes,
             path=path,
+            memory_bytes=memory_bytes,
             object_bytes_max=object_bytes_max,
             hash_key=key,
             scrub_bytes_per_s=scrub_bytes_per_s,
@@ -167,15 +173,23 @@ class ObjectStore:
             pinned.release()
 
     def begin(self, key: bytes, head: ObjectHead, body_length: int | None) -> Fill:
-        """Starts to store an object; None as length: as it comes.
+        """Starts to store an object; None as length: as it comes. It may wait: see `make_room`.
 
         Raises:
             InvalidFieldError, InvalidArgument: the head may not go to the wire (ObjectHead.render).
             ObjectTooLarge: the body, the fields or the meta exceed their bounds.
             SlabFull: nothing could be evicted.
         """
+        return self._prepare(key, head, body_length)(may_wait=True)
+
+    async def make_room(self, key: bytes, head: ObjectHead, body_length: int | None) -> Fill:
+        """As `begin`, for the event loop; `transfers` takes the body."""
+        return await self.transfers.begin(self._prepare(key, head, body_length))
+
+    def _prepare(self, key: bytes, head: ObjectHead, body_length: int | None) -> Begin:
         rendered = head.render()
-        return self.slab.begin_fill(
+        return functools.partial(
+            self.slab.begin_fill,
             key,
             status=head.status,
             fields=rendered.fields,
@@ -234,4 +248,5 @@ class ObjectStore:
         Raises:
             SlabBusy: an object is pinned, a fill open, or an engine runs.
         """
+        self.transfers.close()
         self.slab.close()

@@ -55,6 +55,15 @@ class SlabStats:
     objects_torn: int
     index_slots: int
     index_used: int
+    memory_bytes_max: int
+    memory_bytes: int
+    head_bytes: int
+    disk_reads: int
+    disk_read_bytes: int
+    disk_read_us: int
+    disk_written_bytes: int
+    disk_errors: int
+    reclaimed_bytes: int
     size_classes: tuple[SizeClassStats, ...]
 
     @classmethod

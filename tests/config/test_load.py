@@ -47,7 +47,8 @@ def test_nothing_set_gives_a_working_node_on_loopback(tmp_path: Path) -> None:
     config = load_config({}, {}, directory=tmp_path).config
     assert config.edge.bind == Address("127.0.0.1", 8080)
     assert config.admin.bind == Address("127.0.0.1", 9001)
-    assert config.node.memory_bytes == 256 << 20
+    assert config.node.cache_size_bytes >= 8 << 20
+    assert config.node.memory_bytes is None
     assert config.cache.object_bytes_max == 64 << 20
     assert config.origin.url is None
 

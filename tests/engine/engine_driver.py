@@ -157,8 +157,10 @@ class Client:
 class EngineDriver:
     """A slab with an engine in front of it. Use as a context manager."""
 
-    def __init__(self, *, arena_bytes: int = 32 << 20, **options: int) -> None:
-        self.slab = Slab(arena_bytes)
+    def __init__(
+        self, *, arena_bytes: int = 32 << 20, slab: Slab | None = None, **options: int
+    ) -> None:
+        self.slab = slab or Slab(arena_bytes)
         listen: dict[str, Any] = {"port": 0, "client_bytes_per_s_min": 0, **options}
         self.engine = Engine(self.slab, ListenSettings(**listen))
         self.engine.start()

@@ -29,11 +29,11 @@ const Key = struct {
 };
 
 fn store(slab: *Slab, key: *const Key, body: []const u8) !void {
-    const object = try fill.begin(slab, &.{ .key = &key.text, .body_length = body.len, .expires = 1 });
-    const room = try fill.buffer(slab, object);
+    const object = try fill.begin(slab, &.{ .key = &key.text, .body_length = body.len, .expires = 1 }, .waits);
+    const room = try fill.buffer(slab, object, .waits);
     @memcpy(room[0..body.len], body);
     try fill.advance(slab, object, body.len);
-    slab.unpin(try fill.publish(slab, object));
+    slab.unpin(try fill.publish(slab, object, null));
 }
 
 /// Nanoseconds of one dependent load from memory that no cache holds, in huge pages where allowed.

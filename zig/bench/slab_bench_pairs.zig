@@ -92,7 +92,7 @@ const Worker = struct {
     }
 
     fn add(self: *Worker, slab: *Slab, entry: *Entry, class: u8) void {
-        const ref = space.allocate(slab, class) catch {
+        const ref = space.allocate(slab, class, .waits) catch {
             self.refused += 1;
             return;
         };

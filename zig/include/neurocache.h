@@ -14,7 +14,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 8u
+#define NC_ABI_VERSION 9u
 
 uint32_t nc_abi_version(void);
 
@@ -35,6 +35,7 @@ enum {
     NC_INCOMPLETE = -9,   /* publish with fewer body bytes than promised */
     NC_FULL = -10,        /* a bounded queue is full */
     NC_CORRUPT = -11,     /* the bytes are not those that were written; the object is not served again */
+    NC_WOULD_WAIT = -12,  /* may_wait was 0, and the call needs the disk, or readers to leave: again, on a thread that may */
 };
 
 /* ------------------------------------------------------------------ slab */
@@ -60,6 +61,7 @@ typedef struct nc_slab_options {
     uint32_t reader_count_max; /* epoch slots; 0: 64 */
     uint32_t fail_allocation;  /* tests: the n-th internal allocation fails; 0: never */
     uint64_t scrub_bytes_per_s; /* rate at which stored objects are checked in the background; 0: never */
+    uint64_t memory_bytes;     /* of a file: how much of it may be in memory, at least 8 pages; 0: all. Heads always are */
 } nc_slab_options;
 
 /* Attaches the file of an earlier process: its objects appear while a scan in threads of the library goes on,
@@ -129,16 +131,23 @@ typedef struct nc_fill_spec {
 
 /* A FILLING object, pinned by its filler until publish or abort. It is not in the index before publish.
  * May evict. The strings are copied. */
-nc_status nc_fill_begin(nc_slab *slab, const nc_fill_spec *spec, nc_object *out);
-/* Room for the next body bytes; *out_length is 1 or more, and may be less than what is still missing. */
+nc_status nc_fill_begin(nc_slab *slab, const nc_fill_spec *spec, int32_t may_wait, nc_object *out);
+/* Adds bytes to the body; followers may read them. *out_count: how many, also where it fails. NC_NO_SPACE also when the
+ * disk refuses. Another thread may abort the fill during this call and nc_fill_compact, if the caller has a pin of its own. */
+nc_status nc_fill_write(nc_slab *slab, nc_object fill, const uint8_t *bytes, uint64_t length, int32_t may_wait,
+                        uint64_t *out_count);
+/* Instead of nc_fill_write, for a thread that may wait: room for the next body bytes in the mapping.
+ * *out_length is 1 or more, and may be less than what is still missing. */
 nc_status nc_fill_buffer(nc_slab *slab, nc_object fill, uint8_t **out, uint64_t *out_length);
 /* count bytes of the buffer are written; followers may read them. Sequence: buffer, write, advance. */
 nc_status nc_fill_advance(nc_slab *slab, nc_object fill, uint64_t count);
-/* LIVE and in the index, replacing an older object of the same key. *out is the stored object, and the filler's
- * pin, now on *out, remains the caller's (nc_object_unpin). *out is another object than fill when a body of
- * unknown length was copied to a slot that fits: then fill is complete and readable for those who pinned it
- * before, but nobody else finds it. Followers are notified with the handle of fill in either case. */
-nc_status nc_fill_publish(nc_slab *slab, nc_object fill, nc_object *out);
+/* When a body of unknown length has ended: *out is a copy in slots that fit, a fill that is published with this one or
+ * aborted; 0: that is not worth it, or there is no room. NC_CORRUPT: the fill must be aborted. */
+nc_status nc_fill_compact(nc_slab *slab, nc_object fill, int32_t may_wait, nc_object *out);
+/* LIVE and in the index, replacing an older object of the same key; never waits. *out is the stored object, and the
+ * filler's pin, now on *out, remains the caller's (nc_object_unpin). *out is copy unless that is 0: then fill is complete
+ * and readable for those who pinned it before, but nobody else finds it. Followers are notified with the handle of fill. */
+nc_status nc_fill_publish(nc_slab *slab, nc_object fill, nc_object copy, nc_object *out);
 /* Complete for those who follow it, but never in the index: used when a response turns out not storable. */
 nc_status nc_fill_complete_unindexed(nc_slab *slab, nc_object fill);
 /* DEAD: followers see a failed body. Drops the filler's pin. */
@@ -183,6 +192,9 @@ nc_status nc_object_describe(nc_slab *slab, nc_object object, nc_object_info *ou
 /* The longest contiguous run of readable body bytes at offset; *out_length 0 at the end of what is filled.
  * NC_CORRUPT: the body was in doubt since a machine crash, and is not what was written. */
 nc_status nc_object_chunk(nc_slab *slab, nc_object object, uint64_t offset, const uint8_t **out, uint64_t *out_length);
+/* These bytes of the body, as far as it is filled, are in memory and not in doubt: to read them waits for nothing.
+ * NC_CORRUPT: the body is not what was written, or the disk cannot read it. */
+nc_status nc_object_load(nc_slab *slab, nc_object object, uint64_t offset, uint64_t length, int32_t may_wait);
 /* New freshness after a 304 whose field lines did not change. Shorter freshness is durable after nc_slab_flush. */
 nc_status nc_object_refresh(nc_slab *slab, nc_object object, uint32_t born, uint32_t expires,
                             uint32_t stale_while_revalidate_s, uint32_t stale_if_error_s);
@@ -298,6 +310,15 @@ typedef struct nc_slab_stats {
     uint64_t objects_torn;        /* headers of an earlier process that were not whole */
     uint64_t index_slots;
     uint64_t index_used;
+    uint64_t memory_bytes_max;    /* of the arena that may be in memory */
+    uint64_t memory_bytes;        /* that are */
+    uint64_t head_bytes;          /* of those: pages of heads, which stay */
+    uint64_t disk_reads;
+    uint64_t disk_read_bytes;
+    uint64_t disk_read_us;        /* that they took, in sum */
+    uint64_t disk_written_bytes;  /* of bodies, written beside the mapping */
+    uint64_t disk_errors;         /* reads and writes that were refused */
+    uint64_t reclaimed_bytes;     /* that the kernel took out of memory: the machine has less to spare than was thought */
     uint32_t size_class_count;
     nc_size_class_stats size_class[NC_SIZE_CLASS_COUNT_MAX];
 } nc_slab_stats;

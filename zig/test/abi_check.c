@@ -16,7 +16,7 @@
 
 SIZE(nc_status, 4);
 SIZE(nc_object, 8);
-SIZE(nc_slab_options, 56);
+SIZE(nc_slab_options, 64);
 SIZE(nc_attachment, 48);
 OFFSET(nc_slab_options, hash_key, 24);
 OFFSET(nc_slab_options, fail_allocation, 44);
@@ -33,9 +33,9 @@ SIZE(nc_purge_rule, 20);
 SIZE(nc_purge_rules, 40);
 SIZE(nc_purge_report, 40);
 SIZE(nc_size_class_stats, 48);
-SIZE(nc_slab_stats, 240 + 48 * NC_SIZE_CLASS_COUNT_MAX);
-OFFSET(nc_slab_stats, size_class_count, 232);
-OFFSET(nc_slab_stats, size_class, 240);
+SIZE(nc_slab_stats, 312 + 48 * NC_SIZE_CLASS_COUNT_MAX);
+OFFSET(nc_slab_stats, size_class_count, 304);
+OFFSET(nc_slab_stats, size_class, 312);
 SIZE(nc_policy, 48);
 OFFSET(nc_policy, goal_permille, 44);
 SIZE(nc_simulator_figures, 96);
@@ -61,12 +61,14 @@ static void store(nc_slab *slab, const char *key, const char *body, uint64_t len
     nc_object fill = 0, stored = 0;
     uint8_t *room = NULL;
     uint64_t room_length = 0;
-    EXPECT(nc_fill_begin(slab, &spec, &fill) == NC_OK);
+    EXPECT(nc_fill_begin(slab, &spec, 1, &fill) == NC_OK);
     EXPECT(nc_fill_buffer(slab, fill, &room, &room_length) == NC_OK);
     EXPECT(room_length >= strlen(body));
     memcpy(room, body, strlen(body));
     EXPECT(nc_fill_advance(slab, fill, strlen(body)) == NC_OK);
-    EXPECT(nc_fill_publish(slab, fill, &stored) == NC_OK);
+    nc_object copy = 0;
+    EXPECT(nc_fill_compact(slab, fill, 1, &copy) == NC_OK);
+    EXPECT(nc_fill_publish(slab, fill, copy, &stored) == NC_OK);
     EXPECT((stored == fill) == (length != NC_LENGTH_UNKNOWN));
     EXPECT(nc_object_unpin(slab, stored) == NC_OK);
 }

@@ -43,15 +43,15 @@ fn byteAt(number: u32, version: u8, offset: u64) u8 {
 fn store(slab: *Slab, number: u32, version: u8) !void {
     const key = Key.of(number);
     const length = lengthOf(number);
-    const object = try fill.begin(slab, &.{ .key = &key.text, .body_length = length, .born = version, .expires = 9000, .flags = flagsOf(number) });
+    const object = try fill.begin(slab, &.{ .key = &key.text, .body_length = length, .born = version, .expires = 9000, .flags = flagsOf(number) }, .waits);
     var offset: u64 = 0;
     while (offset < length) {
-        const room = try fill.buffer(slab, object);
+        const room = try fill.buffer(slab, object, .waits);
         for (room, 0..) |*byte, at| byte.* = byteAt(number, version, offset + at);
         try fill.advance(slab, object, room.len);
         offset += room.len;
     }
-    slab.unpin(try fill.publish(slab, object));
+    slab.unpin(try fill.publish(slab, object, null));
 }
 
 fn isWhole(slab: *Slab, object: *Object, number: u32) bool {

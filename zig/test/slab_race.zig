@@ -146,7 +146,7 @@ fn fillOne(shared: *Shared, index: usize, random: std.Random) void {
         .key = key.bytes(),
         .meta = &meta,
         .body_length = if (is_known) length else slab_api.object.length_unknown,
-    }) catch {
+    }, .waits) catch {
         _ = shared.refusals.fetchAdd(1, .monotonic);
         return;
     };
@@ -154,7 +154,7 @@ fn fillOne(shared: *Shared, index: usize, random: std.Random) void {
     defer shared.offers[index].store(0, .release);
     var offset: u64 = 0;
     while (offset < length) {
-        const room = fill.buffer(shared.slab, object) catch {
+        const room = fill.buffer(shared.slab, object, .waits) catch {
             _ = shared.refusals.fetchAdd(1, .monotonic);
             return fill.abort(shared.slab, object) catch fault(shared);
         };
@@ -168,7 +168,8 @@ fn fillOne(shared: *Shared, index: usize, random: std.Random) void {
         fill.completeUnindexed(shared.slab, object) catch return fault(shared);
         return shared.slab.unpin(object);
     }
-    const stored = fill.publish(shared.slab, object) catch return fault(shared);
+    const copy = fill.compact(shared.slab, object, .waits) catch return fault(shared);
+    const stored = fill.publish(shared.slab, object, copy) catch return fault(shared);
     checkRange(shared, stored, 0, length);
     shared.slab.unpin(stored);
     _ = shared.fills.fetchAdd(1, .monotonic);

@@ -70,7 +70,7 @@ _RESPONSE: Final = (
     Rule("content-type", "cache.check_content_type", "path and Content-Type do not agree"),
     Rule("too-large", "cache.object_bytes_max", "it is larger than what is stored"),
     Rule("live-stream", "NeuroCache", "it tells what happens now, to whoever listens"),
-    Rule("slab-full", "node.memory", "the slab has no room now"),
+    Rule("slab-full", "node.cache_size", "the slab has no room now"),
     Rule(
         "incomplete",
         "RFC 9111 section 3.3; RFC 9530",

@@ -139,7 +139,7 @@ def look_at_data(config: Config) -> Iterator[Finding]:
         yield Finding("warn", "data", text, own if is_shared else f"chmod 700 {data}")
     arena = data / "arena"
     held = arena.stat().st_blocks * 512 if arena.exists() else 0
-    free, wanted = shutil.disk_usage(existing).free, max(0, config.node.memory_bytes - held)
+    free, wanted = shutil.disk_usage(existing).free, max(0, config.node.cache_size_bytes - held)
     shown = f"{format_size_rounded(free)} free at {existing}"
     if free < wanted:
         fix = "make room, or take less with `--memory`"
@@ -152,7 +152,7 @@ def look_at_data(config: Config) -> Iterator[Finding]:
 def look_at_memory(config: Config) -> Iterator[Finding]:
     """Whether the cache fits into memory: what does not is read from the disk at each hit."""
     total = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    wanted = config.node.memory_bytes
+    wanted = config.node.cache_size_bytes
     text = f"{format_size_rounded(wanted)} of {format_size_rounded(total)}"
     if wanted > total * MEMORY_SHARE_MAX:
         yield Finding("warn", "memory", text, f"--memory {int(total * MEMORY_SHARE_MAX) >> 20}MiB")

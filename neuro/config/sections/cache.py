@@ -24,11 +24,11 @@ class CacheConfig:
         SIZE,
         "Largest body that is stored; larger ones stream through, and a PUT gets 413",
         reason="one object may not push out everything else",
-        default_text="a quarter of memory",
+        default_text="a quarter of the cache",
         flag="--object-bytes-max",
         minimum=1,
         maximum=256 * _GIB,
-        derive=lambda values: int(values["node.memory"]) // 4,
+        derive=lambda values: int(values["node.cache_size"]) // 4,
     )
     eviction_policy: str = option(
         choice("adaptive", "sieve", "s3-fifo", "gdsf", "lru", "w-tinylfu"),

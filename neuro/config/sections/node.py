@@ -13,9 +13,8 @@ from pathlib import Path
 
 from neuro.config.kinds import BOOLEAN, DURATION, INTEGER, PATH, SIZE
 from neuro.config.option import option
+from neuro.config.sizes import SIZE_BYTES_MAX, SIZE_BYTES_MIN, choose_size_bytes
 
-_MIB = 1 << 20
-_GIB = 1 << 30
 _HOUR_MS = 3_600_000
 NODE_ID_MAX = 255
 """Keeps the port blocks of all nodes on one host apart."""
@@ -58,15 +57,29 @@ class NodeConfig:
         flag="--data",
         derive=lambda values: find_data_home(os.environ) / f"node-{values['node.id']}",
     )
-    memory_bytes: int = option(
+    cache_size_bytes: int = option(
         SIZE,
-        "Size of the slab: all cached objects with their heads; full means eviction, never growth",
-        reason="fits a small machine and holds a small site",
-        default=256 * _MIB,
+        "Size of the cache, a file in the data directory: all objects with their heads; full means "
+        "eviction, never growth. It may be far larger than memory. Another size empties it",
+        reason="it fits into memory, and no disk is filled unasked",
+        default_text="`--memory`; else the size of the cache that is there; else an eighth of the "
+        "machine's memory, `64MiB` to `2GiB`",
+        key="cache_size",
+        flag="--cache-size",
+        derive=lambda values: choose_size_bytes(values["node.data_dir"], values.get("node.memory")),
+        minimum=SIZE_BYTES_MIN,
+        maximum=SIZE_BYTES_MAX,
+    )
+    memory_bytes: int | None = option(
+        SIZE,
+        "How much of the cache is kept in memory; the rest is read from the disk. Never more than "
+        "the machine or the node's control group can spare",
+        reason="the node and the system need the rest",
+        default_text="all of the cache, up to three quarters of the machine's memory",
         key="memory",
         flag="--memory",
-        minimum=8 * _MIB,
-        maximum=256 * _GIB,
+        minimum=SIZE_BYTES_MIN,
+        maximum=SIZE_BYTES_MAX,
     )
     insecure: bool = option(
         BOOLEAN,

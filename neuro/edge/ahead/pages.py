@@ -18,6 +18,7 @@ from neuro.cache.key import primary_of
 from neuro.edge.rules.compress import decode_start
 from neuro.http.fields import Fields
 from neuro.predict.links import HTML_BYTES_MAX, find_parts
+from neuro.store.transfers import is_at_hand
 
 if TYPE_CHECKING:
     from neuro.native import Slab
@@ -113,7 +114,8 @@ class Pages:
             self._by_url.pop(oldest.url, None)
 
     def read(self, handle: int, *, is_given: bool = True) -> Page | None:
-        """What is stored, as a page; its parts are among the new ones. None: it is gone.
+        """What is stored, as a page; its parts are among the new ones. None: it is gone, or on the
+        disk, from where its next client brings it.
 
         Args:
             is_given: whether a client has it. If not, only parts count that clients have had.
@@ -126,6 +128,8 @@ class Pages:
             size_bytes, lifetime_s = pinned.body_length or 0, pinned.expires - pinned.born
             media_type = fields.get(b"content-type") or b""
             is_document = media_type.lower().startswith(_HTML)
+            if is_document and not is_at_hand(pinned, 0, HTML_BYTES_MAX):
+                return None
             start = bytes(pinned.chunk(0)[:HTML_BYTES_MAX]) if is_document and size_bytes else b""
         finally:
             pinned.release()

@@ -172,7 +172,7 @@ class OriginFetcher:
                     self._slices.refuse(request)
                 if isinstance(after, SlicePlan):
                     marker = None if found is None else found.marker
-                    begun = self._slices.begin(after, request, response, marker, mark)
+                    begun = await self._slices.begin(after, request, response, marker, mark)
                     if begun is not None:
                         if after.manifest.may_share:
                             self._flights.share(request.flight_key, leader)
@@ -211,7 +211,7 @@ class OriginFetcher:
         if isinstance(answer, UpstreamError):
             return Failed(answer)
         if isinstance(answer, Copying):
-            begun = self._begin_fill(request, answer.body, answer.plan, found, mark)
+            begun = await self._begin_fill(request, answer.body, answer.plan, found, mark)
             if not isinstance(begun, StreamOnly):
                 if answer.plan.may_share:
                     self._flights.share(request.flight_key, leader)
@@ -284,7 +284,7 @@ class OriginFetcher:
             return plan
         status = response.head.status
         if isinstance(plan, StorePlan):
-            begun = self.keep(plan, request, response, fields, found, mark)
+            begun = await self.keep(plan, request, response, fields, found, mark)
             if isinstance(begun, Filling):
                 if plan.may_share:
                     self._flights.forget_uncacheable(request.flight_key)
@@ -309,7 +309,7 @@ class OriginFetcher:
             self._flights.remember_uncacheable(request.flight_key)
         return Streaming(response, fields.without(b"content-length"), plan.reason)
 
-    def keep(
+    async def keep(
         self,
         plan: StorePlan,
         request: CacheRequest,
@@ -319,7 +319,7 @@ class OriginFetcher:
         mark: int,
     ) -> Filling | StreamOnly:
         """A fill, not started yet; `mark` is the newest purge when the origin was asked."""
-        begun = self._begin_fill(request, response, plan, found, mark)
+        begun = await self._begin_fill(request, response, plan, found, mark)
         if isinstance(begun, StreamOnly):
             self._shelf.decisions.note(request.key, "NOT-STORED", begun.reason)
             return begun
@@ -336,7 +336,7 @@ class OriginFetcher:
         if plan.may_share:
             self._flights.share(request.flight_key, leader)
 
-    def _begin_fill(
+    async def _begin_fill(
         self,
         request: CacheRequest,
         response: BodySource,
@@ -349,24 +349,32 @@ class OriginFetcher:
             return StreamOnly("fills-max")
         if plan.delete:
             self._shelf.delete(plan.delete)
+        fill = marker = None
         try:
-            fill = self._shelf.begin(plan)
+            marker = await self._shelf.begin_marker(plan.marker)
+            fill = await self._shelf.begin(plan)
         except SlabFull:
             return StreamOnly("slab-full")
         except ObjectTooLarge:
             return StreamOnly("too-large", is_uncacheable=True)
+        except BaseException:
+            response.close()
+            raise
+        finally:
+            if fill is None:
+                self._shelf.end_marker(marker, is_stored=False)
 
         def end(run: FillRun, is_stored: bool) -> None:
             self._shelf.end()
             self._shelf.remove_run(request.key, run, is_stored=is_stored)
-            if is_stored and plan.marker is not None:
-                self._shelf.store_marker(plan.marker)
+            self._shelf.end_marker(marker, is_stored=is_stored)
 
         is_refresh = found is not None and found.pinned is not None
         run = FillRun(
             response,
             fill,
             plan.as_stored(),
+            transfers=self._shelf.transfers,
             marker=None if found is None else found.marker,
             is_shared=plan.may_share,
             notify=self._notify_fill,

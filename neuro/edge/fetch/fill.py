@@ -19,8 +19,16 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.checks import check
 from neuro.edge.engine.exchange import ClientGone
-from neuro.errors import IncompleteBody, ObjectTooLarge, SlabFull, UpstreamError
+from neuro.errors import (
+    IncompleteBody,
+    ObjectCorrupt,
+    ObjectTooLarge,
+    SlabFull,
+    UpstreamError,
+    WrongState,
+)
 from neuro.http.content.digest import stated_digest
+from neuro.store.transfers import write_nowait
 from neuro.telemetry.spans import CURRENT
 
 if TYPE_CHECKING:
@@ -33,11 +41,9 @@ if TYPE_CHECKING:
     from neuro.edge.rules.shape import BodySource
     from neuro.http.content.ranges import Span
     from neuro.native import Fill, Object
+    from neuro.store.transfers import Transfers
 
 _log = logging.getLogger("neuro.edge")
-
-COPY_TURN_BYTES: Final = 1 << 20
-"""Stored bytes copied in one turn of the event loop: about 0.1 ms."""
 
 UNREAD_S_MAX: Final = 30.0
 """A fill that nobody reads is worth this much of an origin's connection."""
@@ -84,6 +90,7 @@ class FillRun:
         fill: Fill,
         stored: StoredResponse,
         *,
+        transfers: Transfers,
         marker: StoredResponse | None,
         is_shared: bool,
         notify: Callable[[int], None],
@@ -95,6 +102,8 @@ class FillRun:
     ) -> None:
         self._response = response
         self._fill = fill
+        self._transfers = transfers
+        self._rest: memoryview | None = None  # of a body that came whole: what has to wait
         self._notify = notify
         self._charge = charge
         self._size = stored.body_length or 0  # as charged
@@ -162,13 +171,14 @@ class FillRun:
         try:
             if self._digest is not None:
                 self._digest.update(data)
-            if data:
-                self._fill.write(data)
-            self._complete = self._seal()
-            self.handle = self._complete.handle
+            self._rest = write_nowait(self._fill, data)
+            if self._rest is None:
+                self._complete = self._seal()
+                self.handle = self._complete.handle
         finally:
-            self._conclude()
-        return True
+            if self._rest is None:
+                self._conclude()
+        return self._rest is None
 
     def let_go(self) -> bool:
         """Drops the pin of a fill that `try_finish` has ended; False: it has not."""
@@ -182,8 +192,11 @@ class FillRun:
         self._watch = asyncio.get_running_loop().call_later(WATCH_S, self._look)
         try:
             await self._fill_body()
-        except (UpstreamError, IncompleteBody) as error:
+        except (UpstreamError, IncompleteBody, ObjectCorrupt, SlabFull) as error:
             _log.info("a fill failed: %s", error)
+        except WrongState:
+            if self._is_open:  # else it was given up while it waited for the disk
+                raise
         finally:
             self._conclude()
 
@@ -235,15 +248,28 @@ class FillRun:
         self._watch = asyncio.get_running_loop().call_later(WATCH_S, self._look)
 
     async def _fill_body(self) -> None:
+        if self._rest is not None:
+            await self._transfers.write(self._fill, self._rest)
+        else:
+            await self._take_body()
+        if self.stored.body_length is None and self._is_open:
+            await self._transfers.compact(self._fill)
+        if not self._is_open:  # given up meanwhile
+            return
+        self._seal().release()
+        self._notify(self.handle)
+        self._finish_leader()
+
+    async def _take_body(self) -> None:
         if self._join is not None:
-            await self._copy(self._join.plan.before)
+            await self._copy(self._join.source, self._join.plan.before)
         while data := await self._response.read():
             if self._digest is not None:
                 self._digest.update(data)
             try:
                 if self.stored.body_length is None:
                     self._resize(self._size + len(data))
-                self._fill.write(data)
+                await self._transfers.write(self._fill, data)
             except (ObjectTooLarge, SlabFull) as error:
                 _log.info("a response is given up for storing: %s", error)
                 self._give_up_fill()
@@ -253,12 +279,7 @@ class FillRun:
             self._notify(self.handle)
             await self._feed_leader(data, LEADER_LAG_BYTES_MAX)
         if self._join is not None:
-            await self._copy(self._join.plan.after)
-        if not self._is_open:  # given up meanwhile
-            return
-        self._seal().release()
-        self._notify(self.handle)
-        self._finish_leader()
+            await self._copy(self._join.source, self._join.plan.after)
 
     def _seal(self) -> Object:
         """The complete object, in the index only if it may be."""
@@ -268,19 +289,11 @@ class FillRun:
         self._is_open = False
         return sealed
 
-    async def _copy(self, span: Span) -> None:
+    async def _copy(self, source: Object, span: Span) -> None:
         """Bytes of the part that is stored already, around those that arrive."""
-        if self._join is None:
-            return
-        position, end = span.offset, span.end
-        while position < end and self._is_open:
-            with self._join.source.chunk(position) as view:
-                piece = view[: min(len(view), end - position, COPY_TURN_BYTES)]
-                self._fill.write(piece)
-                position += len(piece)
-                piece.release()
-            self._notify(self.handle)
-            await asyncio.sleep(0)
+        await self._transfers.copy(
+            source, span.offset, span.length, self._fill, lambda: self._notify(self.handle)
+        )
 
     def _is_as_stated(self) -> bool:
         """Whether the content has the digest that its sender stated, if any."""

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from neuro.store.transfers import is_at_hand
+
 if TYPE_CHECKING:
     from neuro.cache import StoredResponse
     from neuro.native import Object
@@ -36,6 +38,11 @@ class Found:
     def is_filling(self) -> bool:
         """Whether this is a fill in progress: its handle is good for this turn of the loop only."""
         return self.pinned is None and self.handle != 0
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether its body has to come from the disk and be checked before it is served."""
+        return self.pinned is not None and not is_at_hand(self.pinned, 0, 0)
 
     def hold(self) -> Found:
         """One more holder."""

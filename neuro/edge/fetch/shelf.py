@@ -6,7 +6,6 @@ or a Freshen says, the list of fills that others may join. Never: whether to sto
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections import deque
 from typing import TYPE_CHECKING, Final
@@ -16,7 +15,6 @@ from neuro.cache.group_index import GroupIndex
 from neuro.cache.key import primary_of
 from neuro.cache.messages import PREFETCHED, SOFT_PURGED, TAGGED
 from neuro.cache.purging.window import PurgeWindow
-from neuro.edge.fetch.fill import COPY_TURN_BYTES
 from neuro.edge.fetch.found import Found
 from neuro.errors import InvalidFieldError, SlabError, SlabFull
 from neuro.http.caching.invalidation import origin_of
@@ -57,6 +55,7 @@ class Shelf:
 
     def __init__(self, store: ObjectStore, decisions: Decisions, costs: Costs) -> None:
         self._store = store
+        self.transfers = store.transfers
         self.decisions = decisions
         self.costs = costs
         self._runs: dict[bytes, list[FillRun]] = {}
@@ -89,6 +88,14 @@ class Shelf:
                 return variant
         variant = self._find_by_language(request, marker) if selects_language else None
         return variant if variant is not None else Found(marker, 0, None, marker, found.mark)
+
+    async def check(self, found: Found) -> None:
+        """Ends the doubt about what was found, and releases it: it is looked for anew."""
+        try:
+            if found.pinned is not None:
+                await self.transfers.is_sound(found.pinned)
+        finally:
+            found.release()
 
     def delete(self, keys: Iterable[bytes]) -> None:
         """Drops keys; fills in progress for them are not joined any more, nor published."""
@@ -127,7 +134,7 @@ class Shelf:
 
     # --------------------------------------------------------------- fills
 
-    def begin(self, plan: StorePlan) -> Fill:
+    async def begin(self, plan: StorePlan) -> Fill:
         """Room for a response whose body is on its way; its run gives its part back (`charge`).
 
         Raises:
@@ -135,11 +142,14 @@ class Shelf:
             InvalidFieldError: a field may not go to the wire.
         """
         size = plan.body_length or 0
-        self._check_part(0, size)
-        fill = self._begin(plan, plan.body_length, plan.last_modified_s)
+        self.charge(0, size)
         self.fill_count += 1
-        self._filling_bytes += size
-        return fill
+        try:
+            return await self._begin(plan, plan.body_length, plan.last_modified_s)
+        except BaseException:
+            self.charge(size, 0)
+            self.end()
+            raise
 
     def charge(self, before: int, size: int) -> None:
         """A fill takes `size` bytes now: more as it grows, or none when it has ended.
@@ -186,8 +196,10 @@ class Shelf:
             if not runs:
                 del self._runs[primary_key]
 
-    def store_marker(self, marker: MarkerPlan) -> None:
-        """Stores a Vary marker; without room for it the variant is simply not found."""
+    async def begin_marker(self, marker: MarkerPlan | None) -> Fill | None:
+        """A Vary marker, ready for `end_marker`; without room the variant is simply not found."""
+        if marker is None:
+            return None
         try:
             head = ObjectHead(
                 status=200,
@@ -197,21 +209,37 @@ class Shelf:
                 flags=marker.flags,
                 meta=marker.meta.to_bytes(),
             )
-            body = marker.body
-            fill = self._store.begin(marker.key, head, len(body))
-            fill.write(body)
-            fill.publish().release()
+            fill = await self._store.make_room(marker.key, head, len(marker.body))
+            await self.transfers.write(fill, marker.body)
         except (SlabError, EntryMalformed) as error:
             _log.warning("no room for a Vary marker: %s", error)
+            return None
+        return fill
 
-    def store_bodiless(self, plan: StorePlan) -> bool:
-        """Stores a response that has no body of its own; False: there is no room."""
+    def end_marker(self, marker: Fill | None, *, is_stored: bool) -> None:
+        """In the same step as its variant is stored, or given up."""
+        if marker is not None and is_stored:
+            marker.publish().release()
+        elif marker is not None:
+            marker.abort()
+
+    async def store_manifest(self, plan: StorePlan, primary_key: bytes, mark: int) -> bool:
+        """Stores a response that has no body of its own; False: there is no room, or a purge since
+        `mark` means it."""
+        marker, is_stored = await self.begin_marker(plan.marker), False
         try:
-            self._begin(plan, plan.body_length, plan.last_modified_s).publish().release()
+            fill = await self._begin(plan, plan.body_length, plan.last_modified_s)
+            if self.purges.is_struck(mark, primary_key, plan.meta.tags):
+                fill.abort()
+            else:
+                self.delete(plan.delete)
+                fill.publish().release()
+                is_stored = True
         except SlabError as error:
             _log.warning("no room for a manifest of slices: %s", error)
-            return False
-        return True
+        finally:
+            self.end_marker(marker, is_stored=is_stored)
+        return is_stored
 
     def pin(self, key: bytes) -> Object | None:
         """What is stored at a key, as it stands; the caller releases it."""
@@ -237,9 +265,9 @@ class Shelf:
         elif plan.write is Write.FIELDS:
             if stored.key != found.stored.key:
                 self.delete((found.stored.key,))  # whom it does not fit shall not get it meanwhile
+            marker = await self.begin_marker(plan.marker)
             await self.rewrite(found, stored)
-            if plan.marker is not None:
-                self.store_marker(plan.marker)
+            self.end_marker(marker, is_stored=True)
 
     async def rewrite(self, found: Found, stored: StoredResponse) -> None:
         """Stores a body again under new field lines. Without room the old object stays."""
@@ -247,26 +275,18 @@ class Shelf:
         if source is None or source.body_length is None:
             return
         try:
-            fill = self._begin(stored, source.body_length, source.last_modified)
+            fill = await self._begin(stored, source.body_length, source.last_modified)
         except SlabError as error:
             _log.warning("no room for updated fields: %s", error)
             return
         try:
-            position = copied = 0
-            while position < source.body_length:
-                with source.chunk(position) as view:
-                    fill.write(view)
-                    position += len(view)
-                if position - copied >= COPY_TURN_BYTES:
-                    copied = position
-                    await asyncio.sleep(0)
-            if self.purges.is_struck(found.mark, primary_of(stored.key), stored.meta.tags):
-                fill.abort()
-            else:
+            await self.transfers.copy(source, 0, source.body_length, fill)
+            if not self.purges.is_struck(found.mark, primary_of(stored.key), stored.meta.tags):
                 fill.publish().release()
-        except BaseException:
+        except SlabError as error:
+            _log.warning("a body could not be stored under updated fields: %s", error)
+        finally:
             fill.abort()
-            raise
 
     # ------------------------------------------------------------- helpers
 
@@ -303,7 +323,7 @@ class Shelf:
         own_marker = stored if stored.meta.is_marker else None
         return Found(stored, pinned.handle, pinned, marker or own_marker, self.purges.mark)
 
-    def _begin(
+    async def _begin(
         self, stored: StoredResponse | StorePlan, body_length: int | None, last_modified_s: int
     ) -> Fill:
         head = ObjectHead(
@@ -317,4 +337,4 @@ class Shelf:
             flags=(stored.flags & ~SOFT_PURGED) | (TAGGED if stored.meta.tags else 0),
             meta=stored.meta.to_bytes(),
         )
-        return self._store.begin(stored.key, head, body_length)
+        return await self._store.make_room(stored.key, head, body_length)

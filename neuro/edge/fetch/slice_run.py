@@ -182,7 +182,7 @@ class SliceRun:
     async def fill(
         self,
         ask: Callable[[], Awaitable[CutBody]] | None,
-        start: Callable[[StorePlan, BodyPart], FillRun | None],
+        start: Callable[[StorePlan, BodyPart], Awaitable[FillRun | None]],
     ) -> None:
         """Fetches what is wanted, until nobody wants more for a while; `end` follows in any case.
 
@@ -203,7 +203,7 @@ class SliceRun:
                 if not await whole.move_to(plan.meta.part_offset):
                     return
                 part = BodyPart(whole, plan.body_length or 0)
-                run = start(plan, part)
+                run = await start(plan, part)
                 if run is None:  # the body stays where it is, for whoever passes it on
                     self.number = self._wanted[0].number
                     self._tell_all(NoFill.NO_ROOM)

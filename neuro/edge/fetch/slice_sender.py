@@ -117,7 +117,7 @@ class SliceSender:
         number = start // size
         if number != last or len(spans) > 1:
             await self._begin_rest(job, spans, is_whole=reply.status == 200)
-        held = self._store.find(job, number)
+        held = await self._store.find_sound(job, number)
         if held is None and outcome is Outcome.HIT:
             status = CacheStatus(forward=b"partial", is_stored=True, detail=b"slice")
             reply = build_reply(request, job.manifest, self._clock.wall_s(), status)
@@ -221,7 +221,7 @@ class _Walk:
         last = (span.end - 1) // self._slice_bytes
         for piece in pieces_of(span, self._slice_bytes):
             self._look_ahead(piece.number, last)
-            held = self._store.find(self._job, piece.number)
+            held = await self._store.find_sound(self._job, piece.number)
             if held is None and piece.number <= self._asked:
                 held = await self._store.take(self._job, piece.number, last)
             if held is None:

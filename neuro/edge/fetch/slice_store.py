@@ -96,7 +96,7 @@ class SliceStore:
 
     # ---------------------------------------------------------------- manifests
 
-    def begin(
+    async def begin(
         self,
         plan: SlicePlan,
         request: CacheRequest,
@@ -110,13 +110,8 @@ class SliceStore:
         `mark` is the newest purge when the origin was asked. With a result the response is taken.
         """
         manifest = plan.manifest
-        if self._shelf.purges.is_struck(mark, request.key, manifest.meta.tags):
+        if not await self._shelf.store_manifest(manifest, request.key, mark):
             return None
-        self._shelf.delete(manifest.delete)
-        if not self._shelf.store_bodiless(manifest):
-            return None
-        if manifest.marker is not None:
-            self._shelf.store_marker(manifest.marker)
         found = self._shelf.acquire(manifest.key, marker)
         if found is None:
             return None
@@ -170,6 +165,18 @@ class SliceStore:
             return None
         return Held(pinned.handle, pinned)
 
+    async def find_sound(self, job: SliceJob, number: int) -> Held | None:
+        """The same, checked where it is in doubt since a restart."""
+        held, is_sound = self.find(job, number), False
+        if held is None or held.pinned is None:
+            return held
+        try:
+            is_sound = await self._shelf.transfers.is_sound(held.pinned)
+        finally:
+            if not is_sound:
+                held.release()
+        return held if is_sound else None
+
     def find_gap(self, job: SliceJob, first: int, last: int) -> int | None:
         """The first of these slices that is neither stored nor on its way for certain."""
         number = first
@@ -197,7 +204,7 @@ class SliceStore:
             UpstreamError: the origin gave no answer.
         """
         for _ in range(TRIES_MAX):
-            held = self.find(job, number)
+            held = await self.find_sound(job, number)
             if held is not None:
                 return held
             is_joined = slice_key(job.manifest, number) in self._wants
@@ -326,8 +333,8 @@ class SliceStore:
     ) -> None:
         primary, nonce = primary_of(manifest.key), manifest.meta.slice_nonce
 
-        def start(plan: StorePlan, part: BodySource) -> FillRun | None:
-            fill = self._open(plan)
+        async def start(plan: StorePlan, part: BodySource) -> FillRun | None:
+            fill = await self._open(plan)
             return None if fill is None else self._start(plan, fill, part, primary, mark)
 
         def end(_task: asyncio.Task[None]) -> None:
@@ -340,11 +347,11 @@ class SliceStore:
         self._runs.setdefault(nonce, []).append(run)
         self._background.spawn(run.fill(ask, start)).add_done_callback(end)
 
-    def _open(self, plan: StorePlan) -> Fill | None:
+    async def _open(self, plan: StorePlan) -> Fill | None:
         if self._shelf.fill_count >= self._limits.fills_max:
             return None
         try:
-            return self._shelf.begin(plan)
+            return await self._shelf.begin(plan)
         except SlabError:
             return None
 
@@ -360,6 +367,7 @@ class SliceStore:
             response,
             fill,
             plan.as_stored(),
+            transfers=self._shelf.transfers,
             marker=None,
             is_shared=False,
             notify=self._notify_fill,

@@ -7,7 +7,6 @@ deleted or evicted). Fresh GET and HEAD never come here: the engine answers them
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import hashlib
 import logging
@@ -44,7 +43,7 @@ if TYPE_CHECKING:
     from neuro.edge.peer.objects import ObjectGroup
     from neuro.edge.settings import ObjectApiSettings
     from neuro.http.fields import FieldLine
-    from neuro.native import Fill, Object, Slab
+    from neuro.native import Fill, Object
     from neuro.store import ObjectStore
 
 _log = logging.getLogger("neuro.edge")
@@ -75,9 +74,6 @@ _FORM: Final = b"application/x-www-form-urlencoded"
 _TYPES: Final = mimetypes.MimeTypes(filenames=())  # its own table: the same on every machine
 MEMORY_BYTES_MAX: Final = 262_144
 """A body up to this length waits in memory."""
-
-COPY_TURN_BYTES: Final = 1 << 20
-"""What is copied in one turn of the event loop: about 0.1 ms."""
 
 _SPOOL_KEY: Final = b"spool:"  # no client can ask for it: keys start with http://, cache: or vary:
 
@@ -119,6 +115,9 @@ class ObjectApi:
             await self._read_elsewhere(exchange)
             return
         try:
+            if not await self._store.transfers.is_sound(found):
+                await self._read_elsewhere(exchange)
+                return
             if not self._holds_preconditions(exchange, found.etag):
                 return
             stored = StoredResponse.from_object(found)
@@ -222,7 +221,7 @@ class ObjectApi:
             return
         if not self._holds_preconditions(exchange, await self._find_etag_anywhere(exchange)):
             return
-        upload = Upload(self._store.slab, self._settings.object_bytes_max)
+        upload = Upload(self._store, self._settings.object_bytes_max)
         try:
             await upload.receive(exchange.read_body())
             await self._publish(exchange, upload)
@@ -273,7 +272,7 @@ class ObjectApi:
         # Before the fill begins: a purge means everything that was begun before it.
         if not await self._has_forgotten(exchange):
             return
-        fill = self._store.begin(key, head, upload.length)
+        fill = await self._store.make_room(key, head, upload.length)
         try:
             await upload.copy_into(fill)
             if self.group is None:
@@ -419,8 +418,9 @@ def _came_directly(exchange: ClientExchange) -> bool:
 class Upload:
     """A body received in full. `close` gives its space back; idempotent."""
 
-    def __init__(self, slab: Slab, bytes_max: int) -> None:
-        self._slab = slab
+    def __init__(self, store: ObjectStore, bytes_max: int) -> None:
+        self._slab = store.slab
+        self._transfers = store.transfers
         self._bytes_max = bytes_max
         self._hash = hashlib.sha256()
         self._memory = bytearray()
@@ -457,27 +457,19 @@ class Upload:
                 self._memory += data
                 continue
             if self._spool_fill is None:
-                self._spool_fill = self._begin_spool()
-                self._spool_fill.write(self._memory)
+                self._spool_fill = await self._transfers.begin(self._begin_spool)
+                await self._transfers.write(self._spool_fill, self._memory)
                 self._memory = bytearray()
-            self._spool_fill.write(data)
+            await self._transfers.write(self._spool_fill, data)
         if self._spool_fill is not None:
             self._spool = self._spool_fill.complete_unindexed()
 
     async def copy_into(self, fill: Fill) -> None:
         """Writes the body into a fill."""
         if self._spool is None:
-            fill.write(self._memory)
-            return
-        position = 0
-        turn_end = COPY_TURN_BYTES
-        while position < self.length:
-            with self._spool.chunk(position) as view:
-                fill.write(view)
-                position += len(view)
-            if position >= turn_end:
-                turn_end = position + COPY_TURN_BYTES
-                await asyncio.sleep(0)
+            await self._transfers.write(fill, self._memory)
+        else:
+            await self._transfers.copy(self._spool, 0, self.length, fill)
 
     def close(self) -> None:
         """Drops what was received."""
@@ -487,7 +479,7 @@ class Upload:
             self._spool_fill.abort()
         self._spool = self._spool_fill = None
 
-    def _begin_spool(self) -> Fill:
+    def _begin_spool(self, *, may_wait: bool) -> Fill:
         return self._slab.begin_fill(
             _SPOOL_KEY + b"%d" % id(self),
             status=200,
@@ -497,4 +489,5 @@ class Upload:
             body_length=None,
             born=0,
             expires=0,
+            may_wait=may_wait,
         )

@@ -78,13 +78,13 @@ class GroupFiles:
             meta=meta.to_bytes(),
         )
         try:
-            fill = self._store.begin(key_of(name), head, len(data))
+            fill = await self._store.make_room(key_of(name), head, len(data))
         except SlabError as error:
             _log.info("a file for other nodes finds no room", extra={"reason": error.message})
             return False
         try:
             for start in range(0, len(data), TURN_BYTES):
-                fill.write(data[start : start + TURN_BYTES])
+                await self._store.transfers.write(fill, data[start : start + TURN_BYTES])
                 await asyncio.sleep(0)
         except BaseException:
             fill.abort()

@@ -230,6 +230,7 @@ def _describe(key: bytes, pinned: Object) -> Holding | None:
     digest = hashlib.sha256()
     size = 0
     while len(view := pinned.chunk(size)) != 0:
+        pinned.load(size, len(view))  # as part of the cache's memory, and in one read
         digest.update(view)
         size += len(view)
     return Holding(key, digest.digest(), size, pinned.expires)

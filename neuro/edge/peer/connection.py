@@ -18,7 +18,9 @@ from neuro.edge.engine.facts import STRANGER
 from neuro.edge.origin import plain_heads
 from neuro.edge.peer.request import PeerRequest, QuestionError, parse_peer_request
 from neuro.edge.peer.wire import ANSWER, HEAD_BYTES_MAX, RULES, Answer, pack_entry
+from neuro.errors import ObjectCorrupt
 from neuro.http.fields import Fields
+from neuro.store.transfers import is_at_hand
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
     from neuro.edge.fetch.notices import FillNotices
     from neuro.http.fields import FieldLine
     from neuro.native import Object, RequestEvent, Slab
+    from neuro.store.transfers import Transfers
 
 _log = logging.getLogger("neuro.edge")
 
@@ -48,6 +51,8 @@ class PeerHost(Protocol):
 
     @property
     def slab(self) -> Slab: ...
+    @property
+    def transfers(self) -> Transfers: ...
     @property
     def notices(self) -> FillNotices: ...
     def wall_s(self) -> int: ...
@@ -260,7 +265,12 @@ class PeerConnection(asyncio.Protocol):
         length = pinned.body_length
         total = None if length is None else len(head) + length
         self._send_head(200, [], length=total, answer=Answer.ENTRY)
-        if length is None or length > PIECE_BYTES or pinned.state != "live":
+        if (
+            length is None
+            or length > PIECE_BYTES
+            or pinned.state != "live"
+            or not is_at_hand(pinned, 0, length)
+        ):
             self._send_body((head,))
             self._stream = self._loop.create_task(self._stream_body(pinned))
             return
@@ -282,6 +292,7 @@ class PeerConnection(asyncio.Protocol):
             while self._transport is not None:
                 while position < pinned.filled and self._transport is not None:
                     end = min(pinned.filled, position + PIECE_BYTES)
+                    await self._host.transfers.load(pinned, position, end - position)
                     self._send_body(tuple(_views(pinned, position, end)))
                     position = end
                     if self._is_paused:
@@ -296,7 +307,7 @@ class PeerConnection(asyncio.Protocol):
                     return
                 async with asyncio.timeout(FILL_SILENT_S):
                     await self._host.notices.wait(pinned.handle)
-        except TimeoutError:
+        except (TimeoutError, ObjectCorrupt):
             self.close()
             return
         finally:

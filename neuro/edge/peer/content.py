@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from neuro.edge.peer.sources import PeerSettings
     from neuro.edge.rules.limits import Limits
     from neuro.edge.site.handler import EdgeHandler
-    from neuro.native import Slab
+    from neuro.store import ObjectStore
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ class PeerContent:
         self,
         parts: PeerContentParts,
         *,
-        slab: Slab,
+        store: ObjectStore,
         notices: FillNotices,
         handler: EdgeHandler,
         clock: Clock,
@@ -76,7 +76,7 @@ class PeerContent:
             clock=clock,
         )
         self.server = PeerServer(
-            slab=slab,
+            store=store,
             notices=notices,
             handler=handler,
             clock=clock,

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from neuro.edge.engine.exchange import ClientExchange
     from neuro.edge.fetch.notices import FillNotices
     from neuro.edge.site.handler import EdgeHandler
-    from neuro.native import Slab
+    from neuro.store import ObjectStore
 
 _log = logging.getLogger("neuro.edge")
 
@@ -61,7 +61,7 @@ class PeerServer:
     def __init__(
         self,
         *,
-        slab: Slab,
+        store: ObjectStore,
         notices: FillNotices,
         handler: EdgeHandler,
         clock: Clock,
@@ -73,7 +73,8 @@ class PeerServer:
         """`identify` gives the node in the certificate of a connection, 0 where there are none, or
         raises QuestionError for one that is no member's; `position` the place in the log of purges
         up to which they are in force here."""
-        self.slab = slab
+        self.slab = store.slab
+        self.transfers = store.transfers
         self.notices = notices
         self.stats = PeerServerStats()
         self.node_of = identify

@@ -147,6 +147,9 @@ class SiteHandler:
             None when the request is answered; else it has waited for another one, and looks again.
         """
         found, plan = self._decide(exchange, request, is_last=is_last)
+        if found is not None and found.is_in_doubt:
+            await self._shelf.check(found)
+            found, plan = self._decide(exchange, request, is_last=is_last)
         try:
             source = await self._get(exchange, request, plan, found, waited_for, is_last)
             if isinstance(source, Waited):
@@ -344,7 +347,7 @@ class SiteHandler:
                 mark = self._shelf.purges.mark  # this answer is newer
                 await self._shelf.make_durable()
             if isinstance(after, StorePlan):
-                result = self._fetcher.keep(after, request, response, fields, found, mark)
+                result = await self._fetcher.keep(after, request, response, fields, found, mark)
                 if isinstance(result, Filling):
                     return result
             return Streaming(response, fields.without(b"content-length"), plan.reason)

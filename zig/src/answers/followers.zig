@@ -1,4 +1,4 @@
-//! Connections that wait for a fill: who is woken when one moves.
+//! Connections that wait for a fill, or for a page of the disk: who is woken when one moves.
 //!
 //! Owns: the parked connections of one thread, hashed by the handle they follow, and the handshake that
 //! loses no wake-up. Never: bytes, sockets, pins (the body's source holds one).
@@ -7,6 +7,7 @@ const std = @import("std");
 const Atomic = std.atomic.Value;
 const output = @import("../edge/output.zig");
 const Queue = @import("../bridge/queue.zig").Queue;
+const Slab = @import("../slab/slab.zig").Slab;
 const Worker = @import("../edge/worker.zig").Worker;
 const Connection = @import("../edge/connection.zig").Connection;
 
@@ -32,17 +33,16 @@ pub const Followers = struct {
     }
 
     /// Parks the connection until its fill moves. False: it has moved already, nothing was parked.
-    pub fn park(self: *Followers, connection: *Connection) bool {
+    pub fn park(self: *Followers, slab: *Slab, connection: *Connection) bool {
         std.debug.assert(!connection.is_following);
-        const bucket = &self.buckets[bucketOf(connection.source.handle)];
+        const bucket = &self.buckets[bucketOf(connection.source.followed())];
         connection.is_following = true;
         connection.previous = null;
         connection.next = bucket.*;
         if (bucket.*) |first| first.previous = connection;
         bucket.* = connection;
         _ = self.count.fetchAdd(1, .seq_cst);
-        const object = connection.source.object.?;
-        const is_moved = object.state() != .filling or object.followable() > connection.source.position;
+        const is_moved = connection.source.hasMoved(slab);
         if (is_moved) self.remove(connection);
         return !is_moved;
     }
@@ -54,7 +54,7 @@ pub const Followers = struct {
         if (connection.next) |next| next.previous = connection.previous;
         if (connection.previous) |previous| {
             previous.next = connection.next;
-        } else self.buckets[bucketOf(connection.source.handle)] = connection.next;
+        } else self.buckets[bucketOf(connection.source.followed())] = connection.next;
         connection.next = null;
         connection.previous = null;
         _ = self.count.fetchSub(1, .seq_cst);

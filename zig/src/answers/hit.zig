@@ -8,6 +8,7 @@
 const std = @import("std");
 const types = @import("../edge/types.zig");
 const object_of = @import("../slab/object.zig");
+const bodies = @import("../slab/bodies.zig");
 const request_of = @import("../http/request.zig");
 const client_of = @import("../edge/client.zig");
 const conditional = @import("../http/conditional.zig");
@@ -254,7 +255,9 @@ fn writeHitHead(
 
 fn sendHitBody(worker: *Worker, connection: *Connection, object: *Object, access: *types.Access, first: u64, end: u64) void {
     // A stream's bytes are asked for when it is their turn.
-    if (end - first <= copied_body_bytes_max and (connection.parent == null or end == first)) {
+    const is_short = end - first <= copied_body_bytes_max and (connection.parent == null or end == first);
+    if (is_short and bodies.findAbsent(worker.slab, object, first, end) == null) {
+        bodies.noteUse(worker.slab, object, first, end, false);
         var at = first;
         while (at < end) {
             const chunk = worker.slab.chunkAt(object, at);

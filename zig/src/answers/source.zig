@@ -3,14 +3,19 @@
 //! Owns: the position in the body, the framing (plain or chunked) and the pin of a body in flight.
 //! Never: sockets. It only names the next bytes and is told how many the kernel took. Bytes of an object
 //! are sent by copying calls (sendmsg), never by sendfile: queued page references would be read after
-//! the slot has a new owner.
+//! the slot has a new owner. Only bytes that are in memory are named; the others are asked for, and waited for
+//! as those of a fill are.
 
 const std = @import("std");
 const sys = @import("../edge/sys.zig");
 const types = @import("../edge/types.zig");
 const slab_of = @import("../slab/slab.zig");
+const bodies = @import("../slab/bodies.zig");
+const quarantine = @import("../arena/quarantine.zig");
 const eviction = @import("../eviction/eviction.zig");
 const Command = @import("../bridge/command.zig").Command;
+const ReadAhead = @import("read_ahead.zig").ReadAhead;
+const Span = @import("../disk/granules.zig").Span;
 const Slab = slab_of.Slab;
 const Object = slab_of.Object;
 
@@ -68,6 +73,9 @@ pub const Source = struct {
     is_finished: bool = false,
     /// Stream: `handle` names a fill whose next bytes are due, from `position` on.
     is_waiting: bool = false,
+    read_ahead: ReadAhead = .{},
+    /// The granule that has to come from the disk before more can be named; none: an empty mask.
+    awaited: Span = .{ .page = 0, .mask = 0 },
 
     pub fn frameRest(self: *const Source) []const u8 {
         return self.frame[self.frame_at..self.frame_end];
@@ -84,6 +92,8 @@ pub const Source = struct {
 
     /// Names the next bytes of the body, at most about `budget`, without taking them.
     pub fn gather(self: *Source, slab: *Slab, vectors: *Vectors, budget: usize) State {
+        self.awaited.mask = 0;
+        if (self.read_ahead.isDue()) self.askAhead(slab);
         return switch (self.kind) {
             .none => .finished,
             .object => self.gatherObject(slab, vectors, budget),
@@ -100,18 +110,70 @@ pub const Source = struct {
             }
         }
         vectors.add(self.frameRest());
-        var at = self.position;
         var left = budget;
-        while (at < self.run_end and left > 0 and !vectors.isFull()) {
+        const state = self.gatherBody(slab, object, self.position, self.run_end, vectors, &left);
+        if (state != .finished) return state;
+        return if (self.is_ended and self.frameRest().len == 0) .finished else .more;
+    }
+
+    /// Names bytes of a body that are filled; finished: all from `first` up to `end`.
+    fn gatherBody(self: *Source, slab: *Slab, object: *Object, first: u64, end: u64, vectors: *Vectors, left: *usize) State {
+        if (first == end) return .finished;
+        if (object.isUnverified() or object.isDamaged()) switch (quarantine.judge(slab, object, 0)) {
+            .servable => {},
+            .refused => return .failed,
+            .in_doubt => {
+                bodies.ask(slab, object, 0, object.filled());
+                return self.wait(slab, object, bodies.findAbsent(slab, object, 0, object.filled()) orelse first);
+            },
+        };
+        const wanted = @min(end, first +| left.*);
+        const ready = bodies.findAbsent(slab, object, first, wanted) orelse wanted;
+        // What can be sent goes first: the client may not even take that.
+        if (ready == first and wanted != first and vectors.count == 0) return self.wait(slab, object, first);
+        var at = first;
+        while (at < ready and !vectors.isFull()) {
             const chunk = slab.chunkAt(object, at);
-            const count: usize = @intCast(@min(chunk.len, self.run_end - at, left));
+            const count: usize = @intCast(@min(chunk.len, ready - at));
             if (count == 0) return .failed;
             vectors.add(chunk[0..count]);
             at += count;
-            left -= count;
+            left.* -= count;
         }
-        if (self.is_ended and self.frameRest().len == 0) return .finished;
-        return .more;
+        bodies.noteUse(slab, object, first, at, self.read_ahead.isOpen());
+        return if (at == end) .finished else .more;
+    }
+
+    /// Nothing can be sent before this byte of the body has come from the disk.
+    fn wait(self: *Source, slab: *Slab, object: *Object, at: u64) State {
+        const residency = &slab.arena.residency;
+        const byte = slab.chunkAt(object, at)[0..1];
+        const granule = residency.spanOf(byte);
+        if (residency.isUnreadable(granule)) {
+            object.markDamaged();
+            return .failed;
+        }
+        self.read_ahead.stall(residency.isWanted(granule), residency.bytesMax());
+        if (self.read_ahead.isDue()) self.askAhead(slab);
+        residency.ask(byte);
+        self.awaited = granule;
+        return .starved;
+    }
+
+    /// Asks for the next bytes of the answer, a window's worth of them.
+    fn askAhead(self: *Source, slab: *Slab) void {
+        var left: u64 = self.read_ahead.window_bytes;
+        self.read_ahead.left_bytes = self.read_ahead.window_bytes;
+        if (self.kind == .object) return bodies.ask(slab, self.object.?, self.position, @min(self.end, self.position + left));
+        var item = self.first;
+        while (item) |command| : (item = command.following) {
+            const count = @min(left, command.length - command.taken);
+            const first = command.offset + command.taken;
+            if (command.object) |object| bodies.ask(slab, object, first, first + count);
+            left -= count;
+            if (left == 0) return;
+        }
+        self.read_ahead.left_bytes -= @intCast(left);
     }
 
     /// Opens the next run of readable bytes, or finds that there is none yet, or none any more.
@@ -172,16 +234,10 @@ pub const Source = struct {
         if (state == .free) return .failed;
         const end = command.offset + command.length;
         const readable = @min(object.filled(), end);
-        var at = command.offset + command.taken;
-        while (at < readable) {
-            if (left.* == 0 or vectors.isFull()) return .more;
-            const chunk = slab.chunkAt(object, at);
-            const count: usize = @intCast(@min(chunk.len, readable - at, left.*));
-            if (count == 0) return .failed;
-            vectors.add(chunk[0..count]);
-            at += count;
-            left.* -= count;
-        }
+        const first = command.offset + command.taken;
+        const at = @max(first, readable);
+        const gathered = self.gatherBody(slab, object, first, at, vectors, left);
+        if (gathered != .finished) return gathered;
         if (at == end) return .finished;
         if (state != .filling) return .failed;
         if (vectors.count > 0) return .more;
@@ -192,14 +248,26 @@ pub const Source = struct {
         return .starved;
     }
 
-    /// Whether the next bytes are those of a fill.
+    /// Of one that starves: whether the next bytes are those of a fill or of the disk, and not Python's.
     pub fn isFollowing(self: *const Source) bool {
-        return self.kind == .object or self.is_waiting;
+        return self.kind == .object or self.is_waiting or self.awaited.mask != 0;
+    }
+
+    /// Of one that follows: what it is woken by, the number of a page or the handle of a fill.
+    pub fn followed(self: *const Source) u64 {
+        return if (self.awaited.mask != 0) self.awaited.page else self.handle;
+    }
+
+    /// Of one that follows: whether something has happened since it was found to starve.
+    pub fn hasMoved(self: *const Source, slab: *Slab) bool {
+        if (self.awaited.mask != 0) return !slab.arena.residency.isWanted(self.awaited);
+        return self.object.?.state() != .filling or self.object.?.followable() > self.position;
     }
 
     /// The kernel took `count` of the bytes that gather named.
     pub fn advance(self: *Source, slab: *Slab, count: usize) void {
         var left = count;
+        self.read_ahead.advance(count);
         if (self.kind == .object) {
             left -= self.advanceFrame(left);
             self.position += left;

@@ -9,6 +9,8 @@ const memory = @import("../memory.zig");
 const size_class = @import("size_class.zig");
 const journal = @import("journal.zig");
 const superblock = @import("superblock.zig");
+const Span = @import("../disk/granules.zig").Span;
+const Residency = @import("../disk/residency.zig").Residency;
 const c = std.c;
 
 pub const page_bytes = size_class.page_bytes;
@@ -23,6 +25,8 @@ pub const Arena = struct {
     block: superblock.Superblock,
     /// What the file was when it was opened.
     previous: superblock.Previous,
+    /// Set up by `manageMemory`.
+    residency: Residency = .{},
 
     pub const OpenError = memory.Error || error{System};
 
@@ -102,7 +106,17 @@ pub const Arena = struct {
         return error.System;
     }
 
+    /// For an arena with a file, which must not move afterwards: so many of its bytes may be in memory; 0: all.
+    pub fn manageMemory(self: *Arena, failpoint: *memory.Failpoint, path: [*:0]const u8, memory_bytes: u64, errno: *i32) OpenError!void {
+        const descriptor = c.open(path, .{ .ACCMODE = .RDWR, .CLOEXEC = true });
+        if (descriptor < 0) return fail(errno);
+        try self.residency.init(failpoint, .{ .descriptor = descriptor, .bytes = self.bytes }, memory_bytes);
+        if (!self.residency.hold(self.pageBytes(0))) return fail(errno);
+        self.residency.loaders.start(&self.residency) catch return error.NoMemory;
+    }
+
     pub fn close(self: *Arena) void {
+        self.residency.deinit();
         memory.unmap(self.bytes);
         if (self.file >= 0) _ = c.close(self.file);
     }
@@ -136,9 +150,27 @@ pub const Arena = struct {
         return @intCast(self.bytes.len / page_bytes);
     }
 
+    pub fn pageBytes(self: *const Arena, page: u32) []u8 {
+        return self.bytes[@as(usize, page) * page_bytes ..][0..page_bytes];
+    }
+
+    /// Heads stay in memory, so they may have half of it where it is scarce.
+    pub fn headPagesMax(self: *const Arena) u32 {
+        return if (self.residency.is_scarce) @intCast(self.residency.bytesMax() / page_bytes / 2) else self.pageCount();
+    }
+
+    /// `soil` for all that is in memory: of the rest there is nothing to write.
+    pub fn soilPresent(self: *Arena) void {
+        for (0..self.pageCount()) |page| {
+            var present: Span = .{ .page = @intCast(page), .mask = self.residency.file.present(@intCast(page)) };
+            while (present.takeRun()) |run| soil(self.bytes[run.offset..][0..run.length]);
+        }
+    }
+
     /// Written beside each change of a page's class, so that an attach can find the headers.
     pub fn recordClass(self: *Arena, page: u32, class: u8) void {
         self.bytes[class_map_offset + page] = class +% 1;
+        if (class == size_class.none) self.residency.letGo(self.pageBytes(page));
     }
 
     /// What recordClass has written; size_class.none for anything that is no class.

@@ -16,11 +16,12 @@ const object_module = @import("../slab/object.zig");
 const pages_module = @import("pages.zig");
 const quarantine = @import("quarantine.zig");
 const catalog = @import("../slab/catalog.zig");
-const keeper = @import("keeper.zig");
 const reopen = @import("reopen.zig");
 const seal = @import("../slab/seal.zig");
 const space = @import("space.zig");
 const superblock = @import("superblock.zig");
+const threads = @import("../threads.zig");
+const Arena = @import("arena.zig").Arena;
 const Slab = @import("../slab/slab.zig").Slab;
 const Object = object_module.Object;
 const TableHeader = object_module.TableHeader;
@@ -68,11 +69,12 @@ pub fn prepare(slab: *Slab, failpoint: *memory.Failpoint) memory.Error!void {
     const self = &slab.attach;
     self.claimed = try memory.Table(u64).init(failpoint, slab.arena.pageCount());
     self.classes = try memory.Table(u8).init(failpoint, slab.arena.pageCount());
+    forgetSurplusHeads(&slab.arena);
     for (self.classes.items, 0..) |*class, index| class.* = slab.arena.recordedClass(@intCast(index));
     self.is_suspect = slab.arena.previous == .crashed;
     self.is_scanning = true;
     self.is_done.store(false, .release);
-    self.started_us = nowUs();
+    self.started_us = threads.nowUs();
     reopen.prepare(&slab.pages);
     var slots: u64 = 0;
     for (self.classes.items[1..]) |class| {
@@ -81,17 +83,30 @@ pub fn prepare(slab: *Slab, failpoint: *memory.Failpoint) memory.Error!void {
     try slab.index.reserve(failpoint, slots);
 }
 
+/// The earlier process may have had more memory. The pages of the largest slots go: they have the fewest objects.
+fn forgetSurplusHeads(arena: *Arena) void {
+    if (!arena.residency.is_scarce) return;
+    var left = arena.headPagesMax();
+    for (0..size_class.head_count) |class| for (1..arena.pageCount()) |page| {
+        if (arena.recordedClass(@intCast(page)) != class) continue;
+        if (left == 0) arena.recordClass(@intCast(page), size_class.none) else left -= 1;
+    };
+}
+
 /// Reads all pages, with helpers where there are CPUs for them. Returns early when the slab is closed.
 pub fn run(slab: *Slab) void {
     const self = &slab.attach;
     slab.arena.block.attempts +|= 1;
     slab.arena.heartbeat(slab.generation.load(.monotonic));
+    for (self.classes.items, 0..) |class, page| {
+        if (class != size_class.none and !self.stop.load(.acquire)) slab.arena.residency.adopt(@intCast(page));
+    }
     var helpers: [helpers_max]?std.Thread = @splat(null);
     const cpu_count = std.Thread.getCpuCount() catch 1;
     const pages = slab.arena.pageCount();
     const wanted = @min(helpers_max, @min(cpu_count -| 1, pages / 64));
     for (helpers[0..wanted]) |*helper| {
-        helper.* = std.Thread.spawn(.{ .stack_size = keeper.stack_bytes }, readPages, .{slab}) catch null;
+        helper.* = threads.spawn(readPages, .{slab}) catch null;
     }
     readPages(slab);
     for (helpers) |helper| if (helper) |thread| thread.join();
@@ -104,7 +119,7 @@ pub fn run(slab: *Slab) void {
     // Pages that nothing claimed join the pool: the first turn retires them, the second one's epochs end their grace.
     for (0..2) |_| _ = space.reclaim(slab, 0);
     slab.unlock();
-    self.duration_us.store(nowUs() - self.started_us, .release);
+    self.duration_us.store(threads.nowUs() - self.started_us, .release);
     self.is_done.store(true, .release);
 }
 
@@ -115,7 +130,8 @@ fn readPages(slab: *Slab) void {
         const index = self.next_page.fetchAdd(1, .monotonic);
         if (index >= count) return;
         const class = self.classes.items[index];
-        if (class < size_class.head_count) readPage(slab, index, class);
+        // One that the disk cannot read stays without a class, and out of the pool.
+        if (class < size_class.head_count and slab.arena.residency.hold(slab.arena.pageBytes(index))) readPage(slab, index, class);
     }
 }
 
@@ -221,6 +237,8 @@ fn claimAll(slab: *Slab, object: *Object) bool {
         for (extents) |extent| unclaim(slab, extent.ref);
         return false;
     }
+    table = first;
+    while (table != 0) : (table = previousOf(slab, table)) slab.arena.residency.markHeld(space.bytesOf(slab, table));
     return true;
 }
 
@@ -250,15 +268,6 @@ fn unclaim(slab: *Slab, ref: u32) void {
     place.word.* &= ~place.mask;
     space.ownerOf(slab, ref).store(0, .release);
 }
-
-pub fn nowUs() u64 {
-    var now: std.c.timespec = undefined;
-    _ = clock_gettime(clock_monotonic, &now);
-    return @as(u64, @intCast(now.sec)) * 1_000_000 + @as(u64, @intCast(now.nsec)) / 1000;
-}
-
-const clock_monotonic = 1;
-extern "c" fn clock_gettime(clock: c_int, out: *std.c.timespec) c_int;
 
 comptime {
     std.debug.assert(size_class.granules_per_page <= 64);

@@ -1,27 +1,28 @@
 //! The keeper: one thread that looks after an arena file.
 //!
 //! Owns: the thread and its order of work: read the earlier arena, then in turns flush removals that nobody
-//! waits for, sync the arena when a half of the journal is full, write the heartbeat, check bodies. Never:
-//! serves. An arena without a file has a keeper only when it is to be scrubbed.
+//! waits for, sync the arena when a half of the journal is full, write the heartbeat, see what is still in memory,
+//! make room ahead, check bodies. Never: serves. An arena without a file has a keeper only when it is to be scrubbed.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const arena = @import("arena.zig");
 const attach = @import("attach.zig");
 const catalog = @import("../slab/catalog.zig");
 const quarantine = @import("quarantine.zig");
+const size_class = @import("size_class.zig");
+const space = @import("space.zig");
+const threads = @import("../threads.zig");
 const steady = @import("../steady.zig");
 const sys = @import("../edge/sys.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 
-/// Of each background thread. Static thread-local data of the whole process comes out of it.
-pub const stack_bytes = 1 << 20;
 const turn_ns = 25 * std.time.ns_per_ms;
 /// Removals that nobody waits for (an object replaced by a fill) are durable after so long.
 const flush_interval_us = 200_000;
 const heartbeat_interval_us = 1_000_000;
 /// The clock is written now and then even when nothing changes, so that its going back is noticed.
 const heartbeat_idle_us = 60_000_000;
+const audit_interval_us = 200_000;
 const recovery_interval_us = 5_000_000;
 /// After a start bodies are checked this much faster than the scrubber's rate, but at least at
 /// `sweep_bytes_min` a second.
@@ -42,6 +43,9 @@ pub const Keeper = struct {
     allowance: i64 = 0,
     last_us: u64 = 0,
     flushed_us: u64 = 0,
+    audited_us: u64 = 0,
+    /// Slots of each class that threads which may not wait have asked for since room was last made for them.
+    taken: [size_class.count]Atomic(u32) = @splat(.init(0)),
     /// When the disk was last asked again after a failure.
     recovered_us: u64 = 0,
     beat_us: u64 = 0,
@@ -57,7 +61,7 @@ pub const Keeper = struct {
 pub fn start(slab: *Slab) error{System}!void {
     const self = &slab.keeper;
     if (!slab.arena.isFile() and self.scrub_bytes_per_s == 0) return;
-    self.thread = std.Thread.spawn(.{ .stack_size = stack_bytes }, run, .{slab}) catch return error.System;
+    self.thread = threads.spawn(run, .{slab}) catch return error.System;
 }
 
 /// After a stop that came too early.
@@ -65,7 +69,7 @@ pub fn resumeWork(slab: *Slab) void {
     slab.attach.stop.store(false, .release);
     slab.keeper.stop.store(false, .release);
     if (!slab.arena.isFile() and slab.keeper.scrub_bytes_per_s == 0) return;
-    slab.keeper.thread = std.Thread.spawn(.{ .stack_size = stack_bytes }, run, .{slab}) catch null;
+    slab.keeper.thread = threads.spawn(run, .{slab}) catch null;
 }
 
 /// Ends the thread, and the scan if it still runs.
@@ -77,15 +81,16 @@ pub fn stop(slab: *Slab) void {
 }
 
 fn run(slab: *Slab) void {
-    sys.blockSignals();
+    threads.begin("nc-keeper");
     const self = &slab.keeper;
     if (!slab.attach.is_done.load(.acquire)) attach.run(slab);
     if (self.stop.load(.acquire)) return;
     if (slab.arena.isFile()) finishAttach(slab);
-    self.last_us = attach.nowUs();
+    self.last_us = threads.nowUs();
     while (!self.stop.load(.acquire)) {
-        const now_us = attach.nowUs();
+        const now_us = threads.nowUs();
         if (slab.arena.isFile()) keepFile(slab, now_us);
+        space.makeRoomAhead(slab);
         scrub(slab, now_us, now_us - self.last_us);
         self.last_us = now_us;
         const nap: std.c.timespec = .{ .sec = 0, .nsec = turn_ns };
@@ -105,9 +110,14 @@ fn finishAttach(slab: *Slab) void {
 fn keepFile(slab: *Slab, now_us: u64) void {
     const self = &slab.keeper;
     steady.note(sys.wallMicroseconds(), sys.bootMicroseconds());
+    if (now_us - self.audited_us >= audit_interval_us) {
+        slab.arena.residency.audit();
+        self.audited_us = now_us;
+    }
+    if (slab.arena.residency.has_failed.load(.acquire)) slab.journal.has_failed.store(true, .release);
     if (slab.journal.has_failed.load(.acquire) and now_us - self.recovered_us >= recovery_interval_us) {
         recover(slab);
-        self.recovered_us = attach.nowUs();
+        self.recovered_us = threads.nowUs();
     }
     if (now_us - self.flushed_us >= flush_interval_us and slab.journal.hasUnsynced()) {
         slab.journal.flush() catch {
@@ -133,8 +143,9 @@ fn keepFile(slab: *Slab, now_us: u64) void {
 fn recover(slab: *Slab) void {
     slab.journal.rewrite() catch return; // the small part first: a disk that is still full says so here
     const appended = slab.journal.appended.load(.acquire);
-    arena.soil(slab.arena.bytes);
+    slab.arena.soilPresent();
     slab.arena.sync() catch return;
+    slab.arena.residency.has_failed.store(false, .release);
     slab.journal.trust(appended);
 }
 
@@ -172,10 +183,17 @@ fn scrub(slab: *Slab, now_us: u64, elapsed_us: u64) void {
             _ = self.passes.fetchAdd(1, .monotonic);
             return;
         };
+        defer slab.unpin(object);
+        // To read all of a large disk at the start would take it from the clients for an hour. Short bodies are checked
+        // by whoever asks for them, and the scrubber comes to the rest.
+        const is_urgent = object.isUnverified() and !quarantine.isShort(object);
+        if (self.is_sweeping and slab.arena.residency.is_scarce and !is_urgent) {
+            self.allowance -= @intCast(object.headLength());
+            continue;
+        }
         const length = object.bodyLength() + object.headLength();
         slab.counters.bytes_scrubbed.add(length);
         self.allowance -= @intCast(@min(length, slab.arena.bytes.len));
         _ = quarantine.verifyWhole(slab, object);
-        slab.unpin(object);
     }
 }

@@ -13,18 +13,45 @@ const fullWord = pages_module.fullWord;
 const refOf = pages_module.refOf;
 const none = pages_module.none;
 
-/// Locked. A slot from any page of the class, else from a page of the pool.
+/// Locked. A slot from any page of the class, else from a page of the pool: for heads only one that is in memory.
 pub fn take(self: *Pages, class: u8) ?u32 {
     if (self.tryTake(class)) |ref| return ref;
-    const count = self.pool_count.load(.monotonic);
-    if (count == 0) return null;
-    self.pool_count.store(count - 1, .monotonic);
-    const index = self.pool.items[count - 1];
+    const index = takeFromPool(self, class) orelse return null;
+    if (size_class.isHead(class) and !self.arena.residency.tryHold(self.arena.pageBytes(index))) {
+        giveToPool(self, index);
+        return null;
+    }
     assign(self, index, class);
     const bin = &self.bins[pages_module.threadNumber() & self.shard_mask][class];
     const previous = bin.current.swap(index, .seq_cst);
     if (previous != none) self.unplace(previous, class);
     return refOf(index, class, 0);
+}
+
+/// Locked. The page that the class would get next; null: there is none, or it may have no more.
+pub fn takeFromPool(self: *Pages, class: u8) ?u32 {
+    const count = self.pool_count.load(.monotonic);
+    if (count == 0 or isAtBound(self, class)) return null;
+    self.pool_count.store(count - 1, .monotonic);
+    return self.pool.items[count - 1];
+}
+
+/// Locked.
+pub fn giveToPool(self: *Pages, index: u32) void {
+    const count = self.pool_count.load(.monotonic);
+    self.pool.items[count] = index;
+    self.pool_count.store(count + 1, .monotonic);
+}
+
+/// Whether this is a class of heads, and those have all the memory that they may have.
+pub fn isAtBound(self: *const Pages, class: u8) bool {
+    return self.arena.residency.is_scarce and size_class.isHead(class) and headPageCount(self) >= self.arena.headPagesMax();
+}
+
+pub fn headPageCount(self: *const Pages) u32 {
+    var count: u32 = 0;
+    for (self.page_counts[0..size_class.head_count]) |*pages| count += pages.load(.monotonic);
+    return count;
 }
 
 /// The page's slots are free, but for the first, which is the caller's.
@@ -173,9 +200,7 @@ pub fn reclaim(self: *Pages, epoch: u64) void {
     while (self.retired_first != none) {
         const page = &self.table.items[self.retired_first];
         if (page.retired_at + 2 > epoch) return;
-        const count = self.pool_count.load(.monotonic);
-        self.pool.items[count] = self.retired_first;
-        self.pool_count.store(count + 1, .monotonic);
+        giveToPool(self, self.retired_first);
         self.retired_first = page.next_idle;
         if (page.next_idle == none) self.retired_last = none;
     }

@@ -71,7 +71,7 @@ fn coldest(slab: *Slab, taker: u8, tried: u64) ?u8 {
     for (0..size_class.count) |at| {
         const class: u8 = @intCast(at);
         const pages = slab.pages.page_counts[class].load(.monotonic);
-        if (class == taker or pages == 0 or tried >> @intCast(class) & 1 != 0) continue;
+        if (!mayGive(slab, class, taker) or pages == 0 or tried >> @intCast(class) & 1 != 0) continue;
         const value = turnover(slab, class, pages - 1);
         if (best == null or value < best_turnover or (value == best_turnover and pages > best_pages)) {
             best = class;
@@ -80,6 +80,13 @@ fn coldest(slab: *Slab, taker: u8, tried: u64) ?u8 {
         }
     }
     return best;
+}
+
+/// Where memory is scarce a page of heads is worth far more than one of the disk, and there are only so many of them.
+fn mayGive(slab: *const Slab, donor: u8, taker: u8) bool {
+    if (donor == taker) return false;
+    if (!slab.arena.residency.is_scarce) return true;
+    return if (size_class.isHead(donor)) size_class.isHead(taker) else !slab.pages.isAtBound(taker);
 }
 
 /// Locked. Starts to empty a page of another class; its slots come by reclaim.
@@ -97,7 +104,7 @@ pub fn movePage(slab: *Slab, taker: u8, is_forced: bool) bool {
     for (0..@min(pages_scanned_max, total)) |_| {
         slab.pressure.page_cursor = (slab.pressure.page_cursor + 1) % total;
         const class = slab.pages.table.items[slab.pressure.page_cursor].class.load(.monotonic);
-        if (class == size_class.none or class == taker) continue;
+        if (class == size_class.none or !mayGive(slab, class, taker)) continue;
         if (relocation.begin(slab, slab.pressure.page_cursor)) return countMove(slab);
     }
     return false;

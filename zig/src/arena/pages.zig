@@ -331,6 +331,10 @@ pub const Pages = struct {
 
     // Under the lock: see page_life.zig.
     pub const take = life.take;
+    pub const takeFromPool = life.takeFromPool;
+    pub const giveToPool = life.giveToPool;
+    pub const isAtBound = life.isAtBound;
+    pub const headPageCount = life.headPageCount;
     pub const beginDrain = life.beginDrain;
     pub const cancelDrain = life.cancelDrain;
     pub const retireIdle = life.retireIdle;

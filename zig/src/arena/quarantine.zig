@@ -5,6 +5,7 @@
 //! next start, up to a bound: memory or a disk that has lost a bit may lose the next one too.
 
 const std = @import("std");
+const bodies = @import("../slab/bodies.zig");
 const catalog = @import("../slab/catalog.zig");
 const object_module = @import("../slab/object.zig");
 const seal = @import("../slab/seal.zig");
@@ -26,27 +27,40 @@ pub fn isShort(object: *const Object) bool {
     return object.bodyLength() <= inline_bytes_max;
 }
 
-/// For each hit; lock-free. `turn` counts hits. False: Python is to ask, and whoever acquires a damaged object
-/// expels it.
-pub fn isServable(slab: *Slab, object: *Object, turn: u64) bool {
+pub const Verdict = enum {
+    servable,
+    /// It is to be checked before it is served, and has to come from the disk for that.
+    in_doubt,
+    /// Damaged, or too long to be checked here for the first time.
+    refused,
+};
+
+/// For each hit; lock-free, and it waits for no disk. `turn` counts hits. Whoever acquires a damaged object expels it.
+pub fn judge(slab: *Slab, object: *Object, turn: u64) Verdict {
     const length = object.bodyLength();
     const marks = object.marks.load(.monotonic);
-    if (marks & object_module.mark_damaged != 0) return false;
+    if (marks & object_module.mark_damaged != 0) return .refused;
     const is_unverified = marks & object_module.mark_unverified != 0;
-    if (!isShort(object)) return !is_unverified;
-    if (!is_unverified and length > always_bytes_max and turn % turn_count != 0) return true;
+    if (!isShort(object)) return if (is_unverified) .refused else .servable;
+    if (!is_unverified and length > always_bytes_max and turn % turn_count != 0) return .servable;
+    if (object.hasExtents() and !bodies.isInMemory(slab, object)) return if (is_unverified) .in_doubt else .servable;
     if (!seal.isBodyWhole(slab, object)) {
-        _ = object.marks.fetchOr(object_module.mark_damaged, .monotonic);
-        return false;
+        object.markDamaged();
+        return .refused;
     }
     if (is_unverified) clearDoubt(slab, object);
-    return true;
+    return .servable;
 }
 
-/// The caller has it pinned. False: damaged, or too long to be checked here for the first time.
+/// False: Python is to ask.
+pub fn isServable(slab: *Slab, object: *Object, turn: u64) bool {
+    return judge(slab, object, turn) == .servable;
+}
+
+/// The caller has it pinned. One that is in doubt is admitted: whoever reads it checks it first.
 pub fn admit(slab: *Slab, object: *Object) bool {
-    if (isServable(slab, object, slab.counters.lookups.get())) return true;
-    if (object.marks.load(.monotonic) & object_module.mark_damaged != 0) _ = verify(slab, object);
+    if (judge(slab, object, slab.counters.lookups.get()) != .refused) return true;
+    if (object.isDamaged()) expelBody(slab, object);
     return false;
 }
 
@@ -76,7 +90,8 @@ pub fn verifyWhole(slab: *Slab, object: *Object) bool {
 }
 
 /// The header is whole, so the object can leave in the usual way.
-fn expelBody(slab: *Slab, object: *Object) void {
+pub fn expelBody(slab: *Slab, object: *Object) void {
+    object.markDamaged();
     slab.lock();
     defer slab.unlock();
     if (!object.isIndexed()) return;

@@ -19,6 +19,7 @@
 //! over, and holds a pin of its own until the old head has lost its last reader.
 
 const std = @import("std");
+const bodies = @import("../slab/bodies.zig");
 const catalog = @import("../slab/catalog.zig");
 const changes = @import("../slab/changes.zig");
 const object_module = @import("../slab/object.zig");
@@ -86,8 +87,10 @@ fn mayLeave(object: *Object) bool {
     return (state == .live or state == .dead) and object.pins.load(.acquire) == 0;
 }
 
-/// While an earlier arena is being read, or a purge walks the slots, what moved could be missed.
+/// While an earlier arena is being read, or a purge walks the slots, what moved could be missed. Extents on a disk
+/// are not worth reading and writing for it, least of all under the lock.
 fn mayCopy(slab: *const Slab) bool {
+    if (slab.arena.residency.is_scarce and !size_class.isHead(slab.mover.class)) return false;
     return !slab.attach.is_scanning and slab.mover.walks == 0;
 }
 
@@ -224,6 +227,17 @@ const Slots = struct {
         return null;
     }
 
+    /// Whether the copy waits for no disk; its table is held from then on.
+    fn areInMemory(self: *const Slots, slab: *Slab, object: *Object) bool {
+        const residency = &slab.arena.residency;
+        for (self.extents[0..self.extent_count]) |ref| {
+            const bytes = space.bytesOf(slab, ref);
+            if (residency.readyLength(bytes) < bytes.len) return false;
+        }
+        if (self.extent_count != 0 and !bodies.isInMemory(slab, object)) return false;
+        return self.table == 0 or residency.tryHold(space.bytesOf(slab, self.table));
+    }
+
     fn giveBack(self: *const Slots, slab: *Slab) ?Slots {
         slab.pages.give(self.head);
         if (self.table != 0) slab.pages.give(self.table);
@@ -243,6 +257,10 @@ fn relocate(slab: *Slab, object: *Object) Outcome {
     }
     const word = slab.index.findRef(object.hash, slab.refOf(object)) orelse return .impossible;
     const slots = Slots.take(slab, object) orelse return .no_room;
+    if (!slots.areInMemory(slab, object)) {
+        _ = slots.giveBack(slab);
+        return .impossible;
+    }
     const copy = copyHead(slab, object, slots.head);
     if (object.hasExtents()) copyExtents(slab, object, copy, &slots);
     copy.openPinned();

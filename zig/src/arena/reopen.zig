@@ -40,9 +40,7 @@ pub fn adopt(pages: *Pages, index: u32, class: u8, taken: []const u64) void {
 /// Locked. A head page in which nothing was found joins the pool.
 pub fn adoptEmpty(pages: *Pages, index: u32) void {
     pages.arena.recordClass(index, size_class.none);
-    const count = pages.pool_count.load(.monotonic);
-    pages.pool.items[count] = index;
-    pages.pool_count.store(count + 1, .monotonic);
+    pages.giveToPool(index);
 }
 
 /// Locked. All objects are known: what none has claimed of a page of extents is free. A page that was claimed

@@ -4,6 +4,9 @@
 //! pin holds, and eviction. Never: blocks a reader, or decides which page changes its class (page_move.zig).
 //! Everything is bounded: steps of a hand, waits for readers; past the bounds the answer is error.NoSpace.
 //! Everything that says "locked" is called under the slab's lock.
+//!
+//! A thread that serves never waits here. The keeper makes room ahead, by what fills have taken of late; where that
+//! was too little the answer is error.WouldWait, and the call is made again on a thread that has time.
 
 const std = @import("std");
 const size_class = @import("size_class.zig");
@@ -22,6 +25,14 @@ const nap_ns = 100_000;
 /// Reclaims that a page takes from its last eviction to the pool, where no reader delays it: its victims, the
 /// copies of its other objects, the page itself.
 const reclaims_per_move = 3;
+
+/// Of the slots of a class, this part is freed ahead at most, and so many.
+const ahead_share = 64;
+const ahead_max = 256;
+
+/// Whether the calling thread may wait: for readers to leave, or for the disk.
+pub const Patience = enum { none, waits };
+pub const Error = error{ NoSpace, WouldWait };
 
 /// First in, first out, linked through the headers.
 const Line = struct {
@@ -114,8 +125,14 @@ fn giveExtentOf(slab: *Slab, owner: u32, ref: u32) void {
 }
 
 pub fn giveExtent(slab: *Slab, ref: u32) void {
+    slab.arena.residency.letGo(bytesOf(slab, ref));
     ownerOf(slab, ref).store(0, .release);
     slab.pages.give(ref);
+}
+
+pub fn bytesOf(slab: *Slab, ref: u32) []u8 {
+    const start: [*]u8 = @ptrCast(slab.pages.object(ref));
+    return start[0..size_class.slotBytes(slab.pages.classOf(ref))];
 }
 
 pub fn ownerOf(slab: *Slab, ref: u32) *std.atomic.Value(u32) {
@@ -123,37 +140,72 @@ pub fn ownerOf(slab: *Slab, ref: u32) *std.atomic.Value(u32) {
 }
 
 /// A slot of the class, evicting if need be. Called without the lock, outside epochs.
-pub fn allocate(slab: *Slab, class: u8) error{NoSpace}!u32 {
-    if (slab.failpoint.passes()) {
-        if (slab.pages.tryTake(class)) |ref| return ref;
-        if (allocateSlowly(slab, class)) |ref| return ref;
-    }
-    slab.counters.allocation_failures.add(1);
-    return error.NoSpace;
+pub fn allocate(slab: *Slab, class: u8, patience: Patience) Error!u32 {
+    if (patience == .none) _ = slab.keeper.taken[class].fetchAdd(1, .monotonic);
+    const found = if (slab.failpoint.passes()) take(slab, class, patience) else error.NoSpace;
+    if (found == error.NoSpace) slab.counters.allocation_failures.add(1);
+    return found;
 }
 
-fn allocateSlowly(slab: *Slab, class: u8) ?u32 {
+/// The keeper: slots are free for twice what threads that serve have taken since the last call. It takes them as a
+/// fill would, and gives them back.
+pub fn makeRoomAhead(slab: *Slab) void {
+    var refs: [ahead_max]u32 = undefined;
+    for (&slab.keeper.taken, 0..) |*taken, at| {
+        const class: u8 = @intCast(at);
+        if (taken.load(.monotonic) == 0) continue;
+        const owned = @as(u64, slab.pages.page_counts[class].load(.monotonic)) * size_class.slotCount(class);
+        const wanted = @min(2 * @as(u64, taken.swap(0, .monotonic)), owned / ahead_share, ahead_max);
+        var count: usize = 0;
+        while (count < wanted) : (count += 1) refs[count] = take(slab, class, .waits) catch break;
+        for (refs[0..count]) |ref| slab.pages.give(ref);
+    }
+}
+
+fn take(slab: *Slab, class: u8, patience: Patience) Error!u32 {
+    if (slab.pages.tryTake(class)) |ref| return ref;
     slab.lock();
     defer slab.unlock();
     var waits: u32 = 0;
     while (true) {
-        if (slab.pages.take(class)) |ref| return ref;
+        if (try takeFree(slab, class, patience)) |ref| return ref;
         _ = reclaim(slab, slab.retired.pinned.count);
-        if (slab.pages.take(class)) |ref| return ref;
+        if (try takeFree(slab, class, patience)) |ref| return ref;
         // While something waits for readers, more evictions would only empty the cache further.
         const pending = slab.retired.waiting.count != 0 or slab.pages.hasRetired() or slab.mover.isActive();
         if (!pending or waits % 16 == 15) {
             const made = makeRoom(slab, class);
-            if (!made and !pending) return null;
+            if (!made and !pending) return error.NoSpace;
             for (0..reclaims_per_move) |_| _ = reclaim(slab, 0);
-            if (slab.pages.take(class)) |ref| return ref;
+            if (try takeFree(slab, class, patience)) |ref| return ref;
         }
-        if (waits == waits_max) return null;
+        if (patience == .none) return error.WouldWait;
+        if (waits == waits_max) return error.NoSpace;
         waits += 1;
         slab.unlock();
         pause(waits);
         slab.lock();
     }
+}
+
+/// Locked, but not while a page of the pool is read from the disk to take heads.
+fn takeFree(slab: *Slab, class: u8, patience: Patience) Error!?u32 {
+    if (slab.pages.take(class)) |ref| return ref;
+    const page = slab.pages.takeFromPool(class) orelse return null;
+    if (patience == .none) {
+        slab.pages.giveToPool(page);
+        return error.WouldWait;
+    }
+    const bytes = slab.arena.pageBytes(page);
+    slab.unlock();
+    const is_held = slab.arena.residency.hold(bytes);
+    slab.lock();
+    // One that cannot be read stays out of the pool until the next start.
+    if (!is_held) return error.NoSpace;
+    slab.pages.giveToPool(page);
+    const ref = slab.pages.take(class);
+    if (ref == null or pages_module.pageOf(ref.?) != page) slab.arena.residency.letGo(bytes);
+    return ref;
 }
 
 fn pause(waits: u32) void {
@@ -184,6 +236,11 @@ fn makeRoom(slab: *Slab, class: u8) bool {
         catalog.unlink(slab, object);
         if (reclaimed) return true;
     }
+    // The queue of a class of heads does not have those with extents, which may be all of them.
+    if (slab.pages.isAtBound(class)) if (slab.eviction.leastAsked(slab, class)) |object| {
+        evict(slab, object);
+        return true;
+    };
     const wanted: u32 = if (size_class.slotBytes(class) <= 4096) 8 else 1;
     var evicted: u32 = 0;
     while (evicted < wanted) : (evicted += 1) {

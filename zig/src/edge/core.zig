@@ -22,6 +22,7 @@ const channel_of = @import("../tls/channel.zig");
 const http2_callbacks = @import("../http2/callbacks.zig");
 const tables = @import("../bridge/tables.zig");
 const Leases = @import("../answers/lease.zig").Leases;
+const Listener = @import("../disk/loaders.zig").Listener;
 const Joins = @import("../answers/join.zig").Joins;
 const Command = @import("../bridge/command.zig").Command;
 const CommandKind = @import("../bridge/command.zig").Kind;
@@ -45,6 +46,7 @@ pub const Engine = struct {
     credentials: tables.Credentials,
     leases: Leases = .{},
     joins: Joins = .{},
+    loads: Listener = .{ .tell = notifyLoad },
     is_stopping: Atomic(bool) align(64) = .init(false),
     is_draining: Atomic(bool) = .init(false),
     connection_count: Atomic(u32) align(64) = .init(0),
@@ -132,6 +134,7 @@ pub const Engine = struct {
     pub fn start(self: *Engine) error{ WrongState, System }!void {
         if (self.life != .created) return error.WrongState;
         self.life = .running;
+        self.slab.arena.residency.loaders.addListener(&self.loads);
         for (self.workers) |worker| {
             worker.thread = std.Thread.spawn(
                 .{ .stack_size = thread_stack_bytes },
@@ -159,6 +162,7 @@ pub const Engine = struct {
         }
         if (self.life == .stopped) return;
         self.life = .stopped;
+        self.slab.arena.residency.loaders.removeListener(&self.loads);
         // From here on the slab may be closed: nothing of it is touched any more.
         for (self.workers) |worker| {
             worker.closeAll();
@@ -371,6 +375,11 @@ pub const Engine = struct {
 
     pub fn notifyFill(self: *Engine, handle: u64) void {
         for (self.workers) |worker| worker.followers.notify(handle, &worker.commands);
+    }
+
+    fn notifyLoad(listener: *Listener, page: u32) void {
+        const self: *Engine = @alignCast(@fieldParentPtr("loads", listener));
+        self.notifyFill(page);
     }
 
     // ------------------------------------------------------------ accounts

@@ -166,7 +166,7 @@ pub fn proceed(worker: *Worker, connection: *Connection) void {
             .starved => {
                 connection.is_blocked = false;
                 if (!announceRoom(worker, connection)) return worker.close(connection);
-                if (connection.source.isFollowing() and !worker.followers.park(connection)) continue;
+                if (connection.source.isFollowing() and !worker.followers.park(worker.slab, connection)) continue;
                 break;
             },
             .done => {

@@ -266,7 +266,7 @@ pub fn pull(stream: *Connection, out: []u8) Pulled {
         const state = if (stream.source.kind == .none) .finished else stream.source.gather(worker.slab, &vectors, out.len - count);
         if (vectors.count == 0) {
             if (state != .starved) break state;
-            if (stream.source.isFollowing() and !worker.followers.park(stream)) continue;
+            if (stream.source.isFollowing() and !worker.followers.park(worker.slab, stream)) continue;
             break state;
         }
         count += take(worker, stream, &vectors, out[count..]);

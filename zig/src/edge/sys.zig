@@ -48,7 +48,6 @@ extern "c" fn inet_pton(family: c_int, text: [*:0]const u8, out: *anyopaque) c_i
 extern "c" fn poll(fds: *PollFd, count: c_ulong, timeout: c_int) c_int;
 extern "c" fn getrandom(to: [*]u8, count: usize, flags: c_uint) isize;
 extern "c" fn clock_gettime(clock: c_int, out: *Timespec) c_int;
-extern "c" fn pthread_sigmask(how: c_int, set: *const SignalSet, old: ?*SignalSet) c_int;
 extern "c" fn __errno_location() *c_int;
 pub extern "c" fn malloc(size: usize) ?*anyopaque;
 pub extern "c" fn free(pointer: ?*anyopaque) void;
@@ -64,8 +63,6 @@ const Message = extern struct {
 };
 const PollFd = extern struct { fd: c_int, events: c_short, revents: c_short };
 const Timespec = extern struct { seconds: isize, nanoseconds: isize };
-/// glibc and musl both use 1024 bits.
-const SignalSet = extern struct { words: [16]u64 };
 
 pub const errno_again = 11;
 pub const errno_interrupted = 4;
@@ -176,12 +173,6 @@ pub fn give(fd: c_int, vectors: []const Vector) ?usize {
 pub fn waitReadable(fd: c_int, timeout_ms: c_int) bool {
     var entry = PollFd{ .fd = fd, .events = 1, .revents = 0 };
     return poll(&entry, 1, timeout_ms) == 1;
-}
-
-/// Blocks every signal in the calling thread: Python's handlers run in Python's threads.
-pub fn blockSignals() void {
-    const all = SignalSet{ .words = @splat(std.math.maxInt(u64)) };
-    _ = pthread_sigmask(0, &all, null);
 }
 
 pub const Address = extern struct {

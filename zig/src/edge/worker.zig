@@ -10,6 +10,7 @@
 const std = @import("std");
 const sys = @import("sys.zig");
 const steady = @import("../steady.zig");
+const threads = @import("../threads.zig");
 const types = @import("types.zig");
 const queue_of = @import("../bridge/queue.zig");
 const Blocks = @import("blocks.zig").Blocks;
@@ -137,7 +138,7 @@ pub const Worker = struct {
     record: [channel_of.record_bytes]u8 = undefined,
 
     pub fn run(self: *Worker) void {
-        sys.blockSignals();
+        threads.begin("nc-edge");
         var ready: [event_count_max]sys.EpollEvent = undefined;
         while (!self.engine.is_stopping.load(.acquire)) {
             const count = sys.epoll_wait(self.epoll, &ready, event_count_max, self.timeoutMs());

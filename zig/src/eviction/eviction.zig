@@ -32,6 +32,8 @@ const advised_bytes = 16 * 1024;
 const sample_count = 4096;
 /// Headers looked at for expired objects each time room is wanted.
 const expiry_steps = 32;
+/// Heads that are compared when one of them has to go.
+const compared_count = 16;
 /// An expired object that has a validator may be revalidated; it is kept at least so long, or for as long
 /// as it was fresh.
 const validator_grace_s = 3600;
@@ -81,6 +83,8 @@ pub const Eviction = struct {
     clock_s: Atomic(u32) = .init(0),
     expiry_page: u32 = 0,
     expiry_slot: u32 = 0,
+    /// Where `leastAsked` goes on, for each class of heads.
+    hands: [size_class.head_count]struct { page: u32 = 0, slot: u32 = 0 } = @splat(.{}),
 
     pub fn init(failpoint: *memory.Failpoint, settings: Settings, arena_bytes: u64) memory.Error!Eviction {
         var self: Eviction = .{ .settings = settings };
@@ -206,6 +210,34 @@ pub const Eviction = struct {
     pub fn victim(self: *Eviction, slab: *Slab, class: u8) ?*Object {
         const ref = self.of(slab, class).victim(Store{ .slab = slab });
         return if (ref == 0) null else slab.pages.object(ref);
+    }
+
+    /// Of the next few heads of a class, in whichever queue they stand, the one with the fewest hits; those of the
+    /// others are halved. Null: all are pinned.
+    pub fn leastAsked(self: *Eviction, slab: *Slab, class: u8) ?*Object {
+        const hand = &self.hands[class];
+        var least: ?*Object = null;
+        var least_hits: u8 = 0;
+        var compared: u32 = 0;
+        var turned: u32 = 0;
+        while (compared < compared_count and turned <= slab.arena.pageCount()) {
+            if (slab.pages.table.items[hand.page].class.load(.monotonic) != class or hand.slot == size_class.slotCount(class)) {
+                hand.* = .{ .page = (hand.page + 1) % slab.arena.pageCount() };
+                turned += 1;
+                continue;
+            }
+            const object = slab.pages.object(pages_module.refOf(hand.page, class, hand.slot));
+            hand.slot += 1;
+            if (object.generation.load(.acquire) == 0 or !object.isIndexed() or object.pinCount() != 0) continue;
+            const hits = object.hits.load(.monotonic);
+            if (hits == 0) return object;
+            object.hits.store(hits / 2, .monotonic);
+            compared += 1;
+            if (least != null and hits >= least_hits) continue;
+            least = object;
+            least_hits = hits;
+        }
+        return least;
     }
 
     /// Would the object's loss be felt? Asked before it is copied out of a page that changes its class.

@@ -1,7 +1,8 @@
 //! Fills: how an object is written, and how it ends (published, complete without index, aborted).
 //!
 //! Owns: the layout of a new object and its extents. Never: waits for the filler. One thread at a time
-//! calls these functions for one fill; followers read along lock-free through chunkAt.
+//! calls these functions for one fill, but another may abort it meanwhile if the first has a pin of its own;
+//! followers read along lock-free through chunkAt.
 //!
 //! A body of known length is reserved whole at begin: a fill that began cannot run out of space. One of
 //! unknown length grows by extents; when it ends, a small or wasteful one is copied to a slot that fits.
@@ -10,6 +11,7 @@ const std = @import("std");
 const size_class = @import("../arena/size_class.zig");
 const object_module = @import("object.zig");
 const space = @import("../arena/space.zig");
+const bodies = @import("bodies.zig");
 const catalog = @import("catalog.zig");
 const crc32c = @import("../crc32c.zig");
 const seal = @import("seal.zig");
@@ -18,6 +20,7 @@ const Object = object_module.Object;
 const Extent = object_module.Extent;
 const ExtentHeader = object_module.ExtentHeader;
 const TableHeader = object_module.TableHeader;
+const Patience = space.Patience;
 const unit_bytes = object_module.unit_bytes;
 const length_unknown = object_module.length_unknown;
 
@@ -27,6 +30,10 @@ const entries_unknown = 12;
 const entries_inline_max = 128;
 /// Larger bodies are not copied when they end: the copy would cost more than the waste.
 const compact_bytes_max = 4 << 20;
+/// Where memory is scarce only bodies up to here lie in their heads, and so stay in it; and once heads have three
+/// quarters of what they may have, only up to the second.
+const inline_bytes_scarce = size_class.granule_bytes;
+const inline_bytes_crowded = 2048;
 
 pub const Spec = struct {
     key: []const u8,
@@ -46,8 +53,8 @@ pub const Spec = struct {
     status: u16 = 200,
 };
 
-pub const BeginError = error{ Invalid, TooLarge, NoSpace };
-pub const BufferError = error{ WrongState, TooLarge, NoSpace };
+pub const BeginError = error{ Invalid, TooLarge } || space.Error;
+pub const BufferError = error{ WrongState, TooLarge } || space.Error;
 
 /// What a body of known length is cut into: whole pages, then at most two smaller extents.
 pub const Plan = struct {
@@ -78,6 +85,12 @@ pub const Plan = struct {
         self.tail_count += 1;
     }
 
+    fn bytes(self: *const Plan) u64 {
+        var sum = self.pages * size_class.page_bytes;
+        for (self.tail[0..self.tail_count]) |class| sum += size_class.slotBytes(class);
+        return sum;
+    }
+
     fn count(self: *const Plan) u64 {
         return self.pages + self.tail_count;
     }
@@ -94,18 +107,21 @@ fn check(slab: *Slab, spec: *const Spec) BeginError!void {
 }
 
 /// A FILLING object with one pin, the filler's.
-pub fn begin(slab: *Slab, spec: *const Spec) BeginError!*Object {
+pub fn begin(slab: *Slab, spec: *const Spec, patience: Patience) BeginError!*Object {
     try check(slab, spec);
-    const object = try make(slab, spec);
-    _ = slab.fills_open.fetchAdd(1, .acq_rel);
-    slab.counters.objects_filling.add(1);
-    return object;
+    return make(slab, spec, patience);
 }
 
-fn make(slab: *Slab, spec: *const Spec) BeginError!*Object {
+fn isInline(slab: *Slab, head: usize, body_length: u64) bool {
+    if (body_length == length_unknown or head + body_length > size_class.head_bytes_max) return false;
+    if (!slab.arena.residency.is_scarce or body_length <= inline_bytes_crowded) return true;
+    return body_length <= inline_bytes_scarce and slab.pages.headPageCount() < slab.arena.headPagesMax() * 3 / 4;
+}
+
+fn make(slab: *Slab, spec: *const Spec, patience: Patience) BeginError!*Object {
     const strings = spec.key.len + spec.fields.len + spec.fields_304.len + spec.meta.len;
     const head = object_module.header_bytes + strings;
-    const is_inline = spec.body_length != length_unknown and head + spec.body_length <= size_class.head_bytes_max;
+    const is_inline = isInline(slab, head, spec.body_length);
     var entries: u64 = 0;
     if (!is_inline) {
         entries = entries_unknown;
@@ -116,7 +132,7 @@ fn make(slab: *Slab, spec: *const Spec) BeginError!*Object {
     const bytes = head + if (is_inline) spec.body_length else table_bytes;
     const class = slab.grain.headFor(@intCast(bytes));
     if (class == size_class.none) return error.TooLarge;
-    const ref = try space.allocate(slab, class);
+    const ref = try space.allocate(slab, class, patience);
     const object = slab.pages.object(ref);
     writeHead(slab, object, spec, class, is_inline);
     if (!is_inline) {
@@ -127,7 +143,7 @@ fn make(slab: *Slab, spec: *const Spec) BeginError!*Object {
             .inline_capacity = @intCast(entries),
             .filled = .init(0),
         };
-        if (spec.body_length != length_unknown) reserve(slab, object, spec.body_length) catch |reason| {
+        if (spec.body_length != length_unknown) reserve(slab, object, spec.body_length, patience) catch |reason| {
             discard(slab, object);
             return reason;
         };
@@ -138,6 +154,8 @@ fn make(slab: *Slab, spec: *const Spec) BeginError!*Object {
     // 0 names no object. After 2^32 fills generations repeat; a handle would have to be that old.
     if (generation == 0) generation = slab.generation.fetchAdd(1, .monotonic) +% 1;
     object.generation.store(generation, .release);
+    _ = slab.fills_open.fetchAdd(1, .acq_rel);
+    slab.counters.objects_filling.add(1);
     return object;
 }
 
@@ -171,18 +189,18 @@ fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inli
     }
 }
 
-fn reserve(slab: *Slab, object: *Object, body_length: u64) error{NoSpace}!void {
+fn reserve(slab: *Slab, object: *Object, body_length: u64, patience: Patience) space.Error!void {
     const plan = Plan.make(slab.grain, body_length);
-    for (0..plan.pages) |_| try append(slab, object, size_class.page_class);
-    for (plan.tail[0..plan.tail_count]) |class| try append(slab, object, class);
+    for (0..plan.pages) |_| try append(slab, object, size_class.page_class, patience);
+    for (plan.tail[0..plan.tail_count]) |class| try append(slab, object, class, patience);
 }
 
 /// One more extent at the end of the body's room.
-fn append(slab: *Slab, object: *Object, class: u8) error{NoSpace}!void {
+fn append(slab: *Slab, object: *Object, class: u8, patience: Patience) space.Error!void {
     const header = slab.extentHeader(object);
     const count = header.count.load(.monotonic);
-    if (count == header.capacity) try growTable(slab, object, header);
-    const ref = try space.allocate(slab, class);
+    if (count == header.capacity) try growTable(slab, object, header, patience);
+    const ref = try space.allocate(slab, class, patience);
     space.ownerOf(slab, ref).store(slab.refOf(object), .release);
     const table = slab.extentTable(header);
     const start = if (count == 0) 0 else table[count - 1].end;
@@ -191,12 +209,18 @@ fn append(slab: *Slab, object: *Object, class: u8) error{NoSpace}!void {
 }
 
 /// An external table of at least twice the entries. The old one stays: followers may be reading it.
-fn growTable(slab: *Slab, object: *Object, header: *ExtentHeader) error{NoSpace}!void {
+fn growTable(slab: *Slab, object: *Object, header: *ExtentHeader, patience: Patience) space.Error!void {
     const wanted = @sizeOf(TableHeader) + 2 * @as(u64, header.capacity) * @sizeOf(Extent);
     const class = slab.grain.extentAtLeast(wanted);
     const capacity = (size_class.slotBytes(class) - @sizeOf(TableHeader)) / @sizeOf(Extent);
     if (capacity <= header.capacity) return error.NoSpace;
-    const ref = try space.allocate(slab, class);
+    const ref = try space.allocate(slab, class, patience);
+    const residency = &slab.arena.residency;
+    const bytes = space.bytesOf(slab, ref);
+    if (!residency.tryHold(bytes) and (patience == .none or !residency.hold(bytes))) {
+        slab.pages.give(ref);
+        return if (patience == .none) error.WouldWait else error.NoSpace;
+    }
     space.ownerOf(slab, ref).store(slab.refOf(object), .release);
     const table: *TableHeader = @ptrCast(slab.pages.object(ref));
     table.* = .{ .previous = header.table.load(.monotonic), .capacity = @intCast(capacity) };
@@ -216,6 +240,7 @@ fn discard(slab: *Slab, object: *Object) void {
 fn room(slab: *Slab, object: *Object) []u8 {
     const filled = object.filled();
     const length = object.bodyLength();
+    if (object.state() != .filling) return &.{};
     const bound = if (length == length_unknown) slab.object_bytes_max else length;
     if (filled >= bound) return &.{};
     if (!object.hasExtents()) {
@@ -229,10 +254,10 @@ fn room(slab: *Slab, object: *Object) []u8 {
 }
 
 /// Room for the next body bytes, 1 or more.
-pub fn buffer(slab: *Slab, object: *Object) BufferError![]u8 {
+pub fn buffer(slab: *Slab, object: *Object, patience: Patience) BufferError![]u8 {
+    const is_known = object.bodyLength() != length_unknown;
     if (object.state() != .filling) return error.WrongState;
     const filled = object.filled();
-    const is_known = object.bodyLength() != length_unknown;
     // The policy's bound may change at any time; what was handed out before may still be written.
     const left = if (is_known) length_unknown else slab.bodyBytesMax() -| filled;
     if (left == 0) return error.TooLarge;
@@ -240,8 +265,9 @@ pub fn buffer(slab: *Slab, object: *Object) BufferError![]u8 {
     if (present.len == 0) {
         if (is_known) return error.TooLarge;
         // Doubling: an extent as large as all before it, up to a page.
-        try append(slab, object, slab.grain.extentAtLeast(filled));
+        try append(slab, object, slab.grain.extentAtLeast(filled), patience);
         present = room(slab, object);
+        if (present.len == 0) return error.WrongState;
     }
     return present[0..@min(present.len, left)];
 }
@@ -255,16 +281,34 @@ pub fn advance(slab: *Slab, object: *Object, count: u64) error{ WrongState, Inva
     object.setFilled(object.filled() + count);
 }
 
-/// Corrupt: the body is not what was written any more; the fill must be aborted.
-pub const EndError = error{ WrongState, Incomplete, Corrupt };
+/// Takes bytes off `data` and adds them to the body, all of them unless it fails. NoSpace also: the disk refuses.
+pub fn write(slab: *Slab, object: *Object, data: *[]const u8, patience: Patience) BufferError!void {
+    const residency = &slab.arena.residency;
+    while (data.len > 0) {
+        const present = try buffer(slab, object, patience);
+        const part = data.*[0..@min(data.len, present.len)];
+        const target = present[0..part.len];
+        // Through the mapping a byte waits until its page has been read, and for the kernel's bound on what is dirty.
+        if (!object.hasExtents() or (!residency.is_scarce and residency.readyLength(target) == target.len)) {
+            @memcpy(target, part);
+        } else {
+            if (patience == .none) return error.WouldWait;
+            if (!residency.store(target, part, part.len == present.len)) return error.NoSpace;
+        }
+        object.body_crc32c = crc32c.extend(object.body_crc32c, part);
+        object.setFilled(object.filled() + part.len);
+        data.* = data.*[part.len..];
+    }
+}
 
-/// LIVE and in the index. The result is the stored object with the filler's pin: another one than `fill`
-/// when a body of unknown length was copied to a slot that fits. Then `fill` stays readable, complete,
-/// for those who have pinned it.
-pub fn publish(slab: *Slab, fill: *Object) EndError!*Object {
+pub const EndError = error{ WrongState, Incomplete };
+
+/// LIVE and in the index. The result is the stored object with the filler's pin: `copy`, where `compact` gave one.
+/// Then `fill` stays readable, complete, for those who have pinned it.
+pub fn publish(slab: *Slab, fill: *Object, copy: ?*Object) EndError!*Object {
+    if (copy) |one| if (one.state() != .filling or one.filled() != fill.filled()) return error.WrongState;
     try finish(slab, fill);
-    var stored = fill;
-    if (isWorthCompacting(slab, fill)) stored = try copyTight(slab, fill) orelse fill;
+    const stored = copy orelse fill;
     seal.seal(slab, stored);
     slab.lock();
     defer slab.unlock();
@@ -274,6 +318,7 @@ pub fn publish(slab: *Slab, fill: *Object) EndError!*Object {
         fill.state_word.store(@backingInt(object_module.State.live), .release);
         space.retire(slab, fill);
         slab.unpin(fill);
+        close(slab);
     }
     close(slab);
     slab.counters.fills.add(1);
@@ -294,13 +339,17 @@ pub fn completeUnindexed(slab: *Slab, fill: *Object) EndError!void {
 /// DEAD: followers see a failed body. Drops the filler's pin.
 pub fn abort(slab: *Slab, fill: *Object) error{WrongState}!void {
     if (fill.state() != .filling) return error.WrongState;
+    end(slab, fill);
+    slab.counters.fills_aborted.add(1);
+}
+
+fn end(slab: *Slab, fill: *Object) void {
     slab.lock();
     defer slab.unlock();
     fill.state_word.store(@backingInt(object_module.State.dead), .release);
     space.retire(slab, fill);
     slab.unpin(fill);
     close(slab);
-    slab.counters.fills_aborted.add(1);
     _ = space.reclaim(slab, 64);
 }
 
@@ -328,16 +377,46 @@ fn trim(slab: *Slab, fill: *Object) void {
 
 fn isWorthCompacting(slab: *Slab, fill: *Object) bool {
     const length = fill.filled();
-    const extents = slab.extentHeaderIfAny(fill) orelse return false;
-    if (extents.inline_capacity != entries_unknown or length > compact_bytes_max) return false;
-    if (fill.headLength() + length <= size_class.head_bytes_max) return true;
-    const entries = slab.extents(fill);
-    const reserved = @as(u64, entries[entries.len - 1].end) * unit_bytes;
-    return reserved - length > length / 8;
+    if (fill.bodyLength() != length_unknown or length > compact_bytes_max) return false;
+    if (isInline(slab, fill.headLength(), length)) return true;
+    if (length == 0) return false;
+    const reserved = length - 1 + slab.extentAt(fill, length - 1).len;
+    // What fits no better is not copied: the smallest extent, say.
+    return reserved - length > length / 8 and Plan.make(slab.grain, length).bytes() < reserved;
 }
 
-fn copyTight(slab: *Slab, fill: *Object) error{Corrupt}!?*Object {
-    const copy = make(slab, &.{
+/// For a body of unknown length that has ended: another fill, complete, in slots that fit; it is published with the
+/// first, or aborted. Null: that is not worth it, or there is no room. Corrupt: the body is not what was written any
+/// more, and the fill must be aborted.
+pub fn compact(slab: *Slab, fill: *Object, patience: Patience) error{ WouldWait, WrongState, Corrupt }!?*Object {
+    const is_worth_it = fill.hasExtents() and isWorthCompacting(slab, fill);
+    if (fill.state() != .filling) return error.WrongState;
+    if (!is_worth_it) return null;
+    const is_written_aside = slab.arena.residency.is_scarce and !isInline(slab, fill.headLength(), fill.filled());
+    if (patience == .none and (is_written_aside or !bodies.isInMemory(slab, fill))) return error.WouldWait;
+    const copy = make(slab, &specOf(fill), patience) catch |reason| return if (reason == error.WouldWait) error.WouldWait else null;
+    copyBody(slab, fill, copy, patience) catch |reason| {
+        end(slab, copy);
+        if (reason == error.Corrupt) slab.counters.objects_corrupt.add(1);
+        return switch (reason) {
+            error.WouldWait, error.Corrupt => |known| known,
+            else => null,
+        };
+    };
+    return copy;
+}
+
+fn copyBody(slab: *Slab, fill: *Object, copy: *Object, patience: Patience) (BufferError || error{Corrupt})!void {
+    if (!bodies.load(slab, fill, 0, fill.filled())) return error.Corrupt;
+    while (copy.filled() < fill.filled()) {
+        var chunk = slab.chunkAt(fill, copy.filled());
+        try write(slab, copy, &chunk, patience);
+    }
+    if (copy.body_crc32c != fill.body_crc32c) return error.Corrupt;
+}
+
+fn specOf(fill: *const Object) Spec {
+    return .{
         .key = fill.key(),
         .fields = fill.fields(),
         .fields_304 = fill.fields304(),
@@ -352,23 +431,5 @@ fn copyTight(slab: *Slab, fill: *Object) error{Corrupt}!?*Object {
         .stale_if_error = fill.staleIfError(),
         .flags = fill.flags(),
         .status = fill.status(),
-    }) catch return null;
-    var checksum: u32 = 0;
-    while (copy.filled() < copy.bodyLength()) {
-        const from = slab.chunkAt(fill, copy.filled());
-        const to = room(slab, copy);
-        const count = @min(from.len, to.len);
-        @memcpy(to[0..count], from[0..count]);
-        checksum = crc32c.extend(checksum, to[0..count]);
-        copy.setFilled(copy.filled() + count);
-    }
-    copy.body_crc32c = fill.body_crc32c;
-    if (checksum == fill.body_crc32c) return copy;
-    slab.counters.objects_corrupt.add(1);
-    slab.lock();
-    defer slab.unlock();
-    copy.state_word.store(@backingInt(object_module.State.dead), .release);
-    space.retire(slab, copy);
-    slab.unpin(copy);
-    return error.Corrupt;
+    };
 }

@@ -56,7 +56,7 @@ pub const mark_unverified: u8 = 1 << 3;
 
 /// Its copy has taken its extents over, as far as they did not move; `inline_filled` names the copy.
 pub const mark_moved: u8 = 1 << 4;
-/// A hit found the body changed. Never served again.
+/// The body has changed, or the disk cannot read it. Never served again.
 pub const mark_damaged: u8 = 1 << 5;
 /// See flag_any_cookie.
 pub const mark_any_cookie: u8 = flag_any_cookie;
@@ -237,6 +237,14 @@ pub const Object = extern struct {
     pub fn isUnverified(self: *const Object) bool {
         return self.marks.load(.monotonic) & mark_unverified != 0;
     }
+    pub fn isDamaged(self: *const Object) bool {
+        return self.marks.load(.monotonic) & mark_damaged != 0;
+    }
+
+    pub fn markDamaged(self: *Object) void {
+        _ = self.marks.fetchOr(mark_damaged, .monotonic);
+    }
+
     pub fn isQuarantined(self: *const Object) bool {
         return self.marks.load(.monotonic) & mark_quarantined != 0;
     }

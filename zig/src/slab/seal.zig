@@ -106,15 +106,19 @@ fn extentClass(slab: *Slab, ref: u32) ?u8 {
     return if (pages_module.slotOf(ref, class) == null) null else class;
 }
 
-/// Whether the body is the one that was written. Reads all of it; the caller holds a pin.
+/// Whether the body is the one that was written. Reads all of it, and waits for what is on the disk; the caller
+/// holds a pin.
 pub fn isBodyWhole(slab: *Slab, object: *Object) bool {
     const length = object.bodyLength();
+    const residency = &slab.arena.residency;
     var offset: u64 = 0;
     var sum: u32 = 0;
     while (offset < length) {
         const chunk = slab.chunkAt(object, offset);
         if (chunk.len == 0) return false;
+        const borrowed = if (object.hasExtents()) residency.borrow(chunk) orelse return false else null;
         sum = crc32c.extend(sum, chunk);
+        if (borrowed) |span| residency.giveBack(span);
         offset += chunk.len;
     }
     return sum == object.body_crc32c;

@@ -10,7 +10,7 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const c = std.c;
+const Mutex = @import("../threads.zig").Mutex;
 const memory = @import("../memory.zig");
 const size_class = @import("../arena/size_class.zig");
 const arena_module = @import("../arena/arena.zig");
@@ -46,6 +46,8 @@ const reader_count_max = 4096;
 pub const Options = struct {
     path: ?[*:0]const u8 = null,
     arena_bytes: u64,
+    /// Of a file: how many of its bytes may be in memory; 0: all.
+    memory_bytes: u64 = 0,
     /// 0: a quarter of the arena.
     object_bytes_max: u64 = 0,
     hash_key: [2]u64 = .{ 0, 0 },
@@ -73,7 +75,7 @@ pub const Slab = struct {
     mover: relocation.Mover = .{},
     grain: size_class.Grain,
     failpoint: memory.Failpoint,
-    lock_word: c.pthread_mutex_t = .{},
+    mutex: Mutex = .{},
     hash_key: [16]u8,
     /// Where the checksums of headers begin: made of the secret key.
     seal_seed: u32,
@@ -92,6 +94,9 @@ pub const Slab = struct {
         const length = options.arena_bytes / size_class.page_bytes * size_class.page_bytes;
         if (length < arena_module.pages_min * size_class.page_bytes) return error.Invalid;
         if (length > arena_module.bytes_max) return error.Invalid;
+        const memory_bytes = if (options.memory_bytes == 0) length else @min(options.memory_bytes, length);
+        if (memory_bytes < arena_module.pages_min * size_class.page_bytes) return error.Invalid;
+        if (memory_bytes < length and options.path == null) return error.Invalid;
         const reader_count = if (options.reader_count_max == 0) reader_count_default else options.reader_count_max;
         if (reader_count > reader_count_max) return error.Invalid;
 
@@ -125,7 +130,7 @@ pub const Slab = struct {
             .readers = readers,
             .owners = owners,
             .eviction = queues,
-            .grain = size_class.Grain.of(self.arena.pageCount()),
+            .grain = size_class.Grain.of(@intCast(memory_bytes / size_class.page_bytes)),
             .failpoint = failpoint,
             .hash_key = hash_key,
             .seal_seed = crc32c.of(&hash_key),
@@ -136,9 +141,14 @@ pub const Slab = struct {
             .region = region,
         };
         errdefer self.attach.deinit();
-        if (arena.previous.isKept()) try attach.prepare(self, &self.failpoint);
-        keeper.start(self) catch return error.NoMemory;
+        try self.begin(options, errno);
         return self;
+    }
+
+    fn begin(self: *Slab, options: Options, errno: *i32) OpenError!void {
+        if (options.path) |path| try self.arena.manageMemory(&self.failpoint, path, options.memory_bytes, errno);
+        if (self.arena.previous.isKept()) try attach.prepare(self, &self.failpoint);
+        keeper.start(self) catch return error.NoMemory;
     }
 
     /// error.Busy while an object is pinned, a fill is open or a reader is registered.
@@ -197,11 +207,11 @@ pub const Slab = struct {
     }
 
     pub fn lock(self: *Slab) void {
-        _ = c.pthread_mutex_lock(&self.lock_word);
+        self.mutex.lock();
     }
 
     pub fn unlock(self: *Slab) void {
-        _ = c.pthread_mutex_unlock(&self.lock_word);
+        self.mutex.unlock();
     }
 
     pub fn registerReader(self: *Slab) error{TooManyReaders}!u32 {

@@ -4,7 +4,7 @@
 //! as an epoch guest, so a stale one is refused even while its slot is being reused.
 
 const std = @import("std");
-const attach = @import("../arena/attach.zig");
+const bodies = @import("bodies.zig");
 const catalog = @import("catalog.zig");
 const crc32c = @import("../crc32c.zig");
 const fill_module = @import("fill.zig");
@@ -14,6 +14,7 @@ const size_class = @import("../arena/size_class.zig");
 const slab_module = @import("slab.zig");
 const space = @import("../arena/space.zig");
 const stats = @import("stats.zig");
+const threads = @import("../threads.zig");
 const Slab = slab_module.Slab;
 const Object = object_module.Object;
 
@@ -30,6 +31,7 @@ pub const Status = enum(i32) {
     incomplete = -9,
     full = -10,
     corrupt = -11,
+    would_wait = -12,
 };
 
 pub fn statusOf(reason: anyerror) Status {
@@ -43,6 +45,7 @@ pub fn statusOf(reason: anyerror) Status {
         error.NoMemory => .no_memory,
         error.Incomplete => .incomplete,
         error.Corrupt => .corrupt,
+        error.WouldWait => .would_wait,
         else => .invalid,
     };
 }
@@ -55,6 +58,7 @@ pub const SlabOptions = extern struct {
     reader_count_max: u32,
     fail_allocation: u32,
     scrub_bytes_per_s: u64,
+    memory_bytes: u64,
 };
 
 pub const Attachment = extern struct {
@@ -114,14 +118,14 @@ pub const ObjectInfo = extern struct {
 
 comptime {
     // The same figures stand in test/abi_check.c.
-    std.debug.assert(@sizeOf(SlabOptions) == 56);
+    std.debug.assert(@sizeOf(SlabOptions) == 64);
     std.debug.assert(@sizeOf(FillSpec) == 96);
     std.debug.assert(@offsetOf(FillSpec, "status") == 88);
     std.debug.assert(@sizeOf(Attachment) == 48);
     std.debug.assert(@sizeOf(ObjectInfo) == 112);
     std.debug.assert(@offsetOf(ObjectInfo, "status") == 104);
     std.debug.assert(@sizeOf(stats.SizeClassStats) == 48);
-    std.debug.assert(@sizeOf(stats.SlabStats) == 240 + 48 * 48);
+    std.debug.assert(@sizeOf(stats.SlabStats) == 312 + 48 * 48);
 }
 
 pub fn slice(pointer: ?[*]const u8, length: u64) []const u8 {
@@ -134,6 +138,7 @@ export fn nc_slab_open(options: *const SlabOptions, out: *?*Slab, out_errno: *i3
     out.* = Slab.open(.{
         .path = options.path,
         .arena_bytes = options.arena_bytes,
+        .memory_bytes = options.memory_bytes,
         .object_bytes_max = options.object_bytes_max,
         .hash_key = options.hash_key,
         .reader_count_max = options.reader_count_max,
@@ -176,7 +181,11 @@ fn pinned(slab: *Slab, handle: u64) ?*Object {
     return if (held.object.pinCount() == 0) null else held.object;
 }
 
-export fn nc_fill_begin(slab: *Slab, spec: *const FillSpec, out: *u64) Status {
+fn patienceOf(may_wait: i32) space.Patience {
+    return if (may_wait == 0) .none else .waits;
+}
+
+export fn nc_fill_begin(slab: *Slab, spec: *const FillSpec, may_wait: i32, out: *u64) Status {
     out.* = 0;
     if (spec.key == null) return .invalid;
     if ((spec.fields == null and spec.fields_length != 0) or (spec.meta == null and spec.meta_length != 0) or
@@ -196,7 +205,7 @@ export fn nc_fill_begin(slab: *Slab, spec: *const FillSpec, out: *u64) Status {
         .stale_if_error = spec.stale_if_error_s,
         .flags = spec.flags,
         .status = spec.status,
-    }) catch |reason| return statusOf(reason);
+    }, patienceOf(may_wait)) catch |reason| return statusOf(reason);
     out.* = slab.handleOf(object);
     return .ok;
 }
@@ -204,7 +213,7 @@ export fn nc_fill_begin(slab: *Slab, spec: *const FillSpec, out: *u64) Status {
 export fn nc_fill_buffer(slab: *Slab, fill: u64, out: *[*]u8, out_length: *u64) Status {
     out_length.* = 0;
     const object = pinned(slab, fill) orelse return .not_found;
-    const room = fill_module.buffer(slab, object) catch |reason| return statusOf(reason);
+    const room = fill_module.buffer(slab, object, .waits) catch |reason| return statusOf(reason);
     out.* = room.ptr;
     out_length.* = room.len;
     return .ok;
@@ -216,10 +225,28 @@ export fn nc_fill_advance(slab: *Slab, fill: u64, count: u64) Status {
     return .ok;
 }
 
-export fn nc_fill_publish(slab: *Slab, fill: u64, out: *u64) Status {
+export fn nc_fill_write(slab: *Slab, fill: u64, bytes: ?[*]const u8, length: u64, may_wait: i32, out_count: *u64) Status {
+    out_count.* = 0;
+    const object = pinned(slab, fill) orelse return .not_found;
+    var rest = slice(bytes, length);
+    defer out_count.* = length - rest.len;
+    fill_module.write(slab, object, &rest, patienceOf(may_wait)) catch |reason| return statusOf(reason);
+    return .ok;
+}
+
+export fn nc_fill_compact(slab: *Slab, fill: u64, may_wait: i32, out: *u64) Status {
     out.* = 0;
     const object = pinned(slab, fill) orelse return .not_found;
-    const stored = fill_module.publish(slab, object) catch |reason| return statusOf(reason);
+    const copy = fill_module.compact(slab, object, patienceOf(may_wait)) catch |reason| return statusOf(reason);
+    if (copy) |one| out.* = slab.handleOf(one);
+    return .ok;
+}
+
+export fn nc_fill_publish(slab: *Slab, fill: u64, copy: u64, out: *u64) Status {
+    out.* = 0;
+    const object = pinned(slab, fill) orelse return .not_found;
+    const tight = if (copy == 0) null else pinned(slab, copy) orelse return .not_found;
+    const stored = fill_module.publish(slab, object, tight) catch |reason| return statusOf(reason);
     out.* = slab.handleOf(stored);
     return .ok;
 }
@@ -297,6 +324,24 @@ export fn nc_object_chunk(slab: *Slab, handle: u64, offset: u64, out: *?[*]const
     return .ok;
 }
 
+export fn nc_object_load(slab: *Slab, handle: u64, offset: u64, length: u64, may_wait: i32) Status {
+    const object = pinned(slab, handle) orelse return .not_found;
+    const end = offset +| length;
+    if (object.isDamaged()) return .corrupt;
+    if (!object.isUnverified() and bodies.findAbsent(slab, object, offset, end) == null) {
+        bodies.noteUse(slab, object, offset, end, true);
+        return .ok;
+    }
+    if (may_wait == 0) return .would_wait;
+    // A short one is about to be read anyway.
+    const is_whole_due = object.isUnverified() and quarantine.isShort(object);
+    if (!bodies.load(slab, object, if (is_whole_due) 0 else offset, if (is_whole_due) object.filled() else end)) {
+        quarantine.expelBody(slab, object);
+        return .corrupt;
+    }
+    return if (!object.isUnverified() or quarantine.verify(slab, object)) .ok else .corrupt;
+}
+
 export fn nc_object_refresh(slab: *Slab, handle: u64, born: u32, expires: u32, swr_s: u32, sie_s: u32) Status {
     const object = pinned(slab, handle) orelse return .not_found;
     if (object.state() != .live) return .wrong_state;
@@ -336,7 +381,7 @@ export fn nc_slab_read_attachment(slab: *Slab, out: *Attachment) void {
         .bytes = self.restored_bytes.load(.monotonic),
         .torn = self.torn.load(.monotonic),
         .superseded = self.superseded.load(.monotonic),
-        .duration_us = if (is_done) self.duration_us.load(.acquire) else attach.nowUs() - self.started_us,
+        .duration_us = if (is_done) self.duration_us.load(.acquire) else threads.nowUs() - self.started_us,
         .previous = @backingInt(slab.arena.previous),
         .is_scanning = @intFromBool(!is_done),
     };

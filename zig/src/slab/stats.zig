@@ -126,6 +126,15 @@ pub const SlabStats = extern struct {
     objects_torn: u64,
     index_slots: u64,
     index_used: u64,
+    memory_bytes_max: u64,
+    memory_bytes: u64,
+    head_bytes: u64,
+    disk_reads: u64,
+    disk_read_bytes: u64,
+    disk_read_us: u64,
+    disk_written_bytes: u64,
+    disk_errors: u64,
+    reclaimed_bytes: u64,
     size_class_count: u32,
     size_class: [size_class_count_max]SizeClassStats,
 };
@@ -145,6 +154,7 @@ pub fn read(slab: *Slab, out: *SlabStats) void {
     out.sync_failures = slab.keeper.sync_failures.load(.monotonic);
     out.objects_restored = slab.attach.restored.load(.monotonic);
     out.objects_torn = slab.attach.torn.load(.monotonic);
+    readMemory(slab, out);
     out.size_class_count = size_class.count;
     for (&counters.classes, 0..) |*class, i| {
         const page_count = slab.pages.page_counts[i].load(.monotonic);
@@ -157,6 +167,19 @@ pub fn read(slab: *Slab, out: *SlabStats) void {
             .evictions = class.evictions.get(),
         };
     }
+}
+
+fn readMemory(slab: *Slab, out: *SlabStats) void {
+    const residency = &slab.arena.residency;
+    inline for (@typeInfo(@TypeOf(residency.counters)).@"struct".field_names) |name| {
+        @field(out, name) = @field(residency.counters, name).load(.monotonic);
+    }
+    out.head_bytes = @as(u64, slab.pages.headPageCount()) * size_class.page_bytes;
+    out.memory_bytes_max = if (residency.hasFile()) residency.bytesMax() else out.arena_bytes;
+    out.memory_bytes = if (residency.hasFile())
+        residency.count.load(.monotonic) * size_class.granule_bytes
+    else
+        out.arena_bytes - out.pages_free * size_class.page_bytes;
 }
 
 pub const PageInfo = extern struct { slots_taken: u32, size_class: u16, is_draining: u16 };

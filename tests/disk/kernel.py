@@ -1,0 +1,48 @@
+"""What the kernel knows of a file's pages and of threads, whatever the slab believes.
+
+Owns the ways to ask it, and to take pages away as other programs do by their hunger for memory.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import mmap
+import os
+from pathlib import Path
+
+_LIBC = ctypes.CDLL(None, use_errno=True)
+_MAJOR_FAULTS_FIELD = 9  # behind the name, see proc_pid_stat(5)
+
+
+def cached_bytes(path: str) -> int:
+    """Of a file, in memory."""
+    with Path(path).open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+        states = ctypes.create_string_buffer(len(mapped) // mmap.PAGESIZE)
+        address = ctypes.addressof(ctypes.c_char.from_buffer(mapped))
+        assert _LIBC.mincore(ctypes.c_void_p(address), ctypes.c_size_t(len(mapped)), states) == 0
+    return sum(state & 1 for state in states.raw) * mmap.PAGESIZE
+
+
+def reclaim(path: str) -> None:
+    """Nothing of the file is in memory afterwards, also where this process has it mapped."""
+    for line in Path("/proc/self/maps").read_text().splitlines():
+        if line.endswith(path):
+            start, end = (int(part, 16) for part in line.split()[0].split("-"))
+            _LIBC.madvise(ctypes.c_void_p(start), ctypes.c_size_t(end - start), mmap.MADV_DONTNEED)
+    with Path(path).open("r+b") as file:
+        os.fsync(file.fileno())
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def count_major_faults(pid: int, name: str | None) -> int:
+    """How often the threads of this name have waited for a page; None: the first thread."""
+    counts = []
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        try:
+            own, _, rest = (task / "stat").read_text().partition("(")[2].rpartition(")")
+        except OSError:  # it has ended
+            continue
+        if own == name or (name is None and task.name == str(pid)):
+            counts.append(int(rest.split()[_MAJOR_FAULTS_FIELD]))
+    assert counts, f"no thread is called {name}"
+    return sum(counts)

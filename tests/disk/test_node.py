@@ -1,0 +1,121 @@
+"""A whole node whose cache is eight times its memory, before a real origin."""
+
+from __future__ import annotations
+
+import contextlib
+import gzip
+import random
+import re
+import signal
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from tests.disk import kernel
+from tests.disk.scarce import noise
+from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, whole
+from tests.nodes.serving import ServedNode, request, served, wait_until
+from tests.slab.arena_file import change_in_memory
+from tests.slab.slab_driver import MIB
+
+FRESH = b"Cache-Control: max-age=600"
+FAULTS_MAX = 8
+"""For pages of the program itself; through the mapping alone this traffic costs hundreds."""
+
+
+def body_at(target: str) -> bytes:
+    """Of `/KIND/LENGTH/NAME`."""
+    return noise(target, int(target.split("/")[2]))
+
+
+def answer(asked: RecordedRequest) -> None:
+    kind, body = asked.target.split(b"/")[1], body_at(asked.target.decode())
+    wanted = re.fullmatch(rb"bytes=(\d+)-(\d*)", asked.get(b"range") or b"")
+    if kind == b"chunked":
+        asked.send(b"HTTP/1.1 200 OK\r\n" + FRESH + b"\r\nTransfer-Encoding: chunked\r\n\r\n")
+        for at in range(0, len(body), 50_000):
+            asked.send(b"%x\r\n%b\r\n" % (len(piece := body[at : at + 50_000]), piece))
+        asked.send(b"0\r\n\r\n")
+    elif kind == b"varied":
+        packed = gzip.compress(body, 0)
+        asked.send(whole(packed, FRESH, b"Vary: Accept-Encoding", b"Content-Encoding: gzip"))
+    elif wanted:
+        first, last = int(wanted[1]), min(int(wanted[2] or len(body)), len(body) - 1)
+        told = b"Content-Range: bytes %d-%d/%d" % (first, last, len(body))
+        asked.send(whole(body[first : last + 1], FRESH, b'ETag: "1"', told, status=b"206 Part"))
+    else:
+        asked.send(whole(body, FRESH, b'ETag: "1"'))
+
+
+@pytest.fixture
+def origin() -> Iterator[RecordingOrigin]:
+    with RecordingOrigin() as running:
+        running.default = answer
+        yield running
+
+
+def serve(folder: Path, origin: RecordingOrigin) -> contextlib.AbstractContextManager[ServedNode]:
+    return served(folder, "--origin", origin.url, "--cache-size", "128MiB", "--no-cluster")
+
+
+def check(node: ServedNode, target: str) -> None:
+    """Every byte; films are asked for as players do."""
+    fields = {"Host": "site.test", "Accept-Encoding": "gzip"}
+    if target.startswith("/film"):
+        fields["Range"] = "bytes=0-"
+    status, told, body = request(node.edge, "GET", target, headers=fields)
+    assert status in (200, 206)
+    assert (gzip.decompress(body) if "content-encoding" in told else body) == body_at(target)
+
+
+def make_targets() -> list[str]:
+    rng = random.Random(2)
+    return ["/film/9000000/a", "/film/7000000/b"] + [
+        f"/{kind}/{int(10 ** rng.uniform(3, 6.5))}/{number}"
+        for kind in ("plain", "chunked", "varied")
+        for number in range(40)
+    ]
+
+
+def count_faults(node: ServedNode) -> int:
+    return sum(kernel.count_major_faults(node.process.pid, name) for name in ("nc-edge", None))
+
+
+def test_it_stores_and_serves_without_waiting_and_has_it_all_after_a_kill(
+    folder: Path, origin: RecordingOrigin
+) -> None:
+    targets, arena = make_targets(), str(folder / "data" / "arena")
+    with serve(folder, origin) as node, ThreadPoolExecutor(4) as clients:
+        for kind in ("film", "plain", "chunked", "varied"):
+            check(node, f"/{kind}/1200000/so-that-all-code-is-loaded")
+        before = count_faults(node)
+        list(clients.map(lambda target: check(node, target), targets))
+        origin.take()
+        list(clients.map(lambda target: check(node, target), targets))
+        assert origin.take() == []
+        assert count_faults(node) - before <= FAULTS_MAX
+        assert kernel.cached_bytes(arena) < 32 * MIB < sum(len(body_at(one)) for one in targets)
+        node.signal(signal.SIGKILL)
+    change_in_memory(arena, body_at(targets[0])[5_000_000:5_000_032])
+    damaged = next(one for one in targets if re.match(r"/plain/\d{6}/", one))
+    change_in_memory(arena, body_at(damaged)[-32:])
+    kernel.reclaim(arena)
+    with serve(folder, origin) as node, ThreadPoolExecutor(4) as clients:
+        wait_until(lambda: node.find("the cache is back"), "the scan ends")
+        list(clients.map(lambda target: check(node, target), targets))
+        assert {asked.target.decode() for asked in origin.take()} == {targets[0], damaged}
+
+
+def test_objects_that_are_put_go_through_the_disk_and_a_full_cache_goes_on(folder: Path) -> None:
+    with served(folder, "--cache-size", "128MiB", "--no-cluster") as node:
+        bodies = {f"/cache/{number}": noise(str(number), 6 * MIB + number) for number in range(30)}
+        for target, body in bodies.items():
+            assert request(node.edge, "PUT", target, body)[0] == 201
+        found = {target: request(node.edge, "GET", target) for target in bodies}
+        kept = [target for target, (status, _, _) in found.items() if status == 200]
+        assert 12 < len(kept) < 22
+        assert all(found[target][2] == bodies[target] for target in kept)
+        node.signal(signal.SIGTERM)
+        assert node.wait() == 0

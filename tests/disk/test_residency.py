@@ -1,0 +1,246 @@
+"""The slab keeps to its memory, knows what is in it, and waits only where it may."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import threading
+
+import pytest
+
+from neuro._core.slab import Slab
+from neuro.errors import InvalidArgument, ObjectCorrupt, WrongState
+from neuro.store import ObjectStore
+from neuro.store.head import ObjectHead
+from neuro.store.transfers import is_at_hand
+from tests.disk import kernel
+from tests.disk.scarce import MEMORY_BYTES, count, noise, open_scarce, push_out
+from tests.nodes.serving import wait_until
+from tests.slab.arena_file import change_in_memory
+from tests.slab.slab_driver import MIB, begin, put
+
+HEAD = ObjectHead(status=200, fields=(), born=1, expires=2)
+
+
+def load(slab: Slab, key: bytes, *, touch: bool = True) -> bytes | None:
+    """The body, as an event loop gets it."""
+    found = slab.acquire(key, touch)
+    if found is None:
+        return None
+    try:
+        found.load(0, found.filled)
+        return found.read()
+    finally:
+        found.release()
+
+
+def is_in_memory(slab: Slab, key: bytes) -> bool:
+    found = slab.acquire(key, touch=False)
+    assert found is not None
+    try:
+        return is_at_hand(found, 0, found.filled)
+    finally:
+        found.release()
+
+
+def test_bodies_of_every_size_come_back_through_a_sixth_of_their_room(path: str) -> None:
+    slab, rng = open_scarce(path), random.Random(1)
+    lengths = {b"%d" % number: int(10 ** rng.uniform(2, 6.7)) for number in range(400)}
+    for key, length in lengths.items():
+        put(slab, key, noise(key, length), is_length_known=rng.random() < 0.6).release()
+        assert count(slab, "memory_bytes") <= MEMORY_BYTES
+    slab.sync()
+    kept = 0
+    for key, length in lengths.items():
+        body = load(slab, key)
+        assert body is None or body == noise(key, length)
+        kept += len(body or b"")
+    assert count(slab, "evictions") > 0
+    assert kept > 3 * MEMORY_BYTES
+    assert kernel.cached_bytes(path) < MEMORY_BYTES * 1.5
+    slab.close()
+
+
+def test_what_would_wait_says_so_and_can_be_done_again(path: str) -> None:
+    slab = open_scarce(path)
+    with pytest.raises(BlockingIOError):  # no page for heads is in memory yet
+        slab.begin_fill(
+            b"a", status=200, fields=b"", fields_304=b"", meta=b"", body_length=1, born=1, expires=2,
+            may_wait=False,
+        )  # fmt: skip
+    body, fill = noise("a", 300_000), begin(slab, b"a", 300_000)
+    with pytest.raises(BlockingIOError):
+        fill.write(body, may_wait=False)
+    assert fill.filled == 0
+    fill.write(body)
+    stored = fill.publish()
+    stored.load(0, len(body), may_wait=False)
+    push_out(slab)
+    with pytest.raises(BlockingIOError):
+        stored.load(200_000, 1, may_wait=False)
+    stored.load(200_000, 1)
+    assert (is_at_hand(stored, 200_000, 1), is_at_hand(stored, 0, 1)) == (True, False)
+    assert count(slab, "allocation_failures") == 0
+    stored.release()
+    slab.close()
+
+
+def test_small_bodies_stay_in_memory_whatever_comes_after_them(path: str) -> None:
+    slab = open_scarce(path)
+    put(slab, b"style", noise("style", 12_000)).release()
+    put(slab, b"page", noise("page", 9_000), is_length_known=False).release()
+    push_out(slab)
+    assert is_in_memory(slab, b"style")
+    assert is_in_memory(slab, b"page")
+    slab.close()
+
+
+def test_what_is_asked_for_again_stays_in_memory_beside_a_download_of_everything(path: str) -> None:
+    slab = open_scarce(path)
+    popular = [b"popular-%d" % number for number in range(20)]
+    others = [b"other-%d" % number for number in range(64)]
+    for key in (*popular, *others):
+        put(slab, key, bytes(200_000 if key in popular else MIB)).release()
+    for key in popular * 3:
+        load(slab, key)
+    for key in others:
+        load(slab, key)
+    assert all(is_in_memory(slab, key) for key in popular)
+    slab.close()
+
+
+def test_heads_keep_to_half_of_the_memory_and_new_objects_still_find_room(path: str) -> None:
+    slab = open_scarce(path, mib=1024, memory_bytes=8 * MIB)
+    asked = begin(slab, b"asked", 17_000, meta=bytes(3000))
+    asked.write(bytes(17_000))
+    asked.publish().release()
+    for number in range(3000):
+        fill = begin(slab, b"%d" % number, 17_000, meta=bytes(3000))
+        fill.write(bytes(17_000))
+        fill.publish().release()
+        assert load(slab, b"asked") is not None
+    put(slab, b"of another size", b"x").release()
+    assert count(slab, "head_bytes") == 4 * MIB
+    assert count(slab, "allocation_failures") == 0
+    assert 500 < count(slab, "objects_live") < 1500
+    slab.close()
+
+
+def test_a_cache_that_had_more_memory_keeps_what_fits(path: str) -> None:
+    slab = open_scarce(path, memory_bytes=0)
+    put(slab, b"small", b"small").release()
+    put(slab, b"large", noise("large", 3 * MIB)).release()
+    for number in range(300):  # in their heads, which there is memory for
+        put(slab, b"%d" % number, bytes(100_000)).release()
+    slab.close()
+    slab = open_scarce(path)
+    assert count(slab, "head_bytes") == MEMORY_BYTES // 2
+    assert (load(slab, b"small"), load(slab, b"large")) == (b"small", noise("large", 3 * MIB))
+    wait_until(lambda: count(slab, "memory_bytes") <= MEMORY_BYTES, "the rest is dropped")
+    slab.close()
+
+
+def test_a_table_of_extents_stays_in_memory(path: str) -> None:
+    slab = open_scarce(path)
+    body = noise("long", 20 * MIB)
+    stored = put(slab, b"long", body, is_length_known=False)
+    push_out(slab)
+    before = kernel.count_major_faults(os.getpid(), None)
+    assert not is_at_hand(stored, 19 * MIB, 1)  # which has to look into it
+    assert kernel.count_major_faults(os.getpid(), None) == before
+    stored.release()
+    assert load(slab, b"long") == body
+    slab.close()
+
+
+def test_memory_that_the_kernel_takes_away_is_noticed_and_heads_come_back(path: str) -> None:
+    slab = open_scarce(path)
+    put(slab, b"a", noise("a", 2 * MIB)).release()
+    kernel.reclaim(path)
+    wait_until(lambda: not is_in_memory(slab, b"a"), "the body is known to be gone")
+    wait_until(
+        lambda: count(slab, "memory_bytes") == 2 * MIB, "the superblock and the heads are back"
+    )
+    assert count(slab, "reclaimed_bytes") >= 2 * MIB
+    assert load(slab, b"a") == noise("a", 2 * MIB)
+    slab.close()
+
+
+def test_after_a_restart_a_body_on_the_disk_is_checked_by_whoever_loads_it(path: str) -> None:
+    slab = open_scarce(path)
+    for key in (b"whole", b"damaged"):
+        put(slab, key, noise(key, 500_000)).release()
+    slab.close()
+    change_in_memory(path, noise(b"damaged", 500_000)[400_000:400_032])
+    kernel.reclaim(path)
+    slab = open_scarce(path)
+    with pytest.raises(ObjectCorrupt):
+        load(slab, b"damaged")
+    assert load(slab, b"damaged") is None
+    assert load(slab, b"whole") == noise(b"whole", 500_000)
+    slab.close()
+
+
+def test_the_scrubber_reads_the_disk_and_leaves_memory_as_it_was(path: str) -> None:
+    slab = open_scarce(path)
+    for number in range(40):
+        put(slab, b"%d" % number, noise(str(number), 1_500_000)).release()
+    slab.close()
+    change_in_memory(path, noise("39", 1_500_000)[-32:])
+    kernel.reclaim(path)
+    slab = Slab(96 * MIB, path=path, memory_bytes=MEMORY_BYTES, scrub_bytes_per_s=1 << 30)
+    wait_until(lambda: count(slab, "objects_corrupt") == 1, "the damage is found")
+    assert count(slab, "memory_bytes") < 4 * MIB
+    slab.close()
+
+
+@pytest.mark.parametrize("options", [{"memory_bytes": 4 * MIB}, {"path": None}])
+def test_too_little_memory_is_refused_and_so_is_less_than_all_without_a_file(
+    path: str, options: dict[str, int | None]
+) -> None:
+    with pytest.raises(InvalidArgument):
+        Slab(64 * MIB, **{"path": path, "memory_bytes": MEMORY_BYTES, **options})  # type: ignore[arg-type]
+
+
+def test_a_fill_may_be_aborted_while_a_thread_writes_it(path: str) -> None:
+    slab, body = open_scarce(path), bytes(5 * MIB)
+
+    def write() -> None:
+        with pytest.raises(WrongState):
+            fill.write(body)
+            fill.compact()
+            is_aborted.wait()
+            fill.compact()
+
+    for number in range(30):
+        fill, is_aborted = begin(slab, b"a", None if number % 2 else len(body)), threading.Event()
+        writer = threading.Thread(target=write)
+        writer.start()
+        os.sched_yield()
+        fill.abort()
+        is_aborted.set()
+        writer.join()
+    slab.reclaim()
+    assert count(slab, "objects_filling") == count(slab, "objects_retired") == 0
+    slab.close()
+
+
+async def test_who_is_cancelled_while_room_is_made_leaves_no_fill_behind(path: str) -> None:
+    store = ObjectStore.open(96 * MIB, path=path, memory_bytes=MEMORY_BYTES)
+    task = asyncio.create_task(store.make_room(b"a", HEAD, 100))
+    await asyncio.sleep(0)
+    assert task.cancel()
+    await asyncio.wait([task])
+    store.close()  # refused while one is open
+
+
+async def test_the_keeper_makes_room_ahead_of_those_who_may_not_wait(path: str) -> None:
+    store = ObjectStore.open(136 * MIB, path=path, memory_bytes=MEMORY_BYTES)
+    number = 0
+    while not count(store.slab, "evictions"):
+        put(store.slab, b"%d" % (number := number + 1), bytes(MIB)).release()
+    fill = await store.make_room(b"a", HEAD, MIB)
+    wait_until(lambda: count(store.slab, "evictions") == 4, "twice as much is free again")
+    fill.abort()
+    store.close()

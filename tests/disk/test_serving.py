@@ -1,0 +1,163 @@
+"""The engine sends what lies on the disk, by every protocol, and none of its threads waits for it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+
+import pytest
+
+from neuro._core.engine import OUTCOME_MISS
+from tests.certificates import make_certificate
+from tests.disk import kernel
+from tests.disk.scarce import count, noise, open_scarce, push_out
+from tests.engine.engine_driver import HOST, EngineDriver
+from tests.engine.protocols.http2_client import Http2Client
+from tests.engine.protocols.quic_client import QuicClient
+from tests.slab.arena_file import change_in_memory
+from tests.slab.slab_driver import MIB
+
+LENGTHS = (17_000, 70_000, 300_000, MIB, MIB + 1, 3_333_333)
+FAULTS_MAX = 3
+"""For pages of the program itself; sent through the mapping alone, bodies cost some dozens."""
+
+
+@pytest.fixture
+def driver(path: str) -> Iterator[EngineDriver]:
+    with EngineDriver(slab=open_scarce(path), thread_count=2) as running:
+        yield running
+
+
+def put_on_disk(driver: EngineDriver, *lengths: int, scheme: str = "http") -> dict[str, bytes]:
+    bodies = {f"/{n}": noise(str(n), length) for n, length in enumerate(lengths)}
+    for name, body in bodies.items():
+        driver.put(body=body, key=f"{scheme}://{HOST}{name}".encode())
+    push_out(driver.slab)
+    return bodies
+
+
+def test_many_clients_at_once_get_their_bytes_and_no_thread_waits(driver: EngineDriver) -> None:
+    bodies = put_on_disk(driver, *LENGTHS * 6)
+    clients = [(driver.client(), name) for name in bodies for _ in range(2)]
+    before = kernel.count_major_faults(os.getpid(), "nc-edge")
+    for client, name in clients:
+        client.get(name)
+    for client, name in clients:
+        assert client.read_response().body == bodies[name]
+    assert count(driver.slab, "disk_read_bytes") > sum(map(len, bodies.values())) * 0.9
+    assert kernel.count_major_faults(os.getpid(), "nc-edge") - before <= FAULTS_MAX
+    driver.assert_no_event()
+
+
+def test_pipelined_ranges_come_in_their_order_and_cost_what_they_are_long(
+    driver: EngineDriver,
+) -> None:
+    body = put_on_disk(driver, 8 * MIB)["/0"]
+    client, before = driver.client(), count(driver.slab, "disk_read_bytes")
+    ranges = [(5 * MIB, 1), (16_383, 2), (MIB - 5, 9_000), (7 * MIB, 40_000), (5 * MIB, 1)]
+    for first, length in ranges:
+        client.get("/0", f"Range: bytes={first}-{first + length - 1}")
+    for first, length in ranges:
+        assert client.read_response().body == body[first : first + length]
+    assert count(driver.slab, "disk_read_bytes") - before == 8 * 16_384
+
+
+def test_a_hit_in_memory_and_a_head_ask_nothing_of_the_disk(driver: EngineDriver) -> None:
+    put_on_disk(driver, MIB)
+    body = driver.put("/hot", noise("hot", MIB))
+    client, before = driver.client(), count(driver.slab, "disk_reads")
+    client.get("/0", method="HEAD")
+    assert client.read_response(is_head=True).status == 200
+    client.get("/hot")
+    assert client.read_response().body == body
+    assert count(driver.slab, "disk_reads") == before
+
+
+def test_streams_of_http2_wait_for_the_disk_side_by_side(driver: EngineDriver) -> None:
+    bodies = put_on_disk(driver, *LENGTHS)
+    client = Http2Client(driver.engine.port)
+    driver.clients.append(client)
+    streams = {name: client.ask(name) for name in bodies}
+    assert {name: client.read_answer(one).body for name, one in streams.items()} == bodies
+
+
+def test_streams_of_http3_do_too(driver: EngineDriver) -> None:
+    driver.engine.set_certificates([make_certificate(HOST)])
+    bodies = put_on_disk(driver, *LENGTHS[:4], scheme="https")
+    client = QuicClient(driver.engine.port)
+    driver.clients.append(client)  # type: ignore[arg-type]
+    assert [answer.body for answer in client.get_all(bodies)] == list(bodies.values())
+
+
+def test_pieces_that_python_names_come_from_the_disk(driver: EngineDriver) -> None:
+    bodies = put_on_disk(driver, *LENGTHS)
+    expected = b"".join(b"-" + body[5:] for body in bodies.values())
+    client = driver.client()
+    client.get("/pieces")
+    request = driver.next_request().request
+    driver.engine.answer(request, 200, b"", length=len(expected), outcome=OUTCOME_MISS)
+    for name, body in bodies.items():
+        stored = driver.slab.acquire(f"http://{HOST}{name}".encode())
+        assert stored is not None
+        driver.engine.write(request, b"-")
+        driver.engine.write_object(request, stored.handle, 5, len(body) - 5)
+        stored.release()
+    driver.engine.finish(request)
+    assert client.read_response().body == expected
+
+
+def test_clients_that_leave_while_the_disk_reads_leave_no_pin(driver: EngineDriver) -> None:
+    bodies = put_on_disk(driver, *[MIB] * 20)
+    for name in bodies:
+        client = driver.client()
+        client.get(name)
+        client.close()
+    client = driver.client()
+    client.get("/19")
+    assert client.read_response().body == bodies["/19"]
+
+
+def test_a_disk_that_cannot_read_cuts_one_answer_and_the_object_is_forgotten(
+    driver: EngineDriver, path: str
+) -> None:
+    driver.put("/small", b"small")
+    body = put_on_disk(driver, 2 * MIB)["/0"]
+    with open(path, "rb") as file:  # noqa: PTH123
+        at = file.read(8 * MIB).index(body[MIB : MIB + 32])
+    os.truncate(path, at)
+    client = driver.client()
+    client.get("/0")
+    client.read_head()
+    assert body[:MIB].startswith(client.read_rest())
+    os.truncate(path, 96 * MIB)
+    assert driver.slab.acquire(f"http://{HOST}/0".encode()) is None
+    assert count(driver.slab, "disk_errors") > 0
+    client = driver.client()
+    client.get("/small")
+    assert client.read_response().body == b"small"
+
+
+def test_no_byte_of_a_body_in_doubt_leaves_before_it_is_checked(path: str) -> None:
+    with EngineDriver(slab=open_scarce(path)) as driver:
+        bodies = put_on_disk(driver, 500_000, 500_000)
+    change_in_memory(path, bodies["/1"][-32:])
+    kernel.reclaim(path)
+    with EngineDriver(slab=open_scarce(path)) as driver:
+        for name, expected in (("/0", bodies["/0"]), ("/1", b"")):
+            client = driver.client()
+            client.get(name, "Connection: close")
+            asked = driver.next_request()  # Python is to check it, and here it does not
+            stored = driver.slab.acquire(asked.key)
+            assert stored is not None
+            driver.engine.answer(
+                asked.request,
+                200,
+                b"",
+                length=500_000,
+                outcome=OUTCOME_MISS,
+                object_handle=stored.handle,
+            )
+            stored.release()
+            client.read_head()
+            assert client.read_rest() == expected
+            driver.next_any()

@@ -1,0 +1,63 @@
+//! Bodies that may be on the disk: which of their bytes can be read at once, and how the others come.
+//!
+//! Owns: the way from a part of a body to the bytes of the arena that disk/residency.zig knows. Never: heads, and the
+//! bodies that lie in them: those are always in memory. The caller has the object pinned, or found it in this epoch.
+const std = @import("std");
+const Slab = @import("slab.zig").Slab;
+const Object = @import("object.zig").Object;
+
+/// The runs of a part of a body, as far as it is filled; none where it is in memory for certain.
+const Runs = struct {
+    slab: *Slab,
+    object: *Object,
+    at: u64,
+    end: u64,
+
+    fn of(slab: *Slab, object: *Object, first: u64, end: u64) Runs {
+        const is_certain = !object.hasExtents() or !slab.arena.residency.hasFile();
+        return .{ .slab = slab, .object = object, .at = first, .end = if (is_certain) first else end };
+    }
+
+    fn next(self: *Runs) ?[]const u8 {
+        if (self.at >= self.end) return null;
+        const chunk = self.slab.chunkAt(self.object, self.at);
+        if (chunk.len == 0) return null;
+        const run = chunk[0..@intCast(@min(chunk.len, self.end - self.at))];
+        self.at += run.len;
+        return run;
+    }
+};
+
+/// The first of the bytes from `first` up to `end` that is not in memory; null: all are.
+pub inline fn findAbsent(slab: *Slab, object: *Object, first: u64, end: u64) ?u64 {
+    var runs = Runs.of(slab, object, first, end);
+    while (runs.next()) |run| {
+        const ready = slab.arena.residency.readyLength(run);
+        if (ready < run.len) return runs.at - run.len + ready;
+    }
+    return null;
+}
+
+pub fn isInMemory(slab: *Slab, object: *Object) bool {
+    return findAbsent(slab, object, 0, object.filled()) == null;
+}
+
+/// These bytes are given to somebody. The first client of an object is no sign that there will be another one.
+pub inline fn noteUse(slab: *Slab, object: *Object, first: u64, end: u64, is_loading: bool) void {
+    if (!slab.arena.residency.is_scarce or object.hits.load(.monotonic) == 0) return;
+    var runs = Runs.of(slab, object, first, end);
+    while (runs.next()) |run| slab.arena.residency.noteUse(run, is_loading);
+}
+
+/// Loaders bring what is missing of them.
+pub fn ask(slab: *Slab, object: *Object, first: u64, end: u64) void {
+    var runs = Runs.of(slab, object, first, end);
+    while (runs.next()) |run| slab.arena.residency.ask(run);
+}
+
+/// Waits until they are in memory. False: the disk cannot read them.
+pub fn load(slab: *Slab, object: *Object, first: u64, end: u64) bool {
+    var runs = Runs.of(slab, object, first, end);
+    while (runs.next()) |run| if (!slab.arena.residency.load(run)) return false;
+    return true;
+}

@@ -1,0 +1,49 @@
+//! Threads of the library: how one begins, its lock, its clock.
+//!
+//! Owns: what all of them share. Never: their work.
+const std = @import("std");
+const c = std.c;
+
+/// Of each thread in the background. Static thread-local data of the whole process comes out of it.
+const stack_bytes = 1 << 20;
+
+pub fn spawn(comptime function: anytype, arguments: anytype) std.Thread.SpawnError!std.Thread {
+    return std.Thread.spawn(.{ .stack_size = stack_bytes }, function, arguments);
+}
+
+/// The first step of a thread: it has this name in `top -H` and /proc, and leaves signals to Python's threads.
+pub fn begin(comptime name: [:0]const u8) void {
+    comptime std.debug.assert(name.len < 16);
+    const every: SignalSet = .{ .words = @splat(std.math.maxInt(u64)) };
+    _ = pthread_sigmask(signal_block, &every, null);
+    _ = prctl(set_name, name.ptr);
+}
+
+pub const Mutex = struct {
+    word: c.pthread_mutex_t = .{},
+
+    pub fn lock(self: *Mutex) void {
+        _ = c.pthread_mutex_lock(&self.word);
+    }
+
+    pub fn unlock(self: *Mutex) void {
+        _ = c.pthread_mutex_unlock(&self.word);
+    }
+};
+
+/// Microseconds of a clock that never jumps.
+pub fn nowUs() u64 {
+    var now: c.timespec = undefined;
+    _ = clock_gettime(clock_monotonic, &now);
+    return @as(u64, @intCast(now.sec)) * 1_000_000 + @as(u64, @intCast(now.nsec)) / 1000;
+}
+
+const clock_monotonic = 1;
+const set_name = 15;
+const signal_block = 0;
+/// glibc and musl both use 1024 bits.
+const SignalSet = extern struct { words: [16]u64 };
+
+extern "c" fn clock_gettime(clock: c_int, out: *c.timespec) c_int;
+extern "c" fn prctl(option: c_int, ...) c_int;
+extern "c" fn pthread_sigmask(how: c_int, set: *const SignalSet, old: ?*SignalSet) c_int;
