@@ -14,7 +14,7 @@ from pathlib import Path
 from random import Random
 
 from bench.prediction import traces
-from neuro.train.policy.traffic import Traffic, Visit, foresee
+from neuro.train.policy.traffic import Visit
 
 COUNTS = {
     "nasa": 10_000,
@@ -30,7 +30,7 @@ _DAY_S = 86_400
 _YOUTUBE = ("youtube-umass-2008", "youtube.parsed.012908.S1.dat.gz")
 
 
-def load(name: str, folder: Path) -> dict[int, Traffic]:
+def load(name: str, folder: Path) -> list[Visit]:
     """One of `COUNTS` from the folder of traces.
 
     Raises:
@@ -44,7 +44,7 @@ def load(name: str, folder: Path) -> dict[int, Traffic]:
         visits = [Visit(*request) for request in requests[: 4 * count]]
         if name in _DAYS:
             visits = _give_clock(visits[:count], _DAYS[name])
-    return foresee(visits[:count])
+    return visits[:count]
 
 
 def _read_youtube(path: Path) -> list[Visit]:

@@ -7,7 +7,12 @@ from __future__ import annotations
 
 from random import Random
 from statistics import fmean
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from bench.learning.visitors import Treatment
 
 RESAMPLED = 2_000
 COLUMNS = ("fixed", "rule", "linucb", "ppo", "worst advice")
@@ -41,10 +46,10 @@ asked.
 """
 
 
-def render(rows: list[dict[str, Any]]) -> str:
+def render(rows: list[dict[str, Any]], treatments: Collection[Treatment]) -> str:
     """The whole page, from rows of `kind`, `trace` and `saved`."""
     columns = [name for name in COLUMNS if name in rows[0]["saved"]]
-    lines = [_INTRODUCTION, f"| scenarios | count | {' | '.join(columns)} |"]
+    lines = [_INTRODUCTION, _tell_visitors(treatments), f"| scenarios | count | {' | '.join(columns)} |"]
     lines.append("|---|---|" + "---|" * len(columns))
     kinds = list(dict.fromkeys(row["kind"] for row in rows))
     for kind in kinds:
@@ -57,6 +62,17 @@ def render(rows: list[dict[str, Any]]) -> str:
                 lines.append(_line(f"{kind}, {trace}", part, columns))
     lines += ["", *_judge(rows), "", *_compare(rows, kinds), "", *_bounds(rows)]
     return "\n".join(lines).rstrip() + "\n"
+
+
+def _tell_visitors(treatments: Collection[Treatment]) -> str:
+    learned = sum(each.is_learned for each in treatments)
+    copies = len({each.copy for each in treatments})
+    return f"""\
+Each client has one of three browsers, and four of five have cookies of analytics. The model treats
+each kind as a real node did in this run. Kinds that it learned from: {learned} of \
+{len(treatments)}. Copies that it
+kept of a compressed page: {copies}.
+"""
 
 
 def _line(name: str, rows: list[dict[str, Any]], columns: list[str]) -> str:

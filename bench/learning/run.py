@@ -17,7 +17,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from bench.figures import PAGES
-from bench.learning import logs, report
+from bench.learning import logs, report, visitors
 from neuro.policy.adviser import GOAL_STEPS, Action
 from neuro.policy.advisers import load_advisers
 from neuro.train.policy.drawing import KINDS, draw_scenario
@@ -86,16 +86,18 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--write", action="store_true", help="writes docs/benchmarks/learning.md")
     options = parser.parse_args(arguments)
     if options.traces:
-        traffic = {name: logs.load(name, options.traces) for name in options.only}
+        visits = {name: logs.load(name, options.traces) for name in options.only}
     else:
-        traffic = {"made-up": foresee(draw_visits(10_000, 3_000))}
+        visits = {"made-up": draw_visits(10_000, 3_000)}
+    treatments = visitors.find_treatments()
+    traffic = {name: foresee(visitors.treat(each, treatments)) for name, each in visits.items()}
     advisers = load_advisers()
     rows: list[dict[str, Any]] = []
     for kind, name, scenario in draw_tests(traffic, options.count):
         rows.append({"kind": kind, "trace": name, "saved": measure(scenario, advisers)})
         if len(rows) % 20 == 0:
             print(f"{len(rows)} scenarios", file=sys.stderr, flush=True)
-    text = report.render(rows)
+    text = report.render(rows, treatments.values())
     print(text)
     if options.json:
         options.json.write_text(json.dumps(rows, indent=1) + "\n")

@@ -10,7 +10,9 @@ import pytest
 pytest.importorskip("torch", reason="the extra `train` is not installed")
 pytest.importorskip("gymnasium")
 
-from bench.learning import classic, run
+from bench.learning import classic, run, visitors
+from neuro.train.policy.sites import draw_visits
+from neuro.train.policy.traffic import foresee
 
 
 def test_known_problems_are_played(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -33,4 +35,15 @@ def test_advisers_are_compared(
     assert [row["kind"] for row in rows] == ["steady", "changing", "slow"]
     for row in rows:
         assert row["saved"]["worst advice"] <= row["saved"]["rule"] < 100
-    assert "| rule - fixed |" in capsys.readouterr().out
+    page = capsys.readouterr().out
+    assert "| rule - fixed |" in page
+    assert "learned from: 6 of 6. Copies that it\nkept of a compressed page: 1." in page
+
+
+def test_a_node_that_keeps_visitors_apart_shows_in_the_traffic() -> None:
+    kinds = visitors.find_treatments()
+    apart = {kind: visitors.Treatment(copy, False) for copy, kind in enumerate(kinds)}
+    visits = draw_visits(10_000, 300)
+    right, wrong = (foresee(visitors.treat(visits, each))[60] for each in (kinds, apart))
+    assert len(right.sizes) == len({visit.url for visit in visits}) < len(wrong.sizes)
+    assert len(right.offered) > len(wrong.offered) == 0

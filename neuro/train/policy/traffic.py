@@ -30,6 +30,8 @@ class Visit(NamedTuple):
     url: str
     size_bytes: int
     is_page: bool
+    is_learned: bool = True
+    """Else the cache answers it, and the predictor never hears of it."""
 
 
 class Traffic(NamedTuple):
@@ -77,10 +79,11 @@ def _foresee(visits: Sequence[Visit], horizon_s: int) -> Traffic:
         asked.append(number)
         sizes[number] = max(1, visit.size_bytes)
         client = crc32(visit.client.encode()) + 1
-        predictor.observe(client, visit.url, visit.at_s, visit.size_bytes, visit.is_page)
-        for each in predictor.candidates(client, visit.at_s, CHANCE_MIN):
-            offered.append(numbers[each.url])
-            chances.append(each.p)
+        if visit.is_learned:
+            predictor.observe(client, visit.url, visit.at_s, visit.size_bytes, visit.is_page)
+            for each in predictor.candidates(client, visit.at_s, CHANCE_MIN):
+                offered.append(numbers[each.url])
+                chances.append(each.p)
         offer_ends.append(len(offered))
         predictor.learn()
     return Traffic(
