@@ -143,9 +143,11 @@ soak-clients: tools ## HTTP/2 and HTTP/3 clients that send random frames, stream
 soak-sharing: tools ## five nodes in network namespaces that fail, for SOAK_MINUTES (10); needs root
 	@$(PYTHON) -m tests.soak.sharing --minutes $(or $(SOAK_MINUTES),10) $(SOAK_ARGS)
 
-soak-upgrade: tools ## a rolling upgrade under load, from another build to this one and back: OLD=its/neurocache
-	@test -x "$(OLD)" || { echo "make soak-upgrade OLD=path/to/neurocache"; exit 2; }
-	@NEUROCACHE_OLD_PROGRAM=$(abspath $(OLD)) $(PYTHON) -m pytest -q -n 0 tests/cluster/test_upgrade.py
+soak-upgrade: tools ## a rolling upgrade under load, from the version before to this one and back; OLD=its/neurocache names another build
+	@old=$(if $(OLD),$(abspath $(OLD)),$$(packaging/release/version_before.sh)); \
+	if [[ -z $$old ]]; then echo "soak-upgrade: no earlier version is tagged, so there is nothing to upgrade from"; exit; fi; \
+	test -x "$$old" || { echo "soak-upgrade: $$old is no program"; exit 2; }; \
+	NEUROCACHE_OLD_PROGRAM=$$old $(PYTHON) -m pytest -q -n 0 tests/cluster/test_upgrade.py
 
 freeze: tools ## one-directory program in build/out/freeze/neurocache
 	@$(PYTHON) packaging/freeze.py

@@ -20,11 +20,14 @@ jobs:
     steps:
       - run: apt-get update && apt-get install -y python3 python3-dev python3-venv binutils git make curl debootstrap
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the tag of the version before
       - name: The tag is the version
         run: test "$GITHUB_REF_NAME" = "v$(python3 -c 'import neuro; print(neuro.__version__)')"
       - run: git config --global --add safe.directory "$PWD"
       - run: make release
       - run: packaging/try_file.sh
+      - run: make soak-upgrade
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}

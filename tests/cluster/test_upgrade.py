@@ -1,7 +1,7 @@
 """A rolling upgrade: nodes of an older build and of this one in one group, one after the other.
 
-The older build is this one that says nothing of what is new. `make soak-upgrade OLD=PROGRAM` takes
-a real one: try it after every change of what is written to disk or sent to other nodes.
+The older build is this one that says nothing of what is new. `make soak-upgrade` takes the version
+before, or `OLD=PROGRAM`: try it after every change of what is written to disk or sent to others.
 """
 
 from __future__ import annotations

@@ -156,3 +156,24 @@ def test_an_image_is_its_layers_and_how_it_starts(tmp_path: Path) -> None:
     with tarfile.open(tmp_path / "image" / manifest["Layers"][1]) as layer:
         assert layer.getmember("usr/bin/neurocache").linkname == "../lib/neurocache/neurocache"
         assert layer.getmember("var/lib/neurocache").uid == 65532
+
+
+def test_the_version_before_is_the_highest_that_was_tagged_earlier(tmp_path: Path) -> None:
+    def run(*words: str | Path) -> str:
+        return subprocess.check_output(words, cwd=tmp_path, text=True, timeout=60).strip()
+
+    def release(tag: str) -> None:
+        recipe = f"mkdir -p .venv/bin; echo {tag} >.venv/bin/neurocache"
+        (tmp_path / "Makefile").write_text(f"native:\n\t{recipe}\n")
+        run("git", "add", "Makefile")
+        run(*git, "commit", "--message", tag)
+        run(*git, "tag", "--annotate", "--message", tag, tag)
+
+    git = ("git", "-c", "user.name=a", "-c", "user.email=a@example.org")
+    script = ROOT / "packaging/release/version_before.sh"
+    run("git", "init", "--quiet")
+    release("v0.9.0")
+    assert run(script) == "", "the first has none, not even itself"
+    for tag in ("v0.10.0", "v0.11.0-rc1", "v0.11.0"):
+        release(tag)
+    assert Path(run(script)).read_text() == "v0.10.0\n"
