@@ -12,7 +12,7 @@ read -ra podman <<<"${PODMAN:-podman}"
 read -ra options <<<"${PODMAN_RUN:-}"
 
 say "load"
-"${podman[@]}" load --quiet --input dist/neurocache-image_*.tar.gz
+gunzip --stdout dist/neurocache-image_*.tar.gz | "${podman[@]}" load --quiet # Debian 12's cannot unpack it
 name=neurocache-try-$$
 trap '"${podman[@]}" rm --force --time 0 --volumes "$name" >/dev/null' EXIT
 program=("${podman[@]}" exec "$name" neurocache)
@@ -29,6 +29,18 @@ if "${podman[@]}" exec "$name" touch /usr/lib/neurocache/file 2>/dev/null; then 
 expect "" "${program[@]}" ctl put k v
 expect v "${program[@]}" ctl get k
 
+say "a miss, then a hit"
+# Debian's Perl is the site, and bash the browser: the image has nothing else.
+# shellcheck disable=SC2016
+"${podman[@]}" exec --detach "$name" perl -MIO::Socket::INET -e '$s = IO::Socket::INET->new(LocalAddr => "127.0.0.1:9000", Listen => 9);
+    while ($c = $s->accept) { 1 while <$c> =~ /\S/; print $c "HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: 0\r\n\r\n"; close $c }'
+ask() { "${podman[@]}" exec "$name" bash -c 'exec 3<>/dev/tcp/127.0.0.1/8080; printf "GET / HTTP/1.0\r\nHost: site\r\n\r\n" >&3; cat <&3'; }
+for _ in {1..600}; do
+    [[ $(ask) == *"; stored"* ]] && break
+    sleep 0.2
+done
+expect "; hit" ask
+
 say "stop, and start again with what it had"
 "${podman[@]}" stop --time 60 "$name"
 expect 0 "${podman[@]}" inspect --format '{{.State.ExitCode}}' "$name"
@@ -38,4 +50,5 @@ for _ in {1..600}; do
     sleep 0.2
 done
 expect v "${program[@]}" ctl get k
+expect "; hit" ask
 say "all of it works"

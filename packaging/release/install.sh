@@ -64,7 +64,8 @@ main() {
         esac
         shift 2
     done
-    [ -n "$releases" ] || fail "name the address of the releases in NEUROCACHE_RELEASES"
+    [ -n "$releases" ] || fail "this script was made without the address of its releases" \
+        "Name what stands before /latest in its own: \`curl ... | NEUROCACHE_RELEASES=ADDRESS sh\`"
     from=$releases/latest/download
     [ "$version" = latest ] || from=$releases/download/v${version#v}
     if [ -z "$to" ]; then
@@ -74,7 +75,8 @@ main() {
     install_file
     program=neurocache
     [ "$(command -v neurocache)" = "$to/neurocache" ] || program=$to/neurocache
-    printf '\nTry it in front of your site:\n\n    %s serve --origin http://127.0.0.1:9000\n' "$program"
+    printf '\nTry it in front of your site, with its address in the place of this one:\n\n'
+    printf '    %s serve --origin http://127.0.0.1:9000\n' "$program"
 }
 
 # Last, so that half a script does nothing.

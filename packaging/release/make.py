@@ -44,6 +44,12 @@ def read_notes(changelog: str, version: str) -> str:
     return found[1].strip() + "\n"
 
 
+def tell_installing(releases: str, version: str) -> str:
+    """The line to paste, with which a release's page begins; nothing without an address."""
+    line = f"curl -fsSL {releases}/download/v{version}/install.sh | sh -s -- --version {version}"
+    return f"```sh\n{line}\n```\n\n" if releases else ""
+
+
 def write_sums(folder: Path) -> None:
     """The checksums of all files in a folder, as `sha256sum --check` reads them."""
     lines = []
@@ -59,7 +65,8 @@ def collect(folder: Path) -> None:
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     notes = read_notes((ROOT / "CHANGELOG.md").read_text(), neuro.__version__)
-    (folder / "NOTES.md").write_text(notes)
+    releases = os.environ.get("NEUROCACHE_RELEASES", "")
+    (folder / "NOTES.md").write_text(tell_installing(releases, neuro.__version__) + notes)
     name = f"neurocache-linux-{platform.machine()}"
     shutil.copy2(DIST / "neurocache", folder / name)
     contents = json.dumps(describe(folder / name, FROZEN), indent=1)
@@ -67,7 +74,6 @@ def collect(folder: Path) -> None:
     for made in DIST.glob(f"neurocache*_{neuro.__version__}_*"):
         shutil.copy2(made, folder)
     script = (ROOT / "packaging" / "release" / "install.sh").read_text()
-    releases = os.environ.get("NEUROCACHE_RELEASES", "")
     (folder / "install.sh").write_text(script.replace("@RELEASES@", releases))
     (folder / "install.sh").chmod(0o755)
     write_sums(folder)

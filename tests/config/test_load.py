@@ -29,6 +29,20 @@ def faults_of(
     return caught.value.faults
 
 
+def test_rules_without_a_site_are_for_the_origin(tmp_path: Path) -> None:
+    rules = '[site.key]\nquery_sort = true\n[[site.ttl]]\npath = ["/*"]\nttl = "1m"\n'
+    (fault,) = faults_of(tmp_path, rules)
+    assert "`--origin URL`" in fault
+    flags = {"--origin": "http://10.0.0.5:8000"}
+    (site,) = load_config(flags, {}, directory=tmp_path).config.sites
+    assert [origin.url for origin in site.origins] == ["http://10.0.0.5:8000"]
+    assert (site.is_default, site.key.query_sort, site.ttl[0].ttl_ms) == (True, True, 60_000)
+    (fault,) = faults_of(tmp_path, rules.replace("1m", "soon"), flags)
+    assert fault.startswith("neurocache.toml:5: site.ttl[1].ttl: ")
+    (fault,) = faults_of(tmp_path, '[site]\nhosts = ["example.org"]\n' + rules, flags)
+    assert "write `[[site]]`" in fault, "rules for one host must not become those of all"
+
+
 @pytest.mark.parametrize("server", ["acme-v02", "acme-staging-v02"])
 def test_lets_encrypt_is_not_asked_for_a_private_name(tmp_path: Path, server: str) -> None:
     flags = {"--tls": "acme", "--tls-names": "app.internal"}

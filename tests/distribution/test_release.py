@@ -110,6 +110,20 @@ def test_what_is_not_as_it_was_released_replaces_nothing(
     assert (target / "neurocache").read_text() == "the version before"
 
 
+@pytest.mark.needs("curl")
+def test_the_line_of_the_notes_installs_their_version(
+    tmp_path: Path, releases: tuple[Path, str], make: ModuleType
+) -> None:
+    latest, address = releases
+    (tmp_path / "served" / "download").mkdir()
+    folder = latest.rename(tmp_path / "served" / "download" / "v0.1.0")
+    script = (ROOT / "packaging/release/install.sh").read_text()
+    (folder / "install.sh").write_text(script.replace("@RELEASES@", address))
+    line = make.tell_installing(address, "0.1.0").splitlines()[1]
+    subprocess.run(["sh", "-c", f"{line} --to {tmp_path}"], check=True, timeout=60)
+    assert (tmp_path / "neurocache").read_text() == PROGRAM
+
+
 def test_notes_are_what_the_changelog_says_of_the_version(make: ModuleType) -> None:
     changelog = "# Changelog\n\n## 0.2.0, 2027-01-31\n\nNew.\n\n## 0.1.0\n\n### First\nOld.\n"
     assert make.read_notes(changelog, "0.2.0") == "New.\n"

@@ -31,6 +31,18 @@ async def test_other_ports_of_the_origin_are_told_to_nobody(edge: Edge, origin: 
     client.close()
 
 
+@pytest.mark.parametrize(("zone", "count"), [(b"GMT", 1), (b"UTC", 2), (b"+0000", 2)])
+async def test_what_expires_in_another_zone_than_gmt_has_expired(
+    edge: Edge, origin: Origin, zone: bytes, count: int
+) -> None:
+    """Source: RFC 9111 sections 4.2 and 5.3. No lifetime is guessed in its place."""
+    old = b"Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT"
+    origin.gives(b"/a", b"x", b"Expires: Thu, 18 Aug 2050 02:01:18 " + zone, old)
+    for _ in range(2):
+        assert (await edge.get(b"/a")).body == b"x"
+    assert origin.counts[b"/a"] == count
+
+
 async def test_the_end_of_an_empty_file_is_all_of_it(edge: Edge, origin: Origin) -> None:
     origin.gives(b"/empty", b"", FRESH)
     await edge.get(b"/empty")

@@ -282,7 +282,7 @@ async def test_the_lines_that_it_advises_make_a_hit(
     lines = told["advice"]["lines"]
     assert "    " + lines[0] in describe(URL, told | {"node": "1"})
     file = tmp_path / "neurocache.toml"
-    file.write_text("\n".join(["[[site]]", 'hosts = ["*"]', f'origins = ["{origin.url}"]', *lines]))
+    file.write_text("\n".join(["[origin]", f'url = "{origin.url}"', *lines]))
     (rules,) = load_config({}, {}, config_file=file).config.sites
     async with start_edge(origin.url, rules=rules) as edge:
         await edge.get(b"/a?b", *asked)

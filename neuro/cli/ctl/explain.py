@@ -20,6 +20,10 @@ if TYPE_CHECKING:
     from neuro.cli.ctl.words import Verbs
 
 PATH: Final = "/api/v1/explain"
+_WHERE_TO_ADD: Final = (
+    "to the configuration (`neurocache config init` writes one), before other rules of its site;",
+    "then `neurocache ctl config reload`",
+)
 _INDENT: Final = "  "
 _MS: Final = 1_000
 _MOMENTS: Final = ("expires", "born", "date")
@@ -84,7 +88,7 @@ def describe(url: str, answer: dict[str, Any]) -> Iterator[str]:
     )
     if advice := answer.get("advice"):
         lines = [_INDENT + line for line in advice["lines"]]
-        yield from _section("advice", [f"{advice['text']}, add to its [[site]]:", *lines])
+        yield from _section("advice", [f"{advice['text']}, add:", *lines, *_WHERE_TO_ADD])
     asked = [f"{_show(name)}: {_show(value)}" for name, value in answer.get("asked_with", ())]
     yield from _section("asked with", asked)
     yield from _section("site", _describe_site(answer.get("site")))

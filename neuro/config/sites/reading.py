@@ -6,6 +6,7 @@ Owns what concerns all sites together. Never the schema of one site (schema.py).
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from neuro.config.sites.kinds import OriginEntry
@@ -18,13 +19,20 @@ if TYPE_CHECKING:
     from neuro.config.kinds import Kind
 
 SITES_KEY = "site"
+_STAND_IN = {"hosts": [DEFAULT_HOST], "origins": ["http://localhost"]}
 
 
 def read_sites(
     value: object, where: Where, directory: Path
 ) -> tuple[tuple[SiteConfig, ...], list[str], list[str]]:
-    """The sites of a file, its faults and warnings; with faults the sites are incomplete."""
+    """The sites of a file, its faults and warnings; with faults the sites are incomplete.
+
+    Rules without any `[[site]]` above them make a site without origins: `origin.url` is to be that.
+    """
     reader = TableReader(where, directory)
+    if isinstance(value, dict) and value and value.keys() <= subtables_of(SiteConfig).keys():
+        rules = reader.read(SiteConfig, value | _STAND_IN, SITES_KEY)
+        return (replace(rules, origins=()),) if rules else (), reader.faults, reader.warnings
     sites = reader.read_array(SiteConfig, value, SITES_KEY)
     if not reader.faults:
         for index, key, reason in find_site_conflicts(sites):
@@ -36,7 +44,10 @@ def find_origin_conflicts(
     values: Mapping[str, Any], sites: tuple[SiteConfig, ...]
 ) -> Iterator[str]:
     """Why `origin.url` and the sites do not go together: the option's path and the reason."""
-    if values["origin.url"] is not None:
+    if _are_only_rules(sites):
+        if values["origin.url"] is None:
+            yield "the file has rules and no site: give `--origin URL`, or write `[[site]]` first"
+    elif values["origin.url"] is not None:
         for site in sites:
             if site.is_default:
                 yield f"site `{site.title}` answers for every host already: give one of the two"
@@ -52,7 +63,9 @@ def join_sites(values: Mapping[str, Any], sites: tuple[SiteConfig, ...]) -> tupl
     url = values["origin.url"]
     if url is None:
         return sites
-    default = SiteConfig(
+    rules, others = (sites[0], ()) if _are_only_rules(sites) else (SiteConfig(), sites)
+    default = replace(
+        rules,
         hosts=(DEFAULT_HOST,),
         origins=(OriginEntry(url),),
         name=_DEFAULT_TITLE,
@@ -60,7 +73,11 @@ def join_sites(values: Mapping[str, Any], sites: tuple[SiteConfig, ...]) -> tupl
         tls_ca_file=values["origin.tls_ca_file"],
         tls_server_name=values["origin.tls_server_name"],
     )
-    return (*sites, default)
+    return (*others, default)
+
+
+def _are_only_rules(sites: tuple[SiteConfig, ...]) -> bool:
+    return len(sites) == 1 and not sites[0].origins
 
 
 def describe_sites(sites: tuple[SiteConfig, ...]) -> dict[str, str]:

@@ -94,14 +94,14 @@ class PurgeMethod:
         facts = exchange.request
         names = {name.lower() for name, _ in facts.fields}
         if b"origin" in names:
-            return "for a web page asks"
+            return "because a web page asks"
         if b"via" not in names and not any(map(is_claim, names)):
             return ""
         if not facts.is_relayed:
-            return "for a proxy asks that `--trusted-proxies` does not name"
+            return "because a proxy asks that `--trusted-proxies` does not name"
         # A proxy that writes one of the two hands on the other as a client has made it up.
         if facts.client_address in self._proxies or names >= {b"forwarded", b"x-forwarded-for"}:
-            return "for the proxy does not name one client in `X-Forwarded-For`"
+            return "because the proxy does not name one client in `X-Forwarded-For`"
         return ""
 
     def _say(self, exchange: ClientExchange, status: int, text: str) -> None:

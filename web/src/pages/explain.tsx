@@ -87,7 +87,7 @@ function Answer({ answer, url }: { answer: Explained; url: string }) {
       </section>
       {advice && (
         <section className="card" aria-label="Advice">
-          <p>{advice.text}, add to its <code>[[site]]</code>:</p>
+          <p>{advice.text}, add to the configuration, before other rules of its site:</p>
           <pre>{advice.lines.join("\n")}</pre>
         </section>
       )}
