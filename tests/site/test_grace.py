@@ -57,6 +57,18 @@ async def test_nobody_waits_for_a_page_with_s_maxage_also_after_it_was_confirmed
         assert explain(edge, b"/a")["site"]["rules"] == ["ttl cap /* (its grace alone)"]
 
 
+async def test_a_renewal_that_meets_a_dead_application_is_not_called_refused(
+    start_edge: Any, origin: Any, until: Any
+) -> None:
+    origin.gives(b"/a", b"page", b"Cache-Control: max-age=10", OLD)
+    async with start_edge(origin.url, rules=rule(stale_while_revalidate_ms=HOUR_MS)) as edge:
+        await edge.get(b"/a")
+        origin.gives(b"/a", b"", status=DOWN)
+        assert (await edge.get(b"/a")).body == b"page"
+        await until(lambda: "FAILED" in str(explain(edge, b"/a")["events"]))
+        assert "origin_error" in str(explain(edge, b"/a")["events"])
+
+
 async def test_a_rule_takes_grace_away_too(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a", b"page", b"Cache-Control: max-age=10, stale-while-revalidate=999", OLD)
     async with start_edge(origin.url, rules=rule(stale_while_revalidate_ms=0)) as edge:

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
 PATH: Final = "/api/v1/explain"
 _WHERE_TO_ADD: Final = (
-    "to the configuration (`neurocache config init` writes one), before other rules of its site;",
-    "then `neurocache ctl config reload`",
+    "to the configuration, before other rules of its site; then `neurocache ctl config reload`",
+    "`neurocache info` names the file; where there is none, `neurocache config init` writes one",
 )
 _INDENT: Final = "  "
 _MS: Final = 1_000

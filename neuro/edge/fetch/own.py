@@ -58,6 +58,12 @@ class OwnFetchRefused(UpstreamError):
         return self.status < _SERVER_ERRORS and self.status != _TOO_MANY
 
 
+class OwnFetchFailed(OwnFetchRefused):
+    """The origin has answered with an error of its own, as it would to anybody."""
+
+    code = "origin_error"
+
+
 @dataclass(slots=True, kw_only=True)
 class OwnRequest(RequestFacts):
     """The fields of RequestEvent that a GET without a body needs."""
@@ -132,7 +138,7 @@ def check_status(response: BodySource, asked: Fetch | Revalidate) -> None:
         return
     told = response.head.fields.get_single(b"retry-after")
     wait_s = None if told is None else parse_delta_seconds(told)
-    raise OwnFetchRefused(
+    raise (OwnFetchFailed if status >= _SERVER_ERRORS else OwnFetchRefused)(
         f"it answered {status}", origin=response.origin, status=status, retry_after_s=wait_s or 0
     )
 

@@ -86,7 +86,7 @@ function Answer({ answer, url }: { answer: Explained; url: string }) {
         {stored && <a href={makeHref("purge", { kind: "urls", value: url })}>Purge it…</a>}
       </section>
       {advice && (
-        <section className="card" aria-label="Advice">
+        <section className="notice advice" aria-label="Advice">
           <p>{advice.text}, add to the configuration, before other rules of its site:</p>
           <pre>{advice.lines.join("\n")}</pre>
         </section>
