@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import tempfile
+import time
+from dataclasses import replace
 from typing import Any
 
 import pytest
+import uvloop
 
 from neuro.edge.origin.dial import Dialer
 from neuro.edge.origin.pool import OriginPool
 from neuro.edge.origin.shares import Party, Shares
 from neuro.edge.settings import OriginSettings
-from tests.origin.origin_asking import CALM, OK, fetch
+from tests.origin.origin_asking import CALM, OK, fetch, make_pool
+from tests.waiting import wait_for
 
 
 class Link:
@@ -170,3 +175,32 @@ async def test_nobody_gets_one_for_an_answer_that_nobody_waits_for() -> None:
     shares.give_back(first)
     results = await asyncio.gather(*asking, return_exceptions=True)
     assert [type(result) for result in results] == [ValueError, type(None)]
+
+
+async def test_an_origin_is_not_blamed_while_the_node_itself_is_busy(origin: Any) -> None:
+    origin.says(OK)
+    pool = make_pool(origin, timeouts=replace(CALM, connect_ms=100))
+    asking = asyncio.create_task(fetch(pool))
+    asyncio.get_running_loop().call_soon(time.sleep, 0.15)  # thousands who came at the same time
+    assert await asking == (200, b"hello", True)
+    pool.close()
+
+
+def test_a_socket_whose_queue_is_full_is_waited_for() -> None:
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(OK)
+        writer.close()
+
+    async def ask(listener: socket.socket) -> None:
+        pool = OriginPool(OriginSettings(url=f"unix:{listener.getsockname()}", timeouts=CALM))
+        asking = asyncio.gather(*(fetch(pool) for _ in range(5)))
+        await wait_for(lambda: pool.stats.connects > 0)  # all have tried, one was taken
+        async with await asyncio.start_unix_server(answer, sock=listener):
+            assert await asking == [(200, b"hello", True)] * 5
+        pool.close()
+
+    with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(f"{folder}/socket")
+        listener.listen(0)
+        uvloop.run(ask(listener))

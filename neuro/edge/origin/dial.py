@@ -1,7 +1,8 @@
 """The way to a host that may have several addresses, of which some may be silent.
 
-Owns: names looked up for each new connection, addresses raced, and which ones answered last. Never:
-deadlines, TLS settings, what is said once a connection stands.
+Owns: names looked up for each new connection, addresses raced, and which ones answered last; the way
+to a unix socket; how the time for either is counted. Never: how long that is, TLS settings, what is
+said once a connection stands.
 
 Source: RFC 8305 (Happy Eyeballs), also among addresses of one family.
 """
@@ -9,18 +10,64 @@ Source: RFC 8305 (Happy Eyeballs), also among addresses of one family.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ipaddress
 import socket
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
     from neuro.edge.origin.connection import OriginConnection
 
 ATTEMPT_DELAY_S: Final = 0.25
 """A head start for each address before the next one is tried; RFC 8305 section 5."""
 ADDRESSES_MAX: Final = 8
+LOOKS_MIN: Final = 10
+"""Turns of the event loop that a connection gets at least: it needs several to be noticed."""
+QUEUE_PAUSE_S: Final = 0.01
+"""Between tries of a unix socket whose queue is full: the kernel does not say when it has room."""
+
+
+@contextlib.asynccontextmanager
+async def limit_dialing(timeout_s: float) -> AsyncIterator[None]:
+    """As `asyncio.timeout`, but time in which this node's own loop is held up hardly counts.
+
+    When thousands come at once, a single turn may take longer than an origin is given.
+    """
+    loop = asyncio.get_running_loop()
+
+    def look(left: int) -> None:
+        nonlocal timer
+        if left:
+            timer = loop.call_later(timeout_s / LOOKS_MIN, look, left - 1)
+        else:
+            timeout.reschedule(loop.time())
+
+    async with asyncio.timeout(None) as timeout:
+        timer = loop.call_later(timeout_s / LOOKS_MIN, look, LOOKS_MIN - 1)
+        try:
+            yield
+        finally:
+            timer.cancel()
+
+
+async def dial_socket(path: str, line: asyncio.Lock) -> socket.socket:
+    """A connection to a unix socket. Where TCP would try again by itself, the first in `line` does.
+
+    Raises:
+        OSError: it is not there, or takes no connections.
+    """
+    async with line:
+        with contextlib.ExitStack() as undo:
+            own = undo.enter_context(socket.socket(socket.AF_UNIX))
+            own.setblocking(False)
+            while True:
+                with contextlib.suppress(BlockingIOError):
+                    own.connect(path)
+                    undo.pop_all()
+                    return own
+                await asyncio.sleep(QUEUE_PAUSE_S)
 
 
 class Dialer:

@@ -14,7 +14,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from neuro.edge.origin.connection import OriginConnection
-from neuro.edge.origin.dial import Dialer
+from neuro.edge.origin.dial import Dialer, dial_socket, limit_dialing
 from neuro.edge.origin.shares import Party, Shares
 from neuro.edge.origin.stats import UpstreamStats
 from neuro.edge.origin.traced import trace_fetch
@@ -59,6 +59,7 @@ class OriginPool:
         self._idle: deque[OriginConnection] = deque()  # newest last
         self._busy: set[OriginConnection] = set()
         self._dialer = Dialer(settings.host, settings.port)
+        self._socket_line = asyncio.Lock()
         self._shares = Shares(settings.connections_max, WAITERS_MAX)
         self._bodies = Shares(BODIES_MAX, BODY_WAITERS_MAX)  # those of them that cost memory
         self._streams = Shares(settings.connections_max)  # live ones, which may last for ever
@@ -253,7 +254,7 @@ class OriginPool:
         self.stats.connections_open = self._open_count
         connection: OriginConnection | None = None
         try:
-            async with asyncio.timeout(timeout_ms / 1_000):
+            async with limit_dialing(timeout_ms / 1_000):
                 connection = await self._open()
         except TimeoutError:
             raise UpstreamTimeout(
@@ -280,8 +281,8 @@ class OriginPool:
         path = self.settings.socket_path
         if path is None:
             return await self._dialer.dial(self._connect_to)
-        loop = asyncio.get_running_loop()
-        return (await loop.create_unix_connection(self._make_connection, path))[1]
+        loop, own = asyncio.get_running_loop(), await dial_socket(path, self._socket_line)
+        return (await loop.create_unix_connection(self._make_connection, sock=own))[1]
 
     async def _connect_to(self, address: str) -> OriginConnection:
         _, connection = await asyncio.get_running_loop().create_connection(
