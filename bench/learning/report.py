@@ -49,7 +49,11 @@ asked.
 def render(rows: list[dict[str, Any]], treatments: Collection[Treatment]) -> str:
     """The whole page, from rows of `kind`, `trace` and `saved`."""
     columns = [name for name in COLUMNS if name in rows[0]["saved"]]
-    lines = [_INTRODUCTION, _tell_visitors(treatments), f"| scenarios | count | {' | '.join(columns)} |"]
+    lines = [
+        _INTRODUCTION,
+        _tell_visitors(treatments),
+        f"| scenarios | count | {' | '.join(columns)} |",
+    ]
     lines.append("|---|---|" + "---|" * len(columns))
     kinds = list(dict.fromkeys(row["kind"] for row in rows))
     for kind in kinds:

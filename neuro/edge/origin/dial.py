@@ -1,8 +1,8 @@
 """The way to a host that may have several addresses, of which some may be silent.
 
-Owns: names looked up for each new connection, addresses raced, and which ones answered last; the way
-to a unix socket; how the time for either is counted. Never: how long that is, TLS settings, what is
-said once a connection stands.
+Owns: names looked up for each new connection, addresses raced, and which ones answered last; the
+way to a unix socket; how the time for either is counted. Never: how long that is, TLS settings,
+what is said once a connection stands.
 
 Source: RFC 8305 (Happy Eyeballs), also among addresses of one family.
 """
@@ -36,6 +36,7 @@ async def limit_dialing(timeout_s: float) -> AsyncIterator[None]:
     When thousands come at once, a single turn may take longer than an origin is given.
     """
     loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
 
     def look(left: int) -> None:
         nonlocal timer
