@@ -99,6 +99,7 @@ async def test_members_see_their_own_pages_and_visitors_share_what_was_saved(
     assert site.ask("/members").headers["location"] in ("/account", f"{site.url}/account")
 
     # What a router asks for depends on how far it has come before the click: there are few ways.
+    hits = [False]
     for _ in range(10):
         if all(hits := await follow_link(site, browser, "first words")):
             break
