@@ -97,7 +97,7 @@ from neuro.errors import (
 
 cdef object status_error(nc_status status, str operation):
     if status == NC_NO_SPACE:
-        return SlabFull(f"{operation}: every byte is pinned or filling")
+        return SlabFull(f"{operation}: every byte is pinned or filling, or the disk refuses")
     if status == NC_TOO_LARGE:
         return ObjectTooLarge(f"{operation}: larger than allowed or promised")
     if status == NC_INVALID:

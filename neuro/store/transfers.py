@@ -8,8 +8,10 @@ thread. Never: what is stored, or when.
 from __future__ import annotations
 
 import asyncio
+import time
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from itertools import islice
+from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.errors import ObjectCorrupt
 
@@ -19,12 +21,16 @@ if TYPE_CHECKING:
     from neuro.native import Fill, Object
 
 THREADS_MAX: Final = 8
-"""Begun as they are needed."""
+"""Of each kind; begun as they are needed."""
+
+EARLY_BYTES: Final = 256 << 10
+"""So much of a body does not stand in line behind downloads. The twin is in slab/fill.zig."""
+
+BEHIND_S: Final = 2.0
+"""A write that has waited so long says that the disk does not keep up with the origins."""
 
 PIECE_BYTES: Final = 1 << 20
 """Stored bytes that are copied in one turn of the event loop: about 0.1 ms."""
-
-_T = TypeVar("_T")
 
 
 class Begin(Protocol):
@@ -38,6 +44,15 @@ class Transfers:
 
     def __init__(self) -> None:
         self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="transfer")
+        self._writers = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="writer")
+        self._writes: dict[object, float] = {}  # when each began, the oldest first
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether who follows a fill that begins now would get its bytes at the disk's pace."""
+        return any(
+            time.monotonic() - began_s > BEHIND_S for began_s in islice(self._writes.values(), 1)
+        )
 
     async def begin(self, begin: Begin) -> Fill:
         """Room for an object."""
@@ -55,7 +70,7 @@ class Transfers:
         """Adds bytes to a body, which do not change meanwhile. The fill may be aborted meanwhile:
         then this returns, or raises WrongState."""
         if rest := write_nowait(fill, data):
-            await self._run(lambda: fill.write(rest))
+            await self._write(fill.filled + len(rest), lambda: fill.write(rest))
 
     async def compact(self, fill: Fill) -> None:
         """After the last byte of a body of unknown length; then `publish` waits for nothing."""
@@ -103,15 +118,26 @@ class Transfers:
         except BlockingIOError:
             # No view lives here while it waits: a task that is cancelled would keep its pin.
             rest = at + fill.filled - before
-            await self._run(lambda: fill.write(source.chunk(rest)[: stop - rest]))
+            await self._write(
+                before + stop - at, lambda: fill.write(source.chunk(rest)[: stop - rest])
+            )
         return fill.filled - before
 
-    async def _run(self, call: Callable[[], _T]) -> _T:
-        return await asyncio.wrap_future(self._threads.submit(call))
+    async def _write(self, end: int, write: Callable[[], None]) -> None:
+        threads = self._threads if end <= EARLY_BYTES else self._writers
+        self._writes[write] = time.monotonic()
+        try:
+            await asyncio.wrap_future(threads.submit(write))
+        finally:
+            del self._writes[write]
+
+    async def _run(self, call: Callable[[], None]) -> None:
+        await asyncio.wrap_future(self._threads.submit(call))
 
     def close(self) -> None:
         """Waits for what is under way. Idempotent."""
         self._threads.shutdown(cancel_futures=True)
+        self._writers.shutdown(cancel_futures=True)
 
 
 def write_nowait(fill: Fill, data: bytes | bytearray | memoryview) -> memoryview | None:

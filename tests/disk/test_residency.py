@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import random
+import resource
 import threading
 
 import pytest
 
 from neuro._core.slab import Slab
-from neuro.errors import InvalidArgument, ObjectCorrupt, WrongState
-from neuro.store import ObjectStore
+from neuro.errors import InvalidArgument, ObjectCorrupt, SlabFull, WrongState
+from neuro.store import ObjectStore, transfers
 from neuro.store.head import ObjectHead
 from neuro.store.transfers import is_at_hand
 from tests.disk import kernel
@@ -120,11 +122,72 @@ def test_heads_keep_to_half_of_the_memory_and_new_objects_still_find_room(path: 
         fill.write(bytes(17_000))
         fill.publish().release()
         assert load(slab, b"asked") is not None
-    put(slab, b"of another size", b"x").release()
     assert count(slab, "head_bytes") == 4 * MIB
     assert count(slab, "allocation_failures") == 0
     assert 500 < count(slab, "objects_live") < 1500
     slab.close()
+
+
+def test_pins_on_every_page_of_heads_do_not_keep_other_sizes_out(path: str) -> None:
+    slab = open_scarce(path)
+    stored = [put(slab, b"%07000d" % 0, b"x")]
+    with contextlib.suppress(SlabFull):
+        while True:
+            stored.append(put(slab, b"%07000d" % len(stored), b"x"))
+    put(slab, b"page", bytes(1000)).release()
+    put(slab, b"film", bytes(MIB)).release()
+    for one in stored:
+        one.release()
+    slab.close()
+
+
+def test_bodies_that_come_in_odd_pieces_leave_nothing_behind_in_the_kernel(path: str) -> None:
+    slab, rng = open_scarce(path, mib=256), random.Random(3)
+    while count(slab, "disk_written_bytes") < 300 * MIB:
+        fill = begin(slab, rng.randbytes(8), None)
+        for _ in range(rng.choice((1, 1, 2, 6, 20))):
+            fill.write(bytes(rng.randrange(1, 250_000)))
+        fill.publish().release()
+    assert kernel.cached_bytes(path) < MEMORY_BYTES * 1.5
+    slab.close()
+
+
+def test_after_a_write_that_is_refused_no_fill_begins_that_would_be_cut(path: str) -> None:
+    slab, limits = open_scarce(path), resource.getrlimit(resource.RLIMIT_FSIZE)
+    fill = begin(slab, b"a", MIB)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (MIB, limits[1]))
+    try:
+        with pytest.raises(SlabFull, match="the disk refuses"):
+            fill.write(bytes(MIB))
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    fill.abort()
+    with pytest.raises(SlabFull):
+        begin(slab, b"a", MIB)
+    put(slab, b"small", b"small").release()
+    slab.close()
+
+
+async def test_a_page_is_stored_while_all_writers_of_downloads_wait(
+    path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, disk = (
+        ObjectStore.open(96 * MIB, path=path, memory_bytes=MEMORY_BYTES),
+        threading.Event(),
+    )
+    for _ in range(transfers.THREADS_MAX):
+        store.transfers._writers.submit(disk.wait)
+    film, page = await store.make_room(b"film", HEAD, MIB), await store.make_room(b"a", HEAD, None)
+    writing = asyncio.create_task(store.transfers.write(film, bytes(MIB)))
+    await store.transfers.write(page, bytes(30_000))
+    monkeypatch.setattr(transfers, "BEHIND_S", 0)
+    was_behind = store.transfers.is_behind
+    disk.set()
+    await writing
+    assert (was_behind, store.transfers.is_behind) == (True, False)
+    for fill in (film, page):
+        fill.publish().release()
+    store.close()
 
 
 def test_a_cache_that_had_more_memory_keeps_what_fits(path: str) -> None:

@@ -21,7 +21,7 @@ from neuro.predict.links import HTML_BYTES_MAX, find_parts
 from neuro.store.transfers import is_at_hand
 
 if TYPE_CHECKING:
-    from neuro.native import Slab
+    from neuro.native import Object, Slab
 
 PAGES_MAX: Final = 16_384
 """About 6 MB; the longest unseen goes."""
@@ -130,7 +130,7 @@ class Pages:
             is_document = media_type.lower().startswith(_HTML)
             if is_document and not is_at_hand(pinned, 0, HTML_BYTES_MAX):
                 return None
-            start = bytes(pinned.chunk(0)[:HTML_BYTES_MAX]) if is_document and size_bytes else b""
+            start = _read_start(pinned) if is_document and size_bytes else b""
         finally:
             pinned.release()
         if find_secret(key, self._excluded):
@@ -146,3 +146,10 @@ class Pages:
         if len(self._new_parts) < NEW_PARTS_MAX:
             self._new_parts += parts if is_given else filter(self.may_fetch, parts)
         return Page(url, size_bytes, is_document, lifetime_s, parts, handles=(handle,))
+
+
+def _read_start(pinned: Object) -> bytes:
+    start = b""
+    while piece := pinned.chunk(len(start))[: HTML_BYTES_MAX - len(start)]:
+        start += piece
+    return start

@@ -21,6 +21,7 @@ from neuro.http.caching.invalidation import origin_of
 from neuro.http.caching.vary import best_language, is_language_match, is_match
 from neuro.store import ObjectHead
 from neuro.store.head import SECONDS_MAX as TIME_NEVER
+from neuro.store.transfers import EARLY_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -142,6 +143,8 @@ class Shelf:
             InvalidFieldError: a field may not go to the wire.
         """
         size = plan.body_length or 0
+        if size > EARLY_BYTES and self.transfers.is_behind:
+            raise SlabFull("the disk does not keep up")
         self.charge(0, size)
         self.fill_count += 1
         try:

@@ -43,9 +43,12 @@ pub fn giveToPool(self: *Pages, index: u32) void {
     self.pool_count.store(count + 1, .monotonic);
 }
 
-/// Whether this is a class of heads, and those have all the memory that they may have.
+/// Whether this is a class of heads, and those have all the memory that they may have. A class gets its first page
+/// beyond that: one pin keeps a page from changing its class, so a few clients could keep all of them.
 pub fn isAtBound(self: *const Pages, class: u8) bool {
-    return self.arena.residency.is_scarce and size_class.isHead(class) and headPageCount(self) >= self.arena.headPagesMax();
+    if (!self.arena.residency.is_scarce or !size_class.isHead(class)) return false;
+    const bound = self.arena.headPagesMax();
+    return headPageCount(self) >= if (self.page_counts[class].load(.monotonic) == 0) bound + bound / 2 else bound;
 }
 
 pub fn headPageCount(self: *const Pages) u32 {

@@ -23,8 +23,8 @@ pub const File = struct {
         var at: u64 = advice_bytes;
         while (at < length) : (at += advice_bytes) self.advise(offset + at, @min(advice_bytes, length - at), advice_will_need);
         if (madvise(self.bytes.ptr + offset, length, advice_populate_read) == 0) return true;
-        if (c._errno().* != @backingInt(c.E.INVAL)) return false;
-        // Before Linux 5.14.
+        if (c._errno().* == @backingInt(c.E.FAULT) or c._errno().* == @backingInt(c.E.HWPOISON)) return false;
+        // Before Linux 5.14, or short of memory.
         at = 0;
         while (at < length) : (at += std.heap.page_size_min) {
             const byte: *const volatile u8 = &self.bytes[offset + at];

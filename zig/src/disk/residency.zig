@@ -25,6 +25,11 @@ const lock_count = 1024;
 /// Pages in memory that an audit asks the kernel about, and the same while it finds that some are gone.
 const audited_min = 64;
 const audited_max = 8192;
+/// Of the budget, this part is left free for the first bytes of fills: a page is stored at once, while downloads
+/// wait for a slow disk to take what they have written.
+const spare_share = 16;
+/// After a write that the disk has refused no fill begins for so long: its clients would be cut.
+const refusal_us = 30_000_000;
 
 pub const Counters = struct {
     disk_reads: Atomic(u64) = .init(0),
@@ -47,6 +52,7 @@ pub const Residency = struct {
     /// The disk has refused bytes, of which memory may have the only copy: nothing is dropped until the keeper has
     /// written them again.
     has_failed: Atomic(bool) = .init(false),
+    refuses_until_us: Atomic(u64) = .init(0),
     counters: Counters = .{},
     replacement: Replacement = .{},
     loaders: Loaders = .{},
@@ -80,6 +86,12 @@ pub const Residency = struct {
 
     pub fn bytesMax(self: *const Residency) u64 {
         return self.count_max * granules.bytes;
+    }
+
+    /// Whether a fill that begins now can expect the disk to take its bytes.
+    pub fn isWritable(self: *const Residency) bool {
+        const until_us = self.refuses_until_us.load(.monotonic);
+        return !self.has_failed.load(.acquire) and (until_us == 0 or threads.nowUs() >= until_us);
     }
 
     // ------------------------------------------------------------ bytes of one page, 1 or more
@@ -148,19 +160,21 @@ pub const Residency = struct {
         self.drop(span.only(~self.pages.items[span.page].used.load(.monotonic)), false);
     }
 
-    /// Waits. Writes bytes of a fill, behind which nothing of their last granule is in use. `is_last`: of their slot.
-    pub fn store(self: *Residency, room: []u8, data: []const u8, is_last: bool) bool {
+    /// Waits. Writes bytes of a fill, behind which nothing of their last granule is in use.
+    pub fn store(self: *Residency, room: []u8, data: []const u8, part: struct { ends_slot: bool, is_early: bool }) bool {
         const span = self.spanOf(room);
         const page = &self.pages.items[span.page];
-        if (self.has_failed.load(.acquire) or !self.file.write(self.offsetOf(room), data)) return self.countError();
+        if (!self.file.write(self.offsetOf(room), data)) {
+            self.refuses_until_us.store(threads.nowUs() + refusal_us, .monotonic);
+            return self.countError();
+        }
         add(&self.counters.disk_written_bytes, data.len);
         // What was known of them is of the object before this one.
-        _ = page.unreadable.fetchAnd(~span.mask, .release);
         _ = page.used.fetchAnd(~span.mask, .monotonic);
         if (!self.enter(span)) return false;
         // So little waits to be written that the kernel has no reason to slow down whoever changes a head.
-        if (is_last and self.is_scarce) self.file.writeBehind(@as(u64, span.page) * size_class.page_bytes, size_class.page_bytes);
-        self.trim();
+        if (part.ends_slot and self.is_scarce) self.file.writeBehind(@as(u64, span.page) * size_class.page_bytes, size_class.page_bytes);
+        if (part.is_early) self.trimTo(self.count_max) else self.trim();
         return true;
     }
 
@@ -218,6 +232,7 @@ pub const Residency = struct {
                 _ = page.unreadable.fetchOr(run.mask | absent.mask, .release);
                 return self.countError();
             }
+            _ = page.unreadable.fetchAnd(~run.mask, .release);
             if (self.is_scarce) self.replacement.admit(self.pages.items, span.only(run.mask));
             self.set(span.only(run.mask));
         }
@@ -226,7 +241,11 @@ pub const Residency = struct {
 
     /// Drops what is beyond the budget.
     pub fn trim(self: *Residency) void {
-        while (self.count.load(.monotonic) > self.count_max and !self.has_failed.load(.acquire)) {
+        if (self.is_scarce) self.trimTo(self.count_max - self.count_max / spare_share);
+    }
+
+    fn trimTo(self: *Residency, count: u64) void {
+        while (self.count.load(.monotonic) > count and !self.has_failed.load(.acquire)) {
             const victim = self.replacement.choose(self.pages.items, self.count_max) orelse return;
             self.drop(victim.span, victim.is_young);
         }
@@ -239,12 +258,14 @@ pub const Residency = struct {
         const cleared = self.clear(span);
         const held = page.held.load(.seq_cst);
         self.set(cleared.only(held));
-        var leaving = cleared.only(~held);
+        const leaving = cleared.only(~held);
         self.replacement.remove(self.pages.items, leaving, is_remembered);
-        while (leaving.takeRun()) |run| {
-            if (self.file.drop(run.offset, run.length)) continue;
+        // With all that is gone beside them: the kernel keeps pages in groups, and drops only a whole one.
+        var absent = self.missing(.{ .page = span.page, .mask = ~held });
+        while (absent.takeRun()) |run| {
+            if (run.mask & leaving.mask == 0 or self.file.drop(run.offset, run.length)) continue;
             self.has_failed.store(true, .release);
-            self.set(span.only(run.mask | leaving.mask));
+            self.set(leaving.only(run.mask | absent.mask));
             return add(&self.counters.disk_errors, 1);
         }
     }
@@ -278,18 +299,20 @@ pub const Residency = struct {
             const page = &self.pages.items[self.audited];
             const held = page.held.load(.monotonic) & ~page.unreadable.load(.monotonic);
             if (page.resident.load(.monotonic) | held == 0) continue;
-            left = if (self.forgetReclaimed(self.audited)) audited_min else left - 1;
+            left = if (self.correct(self.audited)) audited_min else left - 1;
             looked += 1;
             _ = self.bring(.{ .page = self.audited, .mask = held });
         }
         self.trim();
     }
 
-    /// True: the kernel had taken some of the page away.
-    fn forgetReclaimed(self: *Residency, page: u32) bool {
+    /// Counts what the kernel has kept of a page. True: it has taken some away.
+    fn correct(self: *Residency, page: u32) bool {
         self.locks[page % lock_count].lock();
         defer self.locks[page % lock_count].unlock();
-        const gone = self.clear(.{ .page = page, .mask = ~self.file.present(page) });
+        const present = self.file.present(page);
+        self.set(.{ .page = page, .mask = present });
+        const gone = self.clear(.{ .page = page, .mask = ~present });
         if (gone.mask == 0) return false;
         self.replacement.remove(self.pages.items, gone, true);
         add(&self.counters.reclaimed_bytes, @as(u64, @popCount(gone.mask)) * granules.bytes);

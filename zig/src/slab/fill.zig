@@ -34,6 +34,8 @@ const compact_bytes_max = 4 << 20;
 /// quarters of what they may have, only up to the second.
 const inline_bytes_scarce = size_class.granule_bytes;
 const inline_bytes_crowded = 2048;
+/// So much of a body does not wait for what others have written. The twin is in neuro/store/transfers.py.
+const early_bytes = 256 << 10;
 
 pub const Spec = struct {
     key: []const u8,
@@ -124,6 +126,7 @@ fn make(slab: *Slab, spec: *const Spec, patience: Patience) BeginError!*Object {
     const is_inline = isInline(slab, head, spec.body_length);
     var entries: u64 = 0;
     if (!is_inline) {
+        if (!slab.arena.residency.isWritable()) return error.NoSpace;
         entries = entries_unknown;
         if (spec.body_length != length_unknown) entries = Plan.make(slab.grain, spec.body_length).count();
         if (entries > entries_inline_max) entries = 0;
@@ -293,7 +296,8 @@ pub fn write(slab: *Slab, object: *Object, data: *[]const u8, patience: Patience
             @memcpy(target, part);
         } else {
             if (patience == .none) return error.WouldWait;
-            if (!residency.store(target, part, part.len == present.len)) return error.NoSpace;
+            const is_early = object.filled() + part.len <= early_bytes;
+            if (!residency.store(target, part, .{ .ends_slot = part.len == present.len, .is_early = is_early })) return error.NoSpace;
         }
         object.body_crc32c = crc32c.extend(object.body_crc32c, part);
         object.setFilled(object.filled() + part.len);
