@@ -404,7 +404,7 @@ typedef struct nc_engine_options {
     uint32_t thread_count;             /* 1..64 */
     uint32_t connections_max;          /* over all threads; further ones get 503 and are closed */
     uint32_t requests_in_flight_max;   /* whose answer has not begun; at most 16384. Further ones get
-                                          503, and so does who holds too many: edge/places.zig */
+                                          503, and so does who holds too many: bridge/places.zig */
     uint32_t request_line_bytes_max;   /* 8192; beyond: 414 */
     uint32_t header_bytes_max;         /* 32768; beyond: 431 */
     uint32_t field_count_max;          /* 100; beyond: 431 */
@@ -480,7 +480,7 @@ typedef struct nc_event {
     uint8_t peer_address[16];
     uint16_t peer_port;
     uint8_t scheme;              /* NC_SCHEME_*: by which the client asked */
-    uint8_t client_family;       /* who asks: the peer, or whom a trusted proxy names (zig/src/edge/client.zig) */
+    uint8_t client_family;       /* who asks: the peer, or whom a trusted proxy names (zig/src/answers/client.zig) */
     uint8_t client_address[16];
 } nc_event;
 

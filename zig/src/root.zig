@@ -57,7 +57,7 @@ comptime {
         _ = @import("slab/purge_abi.zig");
         _ = @import("slab/changes_abi.zig");
         _ = @import("eviction/simulator_abi.zig");
-        _ = @import("bridge/abi.zig");
+        _ = @import("engine/abi.zig");
         _ = @import("http3/ngtcp2.zig");
     }
 }

@@ -84,7 +84,7 @@ def encode_sites(
 
     Args:
         text_every: one request of so many gets its text into the access log; 0: none.
-        trusted: networks of the proxies that are believed; see zig/src/edge/client.zig.
+        trusted: networks of the proxies that are believed; see zig/src/answers/client.zig.
     """
     blocks = []
     for site in sites:

@@ -6,10 +6,10 @@
 //! express wishes (RFC 9111 section 5.2.1), and honouring them would let any client reach the origin at will.
 
 const std = @import("std");
-const types = @import("../edge/types.zig");
+const types = @import("../bridge/types.zig");
 const object_of = @import("../slab/object.zig");
 const request_of = @import("../http/request.zig");
-const client_of = @import("../edge/client.zig");
+const client_of = @import("client.zig");
 const conditional = @import("../http/conditional.zig");
 const ahead = @import("ahead.zig");
 const audience = @import("audience.zig");
@@ -18,9 +18,9 @@ const moment = @import("moment.zig");
 const quarantine = @import("../arena/quarantine.zig");
 const variant = @import("variant.zig");
 const body = @import("../http/body.zig");
-const events = @import("../bridge/event.zig");
+const events = @import("events.zig");
 const output = @import("../edge/output.zig");
-const places = @import("../edge/places.zig");
+const places = @import("../bridge/places.zig");
 const text_of = @import("text.zig");
 const Worker = @import("../edge/worker.zig").Worker;
 const Connection = @import("../edge/connection.zig").Connection;
@@ -31,7 +31,7 @@ const Writer = text_of.Writer;
 const Site = @import("../bridge/sites.zig").Site;
 const SiteFlag = @import("../bridge/sites.zig").Flag;
 const text_log = @import("../bridge/text_log.zig");
-const visit = @import("../edge/visit.zig");
+const visit = @import("visit.zig");
 
 /// Smaller bodies are copied behind their head, so that pipelined hits leave in one send.
 const copied_body_bytes_max = 16384;

@@ -8,11 +8,11 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const types = @import("../edge/types.zig");
+const types = @import("../bridge/types.zig");
 const audience = @import("audience.zig");
 const output = @import("../edge/output.zig");
 const object_of = @import("../slab/object.zig");
-const visit = @import("../edge/visit.zig");
+const visit = @import("visit.zig");
 const text_of = @import("text.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 const Site = @import("../bridge/sites.zig").Site;

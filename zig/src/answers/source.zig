@@ -6,8 +6,8 @@
 //! the slot has a new owner.
 
 const std = @import("std");
-const sys = @import("../edge/sys.zig");
-const types = @import("../edge/types.zig");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
 const slab_of = @import("../slab/slab.zig");
 const eviction = @import("../eviction/eviction.zig");
 const Command = @import("../bridge/command.zig").Command;

@@ -11,7 +11,7 @@ const attach = @import("attach.zig");
 const catalog = @import("../slab/catalog.zig");
 const quarantine = @import("quarantine.zig");
 const steady = @import("../steady.zig");
-const sys = @import("../edge/sys.zig");
+const sys = @import("../sys.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 
 /// Of each background thread. Static thread-local data of the whole process comes out of it.

@@ -1,11 +1,11 @@
 //! What Python tells a thread about a request: one malloc'd node for each call.
 //!
 //! Owns: the node, its copied bytes and the room for chunk framing around them. Never: effects; see
-//! bridge/answer.zig for those.
+//! edge/commands.zig for those.
 
 const std = @import("std");
-const sys = @import("../edge/sys.zig");
-const types = @import("../edge/types.zig");
+const sys = @import("../sys.zig");
+const types = @import("types.zig");
 const Node = @import("queue.zig").Node;
 const Object = @import("../slab/slab.zig").Object;
 

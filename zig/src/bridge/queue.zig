@@ -7,7 +7,7 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const sys = @import("../edge/sys.zig");
+const sys = @import("../sys.zig");
 
 /// For tests: true when the descriptor becomes readable in time.
 pub const waitReadable = sys.waitReadable;

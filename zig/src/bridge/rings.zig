@@ -3,8 +3,8 @@
 //! Owns: their memory. Never: what is written into them.
 
 const std = @import("std");
-const sys = @import("../edge/sys.zig");
-const types = @import("../edge/types.zig");
+const sys = @import("../sys.zig");
+const types = @import("types.zig");
 const Worker = @import("../edge/worker.zig").Worker;
 
 /// Whoever gets an error calls `free`.

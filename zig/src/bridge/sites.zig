@@ -6,7 +6,7 @@
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");
-const Network = @import("../edge/client.zig").Network;
+const Network = @import("../answers/client.zig").Network;
 const Reader = @import("packed.zig").Reader;
 
 /// What Python writes: version, sampling of the text log, trusted networks, count of sites, then the sites.

@@ -5,9 +5,9 @@
 //! still reads, so both directions go on side by side, each at the pace of who takes its bytes.
 
 const std = @import("std");
-const sys = @import("sys.zig");
-const types = @import("types.zig");
-const events = @import("../bridge/event.zig");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
+const events = @import("../answers/events.zig");
 const hit = @import("../answers/hit.zig");
 const stream = @import("stream.zig");
 const Worker = @import("worker.zig").Worker;

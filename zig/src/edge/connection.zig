@@ -5,16 +5,16 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const sys = @import("sys.zig");
-const types = @import("types.zig");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
 const body = @import("../http/body.zig");
-const client_of = @import("client.zig");
-const state_of = @import("state.zig");
-const visit = @import("visit.zig");
+const client_of = @import("../answers/client.zig");
+const state_of = @import("../answers/state.zig");
+const visit = @import("../answers/visit.zig");
 const Scheme = @import("../http/request.zig").Scheme;
 const Source = @import("../answers/source.zig").Source;
 const Tunnel = @import("tunnel.zig").Tunnel;
-const Place = @import("places.zig").Place;
+const Place = @import("../bridge/places.zig").Place;
 const Parent = @import("stream.zig").Parent;
 const Session = @import("../http2/session.zig").Session;
 const Channel = @import("../tls/channel.zig").Channel;
@@ -106,12 +106,12 @@ pub const Connection = struct {
     peer_scheme: Scheme = .http,
     /// It came by TCP to the address whose UDP port speaks HTTP/3.
     is_beside_http3: bool = false,
-    /// Who asks: the peer, or whom a trusted proxy names for this request. See edge/client.zig.
+    /// Who asks: the peer, or whom a trusted proxy names for this request. See answers/client.zig.
     client: client_of.Address = .{},
     client_hash: u64 = 0,
     client_kind: visit.Client = .unknown,
     is_relayed: bool = false,
-    /// The peer has yet to say for whom it speaks. See edge/preface.zig.
+    /// The peer has yet to say for whom it speaks. See net/preface.zig.
     is_preface_due: bool = false,
     /// Nobody has looked at its first bytes, which tell TLS from HTTP.
     is_fresh: bool = true,
@@ -121,7 +121,7 @@ pub const Connection = struct {
     /// See edge/pace.zig. Bytes of the client in all, bytes given to the kernel in all.
     window_ms: u64 = 0,
     window_start: u64 = 0,
-    /// Since when its answer waits for the client, and what had moved by then. See edge/holding.zig.
+    /// Since when its answer waits for the client, and what had moved by then. See engine/holding.zig.
     waits_since_ms: u64 = 0,
     waits_from: u64 = 0,
     received: u64 = 0,

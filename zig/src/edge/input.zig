@@ -4,13 +4,13 @@
 //! it is answered. Bytes after a body are the next request, never body, and never the other way round.
 
 const std = @import("std");
-const sys = @import("sys.zig");
-const types = @import("types.zig");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
 const head_of = @import("../http/head.zig");
 const request_of = @import("../http/request.zig");
 const body = @import("body.zig");
-const client = @import("client.zig");
-const preface = @import("preface.zig");
+const client = @import("../answers/client.zig");
+const preface = @import("../net/preface.zig");
 const output = @import("output.zig");
 const hit = @import("../answers/hit.zig");
 const worker_of = @import("worker.zig");

@@ -6,7 +6,7 @@
 //! Some clients end every request in a frame of its own. A GET would then pass for one with a body: no hit, and an
 //! origin that is sent chunks. So one that names no length waits for the first byte of its body, or its end.
 
-const types = @import("types.zig");
+const types = @import("../bridge/types.zig");
 const hit = @import("../answers/hit.zig");
 const stream_of = @import("stream.zig");
 const head_of = @import("../http/head.zig");

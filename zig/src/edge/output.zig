@@ -4,11 +4,11 @@
 //! say. At most one send for a batch of pipelined answers; no probing for EAGAIN: a short write says it.
 
 const std = @import("std");
-const sys = @import("sys.zig");
-const types = @import("types.zig");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
 const source_of = @import("../answers/source.zig");
 const worker_of = @import("worker.zig");
-const events = @import("../bridge/event.zig");
+const events = @import("../answers/events.zig");
 const input = @import("input.zig");
 const body = @import("body.zig");
 const pace = @import("pace.zig");

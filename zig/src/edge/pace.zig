@@ -3,8 +3,8 @@
 //! Owns: the window in which a client has to move its bytes. Never: the deadlines themselves, which the
 //! worker scans. What counts as taken is what the client has acknowledged: the kernel's queue is not progress.
 
-const sys = @import("sys.zig");
-const types = @import("types.zig");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
 const body = @import("body.zig");
 const Worker = @import("worker.zig").Worker;
 const Connection = @import("connection.zig").Connection;

@@ -5,8 +5,8 @@
 //! are left out.
 
 const std = @import("std");
-const client_of = @import("client.zig");
-const types = @import("types.zig");
+const client_of = @import("../answers/client.zig");
+const types = @import("../bridge/types.zig");
 const Worker = @import("worker.zig").Worker;
 const Connection = @import("connection.zig").Connection;
 

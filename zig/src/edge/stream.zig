@@ -6,11 +6,11 @@
 //!
 //! Nothing here sends. What a turn has to say leaves in `flush`, once for each session, at the turn's end.
 
-const sys = @import("sys.zig");
-const types = @import("types.zig");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
 const body = @import("body.zig");
-const client = @import("client.zig");
-const events = @import("../bridge/event.zig");
+const client = @import("../answers/client.zig");
+const events = @import("../answers/events.zig");
 const input = @import("input.zig");
 const opening = @import("opening.zig");
 const output = @import("output.zig");
@@ -19,7 +19,7 @@ const source_of = @import("../answers/source.zig");
 const tunnel = @import("tunnel.zig");
 const fields_of = @import("../http/fields.zig");
 const request_of = @import("../http/request.zig");
-const visit = @import("visit.zig");
+const visit = @import("../answers/visit.zig");
 const Worker = @import("worker.zig").Worker;
 const Connection = @import("connection.zig").Connection;
 const Pair = fields_of.Pair;

@@ -5,10 +5,10 @@
 //! hands its socket over. An end is not read while the other one has not taken what came before.
 //! The client may be a stream of HTTP/2 or HTTP/3 (RFC 8441, RFC 9220): then its session gives and takes the bytes.
 
-const sys = @import("sys.zig");
-const types = @import("types.zig");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
 const output = @import("output.zig");
-const events = @import("../bridge/event.zig");
+const events = @import("../answers/events.zig");
 const input = @import("input.zig");
 const stream = @import("stream.zig");
 const text_of = @import("../answers/text.zig");

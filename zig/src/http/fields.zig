@@ -6,7 +6,7 @@
 
 const std = @import("std");
 const scan = @import("scan.zig");
-const sys = @import("../edge/sys.zig");
+const sys = @import("../sys.zig");
 const authority_of = @import("authority.zig");
 
 /// Same layout as nghttp2_nv and nghttp3_nv.

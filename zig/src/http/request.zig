@@ -66,7 +66,7 @@ pub const Request = struct {
     /// Origin-form, or "*".
     target: []const u8 = "",
     authority: authority_of.Authority = .{},
-    /// Set by edge/client.zig, which also corrects the authority.
+    /// Set by answers/client.zig, which also corrects the authority.
     scheme: Scheme = .http,
     is_object_api: bool = false,
     /// NC_LENGTH_UNKNOWN for chunked.

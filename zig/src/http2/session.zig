@@ -7,8 +7,8 @@
 //! only submit, and everything leaves in `flush` at the end of the turn. See edge/stream.zig for what a stream is.
 
 const std = @import("std");
-const sys = @import("../edge/sys.zig");
-const types = @import("../edge/types.zig");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
 const callbacks = @import("callbacks.zig");
 const nghttp2 = @import("nghttp2.zig");
 const body = @import("../edge/body.zig");

@@ -3,7 +3,7 @@
 //! Owns: chunks of one size, a queue of them for each stream, and a few free ones for the thread. Never: sending.
 
 const std = @import("std");
-const sys = @import("../edge/sys.zig");
+const sys = @import("../sys.zig");
 
 pub const Chunk = struct {
     /// With its head one allocation of 16 KiB: a page of most sites, a dozen datagrams.

@@ -6,7 +6,7 @@
 //! cost of a large answer. A program in the kernel gives each datagram to the thread that its connection ID names.
 
 const std = @import("std");
-const sys = @import("../edge/sys.zig");
+const sys = @import("../sys.zig");
 
 const SOL_UDP = 17;
 const UDP_SEGMENT = 103;

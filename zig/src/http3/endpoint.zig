@@ -8,8 +8,8 @@
 //! client's address, and all sessions by the engine's `connections_max`.
 
 const std = @import("std");
-const sys = @import("../edge/sys.zig");
-const types = @import("../edge/types.zig");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const datagrams = @import("datagrams.zig");
 const identities = @import("identities.zig");
@@ -19,7 +19,7 @@ const Timers = @import("timers.zig").Timers;
 const Session = @import("session.zig").Session;
 const HeadText = @import("../http/fields.zig").HeadText;
 const Worker = @import("../edge/worker.zig").Worker;
-const Engine = @import("../edge/core.zig").Engine;
+const Engine = @import("../engine/core.zig").Engine;
 const Connection = @import("../edge/connection.zig").Connection;
 const Id = ngtcp2.Id;
 

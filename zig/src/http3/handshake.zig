@@ -9,7 +9,7 @@ const ngtcp2 = @import("ngtcp2.zig");
 const gnutls = @import("gnutls.zig");
 const identities = @import("identities.zig");
 const replays = @import("replays.zig");
-const exchange = @import("exchange.zig");
+const exchange = @import("requests.zig");
 const session_of = @import("session.zig");
 const Session = session_of.Session;
 

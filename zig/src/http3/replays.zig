@@ -7,7 +7,7 @@
 //! So its window never ends, and the marks are forgotten when there are too many.
 
 const std = @import("std");
-const sys = @import("../edge/sys.zig");
+const sys = @import("../sys.zig");
 const gnutls = @import("gnutls.zig");
 const Atomic = std.atomic.Value;
 

@@ -7,8 +7,8 @@
 //! its session, because an error that ends the process would take the cache, the store and the admin server along.
 
 const std = @import("std");
-const types = @import("../edge/types.zig");
-const client_of = @import("../edge/client.zig");
+const types = @import("../bridge/types.zig");
+const client_of = @import("../answers/client.zig");
 const streams = @import("../edge/stream.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
@@ -16,7 +16,7 @@ const gnutls = @import("gnutls.zig");
 const datagrams = @import("datagrams.zig");
 const identities = @import("identities.zig");
 const answers = @import("answers.zig");
-const exchange = @import("exchange.zig");
+const exchange = @import("requests.zig");
 const handshake = @import("handshake.zig");
 const kernel = @import("kernel.zig");
 const Patience = @import("../http2/patience.zig").Patience;

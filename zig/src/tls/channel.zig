@@ -8,8 +8,8 @@
 //! complete: nothing readable ever stays in OpenSSL, where epoll would not tell of it.
 
 const std = @import("std");
-const sys = @import("../edge/sys.zig");
-const types = @import("../edge/types.zig");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
 const callbacks = @import("callbacks.zig");
 const library = @import("library.zig");
 const Session = @import("../http2/session.zig").Session;

@@ -5,15 +5,15 @@
 //! its CLOSED event back, which bounds what can be queued here when Python stalls.
 
 const std = @import("std");
-const sys = @import("../edge/sys.zig");
-const types = @import("../edge/types.zig");
-const Node = @import("queue.zig").Node;
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
+const Node = @import("../bridge/queue.zig").Node;
 const Field = @import("../http/head.zig").Field;
 const Request = @import("../http/request.zig").Request;
 const Hash = @import("../slab/slab.zig").Hash;
 const Worker = @import("../edge/worker.zig").Worker;
 const Connection = @import("../edge/connection.zig").Connection;
-const Place = @import("../edge/places.zig").Place;
+const Place = @import("../bridge/places.zig").Place;
 
 /// BODY events of one request that Python may hold; more are made when some came back.
 pub const bodies_out_max = 8;

@@ -3,14 +3,14 @@
 //! Owns: accepting, the bound on connections, and who gives way when it is reached. Never: what a client says.
 
 const std = @import("std");
-const sys = @import("sys.zig");
-const types = @import("types.zig");
-const client_of = @import("client.zig");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
+const client_of = @import("../answers/client.zig");
 const hit = @import("../answers/hit.zig");
-const worker_of = @import("worker.zig");
-const Address = @import("client.zig").Address;
+const worker_of = @import("../edge/worker.zig");
+const Address = @import("../answers/client.zig").Address;
 const Worker = worker_of.Worker;
-const Connection = @import("connection.zig").Connection;
+const Connection = @import("../edge/connection.zig").Connection;
 
 const accepts_per_turn_max = 64;
 const accept_pause_ms = 100;

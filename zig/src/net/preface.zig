@@ -1,6 +1,6 @@
 //! What a load balancer says of its client before the first request: the PROXY protocol, versions 1 and 2.
 //!
-//! Owns: the syntax of that header and its limits. Never: whom to believe (edge/client.zig), waiting.
+//! Owns: the syntax of that header and its limits. Never: whom to believe (answers/client.zig), waiting.
 //! Who is to send a header sends one: a connection without it, or with anything that is not in the
 //! specification, is refused, because a guess would let clients write one themselves.
 //!
@@ -8,8 +8,8 @@
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");
-const sys = @import("sys.zig");
-const Address = @import("client.zig").Address;
+const sys = @import("../sys.zig");
+const Address = @import("../answers/client.zig").Address;
 
 /// Longest first version, its line end included (section 2.1).
 const text_bytes_max = 107;

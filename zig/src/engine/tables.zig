@@ -4,10 +4,10 @@
 //! contents (bridge/sites.zig, tls/credentials.zig).
 
 const endpoint_of = @import("../http3/endpoint.zig");
-const sites_of = @import("sites.zig");
+const sites_of = @import("../bridge/sites.zig");
 const credentials_of = @import("../tls/credentials.zig");
-const Published = @import("published.zig").Published;
-const Engine = @import("../edge/core.zig").Engine;
+const Published = @import("../bridge/published.zig").Published;
+const Engine = @import("core.zig").Engine;
 
 pub const Sites = Published(sites_of.Table);
 pub const Credentials = Published(credentials_of.Table);

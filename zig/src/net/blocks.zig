@@ -5,7 +5,7 @@
 //! beyond was a sixteenth of the cost of a hit over HTTP/3.
 
 const std = @import("std");
-const sys = @import("sys.zig");
+const sys = @import("../sys.zig");
 
 const step_bytes = 64;
 const class_count = 64;

@@ -12,9 +12,9 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const Connection = @import("connection.zig").Connection;
+const Connection = @import("../edge/connection.zig").Connection;
 const Request = @import("../http/request.zig").Request;
-const Site = @import("../bridge/sites.zig").Site;
+const Site = @import("sites.zig").Site;
 const Slab = @import("../slab/slab.zig").Slab;
 
 const row_length = 4096;

@@ -9,9 +9,9 @@
 //! as much bandwidth as reading it.
 
 const std = @import("std");
-const pace = @import("pace.zig");
-const Worker = @import("worker.zig").Worker;
-const Connection = @import("connection.zig").Connection;
+const pace = @import("../edge/pace.zig");
+const Worker = @import("../edge/worker.zig").Worker;
+const Connection = @import("../edge/connection.zig").Connection;
 
 /// Answers of all threads that nobody reads hold a quarter of the slab at most.
 const slab_share = 4;

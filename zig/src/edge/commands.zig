@@ -1,20 +1,20 @@
 //! Python's answers, carried out on the connection's thread.
 //!
 //! Owns: framing of answers (Content-Length, Transfer-Encoding, Connection), and what each command does.
-//! Never: runs on Python's thread; that half is edge/core.zig. A command for a request that is over
+//! Never: runs on Python's thread; that half is engine/core.zig. A command for a request that is over
 //! is dropped, and its pin given back.
 
 const std = @import("std");
-const types = @import("../edge/types.zig");
-const events = @import("event.zig");
-const body = @import("../edge/body.zig");
-const output = @import("../edge/output.zig");
+const types = @import("../bridge/types.zig");
+const events = @import("../answers/events.zig");
+const body = @import("body.zig");
+const output = @import("output.zig");
 const text_of = @import("../answers/text.zig");
-const tunnel = @import("../edge/tunnel.zig");
-const sys = @import("../edge/sys.zig");
-const Worker = @import("../edge/worker.zig").Worker;
-const Connection = @import("../edge/connection.zig").Connection;
-const Command = @import("command.zig").Command;
+const tunnel = @import("tunnel.zig");
+const sys = @import("../sys.zig");
+const Worker = @import("worker.zig").Worker;
+const Connection = @import("connection.zig").Connection;
+const Command = @import("../bridge/command.zig").Command;
 
 const head_overhead_bytes_max = 512;
 

@@ -3,12 +3,12 @@
 //! Owns: translation of pointers and errors. Never: logic.
 
 const std = @import("std");
-const sys = @import("../edge/sys.zig");
-const types = @import("../edge/types.zig");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
 const Slab = @import("../slab/slab.zig").Slab;
-const Engine = @import("../edge/core.zig").Engine;
+const Engine = @import("core.zig").Engine;
 const tables = @import("tables.zig");
-const doors = @import("../edge/doors.zig");
+const doors = @import("doors.zig");
 
 const Status = types.Status;
 

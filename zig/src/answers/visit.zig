@@ -5,10 +5,10 @@
 //! (neuro/cache/habits/visits.py). Why here: Python never sees a hit.
 
 const std = @import("std");
-const audience = @import("../answers/audience.zig");
+const audience = @import("audience.zig");
 const scan = @import("../http/scan.zig");
-const types = @import("types.zig");
-const Connection = @import("connection.zig").Connection;
+const types = @import("../bridge/types.zig");
+const Connection = @import("../edge/connection.zig").Connection;
 const Request = @import("../http/request.zig").Request;
 const Site = @import("../bridge/sites.zig").Site;
 

@@ -3,8 +3,8 @@
 //! Owns: these sockets of one thread, and whose turn it is when several have clients. Never: what is done with
 //! a client; through whichever door it came, it gets the same.
 
-const sys = @import("sys.zig");
-const worker_of = @import("worker.zig");
+const sys = @import("../sys.zig");
+const worker_of = @import("../edge/worker.zig");
 const Engine = @import("core.zig").Engine;
 
 /// Clear and secure, IPv4 and IPv6, twice over.

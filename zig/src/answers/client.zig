@@ -9,11 +9,11 @@
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");
-const sys = @import("sys.zig");
+const sys = @import("../sys.zig");
 const authority_of = @import("../http/authority.zig");
 const Request = @import("../http/request.zig").Request;
 const Scheme = @import("../http/request.zig").Scheme;
-const Connection = @import("connection.zig").Connection;
+const Connection = @import("../edge/connection.zig").Connection;
 const Slab = @import("../slab/slab.zig").Slab;
 
 pub const Address = struct {
