@@ -43,9 +43,10 @@ pub const http1 = struct {
     pub const request = @import("http/request.zig");
 };
 
-/// The engine's queues, for the race tests in zig/test.
+/// The engine's queues and sites, for the tests in zig/test.
 pub const engine = struct {
     pub const queue = @import("bridge/queue.zig");
+    pub const Site = @import("bridge/sites.zig").Site;
 };
 
 comptime {

@@ -40,9 +40,10 @@ test "a head parses into its parts" {
     try testing.expectEqual(5, request.content_length);
     try testing.expect(request.keep_alive);
     var key: [100]u8 = undefined;
-    const length = request.writeKey(&.{}, &key).?;
+    const site = @import("neurocache").engine.Site{};
+    const length = site.writeKey(&request, &key).?;
     try testing.expectEqualStrings("http://a.example:8080/x?y", key[0..length]);
-    try testing.expectEqual(null, request.writeKey(&.{}, key[0 .. length - 1]));
+    try testing.expectEqual(null, site.writeKey(&request, key[0 .. length - 1]));
 }
 
 test "repeated fields are walked in order" {

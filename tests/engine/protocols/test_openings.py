@@ -9,8 +9,17 @@ import pytest
 from neuro._core.engine import BodyEvent
 from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
-from tests.engine.protocols.http2_client import DATA, END_STREAM, RST_STREAM, Http2Client, frame
+from tests.engine.protocols.http2_client import (
+    DATA,
+    END_STREAM,
+    RST_STREAM,
+    WINDOW_UPDATE,
+    Http2Client,
+    frame,
+)
 from tests.engine.protocols.quic_client import QuicClient
+
+INITIAL_WINDOW_SIZE = 4
 
 
 @pytest.fixture
@@ -75,3 +84,20 @@ def test_a_get_whose_end_never_comes_is_refused_or_cancelled() -> None:
         answer = client.read_answer(client.ask("/a", is_end=False))
         assert answer.body == b"Request Timeout\n"
         driver.assert_no_event()
+
+
+def test_an_end_that_comes_behind_the_refusal_is_not_answered_again() -> None:
+    """A second answer would have no stream to go by, and reach whoever is served next."""
+    with EngineDriver(header_timeout_ms=300) as driver:
+        # The window is shut, so that the stream outlives the head of its refusal.
+        client = Http2Client(driver.engine.port, settings={INITIAL_WINDOW_SIZE: 0})
+        driver.clients.append(client)
+        stream = client.ask("/a", is_end=False)
+        while not client.answers[stream].heads:
+            client.read_frame()
+        window = frame(WINDOW_UPDATE, 0, stream, (100).to_bytes(4, "big"))
+        client.send(frame(DATA, END_STREAM, stream) + window)
+        assert client.read_exactly(4) == len(b"Request Timeout\n").to_bytes(3, "big") + bytes(
+            [DATA]
+        )
+        assert driver.engine.stats()["rejected_400"] == 0

@@ -6,20 +6,20 @@
 const std = @import("std");
 const asking = @import("../http/asking.zig");
 const hit = @import("hit.zig");
-const Worker = @import("../edge/worker.zig").Worker;
-const Connection = @import("../edge/connection.zig").Connection;
+const Turn = @import("turn.zig").Turn;
+const Exchange = @import("exchange.zig").Exchange;
 const Request = @import("../http/request.zig").Request;
 const Site = @import("../bridge/sites.zig").Site;
 
 /// Answers such a request, if a plain hit for visitors is there; `own` is its own key.
-pub fn isAnswered(worker: *Worker, connection: *Connection, request: *Request, own: []const u8, site: *const Site, serial: u64) bool {
+pub fn isAnswered(turn: *Turn, exchange: *Exchange, request: *Request, own: []const u8, site: *const Site, serial: u64) bool {
     if (!std.mem.endsWith(u8, own, asking.mark) or !asking.isAhead(request, site.flags)) return false;
     const key = own[0 .. own.len - asking.mark.len];
-    const hash = worker.slab.hashKey(key);
-    const primary = worker.slab.find(hash, key) orelse return false;
-    if (!hit.isNative(worker, site, request)) return false;
-    const object = hit.select(worker, request, site, primary, key) orelse return false;
-    if (hit.judgeReuse(worker, site, request, object) != .fresh) return false;
-    hit.answerHit(worker, connection, request, object, hash, site, serial, false);
+    const hash = turn.slab.hashKey(key);
+    const primary = turn.slab.find(hash, key) orelse return false;
+    if (!hit.isNative(turn, site, request)) return false;
+    const object = hit.select(turn, request, site, primary, key) orelse return false;
+    if (hit.judgeReuse(turn, request, object) != .fresh) return false;
+    hit.answerHit(turn, exchange, request, object, hash, site, serial, false);
     return true;
 }

@@ -1,6 +1,6 @@
 //! Who asks, by which scheme and for which host: decided here for each request, and nowhere else.
 //!
-//! Owns: the networks of the proxies that the operator trusts, and what is believed of them (Forwarded,
+//! Owns: what is believed of the proxies that the operator trusts (Forwarded,
 //! RFC 7239; X-Forwarded-For, -Proto and -Host). Never: what follows from it: keys, rules, logs and origins
 //! take it from here. Who is not trusted is the client itself, whatever it says of others.
 //!
@@ -9,108 +9,32 @@
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");
-const sys = @import("../sys.zig");
+const peer_of = @import("../net/peer.zig");
 const authority_of = @import("../http/authority.zig");
 const Request = @import("../http/request.zig").Request;
 const Scheme = @import("../http/request.zig").Scheme;
-const Connection = @import("../edge/connection.zig").Connection;
+const Exchange = @import("exchange.zig").Exchange;
 const Slab = @import("../slab/slab.zig").Slab;
+const Address = peer_of.Address;
+const Network = peer_of.Network;
+const isTrusted = peer_of.isTrusted;
 
-pub const Address = struct {
-    family: u8 = 4,
-    bytes: [16]u8 = @splat(0),
-
-    /// "192.0.2.7", "2001:db8::1" or "[2001:db8::1]", with or without a port; null for anything else.
-    pub fn parse(text: []const u8) ?Address {
-        var host = text;
-        if (host.len > 0 and host[0] == '[') {
-            host = host[1 .. std.mem.indexOfScalar(u8, host, ']') orelse return null];
-        } else if (std.mem.count(u8, host, ":") == 1) {
-            host = host[0..std.mem.indexOfScalar(u8, host, ':').?];
-        }
-        var terminated: [46:0]u8 = undefined;
-        if (host.len == 0 or host.len > terminated.len) return null;
-        @memcpy(terminated[0..host.len], host);
-        terminated[host.len] = 0;
-        return .from(&(sys.Address.parse(terminated[0..host.len :0], 0) orelse return null));
-    }
-
-    pub fn from(known: *const sys.Address) Address {
-        var self = Address{};
-        self.family = known.copyTo(&self.bytes);
-        return self;
-    }
-
-    /// The low half of the keyed 128-bit hash is a client's name: of IPv6 that of its network (/64), in which
-    /// one client has as many addresses as it likes.
-    pub fn hash(self: *const Address, slab: *const Slab) u64 {
-        return slab.hashKey(self.bytes[0..if (self.family == 6) 8 else 16]).lo;
-    }
-
-    /// What one client may have for himself, as a number; never 0. Of IPv6 that is up to a /48 (RFC 6177).
-    pub fn network(self: *const Address) u64 {
-        const length: usize = if (self.family == 6) 6 else 4;
-        var number: u64 = self.family;
-        for (self.bytes[0..length]) |byte| number = number << 8 | byte;
-        return number;
-    }
-};
-
-pub const Network = struct {
-    family: u8,
-    bits: u8,
-    bytes: [16]u8 = @splat(0),
-
-    /// From a byte with the length of the prefix and the address in network order.
-    pub fn read(text: []const u8) ?Network {
-        if (text.len != 5 and text.len != 17) return null;
-        var self = Network{ .family = if (text.len == 5) 4 else 6, .bits = text[0] };
-        if (self.bits > (text.len - 1) * 8) return null;
-        @memcpy(self.bytes[0 .. text.len - 1], text[1..]);
-        return self;
-    }
-
-    fn has(self: *const Network, address: *const Address) bool {
-        if (self.family != address.family) return false;
-        const whole = self.bits / 8;
-        if (!std.mem.eql(u8, self.bytes[0..whole], address.bytes[0..whole])) return false;
-        const rest: u3 = @intCast(self.bits % 8);
-        if (rest == 0) return true;
-        return (self.bytes[whole] ^ address.bytes[whole]) >> @intCast(8 - @as(u4, rest)) == 0;
-    }
-};
-
-pub fn isTrusted(networks: []const Network, address: *const Address) bool {
-    for (networks) |*network| if (network.has(address)) return true;
-    return false;
-}
-
-/// Who is at the other end of a connection: its socket says so, or the PROXY protocol before its requests.
-pub fn introduce(connection: *Connection, slab: *const Slab, peer: Address, port: u16, scheme: Scheme) void {
-    connection.peer = peer;
-    connection.peer_port = port;
-    connection.peer_scheme = scheme;
-    connection.client = peer;
-    connection.client_hash = peer.hash(slab);
-}
-
-/// Fills in what `connection` and `request` say of the client. Before the first look at the request's site.
-pub fn identify(networks: []const Network, slab: *const Slab, connection: *Connection, request: *Request) void {
-    request.scheme = connection.peer_scheme;
+/// Fills in what `exchange` and `request` say of the client. Before the first look at the request's site.
+pub fn identify(networks: []const Network, slab: *const Slab, exchange: *Exchange, request: *Request) void {
+    const peer = exchange.peer;
+    request.scheme = peer.scheme;
     if (request.scheme == .https) authority_of.dropPort(&request.authority, ":443");
-    const is_relayed = networks.len != 0 and isTrusted(networks, &connection.peer);
-    if (is_relayed or connection.is_relayed) {
+    const is_relayed = networks.len != 0 and isTrusted(networks, &peer.client.address);
+    if (is_relayed or exchange.is_relayed) {
         // Each request behind a proxy may be another client's.
-        connection.client = connection.peer;
-        connection.client_kind = .unknown;
-        if (is_relayed) believe(networks, connection, request);
-        connection.client_hash = connection.client.hash(slab);
+        var address = peer.client.address;
+        if (is_relayed) believe(networks, &address, request);
+        exchange.client = .at(address, slab);
     }
-    connection.is_relayed = is_relayed;
+    exchange.is_relayed = is_relayed;
 }
 
-fn believe(networks: []const Network, connection: *Connection, request: *Request) void {
-    const client = &connection.client;
+fn believe(networks: []const Network, client: *Address, request: *Request) void {
     var host: ?[]const u8 = null;
     var scheme: ?[]const u8 = null;
     // Proxies that write X-Forwarded-* hand on a client's Forwarded as it came, so it counts only without them.
@@ -216,10 +140,9 @@ fn expectClient(networks: []const Network, case: Case) !void {
     var request = Request{};
     try testing.expect(head_of.parse(bytes, .{}, &table, &request.head) == .complete);
     try testing.expectEqual(0, @import("../http/request.zig").interpret(&request));
-    var connection = Connection{ .peer = Address.parse(case.peer).? };
-    connection.client = connection.peer;
-    if (isTrusted(networks, &connection.peer)) believe(networks, &connection, &request);
-    try testing.expectEqual(Address.parse(case.client).?, connection.client);
+    var client = Address.parse(case.peer).?;
+    if (isTrusted(networks, &client)) believe(networks, &client, &request);
+    try testing.expectEqual(Address.parse(case.client).?, client);
     try testing.expectEqual(case.scheme, request.scheme);
     try testing.expectEqualStrings(case.host, request.authority.slice());
 }

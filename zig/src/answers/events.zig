@@ -11,24 +11,21 @@ const Node = @import("../bridge/queue.zig").Node;
 const Field = @import("../http/head.zig").Field;
 const Request = @import("../http/request.zig").Request;
 const Hash = @import("../slab/slab.zig").Hash;
-const Worker = @import("../edge/worker.zig").Worker;
-const Connection = @import("../edge/connection.zig").Connection;
+const Turn = @import("turn.zig").Turn;
+const Exchange = @import("exchange.zig").Exchange;
 const Place = @import("../bridge/places.zig").Place;
-
-/// BODY events of one request that Python may hold; more are made when some came back.
-pub const bodies_out_max = 8;
 
 pub const Blob = struct {
     node: Node = .{},
     event: types.Event,
-    connection: *Connection,
+    exchange: *Exchange,
     /// CLOSED: of the request.
     place: Place = .{},
 
-    fn create(kind: u16, connection: *Connection, extra: usize) ?*Blob {
+    fn create(kind: u16, exchange: *Exchange, extra: usize) ?*Blob {
         const raw = sys.malloc(@sizeOf(Blob) + extra) orelse return null;
         const self: *Blob = @ptrCast(@alignCast(raw));
-        self.* = .{ .event = .{ .kind = kind, .request = connection.request }, .connection = connection };
+        self.* = .{ .event = .{ .kind = kind, .request = exchange.request }, .exchange = exchange };
         return self;
     }
 
@@ -42,10 +39,15 @@ comptime {
     std.debug.assert(@sizeOf(Blob) % 8 == 0);
 }
 
+/// Where the exchange of a request stands in its thread's table.
+pub fn indexOf(request: u64) u32 {
+    return @intCast(request >> 32 & 0xffffff);
+}
+
 /// Hands the request to Python. False: out of memory, nothing was handed over.
 pub fn pushRequest(
-    worker: *Worker,
-    connection: *Connection,
+    turn: *Turn,
+    exchange: *Exchange,
     request: *const Request,
     key: []const u8,
     hash: Hash,
@@ -59,11 +61,11 @@ pub fn pushRequest(
         @intFromPtr(request.target.ptr) < @intFromPtr(head.bytes.ptr) + head.bytes.len;
     const outside: []const u8 = if (is_inside) "" else request.target;
     const data_bytes = head.bytes.len + key.len + authority.len + outside.len;
-    const generation = if (connection.generation == std.math.maxInt(u32)) 1 else connection.generation + 1;
-    const name = @as(u64, worker.number) << 56 | @as(u64, connection.index) << 32 | generation;
-    const blob = Blob.create(types.EventKind.request, connection, fields_bytes + data_bytes) orelse return false;
-    connection.generation = generation;
-    connection.request = name;
+    const generation = if (exchange.generation == std.math.maxInt(u32)) 1 else exchange.generation + 1;
+    const name = @as(u64, turn.number) << 56 | @as(u64, exchange.index) << 32 | generation;
+    const blob = Blob.create(types.EventKind.request, exchange, fields_bytes + data_bytes) orelse return false;
+    exchange.generation = generation;
+    exchange.request = name;
     const event = &blob.event;
     const tail = blob.tail(fields_bytes + data_bytes);
     @memcpy(tail[0..fields_bytes], std.mem.sliceAsBytes(head.fields));
@@ -78,15 +80,15 @@ pub fn pushRequest(
     const target_at = if (is_inside) @intFromPtr(request.target.ptr) - @intFromPtr(head.bytes.ptr) else outside_at;
     event.* = .{
         .kind = types.EventKind.request,
-        .flags = flagsOf(connection, request, is_known),
+        .flags = flagsOf(exchange, request, is_known),
         .request = name,
         .data = data.ptr,
         .data_length = data.len,
         .fields = @ptrCast(@alignCast(tail.ptr)),
         .field_count = @intCast(head.fields.len),
         .content_length = request.content_length,
-        .received_ms = worker.wallUs() / 1000,
-        .serial = connection.access.serial,
+        .received_ms = turn.wallUs() / 1000,
+        .serial = exchange.account.access.serial,
         .hash = .{ hash.lo, hash.hi },
         .method_length = @intCast(head.method.len),
         .target_offset = @intCast(target_at),
@@ -96,19 +98,19 @@ pub fn pushRequest(
         .key_offset = @intCast(key_at),
         .key_length = @intCast(key.len),
         .minor_version = head.minor_version,
-        .peer_family = connection.peer.family,
-        .peer_address = connection.peer.bytes,
-        .peer_port = connection.peer_port,
+        .peer_family = exchange.peer.client.address.family,
+        .peer_address = exchange.peer.client.address.bytes,
+        .peer_port = exchange.peer.port,
         .scheme = @backingInt(request.scheme),
-        .client_family = connection.client.family,
-        .client_address = connection.client.bytes,
+        .client_family = exchange.client.address.family,
+        .client_address = exchange.client.address.bytes,
     };
-    connection.current.store(name, .release);
-    worker.engine.events.push(&blob.node);
+    exchange.seen.current.store(name, .release);
+    turn.shared.events.push(&blob.node);
     return true;
 }
 
-fn flagsOf(connection: *const Connection, request: *const Request, is_known: bool) u16 {
+fn flagsOf(exchange: *const Exchange, request: *const Request, is_known: bool) u16 {
     const Flag = types.EventFlag;
     var flags: u16 = 0;
     if (request.is_object_api) flags |= Flag.object_api;
@@ -116,8 +118,8 @@ fn flagsOf(connection: *const Connection, request: *const Request, is_known: boo
     if (request.expects_continue) flags |= Flag.expects_100;
     if (request.is_upgrade) flags |= Flag.upgrade;
     if (is_known) flags |= Flag.stale_hit;
-    if (sys.isLoopback(connection.peer.family, &connection.peer.bytes)) flags |= Flag.peer_loopback;
-    if (connection.is_relayed) flags |= Flag.relayed;
+    if (sys.isLoopback(exchange.peer.client.address.family, &exchange.peer.client.address.bytes)) flags |= Flag.peer_loopback;
+    if (exchange.is_relayed) flags |= Flag.relayed;
     return flags;
 }
 
@@ -127,8 +129,8 @@ pub const BodyBuilder = struct {
     room: []u8,
     length: usize = 0,
 
-    pub fn begin(connection: *Connection, capacity: usize) ?BodyBuilder {
-        const blob = Blob.create(types.EventKind.body, connection, capacity) orelse return null;
+    pub fn begin(exchange: *Exchange, capacity: usize) ?BodyBuilder {
+        const blob = Blob.create(types.EventKind.body, exchange, capacity) orelse return null;
         return .{ .blob = blob, .room = blob.tail(capacity) };
     }
 
@@ -141,32 +143,32 @@ pub const BodyBuilder = struct {
         sys.free(self.blob);
     }
 
-    pub fn push(self: *BodyBuilder, worker: *Worker, is_last: bool) void {
+    pub fn push(self: *BodyBuilder, turn: *Turn, is_last: bool) void {
         self.blob.event.data = self.room.ptr;
         self.blob.event.data_length = self.length;
         if (is_last) self.blob.event.flags |= types.EventFlag.last;
-        _ = self.blob.connection.bodies_out.fetchAdd(1, .seq_cst);
-        worker.engine.events.push(&self.blob.node);
+        _ = self.blob.exchange.seen.bodies_out.fetchAdd(1, .seq_cst);
+        turn.shared.events.push(&self.blob.node);
     }
 };
 
 /// False: out of memory.
-pub fn pushWritable(worker: *Worker, connection: *Connection) bool {
-    const blob = Blob.create(types.EventKind.writable, connection, 0) orelse return false;
-    worker.engine.events.push(&blob.node);
+pub fn pushWritable(turn: *Turn, exchange: *Exchange) bool {
+    const blob = Blob.create(types.EventKind.writable, exchange, 0) orelse return false;
+    turn.shared.events.push(&blob.node);
     return true;
 }
 
 /// The request is over for Python; no event of it follows. Does nothing when Python has none.
-pub fn endRequest(worker: *Worker, connection: *Connection, status: i16) void {
-    if (connection.request == 0) return;
+pub fn endRequest(turn: *Turn, exchange: *Exchange, status: i16) void {
+    if (exchange.request == 0) return;
     // Without this event Python would wait for ever: there is nothing sane left to do.
-    const blob = Blob.create(types.EventKind.closed, connection, 0) orelse
+    const blob = Blob.create(types.EventKind.closed, exchange, 0) orelse
         @panic("out of memory for a closing event");
     blob.event.status = status;
-    blob.place = connection.place;
-    connection.place = .{};
-    connection.current.store(0, .release);
-    connection.request = 0;
-    worker.engine.events.push(&blob.node);
+    blob.place = exchange.place;
+    exchange.place = .{};
+    exchange.seen.current.store(0, .release);
+    exchange.request = 0;
+    turn.shared.events.push(&blob.node);
 }

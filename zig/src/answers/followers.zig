@@ -1,14 +1,12 @@
-//! Connections that wait for a fill: who is woken when one moves.
+//! Exchanges that wait for a fill: who is woken when one moves.
 //!
-//! Owns: the parked connections of one thread, hashed by the handle they follow, and the handshake that
+//! Owns: the parked exchanges of one thread, hashed by the handle they follow, and the handshake that
 //! loses no wake-up. Never: bytes, sockets, pins (the body's source holds one).
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const output = @import("../edge/output.zig");
 const Queue = @import("../bridge/queue.zig").Queue;
-const Worker = @import("../edge/worker.zig").Worker;
-const Connection = @import("../edge/connection.zig").Connection;
+const Exchange = @import("exchange.zig").Exchange;
 
 const bucket_count = 64;
 
@@ -16,7 +14,7 @@ pub const Followers = struct {
     count: Atomic(u32) align(64) = .init(0),
     /// One bit for each bucket whose fills have moved.
     dirty: Atomic(u64) = .init(0),
-    buckets: [bucket_count]?*Connection = @splat(null),
+    buckets: [bucket_count]?*Exchange = @splat(null),
 
     fn bucketOf(handle: u64) u6 {
         return @truncate((handle *% 0x9e3779b97f4a7c15) >> 58);
@@ -31,47 +29,46 @@ pub const Followers = struct {
         commands.wake();
     }
 
-    /// Parks the connection until its fill moves. False: it has moved already, nothing was parked.
-    pub fn park(self: *Followers, connection: *Connection) bool {
-        std.debug.assert(!connection.is_following);
-        const bucket = &self.buckets[bucketOf(connection.source.handle)];
-        connection.is_following = true;
-        connection.previous = null;
-        connection.next = bucket.*;
-        if (bucket.*) |first| first.previous = connection;
-        bucket.* = connection;
+    /// Parks the exchange until its fill moves. False: it has moved already, nothing was parked.
+    pub fn park(self: *Followers, exchange: *Exchange) bool {
+        std.debug.assert(!exchange.is_following);
+        const bucket = &self.buckets[bucketOf(exchange.source.handle)];
+        exchange.is_following = true;
+        exchange.previous = null;
+        exchange.next = bucket.*;
+        if (bucket.*) |first| first.previous = exchange;
+        bucket.* = exchange;
         _ = self.count.fetchAdd(1, .seq_cst);
-        const object = connection.source.object.?;
-        const is_moved = object.state() != .filling or object.followable() > connection.source.position;
-        if (is_moved) self.remove(connection);
+        const object = exchange.source.object.?;
+        const is_moved = object.state() != .filling or object.followable() > exchange.source.position;
+        if (is_moved) self.remove(exchange);
         return !is_moved;
     }
 
-    /// Does nothing for a connection that is not parked. Its source must still name what it follows.
-    pub fn remove(self: *Followers, connection: *Connection) void {
-        if (!connection.is_following) return;
-        connection.is_following = false;
-        if (connection.next) |next| next.previous = connection.previous;
-        if (connection.previous) |previous| {
-            previous.next = connection.next;
-        } else self.buckets[bucketOf(connection.source.handle)] = connection.next;
-        connection.next = null;
-        connection.previous = null;
+    /// Does nothing for an exchange that is not parked. Its source must still name what it follows.
+    pub fn remove(self: *Followers, exchange: *Exchange) void {
+        if (!exchange.is_following) return;
+        exchange.is_following = false;
+        if (exchange.next) |next| next.previous = exchange.previous;
+        if (exchange.previous) |previous| {
+            previous.next = exchange.next;
+        } else self.buckets[bucketOf(exchange.source.handle)] = exchange.next;
+        exchange.next = null;
+        exchange.previous = null;
         _ = self.count.fetchSub(1, .seq_cst);
     }
 
     /// The thread itself, once a turn: those whose bucket has moved go on.
-    pub fn wake(self: *Followers, worker: *Worker) void {
+    pub fn wake(self: *Followers, context: anytype, comptime goOn: fn (@TypeOf(context), *Exchange) void) void {
         if (self.dirty.load(.monotonic) == 0) return;
         const moved = self.dirty.swap(0, .seq_cst);
         for (0..bucket_count) |bucket| {
             if (moved >> @intCast(bucket) & 1 == 0) continue;
             // Woken ones may park again, at the front: the walk has passed there.
             var next = self.buckets[bucket];
-            while (next) |connection| {
-                next = connection.next;
-                connection.sent_in_turn = 0;
-                output.proceed(worker, connection);
+            while (next) |exchange| {
+                next = exchange.next;
+                goOn(context, exchange);
                 // It may have made room for itself by closing the next one.
                 if (next) |one| if (!one.is_following) {
                     next = self.buckets[bucket];

@@ -11,6 +11,7 @@ const object_of = @import("../slab/object.zig");
 const request_of = @import("../http/request.zig");
 const client_of = @import("client.zig");
 const conditional = @import("../http/conditional.zig");
+const account = @import("account.zig");
 const ahead = @import("ahead.zig");
 const audience = @import("audience.zig");
 const join = @import("join.zig");
@@ -19,18 +20,17 @@ const quarantine = @import("../arena/quarantine.zig");
 const variant = @import("variant.zig");
 const body = @import("../http/body.zig");
 const events = @import("events.zig");
-const output = @import("../edge/output.zig");
 const places = @import("../bridge/places.zig");
 const text_of = @import("text.zig");
-const Worker = @import("../edge/worker.zig").Worker;
-const Connection = @import("../edge/connection.zig").Connection;
+const Sequel = @import("state.zig").Sequel;
+const Turn = @import("turn.zig").Turn;
+const Exchange = @import("exchange.zig").Exchange;
 const Request = request_of.Request;
 const Object = object_of.Object;
 const Hash = object_of.Hash;
 const Writer = text_of.Writer;
 const Site = @import("../bridge/sites.zig").Site;
 const SiteFlag = @import("../bridge/sites.zig").Flag;
-const text_log = @import("../bridge/text_log.zig");
 const visit = @import("visit.zig");
 
 /// Smaller bodies are copied behind their head, so that pipelined hits leave in one send.
@@ -40,37 +40,43 @@ const head_overhead_bytes_max = 512;
 const cache_name = "NeuroCache";
 
 /// A valid head: a hit is answered, everything else goes to Python.
-pub fn answerRequest(worker: *Worker, connection: *Connection, request: *Request) void {
-    types.bump(&worker.stats.requests, 1);
-    connection.is_head_method = request.method == .head;
-    connection.minor_version = request.head.minor_version;
-    connection.close_after = !request.keep_alive or worker.is_draining;
-    connection.close_after_quietly = !request.keep_alive and !request.is_upgrade;
-    connection.says_keep_alive = request.keep_alive and request.head.minor_version == 0;
-    connection.decoder = .{};
-    client_of.identify(worker.sites.trusted, worker.slab, connection, request);
-    const site = worker.sites.find(request.authority.slice());
-    const serial = text_log.note(worker, connection, request);
-    const key_length = request.writeKey(site, &worker.key) orelse return refuse(worker, connection, 414);
-    const key = worker.key[0..key_length];
-    if (ahead.isAnswered(worker, connection, request, key, site, serial)) return;
-    const hash = worker.slab.hashKey(key);
-    const found = worker.slab.find(hash, key);
-    if (found) |primary| if (isNative(worker, site, request)) {
-        if (select(worker, request, site, primary, key)) |object| switch (judgeReuse(worker, site, request, object)) {
+pub fn answerRequest(turn: *Turn, exchange: *Exchange, request: *Request) void {
+    types.bump(&turn.stats.requests, 1);
+    exchange.is_head_method = request.method == .head;
+    exchange.minor_version = request.head.minor_version;
+    exchange.sequel = sequelOf(turn, request);
+    exchange.decoder = .{};
+    client_of.identify(turn.sites.trusted, turn.slab, exchange, request);
+    const site = turn.sites.find(request.authority.slice());
+    request.has_own_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
+    const serial = account.noteTexts(turn, exchange, request);
+    const key_length = site.writeKey(request, &turn.key) orelse return refuse(turn, exchange, 414);
+    const key = turn.key[0..key_length];
+    if (ahead.isAnswered(turn, exchange, request, key, site, serial)) return;
+    const hash = turn.slab.hashKey(key);
+    const found = turn.slab.find(hash, key);
+    if (found) |primary| if (isNative(turn, site, request)) {
+        if (select(turn, request, site, primary, key)) |object| switch (judgeReuse(turn, request, object)) {
             .python => {},
-            .fresh => return answerHit(worker, connection, request, object, hash, site, serial, false),
-            .stale => if (!mayRevalidate(worker, connection, request, site, object))
-                return answerHit(worker, connection, request, object, hash, site, serial, true),
+            .fresh => return answerHit(turn, exchange, request, object, hash, site, serial, false),
+            .stale => if (!mayRevalidate(turn, exchange, request, site, object))
+                return answerHit(turn, exchange, request, object, hash, site, serial, true),
         };
     };
-    if (isNative(worker, site, request) and join.tryJoin(worker, connection, request, key, hash, site, serial)) return;
-    handOver(worker, connection, request, key, hash, site, found != null, serial);
+    if (isNative(turn, site, request) and join.tryJoin(turn, exchange, request, key, hash, site, serial)) return;
+    handOver(turn, exchange, request, key, hash, site, found != null, serial);
+}
+
+fn sequelOf(turn: *const Turn, request: *const Request) Sequel {
+    // Who asks for another protocol may have begun to speak it.
+    if (!request.keep_alive) return if (request.is_upgrade) .linger else .close;
+    if (turn.is_draining) return .linger;
+    return if (request.head.minor_version == 0) .keep_alive else .next_request;
 }
 
 /// Whether a rule of the site has to be asked that only Python knows.
-fn isPythons(worker: *const Worker, site: *const Site, request: *const Request) bool {
-    if (request.is_object_api) return request.scheme == .http and worker.credentials.clients.wish == .required;
+fn isPythons(turn: *const Turn, site: *const Site, request: *const Request) bool {
+    if (request.is_object_api) return request.scheme == .http and turn.requires_certificate;
     const flags = site.flags;
     return flags & SiteFlag.python != 0 or (flags & SiteFlag.python_http != 0 and request.scheme == .http) or
         (flags & SiteFlag.python_cookie != 0 and request.has(.cookie)) or
@@ -80,36 +86,36 @@ fn isPythons(worker: *const Worker, site: *const Site, request: *const Request) 
 }
 
 /// Whether the engine may answer such a request at all.
-pub fn isNative(worker: *const Worker, site: *const Site, request: *const Request) bool {
+pub fn isNative(turn: *const Turn, site: *const Site, request: *const Request) bool {
     if (request.method != .get and request.method != .head) return false;
     if (request.hasBody() or request.is_upgrade or !request.head.is_encoded) return false;
     // Preconditions that only an origin can evaluate (RFC 9111 section 4.3.2).
     if (request.has(.if_match) or request.has(.if_unmodified_since)) return false;
     // Several ranges make a multipart body, which Python frames around the stored bytes.
     if (request.has(.range) and std.mem.indexOfScalar(u8, request.value(.range), ',') != null) return false;
-    return !isPythons(worker, site, request);
+    return !isPythons(turn, site, request);
 }
 
 /// What stands at the key, or the variant of it that the request selects.
-pub fn select(worker: *Worker, request: *const Request, site: *const Site, primary: *Object, key: []const u8) ?*Object {
+pub fn select(turn: *Turn, request: *const Request, site: *const Site, primary: *Object, key: []const u8) ?*Object {
     if (primary.flags() & object_of.flag_variants == 0) return primary;
-    if (!quarantine.isServable(worker.slab, primary, worker.stats.requests)) return null;
+    if (!quarantine.isServable(turn.slab, primary, turn.stats.requests)) return null;
     // Without its marker no variant is found: the marker is as young as the youngest of them.
-    worker.slab.touch(primary);
-    return variant.find(worker.slab, request, site, primary, key, &worker.variant_key);
+    turn.slab.touch(primary);
+    return variant.find(turn.slab, request, site, primary, key, &turn.variant_key);
 }
 
 const Reuse = enum { python, fresh, stale };
 
-pub fn judgeReuse(worker: *const Worker, site: *const Site, request: *const Request, object: *Object) Reuse {
+pub fn judgeReuse(turn: *const Turn, request: *const Request, object: *Object) Reuse {
     if (object.flags() & object_of.flag_needs_python != 0) return .python;
-    if (!audience.includes(site, request, object)) return .python;
+    if (!audience.includes(request, object)) return .python;
     if (object.state() != .live) return .python;
-    if (request.method != .head and !quarantine.isServable(worker.slab, object, worker.stats.requests)) return .python;
+    if (request.method != .head and !quarantine.isServable(turn.slab, object, turn.stats.requests)) return .python;
     const expires: u64 = object.expires();
-    if (worker.wall_s < expires) return if (mayDoubt(request, object)) .python else .fresh;
+    if (turn.wall_s < expires) return if (mayDoubt(request, object)) .python else .fresh;
     // The window is 0 where the origin forbids stale answers (RFC 5861 section 3).
-    return if (worker.wall_s < expires + object.staleWhileRevalidate()) .stale else .python;
+    return if (turn.wall_s < expires + object.staleWhileRevalidate()) .stale else .python;
 }
 
 /// Whether the request may ask for a validation of what nobody has called fresh (lifecycle.py decides).
@@ -119,15 +125,15 @@ fn mayDoubt(request: *const Request, object: *const Object) bool {
 }
 
 /// Whether this request goes to Python, which answers it at once too and revalidates in the background.
-fn mayRevalidate(worker: *Worker, connection: *const Connection, request: *const Request, site: *const Site, object: *const Object) bool {
-    const waiting = &worker.engine.waiting;
-    if (waiting.isScarce() and !waiting.hasRoomFor(places.namesOf(worker.slab, connection, request, site))) return false;
-    return worker.engine.leases.tryTake(object.hash, worker.now_ms);
+fn mayRevalidate(turn: *Turn, exchange: *const Exchange, request: *const Request, site: *const Site, object: *const Object) bool {
+    const waiting = &turn.shared.waiting;
+    if (waiting.isScarce() and !waiting.hasRoomFor(places.namesOf(turn.slab, &exchange.client, request, site))) return false;
+    return turn.shared.leases.tryTake(object.hash, turn.now_ms);
 }
 
 pub fn answerHit(
-    worker: *Worker,
-    connection: *Connection,
+    turn: *Turn,
+    exchange: *Exchange,
     request: *const Request,
     object: *Object,
     hash: Hash,
@@ -135,7 +141,7 @@ pub fn answerHit(
     serial: u64,
     is_stale: bool,
 ) void {
-    worker.slab.touch(object);
+    turn.slab.touch(object);
     const length = object.bodyLength();
     const decision = conditional.decide(request, .{
         .status = object.status(),
@@ -143,18 +149,18 @@ pub fn answerHit(
         .etag = object.etag(),
         .last_modified_s = object.lastModified(),
         .length = length,
-    }, worker.wall_s);
-    types.bump(&worker.stats.hits_native, 1);
+    }, turn.wall_s);
+    types.bump(&turn.stats.hits_native, 1);
     var access = types.Access{
         .hash = .{ hash.lo, hash.hi },
-        .client_hash = connection.client_hash,
-        .object = worker.slab.handleOf(object),
+        .client_hash = exchange.client.hash,
+        .object = turn.slab.handleOf(object),
         .outcome = if (is_stale) types.Outcome.stale else if (object.takePrefetched())
             types.Outcome.prefetched
         else
             types.Outcome.hit,
         .status = object.status(),
-        .flags = visit.flagsOf(connection, request, site),
+        .flags = visit.flagsOf(exchange, request),
         .serial = serial,
     };
     var first: u64 = 0;
@@ -164,14 +170,14 @@ pub fn answerHit(
         .not_modified => {
             access.status = 304;
             access.flags |= types.AccessFlag.not_modified;
-            types.bump(&worker.stats.hits_not_modified, 1);
+            types.bump(&turn.stats.hits_not_modified, 1);
         },
         .partial => |range| {
             first = range.first;
             end = range.last + 1;
             access.status = 206;
             access.flags |= types.AccessFlag.partial;
-            types.bump(&worker.stats.hits_partial, 1);
+            types.bump(&turn.stats.hits_partial, 1);
         },
         .unsatisfiable => {
             access.status = 416;
@@ -185,15 +191,15 @@ pub fn answerHit(
         types.Outcome.stale => "X-Cache: STALE\r\n",
         else => "X-Cache: HIT\r\n",
     };
-    writeHitHead(worker, connection, object, decision, &access, end - first, x_cache);
-    const has_body = !connection.is_head_method and access.status != 304 and
+    writeHitHead(turn, exchange, object, decision, &access, end - first, x_cache);
+    const has_body = !exchange.is_head_method and access.status != 304 and
         object.flags() & object_of.flag_bodiless == 0;
-    sendHitBody(worker, connection, object, &access, first, if (has_body) end else first);
+    sendHitBody(turn, exchange, object, &access, first, if (has_body) end else first);
 }
 
 fn writeHitHead(
-    worker: *Worker,
-    connection: *Connection,
+    turn: *Turn,
+    exchange: *Exchange,
     object: *const Object,
     decision: conditional.Decision,
     access: *const types.Access,
@@ -206,7 +212,7 @@ fn writeHitHead(
         .unsatisfiable => "",
         else => object.fields(),
     };
-    var writer = Writer{ .buffer = output.reserve(worker, connection, fields.len + head_overhead_bytes_max) };
+    var writer = Writer{ .buffer = turn.reserve(exchange.link, fields.len + head_overhead_bytes_max) };
     writer.statusLine(status);
     if (status != 304 and object.flags() & object_of.flag_bodiless == 0) writer.contentLength(length);
     switch (decision) {
@@ -223,7 +229,7 @@ fn writeHitHead(
             writer.text("Content-Range: bytes */");
             writer.number(object.bodyLength());
             writer.text("\r\nDate: ");
-            writer.text(worker.dateText());
+            writer.text(turn.dateText());
             writer.text("\r\n");
         },
         else => {},
@@ -231,16 +237,16 @@ fn writeHitHead(
     const start = writer.length;
     if (decision == .partial) writer.fieldsOfPart(fields) else writer.text(fields);
     if (object.bodyLength() > copied_body_bytes_max) {
-        moment.move(writer.buffer[start..writer.length], object.born(), worker.wall_s);
+        moment.move(writer.buffer[start..writer.length], object.born(), turn.wall_s);
     }
     writer.text("Age: ");
-    writer.number(worker.wall_s -| object.born());
+    writer.number(turn.wall_s -| object.born());
     writer.text("\r\nCache-Status: " ++ cache_name ++ "; hit");
     const expires: u64 = object.expires();
     if (expires != types.time_never) {
         writer.text("; ttl=");
-        if (worker.wall_s > expires) writer.text("-");
-        writer.number(if (worker.wall_s > expires) worker.wall_s - expires else expires - worker.wall_s);
+        if (turn.wall_s > expires) writer.text("-");
+        writer.number(if (turn.wall_s > expires) turn.wall_s - expires else expires - turn.wall_s);
     }
     if (access.outcome == types.Outcome.stale) {
         const is_purged = object.flags() & object_of.flag_soft_purged != 0;
@@ -248,28 +254,26 @@ fn writeHitHead(
     } else if (access.outcome == types.Outcome.prefetched) writer.text("; detail=prefetched");
     writer.text("\r\n");
     writer.text(x_cache);
-    writer.endHeadFor(worker, connection);
-    output.commit(worker, writer.length);
+    writer.endHeadFor(turn, exchange);
+    turn.commit(writer.length);
 }
 
-fn sendHitBody(worker: *Worker, connection: *Connection, object: *Object, access: *types.Access, first: u64, end: u64) void {
+fn sendHitBody(turn: *Turn, exchange: *Exchange, object: *Object, access: *types.Access, first: u64, end: u64) void {
     // A stream's bytes are asked for when it is their turn.
-    if (end - first <= copied_body_bytes_max and (connection.parent == null or end == first)) {
+    if (end - first <= copied_body_bytes_max and (exchange.link.carrier == .socket or end == first)) {
         var at = first;
         while (at < end) {
-            const chunk = worker.slab.chunkAt(object, at);
+            const chunk = turn.slab.chunkAt(object, at);
             const count: usize = @intCast(@min(chunk.len, end - at));
-            output.emit(worker, connection, chunk[0..count]);
+            turn.emit(exchange.link, chunk[0..count]);
             at += count;
         }
         access.body_bytes = end - first;
-        return output.addToBatch(worker, access, worker.now_us, true);
+        return turn.addToBatch(access, .hit);
     }
-    connection.access = access.*;
-    connection.is_native = true;
-    connection.started_us = worker.now_us;
-    connection.move(.answer);
-    connection.source = .{
+    exchange.account = .{ .access = access.*, .started_us = turn.now_us, .timed_as = .hit };
+    exchange.move(.answer);
+    exchange.source = .{
         .kind = .object,
         .object = object,
         .handle = access.object,
@@ -282,22 +286,22 @@ fn sendHitBody(worker: *Worker, connection: *Connection, object: *Object, access
 // ---------------------------------------------------------------- refusals
 
 /// A whole response that says no and closes; also the access record and the count.
-pub fn refuse(worker: *Worker, connection: *Connection, status: u16) void {
-    countRefusal(&worker.stats, status);
+pub fn refuse(turn: *Turn, exchange: *Exchange, status: u16) void {
+    countRefusal(&turn.stats, status);
     var scratch: [head_overhead_bytes_max]u8 = undefined;
-    output.emit(worker, connection, refusalText(worker, status, &scratch));
-    const serial = if (connection.state == .handed_over) connection.access.serial else 0;
-    connection.move(.refuse);
-    connection.close_after = true;
-    connection.close_after_quietly = false;
-    connection.input.skip(connection.input.length());
+    turn.emit(exchange.link, refusalText(turn, status, &scratch));
+    const serial = if (exchange.state == .handed_over) exchange.account.access.serial else 0;
+    exchange.move(.refuse);
+    exchange.sequel = .linger;
+    exchange.link.input.skip(exchange.link.input.length());
+    exchange.link.awaited = .nothing;
     const access = types.Access{
-        .client_hash = connection.client_hash,
+        .client_hash = exchange.client.hash,
         .outcome = types.Outcome.err,
         .status = status,
         .serial = serial,
     };
-    output.addToBatch(worker, &access, worker.now_us, false);
+    turn.addToBatch(&access, .nothing);
 }
 
 fn countRefusal(stats: *types.Stats, status: u16) void {
@@ -313,52 +317,52 @@ fn countRefusal(stats: *types.Stats, status: u16) void {
 }
 
 /// Writes a response with "Connection: close" for `status` to `out`.
-pub fn refusalText(worker: *Worker, status: u16, out: []u8) []const u8 {
+pub fn refusalText(turn: *Turn, status: u16, out: []u8) []const u8 {
     const phrase = text_of.reason(status);
     var writer = Writer{ .buffer = out };
     writer.statusLine(status);
     writer.text("Date: ");
-    writer.text(worker.dateText());
+    writer.text(turn.dateText());
     writer.text("\r\nContent-Type: text/plain\r\n");
     writer.contentLength(phrase.len + 1);
     if (status == 503) writer.text("Retry-After: 1\r\n");
     writer.text("Cache-Status: " ++ cache_name ++ "; detail=");
     writer.text(if (status == 503) "overloaded" else "refused");
     writer.text("\r\n");
-    writer.endHead(true, false);
+    writer.endHead(.linger);
     writer.text(phrase);
     writer.text("\n");
     return writer.buffer[0..writer.length];
 }
 
 /// 503 for a request that Python has no room for. The connection stays where nothing is left to read.
-fn shed(worker: *Worker, connection: *Connection, request: *const Request, hash: Hash, serial: u64) void {
-    if (request.hasBody()) return refuse(worker, connection, 503);
-    types.bump(&worker.stats.shed, 1);
-    var writer = Writer{ .buffer = output.reserve(worker, connection, head_overhead_bytes_max) };
+fn shed(turn: *Turn, exchange: *Exchange, request: *const Request, hash: Hash, serial: u64) void {
+    if (request.hasBody()) return refuse(turn, exchange, 503);
+    types.bump(&turn.stats.shed, 1);
+    var writer = Writer{ .buffer = turn.reserve(exchange.link, head_overhead_bytes_max) };
     writer.statusLine(503);
     writer.text("Date: ");
-    writer.text(worker.dateText());
+    writer.text(turn.dateText());
     writer.text("\r\nContent-Length: 0\r\nRetry-After: 1\r\n");
     writer.text("Cache-Status: " ++ cache_name ++ "; detail=overloaded\r\n");
-    writer.endHeadFor(worker, connection);
-    output.commit(worker, writer.length);
+    writer.endHeadFor(turn, exchange);
+    turn.commit(writer.length);
     const access = types.Access{
         .hash = .{ hash.lo, hash.hi },
-        .client_hash = connection.client_hash,
+        .client_hash = exchange.client.hash,
         .outcome = types.Outcome.err,
         .status = 503,
-        .flags = if (connection.is_head_method) types.AccessFlag.head else 0,
+        .flags = if (exchange.is_head_method) types.AccessFlag.head else 0,
         .serial = serial,
     };
-    output.addToBatch(worker, &access, worker.now_us, false);
+    turn.addToBatch(&access, .nothing);
 }
 
 // ---------------------------------------------------------------- hand-over
 
 fn handOver(
-    worker: *Worker,
-    connection: *Connection,
+    turn: *Turn,
+    exchange: *Exchange,
     request: *const Request,
     key: []const u8,
     hash: Hash,
@@ -366,28 +370,25 @@ fn handOver(
     is_known: bool,
     serial: u64,
 ) void {
-    connection.place = worker.engine.waiting.take(places.namesOf(worker.slab, connection, request, site)) orelse
-        return shed(worker, connection, request, hash, serial);
-    connection.decoder = if (request.is_chunked)
+    exchange.place = turn.shared.waiting.take(places.namesOf(turn.slab, &exchange.client, request, site)) orelse
+        return shed(turn, exchange, request, hash, serial);
+    exchange.decoder = if (request.is_chunked)
         body.Decoder.initChunked()
     else
         body.Decoder.initLength(request.content_length);
-    connection.credit = 0;
-    connection.last_body_sent = false;
-    connection.continue_due = request.expects_continue;
-    connection.is_body_timed = false;
-    connection.started_us = worker.now_us;
-    connection.is_native = false;
-    connection.access = .{
+    exchange.credit = 0;
+    exchange.upload = if (request.expects_continue) .expecting else .flowing;
+    const access = types.Access{
         .hash = .{ hash.lo, hash.hi },
-        .client_hash = connection.client_hash,
-        .flags = visit.flagsOfHandedOver(connection, request, site),
+        .client_hash = exchange.client.hash,
+        .flags = visit.flagsOfHandedOver(exchange, request),
         .serial = serial,
     };
-    connection.move(.hand_over);
-    if (!events.pushRequest(worker, connection, request, key, hash, is_known)) {
-        connection.place.giveBack();
-        return refuse(worker, connection, 503);
+    exchange.account = .{ .access = access, .started_us = turn.now_us, .timed_as = .other };
+    exchange.move(.hand_over);
+    if (!events.pushRequest(turn, exchange, request, key, hash, is_known)) {
+        exchange.place.giveBack();
+        return refuse(turn, exchange, 503);
     }
-    types.bump(&worker.stats.handed_over, 1);
+    types.bump(&turn.stats.handed_over, 1);
 }

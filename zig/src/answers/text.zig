@@ -4,9 +4,9 @@
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");
-const announcement = @import("../http3/endpoint.zig").announcement;
-const Worker = @import("../edge/worker.zig").Worker;
-const Connection = @import("../edge/connection.zig").Connection;
+const Sequel = @import("state.zig").Sequel;
+const Turn = @import("turn.zig").Turn;
+const Exchange = @import("exchange.zig").Exchange;
 
 /// Reason phrase of RFC 9110 section 15, or of the RFC that registered the code.
 pub fn reason(status: u16) []const u8 {
@@ -109,17 +109,19 @@ pub const Writer = struct {
     }
 
     /// What every answer says of its connection, and the end of the head.
-    pub fn endHeadFor(self: *Writer, worker: *const Worker, connection: *const Connection) void {
-        self.text(announcement(worker, connection));
-        self.endHead(connection.close_after, connection.says_keep_alive);
+    pub fn endHeadFor(self: *Writer, turn: *const Turn, exchange: *const Exchange) void {
+        // HTTP/3 is on the UDP port beside TLS over TCP (RFC 7838 section 3). Who came by something else or to another
+        // address is not told: that may be all that a firewall lets through.
+        if (exchange.peer.scheme == .https and exchange.peer.is_beside_http3) self.text(turn.alt_svc);
+        self.endHead(exchange.sequel);
     }
 
     /// The Connection field where one is needed, and the end of the head.
-    pub fn endHead(self: *Writer, closes: bool, says_keep_alive: bool) void {
-        if (closes) {
-            self.text("Connection: close\r\n\r\n");
-        } else if (says_keep_alive) {
-            self.text("Connection: keep-alive\r\n\r\n");
-        } else self.text("\r\n");
+    pub fn endHead(self: *Writer, sequel: Sequel) void {
+        switch (sequel) {
+            .next_request => self.text("\r\n"),
+            .keep_alive => self.text("Connection: keep-alive\r\n\r\n"),
+            .linger, .close => self.text("Connection: close\r\n\r\n"),
+        }
     }
 };

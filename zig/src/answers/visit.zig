@@ -5,41 +5,37 @@
 //! (neuro/cache/habits/visits.py). Why here: Python never sees a hit.
 
 const std = @import("std");
-const audience = @import("audience.zig");
 const scan = @import("../http/scan.zig");
 const types = @import("../bridge/types.zig");
-const Connection = @import("../edge/connection.zig").Connection;
+const Client = @import("../net/peer.zig").Client;
+const Exchange = @import("exchange.zig").Exchange;
 const Request = @import("../http/request.zig").Request;
-const Site = @import("../bridge/sites.zig").Site;
-
-/// What a client says it is, in its first request on a connection.
-pub const Client = enum(u8) { unknown, person, robot };
 
 const signature = "nc_signature=";
 
 /// The flags of its record that a request brings along.
-pub fn flagsOf(connection: *Connection, request: *const Request, site: *const Site) u8 {
-    var flags: u8 = if (connection.is_head_method) types.AccessFlag.head else 0;
-    if (connection.client_kind == .unknown) {
-        connection.client_kind = nameClient(request);
-        if (connection.parent) |parent| parent.client_kind = connection.client_kind;
+pub fn flagsOf(exchange: *Exchange, request: *const Request) u8 {
+    var flags: u8 = if (exchange.is_head_method) types.AccessFlag.head else 0;
+    if (exchange.client.kind == .unknown) {
+        exchange.client.kind = nameClient(request);
+        exchange.peer.client.kind = exchange.client.kind;
     }
-    if (request.has(.cookie) and audience.hasOwnCookie(site, request)) flags |= types.AccessFlag.cookie;
-    if (connection.client_kind == .robot) flags |= types.AccessFlag.robot;
+    if (request.has_own_cookie) flags |= types.AccessFlag.cookie;
+    if (exchange.client.kind == .robot) flags |= types.AccessFlag.robot;
     if (request.method == .get and !request.is_object_api and !request.has(.authorization) and
-        connection.client_kind == .person) flags |= types.AccessFlag.open;
+        exchange.client.kind == .person) flags |= types.AccessFlag.open;
     return flags;
 }
 
 /// As above, for a request that Python answers: the rules for signed URLs are there, and leave the signature
 /// out of the key.
-pub fn flagsOfHandedOver(connection: *Connection, request: *const Request, site: *const Site) u8 {
-    const flags = flagsOf(connection, request, site);
+pub fn flagsOfHandedOver(exchange: *Exchange, request: *const Request) u8 {
+    const flags = flagsOf(exchange, request);
     return if (std.mem.indexOf(u8, request.target, signature) == null) flags else flags & ~types.AccessFlag.open;
 }
 
 /// Robots say so, or give the address of a page about themselves. Without a name it is a program.
-fn nameClient(request: *const Request) Client {
+fn nameClient(request: *const Request) Client.Kind {
     if (!request.has(.user_agent)) return .robot;
     const agent = request.value(.user_agent);
     for (agent, 0..) |byte, at| {

@@ -12,7 +12,7 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const Connection = @import("../edge/connection.zig").Connection;
+const Client = @import("../net/peer.zig").Client;
 const Request = @import("../http/request.zig").Request;
 const Site = @import("sites.zig").Site;
 const Slab = @import("../slab/slab.zig").Slab;
@@ -27,13 +27,12 @@ const free_multiples = [3]u32{ 4, 8, 16 };
 /// Who holds so many has a network's share of his site, so that a few of his kind leave room for its visitors.
 const many = 8;
 
-pub fn namesOf(slab: *const Slab, connection: *const Connection, request: *const Request, site: *const Site) Names {
-    const client = &connection.client;
+pub fn namesOf(slab: *const Slab, client: *const Client, request: *const Request, site: *const Site) Names {
     // The object API is a site of its own.
     const place: usize = if (request.is_object_api) 0 else @intFromPtr(site);
     return .{
-        connection.client_hash,
-        if (client.family == 6) slab.hashKey(std.mem.asBytes(&client.network())).lo else 0,
+        client.hash,
+        if (client.address.family == 6) slab.hashKey(std.mem.asBytes(&client.address.network())).lo else 0,
         slab.hashKey(std.mem.asBytes(&place)).lo,
     };
 }
@@ -53,7 +52,7 @@ pub const Place = struct {
     }
 
     /// Takes one of `others` instead; where none is left, all stays as it is.
-    pub fn exchange(self: *Place, others: *Places) void {
+    pub fn trade(self: *Place, others: *Places) void {
         const other = others.take(self.names) orelse return;
         self.giveBack();
         self.* = other;
@@ -132,15 +131,15 @@ test "one client, one network and one site leave room for others" {
     }
 }
 
-test "a place is exchanged where there is another one" {
+test "a place is traded where there is another one" {
     var places = Places{ .count_max = 4 };
     var others = Places{ .count_max = 1 };
     var first = places.take(.{ 1, 0, 2 }).?;
     var second = places.take(.{ 1, 0, 2 }).?;
-    first.exchange(&others);
-    second.exchange(&others);
+    first.trade(&others);
+    second.trade(&others);
     try testing.expectEqual(1, places.taken.load(.monotonic));
     first.giveBack();
-    second.exchange(&others);
+    second.trade(&others);
     try testing.expectEqual(0, places.taken.load(.monotonic));
 }

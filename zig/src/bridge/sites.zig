@@ -1,12 +1,21 @@
 //! Sites as the engine knows them: which host is whose, what its keys are made of, what Python must see.
 //!
-//! Owns: one immutable table, its look-up by host, and the part of each request's key that site rules
-//! change. Never: answers, origins, rules that need more than a request's head. Why here: a hit that is
+//! Owns: one immutable table, its look-up by host, and each request's key.
+//! Never: answers, origins, rules that need more than a request's head. Why here: a hit that is
 //! answered natively must obey the same rules as one that Python answers, and the key is made once.
+//!
+//! Keys. The cache key of a site request is its target URI: scheme, `://`, authority and origin-form target,
+//! byte for byte as sent but for query parameters that the site's rules leave out or sort.
+//! Whoever asks for another answer than the page has a key with a mark at its end (http/asking.zig).
+//! Below `/cache/` (the object API) it is `cache:` + path, without the query. No other file builds keys;
+//! NC_EVENT_REQUEST hands this one to Python.
 
 const std = @import("std");
+const asking = @import("../http/asking.zig");
 const scan = @import("../http/scan.zig");
-const Network = @import("../answers/client.zig").Network;
+const Network = @import("../net/peer.zig").Network;
+const Request = @import("../http/request.zig").Request;
+const Harmless = @import("cookies.zig").Harmless;
 const Reader = @import("packed.zig").Reader;
 
 /// What Python writes: version, sampling of the text log, trusted networks, count of sites, then the sites.
@@ -32,11 +41,7 @@ pub const Flag = struct {
     /// Requests by http go to Python, which sends them to https.
     pub const python_http: u32 = 1 << 8;
     pub const any_scheme: u32 = 1 << 9; // http and https have the same keys
-    /// No answer of the site depends on Accept, a GET's Content-Type, X-Requested-With, or Sec-Purpose and its kin.
-    pub const any_accept: u32 = 1 << 10;
-    pub const any_type: u32 = 1 << 11;
-    pub const any_script: u32 = 1 << 12;
-    pub const any_purpose: u32 = 1 << 13;
+    /// Bits 10 to 13 are `SiteFlag` of http/asking.zig.
     const all: u32 = (1 << 14) - 1;
 };
 
@@ -48,8 +53,7 @@ pub const Site = struct {
     paths: []const []const u8 = &.{},
     /// Codings that the site compresses with, best first.
     codings: []const []const u8 = &.{},
-    /// Cookies by which no response differs; sorted, and none is covered by another one.
-    cookies: []const []const u8 = &.{},
+    cookies: Harmless = .{},
 
     fn hasQueryRules(self: *const Site) bool {
         const rules = Flag.query_none | Flag.query_allow | Flag.query_sort;
@@ -67,8 +71,25 @@ pub const Site = struct {
         return false;
     }
 
+    /// Writes the cache key to `out` and gives its length, or null where it does not fit.
+    pub fn writeKey(self: *const Site, request: *const Request, out: []u8) ?usize {
+        var at: usize = 0;
+        if (request.is_object_api) {
+            const query = std.mem.indexOfScalar(u8, request.target, '?') orelse request.target.len;
+            if (!append(out, &at, "cache:") or !append(out, &at, request.target[0..query])) return null;
+        } else {
+            const is_secure = request.scheme == .https and self.flags & Flag.any_scheme == 0;
+            const start = if (is_secure) "https://" else "http://";
+            if (!append(out, &at, start) or !append(out, &at, request.authority.slice())) return null;
+            if (!self.appendTarget(request.target, out, &at)) return null;
+            const is_cacheable = request.method == .get or request.method == .head;
+            if (is_cacheable and asking.isOtherwise(request, self.flags) and !append(out, &at, asking.mark)) return null;
+        }
+        return at;
+    }
+
     /// Appends the target as the key has it; false where it does not fit.
-    pub fn appendTarget(self: *const Site, target: []const u8, out: []u8, at: *usize) bool {
+    fn appendTarget(self: *const Site, target: []const u8, out: []u8, at: *usize) bool {
         const mark = std.mem.indexOfScalar(u8, target, '?') orelse return append(out, at, target);
         if (!self.hasQueryRules()) return append(out, at, target);
         if (!append(out, at, target[0..mark])) return false;
@@ -90,12 +111,6 @@ pub const Site = struct {
         return true;
     }
 
-    /// Whether a cookie of that name says nothing about whom a response is for.
-    pub fn isHarmlessCookie(self: *const Site, name: []const u8) bool {
-        const behind = std.sort.upperBound([]const u8, self.cookies, name, orderOfName);
-        return behind > 0 and isListed(self.cookies[behind - 1 ..][0..1], name);
-    }
-
     fn keeps(self: *const Site, name: []const u8) bool {
         if (self.flags & Flag.query_allow != 0 and !isListed(self.allow, name)) return false;
         return !isListed(self.deny, name);
@@ -108,12 +123,6 @@ fn nameOf(part: []const u8) []const u8 {
 
 fn hasLesserName(_: void, left: []const u8, right: []const u8) bool {
     return std.mem.order(u8, nameOf(left), nameOf(right)) == .lt;
-}
-
-/// Where a name stands among patterns: behind the one that it equals or begins with.
-fn orderOfName(name: []const u8, pattern: []const u8) std.math.Order {
-    const is_open = pattern.len > 0 and pattern[pattern.len - 1] == '*';
-    return std.mem.order(u8, name, pattern[0 .. pattern.len - @intFromBool(is_open)]);
 }
 
 /// Names, and beginnings of names with a "*" at their end.
@@ -247,7 +256,7 @@ pub const Table = struct {
             site.deny = try reader.texts(memory);
             site.paths = try reader.texts(memory);
             site.codings = try reader.texts(memory);
-            site.cookies = try reader.texts(memory);
+            site.cookies = try .init(memory, try reader.texts(memory));
         }
         if (!reader.isAtEnd()) return error.Invalid;
         std.mem.sort(Host, hosts.items, {}, isBefore);
@@ -309,18 +318,6 @@ test "patterns stand for the whole path" {
     for ([_][]const u8{ "/%70rivate/a", "//private/a", "/x/../private/a", "/x\\private", "/private;a/b", "/PRIVATE/a" }) |odd| {
         try testing.expect(site.guardsPath(odd));
     }
-}
-
-test "a cookie is found by its name or by how that begins" {
-    const site = Site{ .cookies = &.{ "CookieConsent", "_ga", "_ga_*", "_pk_*" } };
-    for ([_][]const u8{ "CookieConsent", "_ga", "_ga_", "_ga_1", "_pk_id.1.2" }) |name| {
-        try testing.expect(site.isHarmlessCookie(name));
-    }
-    for ([_][]const u8{ "", "A", "_", "_g", "_gat", "_ga-1", "_pk", "_pl_", "session", "cookieconsent" }) |name| {
-        try testing.expect(!site.isHarmlessCookie(name));
-    }
-    try testing.expect(!(Site{}).isHarmlessCookie("_ga"));
-    try testing.expect((Site{ .cookies = &.{"*"} }).isHarmlessCookie("session"));
 }
 
 test "a table finds exact hosts, then the longest wildcard, then the default" {

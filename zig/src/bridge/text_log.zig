@@ -7,17 +7,9 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const scan = @import("../http/scan.zig");
-const types = @import("types.zig");
-const Worker = @import("../edge/worker.zig").Worker;
-const Connection = @import("../edge/connection.zig").Connection;
-const Request = @import("../http/request.zig").Request;
 
 const target_bytes_max = 4096;
 const field_bytes_max = 1024;
-const selecting_bytes_max = 512;
-/// By which most answers are chosen, so that a request can be explained as it came. None names a person.
-const selecting_names = [_][]const u8{ "accept", "accept-encoding", "accept-language", "x-requested-with" };
 
 /// nc_access_text of neurocache.h; the texts follow in the order of their lengths.
 pub const Head = extern struct {
@@ -118,55 +110,6 @@ pub const Ring = struct {
         @memcpy(out[first..], self.bytes[0 .. out.len - first]);
     }
 };
-
-/// Writes what the access log will want to know, if it wants this request; gives its serial.
-pub fn note(worker: *Worker, connection: *const Connection, request: *const Request) u64 {
-    const every = worker.sites.text_every;
-    if (every == 0 or worker.text_ring.bytes.len == 0) return types.serial_unlogged;
-    if (worker.text_countdown > 0) {
-        worker.text_countdown -= 1;
-        return types.serial_unlogged;
-    }
-    worker.text_countdown = every - 1;
-    worker.serial += 1;
-    const serial = @as(u64, worker.number) << 56 | worker.serial;
-    var selecting: [selecting_bytes_max]u8 = undefined;
-    const is_written = worker.text_ring.push(&.{
-        .serial = serial,
-        .received_us = worker.wallUs(),
-        .minor_version = if (connection.parent) |parent| @backingInt(parent.protocol) else request.head.minor_version,
-        .client_family = connection.client.family,
-        .client_address = connection.client.bytes,
-    }, &.{
-        .method = request.head.method,
-        .target = request.target,
-        .authority = request.authority.slice(),
-        .referer = if (request.has(.referer)) request.value(.referer) else "",
-        .agent = if (request.has(.user_agent)) request.value(.user_agent) else "",
-        .selecting = writeSelecting(request, &selecting),
-    });
-    if (is_written) return serial;
-    types.bump(&worker.stats.text_dropped, 1);
-    return types.serial_unlogged;
-}
-
-/// Whole lines, as far as they fit; of credentials only that there were some.
-fn writeSelecting(request: *const Request, out: []u8) []const u8 {
-    const credentials: []const u8 = if (request.has(.authorization)) "authorization:hidden\n" else "";
-    @memcpy(out[0..credentials.len], credentials);
-    var at = credentials.len;
-    const bytes = request.head.bytes;
-    for (request.head.fields) |field| for (selecting_names) |name| {
-        if (!scan.equalsIgnoringCase(field.name(bytes), name)) continue;
-        const value = field.value(bytes);
-        if (out.len - at < name.len + value.len + 2) continue;
-        for ([_][]const u8{ name, ":", value, "\n" }) |part| {
-            @memcpy(out[at..][0..part.len], part);
-            at += part.len;
-        }
-    };
-    return out[0..at];
-}
 
 test "records go round whole, and are dropped when there is no room" {
     var bytes: [256]u8 = undefined;

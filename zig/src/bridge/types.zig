@@ -19,7 +19,7 @@ pub const time_never: u32 = std.math.maxInt(u32);
 pub const key_bytes_max = 16384;
 pub const thread_count_max = 64;
 pub const requests_in_flight_ceiling = 16384;
-/// Connection indices take 24 bits of a request's name.
+/// Indices of exchanges take 24 bits of a request's name.
 pub const connections_ceiling = 1 << 24;
 pub const answer_fields_bytes_max = 65535;
 

@@ -8,86 +8,79 @@ const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../bridge/types.zig");
 const events = @import("../answers/events.zig");
+const exchange_of = @import("../answers/exchange.zig");
 const hit = @import("../answers/hit.zig");
-const stream = @import("stream.zig");
+const ending = @import("ending.zig");
+const Exchange = @import("../answers/exchange.zig").Exchange;
+const Socket = @import("socket.zig").Socket;
+const Stream = @import("session.zig").Stream;
 const Worker = @import("worker.zig").Worker;
-const Connection = @import("connection.zig").Connection;
-
-/// Whether the rest of a body is still to come for a request that Python has.
-pub fn isOpen(connection: *const Connection) bool {
-    return !connection.decoder.isDone() and
-        (connection.state == .handed_over or connection.state == .answering_early);
-}
-
-/// Whether Python waits for bytes that the client has not sent.
-pub fn isWanted(connection: *const Connection) bool {
-    return isOpen(connection) and connection.credit > 0 and
-        connection.bodies_out.load(.monotonic) < events.bodies_out_max;
-}
 
 /// Bytes to ask for. A body by length never pulls the next request into our memory before its time.
-pub fn receiveLimit(connection: *const Connection, room: usize) usize {
-    if (!isOpen(connection)) return room;
-    if (connection.decoder.state == .length) {
-        return @intCast(@min(room, connection.decoder.remaining, connection.credit));
+pub fn receiveLimit(exchange: *const Exchange, room: usize) usize {
+    if (!exchange.isBodyOpen()) return room;
+    if (exchange.decoder.state == .length) {
+        return @intCast(@min(room, exchange.decoder.remaining, exchange.credit));
     }
     // Chunk headers come on top of the credit; what is too much waits in the buffer.
-    return @intCast(@min(room, connection.credit +| 64));
+    return @intCast(@min(room, exchange.credit +| 64));
 }
 
 /// Turns buffered input into BODY events as far as Python's credit goes.
-pub fn deliver(worker: *Worker, connection: *Connection) void {
-    while (connection.request != 0 and !connection.last_body_sent) {
+pub fn deliver(worker: *Worker, exchange: *Exchange) void {
+    while (exchange.request != 0 and exchange.upload != .delivered) {
         // That a stream's body is over may be all that is left to say, and nobody would come back for it.
-        const is_over = connection.decoder.isDone();
-        if (!is_over and connection.bodies_out.load(.seq_cst) >= events.bodies_out_max) return;
+        const is_over = exchange.decoder.isDone();
+        if (!is_over and exchange.seen.bodies_out.load(.seq_cst) >= exchange_of.bodies_out_max) return;
         const capacity: usize = @intCast(@min(
-            connection.credit,
-            connection.input.length(),
+            exchange.credit,
+            exchange.link.input.length(),
             types.body_chunk_bytes_max,
         ));
-        var builder = events.BodyBuilder.begin(connection, capacity) orelse return worker.close(connection);
-        while (connection.input.length() > 0) {
+        var builder = events.BodyBuilder.begin(exchange, capacity) orelse return ending.close(worker, exchange.link);
+        while (exchange.link.input.length() > 0) {
             const room = capacity - builder.length;
-            const step = connection.decoder.next(connection.input.slice(), room) catch {
+            const step = exchange.decoder.next(exchange.link.input.slice(), room) catch {
                 builder.drop();
-                return refuse(worker, connection);
+                return refuse(worker, exchange);
             };
             if (step.consumed == 0) break;
             builder.append(step.data);
-            connection.input.skip(step.consumed);
+            exchange.link.input.skip(step.consumed);
         }
-        connection.credit -= builder.length;
-        const is_last = connection.decoder.isDone();
+        exchange.credit -= builder.length;
+        const is_last = exchange.decoder.isDone();
         if (builder.length == 0 and !is_last) return builder.drop();
-        connection.last_body_sent = is_last;
-        if (is_last) connection.move(.body_end);
+        if (is_last) {
+            exchange.upload = .delivered;
+            exchange.move(.body_end);
+        }
         const count = builder.length;
-        builder.push(worker, is_last);
-        if (connection.parent != null) stream.credit(connection, count);
+        builder.push(&worker.turn, is_last);
+        if (Stream.of(exchange.link)) |stream| stream.credit(count);
     }
 }
 
 /// The body is malformed: whoever reads it must not take it for whole.
-fn refuse(worker: *Worker, connection: *Connection) void {
-    if (connection.isAnswering()) return worker.close(connection);
-    events.endRequest(worker, connection, -1);
-    hit.refuse(worker, connection, 400);
+fn refuse(worker: *Worker, exchange: *Exchange) void {
+    if (exchange.isAnswering()) return ending.close(worker, exchange.link);
+    events.endRequest(&worker.turn, exchange, -1);
+    hit.refuse(&worker.turn, exchange, 400);
 }
 
 /// Whether all that is missing has arrived, so that the next request can be found.
-pub fn hasArrived(connection: *const Connection) bool {
-    var decoder = connection.decoder;
-    var rest: []const u8 = connection.input.slice();
+pub fn hasArrived(exchange: *const Exchange) bool {
+    var decoder = exchange.decoder;
+    var rest: []const u8 = exchange.link.input.slice();
     return takeRest(&decoder, &rest);
 }
 
 /// The answer is over: takes away what has arrived; true when no byte of the body is missing.
-pub fn drop(connection: *Connection) bool {
-    var rest: []const u8 = connection.input.slice();
-    const is_whole = takeRest(&connection.decoder, &rest);
-    connection.input.skip(connection.input.length() - if (is_whole) rest.len else 0);
-    connection.decoder = .{};
+pub fn drop(exchange: *Exchange) bool {
+    var rest: []const u8 = exchange.link.input.slice();
+    const is_whole = takeRest(&exchange.decoder, &rest);
+    exchange.link.input.skip(exchange.link.input.length() - if (is_whole) rest.len else 0);
+    exchange.decoder = .{};
     return is_whole;
 }
 
@@ -101,7 +94,7 @@ fn takeRest(decoder: anytype, rest: *[]const u8) bool {
 }
 
 /// Whether a body can still become whole although the client has shut its side.
-pub fn mayEnd(connection: *const Connection) bool {
-    const present = connection.input.length() + sys.unreadBytes(connection.fd);
-    return present >= connection.decoder.leastRest();
+pub fn mayEnd(socket: *const Socket) bool {
+    const present = socket.link.input.length() + sys.unreadBytes(socket.descriptor.fd);
+    return present >= socket.exchange.?.decoder.leastRest();
 }

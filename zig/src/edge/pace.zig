@@ -1,53 +1,66 @@
 //! The least pace of clients: who takes or sends a byte now and then does not hold a connection for ever.
 //!
 //! Owns: the window in which a client has to move its bytes. Never: the deadlines themselves, which the
-//! worker scans. What counts as taken is what the client has acknowledged: the kernel's queue is not progress.
+//! thread scans. What counts as taken is what the client has acknowledged: the kernel's queue is not progress.
 
 const sys = @import("../sys.zig");
 const types = @import("../bridge/types.zig");
-const body = @import("body.zig");
+const ending = @import("ending.zig");
+const Exchange = @import("../answers/exchange.zig").Exchange;
+const Link = @import("../net/link.zig").Link;
+const Socket = @import("socket.zig").Socket;
+const Stream = @import("session.zig").Stream;
 const Worker = @import("worker.zig").Worker;
-const Connection = @import("connection.zig").Connection;
 
-/// A connection begins to wait for its client: to take bytes, or to send some.
-pub fn begin(worker: *Worker, connection: *Connection, window_ms: u64) void {
-    connection.deadline_ms = worker.now_ms + window_ms;
-    connection.window_ms = window_ms;
-    connection.window_start = moved(connection);
+/// A link begins to wait for its client: to take bytes, or to send some.
+pub fn begin(worker: *Worker, link: *Link, window_ms: u64) void {
+    link.deadline_ms = worker.turn.now_ms + window_ms;
+    link.window_ms = window_ms;
+    link.window_start = moved(link);
 }
 
 /// There is more of an answer than the client takes. `moves`: it has taken some in this turn.
-pub fn block(worker: *Worker, connection: *Connection, moves: bool) void {
-    const is_new = !connection.is_blocked;
-    connection.is_blocked = true;
-    if (is_new or moves) begin(worker, connection, worker.engine.options.send_timeout_ms);
+pub fn block(worker: *Worker, link: *Link, moves: bool) void {
+    const is_new = !link.is_blocked;
+    link.is_blocked = true;
+    if (is_new or moves) begin(worker, link, worker.options.send_timeout_ms);
     if (!is_new) return;
-    connection.waits_since_ms = worker.now_ms;
-    connection.waits_from = connection.window_start;
+    link.waits_since_ms = worker.turn.now_ms;
+    link.waits_from = link.window_start;
 }
 
-/// Whether a window that has run out may be followed by another one, which then runs.
-pub fn goesOn(worker: *Worker, connection: *Connection) bool {
-    const rate = worker.engine.options.client_bytes_per_s_min;
-    if (rate == 0 and connection.parent == null) return false;
-    if (!connection.is_blocked and !body.isOpen(connection)) return false;
-    const wanted = @max(1, rate *| connection.window_ms / 1000);
-    if (moved(connection) -% connection.window_start < wanted) return false;
-    begin(worker, connection, connection.window_ms);
+/// Nothing waits to be sent: the time that runs is nobody's, or the client's that has a body to send.
+pub fn awaitBody(worker: *Worker, exchange: *const Exchange) void {
+    const link = exchange.link;
+    const options = &worker.options;
+    const is_waiting = exchange.isBodyWanted();
+    if (!is_waiting) link.deadline_ms = 0;
+    const is_new = link.awaited != .body or options.client_bytes_per_s_min == 0;
+    if (is_waiting and is_new) begin(worker, link, options.body_timeout_ms);
+    link.awaited = if (is_waiting) .body else .nothing;
+}
+
+/// Whether the window that a client had, to take bytes or to send a body, may be followed by another one, which then
+/// runs.
+pub fn goesOn(worker: *Worker, link: *Link) bool {
+    const rate = worker.options.client_bytes_per_s_min;
+    if (rate == 0 and link.carrier == .socket) return false;
+    const wanted = @max(1, rate *| link.window_ms / 1000);
+    if (moved(link) -% link.window_start < wanted) return false;
+    begin(worker, link, link.window_ms);
     return true;
 }
 
 /// The client takes nothing, or too little: what the kernel holds for it goes too.
-pub fn cut(worker: *Worker, connection: *Connection) void {
-    types.bump(&worker.stats.timeouts_send, 1);
-    if (connection.parent == null) sys.dropOnClose(connection.fd);
-    worker.close(connection);
+pub fn cut(worker: *Worker, link: *Link) void {
+    types.bump(&worker.turn.stats.timeouts_send, 1);
+    if (Socket.of(link)) |socket| sys.dropOnClose(socket.descriptor.fd);
+    ending.close(worker, link);
 }
 
 /// In both directions: who sends a body while its answer waits is not idle, nor the other way round.
-pub fn moved(connection: *const Connection) u64 {
+pub fn moved(link: *Link) u64 {
+    if (Socket.of(link)) |socket| return socket.descriptor.moved();
     // Streams wait for each other: of two downloads the second may begin when the first is over.
-    if (connection.parent) |parent| return parent.moved;
-    const taken = connection.handed_to_kernel -| sys.unacknowledgedBytes(connection.fd);
-    return connection.received +% taken;
+    return Stream.of(link).?.parent.?.moved;
 }

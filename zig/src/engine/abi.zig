@@ -8,7 +8,6 @@ const types = @import("../bridge/types.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 const Engine = @import("core.zig").Engine;
 const tables = @import("tables.zig");
-const doors = @import("doors.zig");
 
 const Status = types.Status;
 
@@ -51,7 +50,7 @@ export fn nc_engine_port(engine: *const Engine) u32 {
 
 export fn nc_engine_listen(engine: *Engine, host: [*:0]const u8, port: u32, out_errno: ?*i32) Status {
     if (out_errno) |target| target.* = 0;
-    doors.open(engine, host, std.math.cast(u16, port) orelse return types.invalid) catch |err| switch (err) {
+    engine.listen(host, std.math.cast(u16, port) orelse return types.invalid) catch |err| switch (err) {
         error.Invalid => return types.invalid,
         error.WrongState => return types.wrong_state,
         error.System => {
@@ -63,7 +62,7 @@ export fn nc_engine_listen(engine: *Engine, host: [*:0]const u8, port: u32, out_
 }
 
 export fn nc_engine_event_fd(engine: *const Engine) i32 {
-    return engine.events.event_fd;
+    return engine.shared.events.event_fd;
 }
 
 export fn nc_engine_drain(engine: *Engine) Status {
@@ -140,7 +139,7 @@ export fn nc_engine_notify_fill(engine: *Engine, fill: u64) Status {
 }
 
 export fn nc_engine_set_joinable(engine: *Engine, fill: u64, is_open: u8) Status {
-    engine.joins.set(engine.slab, fill, is_open != 0);
+    engine.shared.joins.set(engine.slab, fill, is_open != 0);
     return types.ok;
 }
 

@@ -5,12 +5,13 @@
 const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../bridge/types.zig");
-const client_of = @import("../answers/client.zig");
+const peer_of = @import("../net/peer.zig");
 const hit = @import("../answers/hit.zig");
-const worker_of = @import("../edge/worker.zig");
-const Address = @import("../answers/client.zig").Address;
-const Worker = worker_of.Worker;
-const Connection = @import("../edge/connection.zig").Connection;
+const ending = @import("../edge/ending.zig");
+const Doors = @import("doors.zig").Doors;
+const Share = @import("../edge/share.zig").Share;
+const Socket = @import("../edge/socket.zig").Socket;
+const Worker = @import("../edge/worker.zig").Worker;
 
 const accepts_per_turn_max = 64;
 const accept_pause_ms = 100;
@@ -19,9 +20,9 @@ const look_pause_ms = 100;
 
 /// The clients of a thread that have been idle longest. Looked up only when there is no room, and many at a time:
 /// a list that is always right would cost every hit a write to two other records.
-pub const Idlest = struct {
+const Idlest = struct {
     const count_max = 64;
-    const Item = struct { connection: *Connection, deadline_ms: u64 };
+    const Item = struct { socket: *Socket, deadline_ms: u64 };
 
     /// The next one to go is the last.
     items: [count_max]Item = undefined,
@@ -35,23 +36,23 @@ pub const Idlest = struct {
                 self.count -= 1;
                 const item = self.items[self.count];
                 // It may have asked something since, or be about to.
-                const is_same = isIdle(item.connection) and item.connection.deadline_ms == item.deadline_ms;
-                if (!is_same or sys.hasBytes(item.connection.fd)) continue;
-                types.bump(&worker.stats.timeouts_idle, 1);
-                worker.close(item.connection);
+                const is_same = isIdle(item.socket) and item.socket.link.deadline_ms == item.deadline_ms;
+                if (!is_same or sys.hasBytes(item.socket.descriptor.fd)) continue;
+                types.bump(&worker.turn.stats.timeouts_idle, 1);
+                ending.closeSocket(worker, item.socket);
                 return true;
             }
-            if (worker.now_ms < self.next_look_ms) return false;
+            if (worker.turn.now_ms < self.next_look_ms) return false;
             self.find(worker);
-            if (self.count == 0) self.next_look_ms = worker.now_ms + look_pause_ms;
+            if (self.count == 0) self.next_look_ms = worker.turn.now_ms + look_pause_ms;
         }
         return false;
     }
 
     fn find(self: *Idlest, worker: *Worker) void {
-        for (0..worker.table.used) |index| {
-            const connection = worker.table.at(@intCast(index)).?;
-            if (isIdle(connection)) self.insert(.{ .connection = connection, .deadline_ms = connection.deadline_ms });
+        for (0..worker.sockets.used) |index| {
+            const socket = worker.sockets.at(index);
+            if (isIdle(socket)) self.insert(.{ .socket = socket, .deadline_ms = socket.link.deadline_ms });
         }
     }
 
@@ -70,83 +71,112 @@ pub const Idlest = struct {
     }
 };
 
-fn isIdle(connection: *const Connection) bool {
-    if (connection.session) |session| if (session.parent.stream_count > 0) return false;
-    return connection.fd >= 0 and connection.state == .head and !connection.head_started and
-        !connection.is_blocked and connection.tunnel == null and connection.input.length() == 0;
+fn isIdle(socket: *const Socket) bool {
+    const is_unused = switch (socket.phase) {
+        .free, .handshake, .lingering => false,
+        .preface, .fresh, .http1 => socket.exchange.?.state == .head,
+        .http2 => socket.session.?.stream_count == 0,
+    };
+    const link = &socket.link;
+    return is_unused and link.awaited != .head and !link.is_blocked and link.input.length() == 0;
 }
 
-pub fn takeClients(worker: *Worker) void {
-    worker.is_accept_due = false;
-    for (0..accepts_per_turn_max) |_| if (!takeOne(worker)) return;
-}
+pub const Acceptor = struct {
+    doors: Doors = .{},
+    /// A listener is readable in this turn.
+    is_due: bool = false,
+    /// When the listeners are looked at again; 0: there is no pause.
+    resumes_ms: u64 = 0,
+    idlest: Idlest = .{},
+    share: Share(Socket) = .{},
 
-/// False: nobody waits, or nobody can be taken for now.
-pub fn takeOne(worker: *Worker) bool {
-    if (worker.listener < 0) return false;
-    var address = sys.Address{};
-    const fd = worker.doors.accept(worker.listener, &address);
-    if (fd < 0) {
-        const code = sys.errno();
-        if (!sys.isExhausted(code)) return code != sys.errno_again;
-        // Others than clients have taken the files.
-        if (worker.idlest.close(worker)) return true;
-        pause(worker);
+    pub fn takeClients(self: *Acceptor, worker: *Worker) void {
+        self.is_due = false;
+        for (0..accepts_per_turn_max) |_| if (!self.takeOne(worker)) return;
+    }
+
+    /// Clients that completed the handshake are served; the kernel resets those left in the backlog.
+    pub fn drain(self: *Acceptor, worker: *Worker) void {
+        while (self.takeOne(worker)) {}
+        self.doors.close();
+        self.resumes_ms = 0;
+    }
+
+    /// Looks at the listeners again when the pause is over.
+    pub fn goOn(self: *Acceptor, worker: *Worker) void {
+        if (self.resumes_ms == 0 or worker.turn.now_ms < self.resumes_ms) return;
+        self.resumes_ms = 0;
+        self.doors.rewatch(worker.epoll, sys.EPOLLIN);
+    }
+
+    /// False: nobody waits, or nobody can be taken for now.
+    fn takeOne(self: *Acceptor, worker: *Worker) bool {
+        if (self.doors.first < 0) return false;
+        var address = sys.Address{};
+        const fd = self.doors.accept(&address);
+        if (fd < 0) {
+            const code = sys.errno();
+            if (!sys.isExhausted(code)) return code != sys.errno_again;
+            // Others than clients have taken the files.
+            if (self.idlest.close(worker)) return true;
+            // The listener stays readable, so look away for a while.
+            self.doors.rewatch(worker.epoll, 0);
+            self.resumes_ms = worker.turn.now_ms + accept_pause_ms;
+            return false;
+        }
+        types.bump(&worker.turn.stats.connections_accepted, 1);
+        const peer = peer_of.Peer{
+            .client = .at(.from(&address), worker.turn.slab),
+            .port = address.port(),
+            .is_beside_http3 = self.doors.was_first,
+        };
+        const count = &worker.turn.shared.connection_count;
+        const has_room = count.fetchAdd(1, .monotonic) < worker.options.connections_max or self.makeRoom(worker, &peer);
+        if (has_room and adopt(worker, fd, &peer)) return true;
+        _ = count.fetchSub(1, .monotonic);
+        turnAway(worker, fd);
+        return true;
+    }
+
+    fn makeRoom(self: *Acceptor, worker: *Worker, peer: *const peer_of.Peer) bool {
+        if (self.idlest.close(worker)) return true;
+        const newcomer = peer.client.address.network();
+        ending.closeSocket(worker, self.share.pickFor(&worker.turn, &worker.sockets, newcomer) orelse return false);
+        return true;
+    }
+};
+
+fn adopt(worker: *Worker, fd: i32, peer: *const peer_of.Peer) bool {
+    const socket = worker.sockets.take() orelse return false;
+    const exchange = worker.exchanges.take();
+    if (exchange == null or !sys.watch(worker.epoll, fd, sys.EPOLLIN, @intFromPtr(socket))) {
+        if (exchange) |taken| worker.exchanges.give(taken);
+        worker.sockets.give(socket);
         return false;
     }
-    types.bump(&worker.stats.connections_accepted, 1);
-    const open = worker.engine.connection_count.fetchAdd(1, .monotonic);
-    const has_room = open < worker.engine.options.connections_max or worker.idlest.close(worker) or
-        worker.connection_share.takeFor(worker, Address.from(&address).network());
-    const connection = if (has_room) worker.table.take() else null;
-    if (connection) |record| {
-        if (adopt(worker, record, fd, &address)) return true;
-        worker.table.give(record);
-    }
-    _ = worker.engine.connection_count.fetchSub(1, .monotonic);
-    turnAway(worker, fd);
-    return true;
-}
-
-/// Out of descriptors: the listener stays readable, so look away for a while.
-fn pause(worker: *Worker) void {
-    sys.rewatch(worker.epoll, worker.listener, 0, worker_of.tag_listener);
-    worker.doors.rewatch(worker.epoll, 0);
-    worker.accept_resumes_ms = worker.now_ms + accept_pause_ms;
-}
-
-/// Looks at the listeners again when the pause is over.
-pub fn goOn(worker: *Worker) void {
-    if (worker.now_ms < worker.accept_resumes_ms) {
-        worker.next_scan_ms = worker.accept_resumes_ms;
-        return;
-    }
-    worker.accept_resumes_ms = 0;
-    if (worker.listener >= 0) sys.rewatch(worker.epoll, worker.listener, sys.EPOLLIN, worker_of.tag_listener);
-    worker.doors.rewatch(worker.epoll, sys.EPOLLIN);
-}
-
-fn adopt(worker: *Worker, connection: *Connection, fd: i32, address: *const sys.Address) bool {
-    if (!sys.watch(worker.epoll, fd, sys.EPOLLIN, @intFromPtr(connection))) return false;
     sys.sendWithoutDelay(fd);
-    connection.fd = fd;
-    connection.watched = sys.EPOLLIN;
-    client_of.introduce(connection, worker.slab, .from(address), address.port(), .http);
-    connection.is_beside_http3 = worker.doors.was_first;
-    connection.is_preface_due = worker.engine.options.proxy_protocol != 0 and
-        client_of.isTrusted(worker.sites.trusted, &connection.peer);
-    connection.deadline_ms = worker.now_ms + worker.engine.options.idle_timeout_ms;
-    types.bump(&worker.stats.connections_open, 1);
+    const is_preface_due = worker.options.proxy_protocol != 0 and
+        peer_of.isTrusted(worker.turn.sites.trusted, &peer.client.address);
+    socket.* = .{
+        .descriptor = .{ .fd = fd },
+        .watched = sys.EPOLLIN,
+        .phase = if (is_preface_due) .preface else .fresh,
+        .peer = peer.*,
+        .exchange = exchange,
+    };
+    exchange.?.open(&socket.link, &socket.peer);
+    socket.link.deadline_ms = worker.turn.now_ms + worker.options.idle_timeout_ms;
+    types.bump(&worker.turn.stats.connections_open, 1);
     return true;
 }
 
 fn turnAway(worker: *Worker, fd: i32) void {
-    types.bump(&worker.stats.connections_refused, 1);
-    types.bump(&worker.stats.shed, 1);
-    const text = hit.refusalText(worker, 503, &worker.out);
+    types.bump(&worker.turn.stats.connections_refused, 1);
+    types.bump(&worker.turn.stats.shed, 1);
+    const text = hit.refusalText(&worker.turn, 503, &worker.turn.out);
     _ = sys.sendVectors(fd, &.{.{ .base = text.ptr, .length = text.len }});
     _ = sys.shutdown(fd, sys.SHUT_WR);
     // What has arrived is read, or closing would reset the connection under the answer.
-    _ = sys.receive(fd, worker.shared);
+    _ = sys.receive(fd, worker.inbox);
     _ = sys.close(fd);
 }

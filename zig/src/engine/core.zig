@@ -1,7 +1,7 @@
 //! The engine as a whole: its threads, its queue of events, and Python's half of each request.
 //!
 //! Owns: creation, start, drain, stop; the checks that Python's thread makes before a command goes to
-//! the connection's thread. Never: sockets of clients.
+//! the exchange's thread. Never: sockets of clients.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -10,19 +10,17 @@ const types = @import("../bridge/types.zig");
 const queue_of = @import("../bridge/queue.zig");
 const head_of = @import("../http/head.zig");
 const events = @import("../answers/events.zig");
-const indexOf = @import("../edge/commands.zig").indexOf;
+const exchange_of = @import("../answers/exchange.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 const Object = @import("../slab/slab.zig").Object;
-const Worker = @import("../edge/worker.zig").Worker;
-const Connection = @import("../edge/connection.zig").Connection;
-const Places = @import("../bridge/places.zig").Places;
+const Exchange = @import("../answers/exchange.zig").Exchange;
+const Shared = @import("../bridge/shared.zig").Shared;
+const Thread = @import("thread.zig").Thread;
 const sites_of = @import("../bridge/sites.zig");
 const credentials_of = @import("../tls/credentials.zig");
 const channel_of = @import("../tls/channel.zig");
 const http2_callbacks = @import("../http2/callbacks.zig");
-const tables = @import("tables.zig");
-const Leases = @import("../bridge/lease.zig").Leases;
-const Joins = @import("../answers/join.zig").Joins;
+const Published = @import("../bridge/published.zig").Published;
 const Command = @import("../bridge/command.zig").Command;
 const CommandKind = @import("../bridge/command.zig").Kind;
 
@@ -36,21 +34,14 @@ const Life = enum(u8) { created, running, stopped };
 
 pub const Engine = struct {
     slab: *Slab,
-    options: types.Options,
+    shared: Shared,
     port: u16 = 0,
     life: Life = .created,
-    workers: []*Worker = &.{},
-    events: queue_of.Queue,
-    sites: tables.Sites,
-    credentials: tables.Credentials,
-    leases: Leases = .{},
-    joins: Joins = .{},
+    threads: []*Thread = &.{},
+    sites: Published(sites_of.Table),
+    credentials: Published(credentials_of.Table),
     is_stopping: Atomic(bool) align(64) = .init(false),
     is_draining: Atomic(bool) = .init(false),
-    connection_count: Atomic(u32) align(64) = .init(0),
-    /// For requests that wait for an answer, and for those whose answer has begun.
-    waiting: Places,
-    answered: Places,
     /// Whoever gives commands says when the threads are to be woken.
     defers_wakes: bool align(64) = false,
 
@@ -60,58 +51,57 @@ pub const Engine = struct {
         errdefer std.heap.c_allocator.destroy(self);
         self.* = .{
             .slab = slab,
-            .options = options.*,
-            .waiting = .{ .count_max = options.requests_in_flight_max },
-            .answered = .{ .count_max = options.connections_max },
-            .events = undefined,
+            .shared = .{
+                .options = options.*,
+                .events = undefined,
+                .waiting = .{ .count_max = options.requests_in_flight_max },
+                .answered = .{ .count_max = options.connections_max },
+            },
             .sites = undefined,
             .credentials = undefined,
         };
-        self.options.host = null;
-        self.events.init() catch |err| {
+        self.shared.options.host = null;
+        self.shared.events.init() catch |err| {
             errno.* = sys.errno();
             return err;
         };
-        errdefer self.events.deinit();
+        errdefer self.shared.events.deinit();
         self.sites = .init(sites_of.Table.create("") catch return error.NoMemory);
         errdefer self.sites.deinit();
         self.credentials = .init(credentials_of.Table.create("") catch return error.NoMemory);
         errdefer self.credentials.deinit();
         if (!channel_of.prepare() or !http2_callbacks.prepare()) return error.NoMemory;
-        const workers = std.heap.c_allocator.alloc(*Worker, options.thread_count) catch return error.NoMemory;
-        self.workers = workers[0..0];
-        errdefer std.heap.c_allocator.free(workers);
-        errdefer for (self.workers) |worker| self.dropWorker(worker);
+        const threads = std.heap.c_allocator.alloc(*Thread, options.thread_count) catch return error.NoMemory;
+        self.threads = threads[0..0];
+        errdefer std.heap.c_allocator.free(threads);
+        errdefer for (self.threads) |thread| self.dropThread(thread);
         var port: u16 = @intCast(options.port);
         for (0..options.thread_count) |number| {
             var address = sys.Address.parse(options.host.?, port) orelse return error.Invalid;
-            workers[number] = self.makeWorker(&address, @intCast(number)) catch |err| {
+            threads[number] = self.makeThread(&address, @intCast(number)) catch |err| {
                 errno.* = sys.errno();
                 return err;
             };
-            self.workers = workers[0 .. number + 1];
+            self.threads = threads[0 .. number + 1];
             port = address.port();
         }
         self.port = port;
         return self;
     }
 
-    fn makeWorker(self: *Engine, address: *sys.Address, number: u32) CreateError!*Worker {
-        const listener = sys.listenOn(address);
-        if (listener < 0) return error.System;
-        errdefer _ = sys.close(listener);
+    fn makeThread(self: *Engine, address: *sys.Address, number: u32) CreateError!*Thread {
         const reader = try self.slab.registerReader();
         errdefer self.slab.unregisterReader(reader);
-        const worker = std.heap.c_allocator.create(Worker) catch return error.NoMemory;
-        errdefer std.heap.c_allocator.destroy(worker);
-        try worker.init(self, number, listener, reader);
-        return worker;
+        const thread = std.heap.c_allocator.create(Thread) catch return error.NoMemory;
+        errdefer std.heap.c_allocator.destroy(thread);
+        try thread.init(self, number, address, reader);
+        return thread;
     }
 
-    fn dropWorker(self: *Engine, worker: *Worker) void {
-        worker.deinit();
-        self.slab.unregisterReader(worker.reader);
-        std.heap.c_allocator.destroy(worker);
+    fn dropThread(self: *Engine, thread: *Thread) void {
+        thread.deinit();
+        self.slab.unregisterReader(thread.reader);
+        std.heap.c_allocator.destroy(thread);
     }
 
     fn areValid(options: *const types.Options) bool {
@@ -129,14 +119,23 @@ pub const Engine = struct {
             (options.access_ring_count == 0 or std.math.isPowerOfTwo(options.access_ring_count));
     }
 
+    /// A further address, before the threads run: each gets a listener there.
+    pub fn listen(self: *Engine, host: [*:0]const u8, port: u16) error{ Invalid, WrongState, System }!void {
+        if (self.life != .created) return error.WrongState;
+        for (self.threads) |thread| {
+            var address = sys.Address.parse(host, port) orelse return error.Invalid;
+            try thread.acceptor.doors.open(thread.worker.epoll, &address);
+        }
+    }
+
     pub fn start(self: *Engine) error{ WrongState, System }!void {
         if (self.life != .created) return error.WrongState;
         self.life = .running;
-        for (self.workers) |worker| {
-            worker.thread = std.Thread.spawn(
+        for (self.threads) |thread| {
+            thread.handle = std.Thread.spawn(
                 .{ .stack_size = thread_stack_bytes },
-                Worker.run,
-                .{worker},
+                Thread.run,
+                .{thread},
             ) catch {
                 self.stop();
                 return error.System;
@@ -146,38 +145,38 @@ pub const Engine = struct {
 
     pub fn drain(self: *Engine) void {
         self.is_draining.store(true, .release);
-        for (self.workers) |worker| worker.commands.wake();
+        for (self.threads) |thread| thread.commands.wake();
     }
 
     /// Idempotent; returns when no thread runs any more.
     pub fn stop(self: *Engine) void {
         self.is_stopping.store(true, .release);
-        for (self.workers) |worker| worker.commands.wake();
-        for (self.workers) |worker| {
-            if (worker.thread) |thread| thread.join();
-            worker.thread = null;
+        for (self.threads) |thread| thread.commands.wake();
+        for (self.threads) |thread| {
+            if (thread.handle) |handle| handle.join();
+            thread.handle = null;
         }
         if (self.life == .stopped) return;
         self.life = .stopped;
         // From here on the slab may be closed: nothing of it is touched any more.
-        for (self.workers) |worker| {
-            worker.closeAll();
-            self.slab.unregisterReader(worker.reader);
+        for (self.threads) |thread| {
+            thread.closeAll();
+            self.slab.unregisterReader(thread.reader);
         }
     }
 
     pub fn destroy(self: *Engine) void {
         self.stop();
-        const count = self.workers.len;
-        for (self.workers) |worker| {
-            worker.deinit();
-            std.heap.c_allocator.destroy(worker);
+        const count = self.threads.len;
+        for (self.threads) |thread| {
+            thread.deinit();
+            std.heap.c_allocator.destroy(thread);
         }
-        while (self.events.pop()) |node| sys.free(@as(*events.Blob, @fieldParentPtr("node", node)));
-        self.events.deinit();
+        while (self.shared.events.pop()) |node| sys.free(@as(*events.Blob, @fieldParentPtr("node", node)));
+        self.shared.events.deinit();
         self.sites.deinit();
         self.credentials.deinit();
-        std.heap.c_allocator.free(self.workers.ptr[0..count]);
+        std.heap.c_allocator.free(self.threads.ptr[0..count]);
         std.heap.c_allocator.destroy(self);
     }
 
@@ -186,15 +185,15 @@ pub const Engine = struct {
     pub fn poll(self: *Engine, out: []*types.Event) usize {
         var count: usize = 0;
         while (count < out.len) {
-            const node = self.events.pop() orelse node: {
-                self.events.unsignal();
-                break :node self.events.pop() orelse break;
+            const node = self.shared.events.pop() orelse node: {
+                self.shared.events.unsignal();
+                break :node self.shared.events.pop() orelse break;
             };
             out[count] = &@as(*events.Blob, @fieldParentPtr("node", node)).event;
             count += 1;
         }
         // What was not taken must show on the descriptor, which unsignal may have cleared.
-        if (count == out.len) self.events.wake();
+        if (count == out.len) self.shared.events.wake();
         return count;
     }
 
@@ -203,8 +202,8 @@ pub const Engine = struct {
         switch (event.kind) {
             types.EventKind.closed => blob.place.giveBack(),
             types.EventKind.body => {
-                const before = blob.connection.bodies_out.fetchSub(1, .seq_cst);
-                if (before == events.bodies_out_max) self.resumeBody(event.request);
+                const before = blob.exchange.seen.bodies_out.fetchSub(1, .seq_cst);
+                if (before == exchange_of.bodies_out_max) self.resumeBody(event.request);
             },
             else => {},
         }
@@ -212,41 +211,41 @@ pub const Engine = struct {
     }
 
     fn resumeBody(self: *Engine, request: u64) void {
-        const worker = self.workerOf(request) orelse return;
+        const thread = self.threadOf(request) orelse return;
         const command = Command.create(.resume_body, request, "") orelse
             @panic("out of memory for a body to go on");
-        worker.commands.push(&command.node);
+        thread.commands.push(&command.node);
     }
 
     // ------------------------------------------------------------ commands
 
-    fn workerOf(self: *const Engine, request: u64) ?*Worker {
+    fn threadOf(self: *const Engine, request: u64) ?*Thread {
         const number = request >> 56;
-        return if (number < self.workers.len) self.workers[@intCast(number)] else null;
+        return if (number < self.threads.len) self.threads[@intCast(number)] else null;
     }
 
-    fn connectionOf(self: *const Engine, request: u64) ?*Connection {
+    fn exchangeOf(self: *const Engine, request: u64) ?*Exchange {
         if (request == 0) return null;
-        const worker = self.workerOf(request) orelse return null;
-        const connection = worker.table.at(indexOf(request)) orelse return null;
-        return if (connection.current.load(.acquire) == request) connection else null;
+        const thread = self.threadOf(request) orelse return null;
+        const exchange = thread.worker.exchanges.find(events.indexOf(request)) orelse return null;
+        return if (exchange.seen.current.load(.acquire) == request) exchange else null;
     }
 
-    fn post(self: *Engine, worker: *Worker, node: *queue_of.Node) void {
+    fn post(self: *Engine, thread: *Thread, node: *queue_of.Node) void {
         if (self.defers_wakes) {
-            worker.commands.pushQuietly(node);
-            worker.owes_wake = true;
+            thread.commands.pushQuietly(node);
+            thread.owes_wake = true;
         } else {
-            worker.commands.push(node);
+            thread.commands.push(node);
         }
     }
 
     /// For the commands that were queued while wake-ups were deferred.
     pub fn wake(self: *Engine) void {
-        for (self.workers) |worker| {
-            if (worker.owes_wake) {
-                worker.owes_wake = false;
-                worker.commands.wake();
+        for (self.threads) |thread| {
+            if (thread.owes_wake) {
+                thread.owes_wake = false;
+                thread.commands.wake();
             }
         }
     }
@@ -255,28 +254,28 @@ pub const Engine = struct {
         const command = Command.create(kind, request, bytes) orelse return types.no_memory;
         command.count = count;
         command.status = @truncate(count);
-        self.post(self.workerOf(request).?, &command.node);
+        self.post(self.threadOf(request).?, &command.node);
         return types.ok;
     }
 
     pub fn inform(self: *Engine, request: u64, status: u16, fields: []const u8) types.Status {
         if (status < 100 or status > 199 or status == 101) return types.invalid;
         if (fields.len > types.answer_fields_bytes_max) return types.invalid;
-        const connection = self.connectionOf(request) orelse return types.not_found;
-        if (connection.answered_request == request) return types.wrong_state;
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.answered_request == request) return types.wrong_state;
         return self.send(.inform, request, status, fields);
     }
 
     pub fn read(self: *Engine, request: u64, count: u64) types.Status {
-        _ = self.connectionOf(request) orelse return types.not_found;
+        _ = self.exchangeOf(request) orelse return types.not_found;
         return self.send(.read, request, count, "");
     }
 
     pub fn answer(self: *Engine, request: u64, spec: *const types.Answer) types.Status {
         if (spec.status < 200 or spec.status > 599 or spec.outcome >= types.Outcome.count) return types.invalid;
         if (spec.fields_length > types.answer_fields_bytes_max) return types.invalid;
-        const connection = self.connectionOf(request) orelse return types.not_found;
-        if (connection.answered_request == request) return types.wrong_state;
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.answered_request == request) return types.wrong_state;
         const fields: []const u8 = if (spec.fields) |pointer| pointer[0..spec.fields_length] else "";
         const command = Command.create(.answer, request, fields) orelse return types.no_memory;
         command.answer = spec.*;
@@ -292,27 +291,27 @@ pub const Engine = struct {
             }
             command.object = object;
         }
-        connection.answered_request = request;
-        const worker = self.workerOf(request).?;
+        exchange.seen.answered_request = request;
+        const thread = self.threadOf(request).?;
         if (spec.flags & types.AnswerFlag.more != 0) {
-            worker.commands.pushQuietly(&command.node);
+            thread.commands.pushQuietly(&command.node);
         } else {
-            self.post(worker, &command.node);
+            self.post(thread, &command.node);
         }
         return types.ok;
     }
 
     pub fn write(self: *Engine, request: u64, bytes: []const u8) types.Status {
-        const connection = self.connectionOf(request) orelse return types.not_found;
-        if (connection.answered_request != request) return types.wrong_state;
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.answered_request != request) return types.wrong_state;
         // An empty chunk would be the end of a chunked body.
         if (bytes.len == 0) return types.ok;
         return self.send(.write, request, 0, bytes);
     }
 
     pub fn writeObject(self: *Engine, request: u64, handle: u64, offset: u64, length: u64) types.Status {
-        const connection = self.connectionOf(request) orelse return types.not_found;
-        if (connection.answered_request != request) return types.wrong_state;
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.answered_request != request) return types.wrong_state;
         if (length == 0) return types.ok;
         const object = self.slab.pinHandle(handle) orelse return types.invalid;
         const command = if (isInside(object, offset, length)) Command.create(.write, request, "") else {
@@ -327,7 +326,7 @@ pub const Engine = struct {
         made.handle = handle;
         made.offset = offset;
         made.length = @intCast(length);
-        self.post(self.workerOf(request).?, &made.node);
+        self.post(self.threadOf(request).?, &made.node);
         return types.ok;
     }
 
@@ -338,13 +337,13 @@ pub const Engine = struct {
     }
 
     pub fn finish(self: *Engine, request: u64) types.Status {
-        const connection = self.connectionOf(request) orelse return types.not_found;
-        if (connection.answered_request != request) return types.wrong_state;
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.answered_request != request) return types.wrong_state;
         return self.send(.finish, request, 0, "");
     }
 
     pub fn abort(self: *Engine, request: u64) types.Status {
-        _ = self.connectionOf(request) orelse return types.not_found;
+        _ = self.exchangeOf(request) orelse return types.not_found;
         return self.send(.abort, request, 0, "");
     }
 
@@ -358,38 +357,38 @@ pub const Engine = struct {
         head_length: u64,
     ) types.Status {
         if (descriptor < 0 or idle_ms == 0 or head_length > bytes.len) return types.invalid;
-        const connection = self.connectionOf(request) orelse return types.not_found;
-        if (connection.answered_request == request) return types.wrong_state;
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.answered_request == request) return types.wrong_state;
         const command = Command.create(.tunnel, request, bytes) orelse return types.no_memory;
         command.descriptor = descriptor;
         command.count = idle_ms;
         command.offset = head_length;
-        connection.answered_request = request;
-        self.post(self.workerOf(request).?, &command.node);
+        exchange.seen.answered_request = request;
+        self.post(self.threadOf(request).?, &command.node);
         return types.ok;
     }
 
     pub fn notifyFill(self: *Engine, handle: u64) void {
-        for (self.workers) |worker| worker.followers.notify(handle, &worker.commands);
+        for (self.threads) |thread| thread.worker.followers.notify(handle, &thread.commands);
     }
 
     // ------------------------------------------------------------ accounts
 
     pub fn pollAccess(self: *Engine, out: []types.Access) usize {
         var count: usize = 0;
-        for (self.workers) |worker| count += worker.access_ring.take(out[count..]);
+        for (self.threads) |thread| count += thread.worker.turn.access_ring.take(out[count..]);
         return count;
     }
 
     pub fn pollAccessText(self: *Engine, out: []u8) usize {
         var count: usize = 0;
-        for (self.workers) |worker| count += worker.text_ring.take(out[count..]);
+        for (self.threads) |thread| count += thread.worker.turn.text_ring.take(out[count..]);
         return count;
     }
 
     pub fn readStats(self: *const Engine, out: *types.Stats) void {
         out.* = .{};
-        for (self.workers) |worker| out.add(&worker.stats);
-        out.requests_in_flight = self.waiting.taken.load(.monotonic);
+        for (self.threads) |thread| out.add(&thread.worker.turn.stats);
+        out.requests_in_flight = self.shared.waiting.taken.load(.monotonic);
     }
 };

@@ -10,8 +10,10 @@
 
 const std = @import("std");
 const pace = @import("../edge/pace.zig");
+const Exchange = @import("../answers/exchange.zig").Exchange;
+const Stream = @import("../edge/session.zig").Stream;
+const Thread = @import("thread.zig").Thread;
 const Worker = @import("../edge/worker.zig").Worker;
-const Connection = @import("../edge/connection.zig").Connection;
 
 /// Answers of all threads that nobody reads hold a quarter of the slab at most.
 const slab_share = 4;
@@ -35,26 +37,26 @@ pub const Holding = struct {
     /// How often something had to leave the slab, or found no room in it.
     pressure: u64 = 0,
 
-    pub fn look(self: *Holding, worker: *Worker) void {
-        if (worker.now_ms < self.next_look_ms) return;
-        self.next_look_ms = worker.now_ms + look_interval_ms * (1 + worker.table.used / looked_at_in_interval);
-        const counters = &worker.slab.counters;
+    pub fn look(self: *Holding, worker: *Worker, threads: []const *Thread) void {
+        if (worker.turn.now_ms < self.next_look_ms) return;
+        self.next_look_ms = worker.turn.now_ms + look_interval_ms * (1 + worker.exchanges.used / looked_at_in_interval);
+        const counters = &worker.turn.slab.counters;
         const pressure = counters.evictions.get() +% counters.allocation_failures.get();
         if (pressure == self.pressure) return;
         self.pressure = pressure;
-        self.weigh(worker);
+        self.weigh(worker, threads);
     }
 
-    fn weigh(self: *Holding, worker: *Worker) void {
+    fn weigh(self: *Holding, worker: *Worker, threads: []const *Thread) void {
         var by_slowness: [slowness_count]u64 = @splat(0);
         var own: u64 = 0;
-        for (0..worker.table.used) |index| {
-            const weight = Weight.of(worker, worker.table.at(@intCast(index)).?) orelse continue;
+        for (0..worker.exchanges.used) |index| {
+            const weight = Weight.of(worker, worker.exchanges.at(index)) orelse continue;
             own += weight.count(weight.held);
             by_slowness[weight.slowness] += weight.count(weight.held);
         }
         self.bytes.store(own, .monotonic);
-        const excess = excessOf(worker, own);
+        const excess = excessOf(worker, threads, own);
         if (excess == 0) return;
         var least: usize = slowness_count;
         var sum: u64 = 0;
@@ -67,29 +69,28 @@ pub const Holding = struct {
 
     /// What this thread's unread answers have to let go of. While all threads together hold too much, one of them
     /// holds more than its part.
-    fn excessOf(worker: *Worker, own: u64) u64 {
-        const most = worker.slab.arena.bytes.len / slab_share;
-        const workers = worker.engine.workers;
+    fn excessOf(worker: *Worker, threads: []const *Thread, own: u64) u64 {
+        const most = worker.turn.slab.arena.bytes.len / slab_share;
         var all: u64 = 0;
-        for (workers) |one| {
+        for (threads) |one| {
             // Without connections a thread sleeps, and its figure is old.
-            if (@atomicLoad(u64, &one.stats.connections_open, .monotonic) > 0) all += one.holding.bytes.load(.monotonic);
+            if (@atomicLoad(u64, &one.worker.turn.stats.connections_open, .monotonic) > 0) all += one.holding.bytes.load(.monotonic);
         }
-        return @min(all -| most, own -| most / workers.len);
+        return @min(all -| most, own -| most / threads.len);
     }
 
     fn cut(self: *Holding, worker: *Worker, slowness_min: usize, excess: u64) void {
         var left = excess;
-        for (0..worker.table.used) |index| {
-            const first = worker.table.at(@intCast(index)).?;
+        for (0..worker.exchanges.used) |index| {
+            const first = worker.exchanges.at(index);
             const weight = Weight.of(worker, first) orelse continue;
             if (weight.slowness < slowness_min) continue;
-            var next: ?*Connection = first;
+            var next: ?*Exchange = first;
             while (next) |answer| {
-                next = answer.next_sibling;
+                next = siblingAfter(answer);
                 const held = heldBy(worker, answer);
                 if (held == 0) continue;
-                pace.cut(worker, answer);
+                pace.cut(worker, answer.link);
                 left -|= weight.count(held);
                 if (left == 0) break;
             }
@@ -99,8 +100,14 @@ pub const Holding = struct {
     }
 };
 
-fn heldBy(worker: *Worker, connection: *const Connection) u64 {
-    return if (connection.is_blocked) connection.source.heldBytes(worker.slab) else 0;
+fn heldBy(worker: *Worker, exchange: *const Exchange) u64 {
+    return if (exchange.link.is_blocked) exchange.source.heldBytes(worker.turn.slab) else 0;
+}
+
+/// The next one of the same session.
+fn siblingAfter(exchange: *const Exchange) ?*Exchange {
+    const stream = Stream.of(exchange.link) orelse return null;
+    return if (stream.next) |next| next.exchange else null;
 }
 
 /// Powers of two.
@@ -114,19 +121,20 @@ const Weight = struct {
     slowness: usize,
 
     /// Null: nothing, or he reads, or `first` is not the first of its connection's streams.
-    fn of(worker: *Worker, first: *const Connection) ?Weight {
-        if (first.previous_sibling != null) return null;
+    fn of(worker: *Worker, first: *const Exchange) ?Weight {
+        if (!first.isOpen()) return null;
+        if (Stream.of(first.link)) |stream| if (stream.previous != null) return null;
         var held: u64 = 0;
         var oldest = first;
-        var next: ?*const Connection = first;
-        while (next) |answer| : (next = answer.next_sibling) {
+        var next: ?*const Exchange = first;
+        while (next) |answer| : (next = siblingAfter(answer)) {
             const more = heldBy(worker, answer);
             if (more == 0) continue;
-            if (held == 0 or answer.waits_since_ms < oldest.waits_since_ms) oldest = answer;
+            if (held == 0 or answer.link.waits_since_ms < oldest.link.waits_since_ms) oldest = answer;
             held += more;
         }
         if (held == 0) return null;
-        return judge(held, worker.now_ms - oldest.waits_since_ms, pace.moved(oldest) -% oldest.waits_from);
+        return judge(held, worker.turn.now_ms - oldest.link.waits_since_ms, pace.moved(oldest.link) -% oldest.link.waits_from);
     }
 
     /// As how much some of its bytes count.

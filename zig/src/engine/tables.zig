@@ -3,14 +3,14 @@
 //! Owns: publishing such a table, and freeing the one before when no thread looks at it any more. Never: their
 //! contents (bridge/sites.zig, tls/credentials.zig).
 
-const endpoint_of = @import("../http3/endpoint.zig");
+const std = @import("std");
+const sys = @import("../sys.zig");
+const datagrams = @import("../http3/datagrams.zig");
 const sites_of = @import("../bridge/sites.zig");
 const credentials_of = @import("../tls/credentials.zig");
-const Published = @import("../bridge/published.zig").Published;
+const Endpoint = @import("../http3/endpoint.zig").Endpoint;
+const Thread = @import("thread.zig").Thread;
 const Engine = @import("core.zig").Engine;
-
-pub const Sites = Published(sites_of.Table);
-pub const Credentials = Published(credentials_of.Table);
 
 pub fn setSites(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory }!void {
     engine.sites.publish(try sites_of.Table.create(bytes));
@@ -20,27 +20,60 @@ pub fn setSites(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory 
 
 /// Also frees the tables that no thread looks at any more.
 pub fn areSitesSettled(engine: *Engine) bool {
-    return release(engine, &engine.sites, "sites_seen");
+    return release(engine, &engine.sites, sitesSeenBy);
 }
 
 /// For handshakes from now on.
 pub fn setCredentials(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory }!void {
     engine.credentials.publish(try credentials_of.Table.create(bytes));
-    if (bytes.len > 0) endpoint_of.openAll(engine);
+    if (bytes.len > 0) openHttp3(engine);
     wakeAll(engine);
-    _ = release(engine, &engine.credentials, "credentials_seen");
+    _ = release(engine, &engine.credentials, credentialsSeenBy);
+}
+
+/// A socket for each thread, on the UDP port of the same number as its listener. By Python's thread, once there is a
+/// certificate. Where another program has the port there is no HTTP/3, and clients are not told of any.
+fn openHttp3(engine: *Engine) void {
+    const memory = std.heap.c_allocator;
+    const threads = engine.threads;
+    if (engine.life == .stopped or threads[0].quic.load(.monotonic) != null) return;
+    var address = datagrams.addressOf(threads[0].acceptor.doors.first) orelse return;
+    const made = memory.alloc(?*Endpoint, threads.len) catch return;
+    defer memory.free(made);
+    @memset(made, null);
+    for (threads, made) |thread, *place| {
+        const fd = datagrams.open(&address);
+        if (fd < 0) break;
+        place.* = Endpoint.create(&thread.worker, fd, @intCast(threads.len)) catch {
+            _ = sys.close(fd);
+            break;
+        };
+    }
+    const is_whole = made[made.len - 1] != null and datagrams.steer(made[0].?.fd, @intCast(threads.len));
+    for (threads, made) |thread, one| {
+        const endpoint = one orelse continue;
+        if (is_whole) thread.quic.store(endpoint, .release) else endpoint.destroy();
+    }
 }
 
 fn wakeAll(engine: *Engine) void {
-    for (engine.workers) |worker| worker.commands.wake();
+    for (engine.threads) |thread| thread.commands.wake();
 }
 
-fn release(engine: *Engine, tables: anytype, comptime mark: []const u8) bool {
+fn release(engine: *Engine, tables: anytype, comptime seenBy: fn (*const Thread) u64) bool {
     const newest = tables.generation.load(.monotonic);
     var seen = newest;
-    if (engine.life == .running) for (engine.workers) |worker| {
-        seen = @min(seen, @field(worker, mark).load(.acquire));
+    if (engine.life == .running) for (engine.threads) |thread| {
+        seen = @min(seen, seenBy(thread));
     };
     tables.release(seen);
     return seen == newest;
+}
+
+fn sitesSeenBy(thread: *const Thread) u64 {
+    return thread.sites_seen.load(.acquire);
+}
+
+fn credentialsSeenBy(thread: *const Thread) u64 {
+    return thread.worker.tls.credentials_seen.load(.acquire);
 }

@@ -8,7 +8,15 @@
 const std = @import("std");
 const scan = @import("scan.zig");
 const Request = @import("request.zig").Request;
-const SiteFlag = @import("../bridge/sites.zig").Flag;
+
+/// No answer of a site depends on Accept, a GET's Content-Type, X-Requested-With, or Sec-Purpose and its kin. Bits of
+/// the same word as its other flags (bridge/sites.zig).
+pub const SiteFlag = struct {
+    pub const any_accept: u32 = 1 << 10;
+    pub const any_type: u32 = 1 << 11;
+    pub const any_script: u32 = 1 << 12;
+    pub const any_purpose: u32 = 1 << 13;
+};
 
 /// Of the key of whoever asks otherwise; no target has it.
 pub const mark = "#";

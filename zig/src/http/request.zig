@@ -3,20 +3,11 @@
 //! Owns: the decision whether a head is acceptable, its body framing, its normal authority and target,
 //! persistence, and which fields the native hit path needs. Never: sockets, the slab, allocation.
 //! Why here: the engine and Python must act on one interpretation, so it is made once.
-//!
-//! Keys. The cache key of a site request is its target URI: scheme, `://`, authority and origin-form target,
-//! byte for byte as sent but for query parameters that the site's rules leave out or sort (bridge/sites.zig).
-//! Whoever asks for another answer than the page has a key with a mark at its end (asking.zig).
-//! Below `/cache/` (the object API) it is `cache:` + path, without the query. No other file builds keys;
-//! NC_EVENT_REQUEST hands this one to Python.
 
 const std = @import("std");
 const scan = @import("scan.zig");
-const asking = @import("asking.zig");
 const authority_of = @import("authority.zig");
 const head_of = @import("head.zig");
-const Site = @import("../bridge/sites.zig").Site;
-const SiteFlag = @import("../bridge/sites.zig").Flag;
 
 pub const Field = head_of.Field;
 pub const Head = head_of.Head;
@@ -77,6 +68,8 @@ pub const Request = struct {
     /// The client wants to speak WebSocket. Every other protocol is ignored, as RFC 9110 section 7.8 allows:
     /// over h2c it could ask the origin for what the site's rules forbid.
     is_upgrade: bool = false,
+    /// One of its cookies may mean a person. Set by answers/hit.zig, when its site is known.
+    has_own_cookie: bool = false,
     first: [Known.count]u16 = @splat(absent),
     occurrences: [Known.count]u16 = @splat(0),
 
@@ -107,46 +100,27 @@ pub const Request = struct {
 
     /// Walks all values of a name in order of arrival.
     pub fn values(self: *const Request, known: Known) ValueIterator {
-        return .{ .request = self, .known = known, .at = self.first[@backingInt(known)] };
-    }
-
-    /// Writes the cache key to `out` and gives its length, or null where it does not fit.
-    pub fn writeKey(self: *const Request, site: *const Site, out: []u8) ?usize {
-        var at: usize = 0;
-        if (self.is_object_api) {
-            const query = std.mem.indexOfScalar(u8, self.target, '?') orelse self.target.len;
-            if (!append(out, &at, "cache:") or !append(out, &at, self.target[0..query])) return null;
-        } else {
-            const is_secure = self.scheme == .https and site.flags & SiteFlag.any_scheme == 0;
-            const start = if (is_secure) "https://" else "http://";
-            if (!append(out, &at, start) or !append(out, &at, self.authority.slice())) return null;
-            if (!site.appendTarget(self.target, out, &at)) return null;
-            const is_cacheable = self.method == .get or self.method == .head;
-            if (is_cacheable and asking.isOtherwise(self, site.flags) and !append(out, &at, asking.mark)) return null;
-        }
-        return at;
+        const slot = @backingInt(known);
+        return .{ .request = self, .known = known, .at = self.first[slot], .left = self.occurrences[slot] };
     }
 };
-
-fn append(out: []u8, at: *usize, bytes: []const u8) bool {
-    if (out.len - at.* < bytes.len) return false;
-    @memcpy(out[at.*..][0..bytes.len], bytes);
-    at.* += bytes.len;
-    return true;
-}
 
 pub const ValueIterator = struct {
     request: *const Request,
     known: Known,
     at: usize,
+    left: u16,
 
     pub fn next(self: *ValueIterator) ?[]const u8 {
-        const fields = self.request.head.fields;
-        const bytes = self.request.head.bytes;
-        while (self.at < fields.len) {
-            const field = fields[self.at];
+        const head = &self.request.head;
+        const first = self.request.first[@backingInt(self.known)];
+        while (self.left > 0) {
+            const field = head.fields[self.at];
+            const is_named = self.at == first or classify(field.name(head.bytes)) == self.known;
             self.at += 1;
-            if (classify(field.name(bytes)) == self.known) return field.value(bytes);
+            if (!is_named) continue;
+            self.left -= 1;
+            return field.value(head.bytes);
         }
         return null;
     }

@@ -94,6 +94,26 @@ pub fn visibleEnd(bytes: []const u8, start: usize) usize {
     return i;
 }
 
+/// Index of the first byte at or after `start` that no cookie's value has (RFC 6265 section 4.1.1), as a semicolon.
+pub fn cookieEnd(bytes: []const u8, start: usize) usize {
+    var i = start;
+    while (i + lane_count <= bytes.len) : (i += lane_count) {
+        const lanes: Lanes = bytes[i..][0..lane_count].*;
+        var bad: Mask = @bitCast(lanes -% @as(Lanes, @splat(0x21)) > @as(Lanes, @splat(0x5d)));
+        inline for ("\",;\\") |odd| bad |= @bitCast(lanes == @as(Lanes, @splat(odd)));
+        if (bad != 0) return i + @ctz(bad);
+    }
+    while (i < bytes.len and cookie_table[bytes[i]]) i += 1;
+    return i;
+}
+
+const cookie_table: [256]bool = blk: {
+    var table: [256]bool = @splat(false);
+    for (0x21..0x7f) |c| table[c] = true;
+    for ("\",;\\") |c| table[c] = false;
+    break :blk table;
+};
+
 pub fn lower(byte: u8) u8 {
     return if (byte >= 'A' and byte <= 'Z') byte | 0x20 else byte;
 }

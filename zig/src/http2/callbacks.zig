@@ -4,8 +4,10 @@
 //! they submit, and `flush` of http2/session.zig sends.
 
 const nghttp2 = @import("nghttp2.zig");
-const stream_of = @import("../edge/stream.zig");
-const Buffers = @import("../edge/connection.zig").Buffers;
+const ending = @import("../edge/ending.zig");
+const opening = @import("../edge/opening.zig");
+const streams = @import("../edge/streams.zig");
+const Buffers = @import("../net/buffers.zig").Buffers;
 const Session = @import("session.zig").Session;
 
 /// What the text of a head has besides its fields: the rest of the request line, Host, an upgrade.
@@ -41,7 +43,7 @@ fn selfOf(user_data: ?*anyopaque) *Session {
 
 fn onFrameBegin(_: *nghttp2.Session, header: *const nghttp2.FrameHeader, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = selfOf(user_data);
-    if (!self.patience.take(header, self.parent.worker.now_ms)) self.calmDown();
+    if (!self.patience.take(header, self.parent.worker.turn.now_ms)) self.calmDown();
     return 0;
 }
 
@@ -74,14 +76,14 @@ fn onFrame(_: *nghttp2.Session, frame: *const nghttp2.Frame, user_data: ?*anyopa
     const is_ended = header.flags & nghttp2.flag_end_stream != 0;
     if (header.kind == nghttp2.Kind.headers and header.stream == self.head_stream) {
         self.beginRequest(header.stream, is_ended);
-    } else if (is_ended) if (self.streamOf(header.stream)) |stream| stream_of.endBody(stream);
+    } else if (is_ended) if (self.streamOf(header.stream)) |stream| opening.endBody(stream);
     return 0;
 }
 
 fn onData(_: *nghttp2.Session, _: u8, id: i32, bytes: [*]const u8, length: usize, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = selfOf(user_data);
     _ = nghttp2.nghttp2_session_consume_connection(self.library, length);
-    if (self.streamOf(id)) |stream| stream_of.takeBody(stream, bytes[0..length]);
+    if (self.streamOf(id)) |stream| opening.takeBody(stream, bytes[0..length]);
     return 0;
 }
 
@@ -91,7 +93,7 @@ fn onStreamClosed(_: *nghttp2.Session, id: i32, _: u32, user_data: ?*anyopaque) 
     if (self.head_stream == id) self.head_stream = 0;
     if (self.streamOf(id)) |stream| {
         self.forget(id);
-        stream_of.leave(stream);
+        ending.leaveStream(stream);
     }
     return 0;
 }
@@ -100,7 +102,7 @@ fn onFrameSent(library: *nghttp2.Session, frame: *const nghttp2.Frame, user_data
     const self = selfOf(user_data);
     const header = &frame.header;
     if (header.kind == nghttp2.Kind.reset_stream and frame.reset_stream.code != nghttp2.code_no_error) {
-        if (!self.patience.takeReset(self.parent.worker.now_ms)) self.calmDown();
+        if (!self.patience.takeReset(self.parent.worker.turn.now_ms)) self.calmDown();
     }
     const may_end = header.kind == nghttp2.Kind.headers or header.kind == nghttp2.Kind.data;
     if (!may_end or header.flags & nghttp2.flag_end_stream == 0) return 0;
@@ -121,9 +123,9 @@ pub fn readBody(_: *nghttp2.Session, id: i32, _: [*]u8, length: usize, flags: *u
     const self = selfOf(user_data);
     const stream = self.streamOf(id) orelse return nghttp2.error_stream;
     const worker = self.parent.worker;
-    const room = worker.out[worker.out_length + nghttp2.frame_header_bytes ..];
+    const room = worker.turn.out[worker.turn.out_length + nghttp2.frame_header_bytes ..];
     flags.* |= nghttp2.data_flag_no_copy;
-    switch (stream_of.pull(stream, room[0..length])) {
+    switch (streams.pull(stream, room[0..length])) {
         .bytes => |count| {
             self.patience.reward(count);
             return @intCast(count);
@@ -145,7 +147,7 @@ pub fn readBody(_: *nghttp2.Session, id: i32, _: [*]u8, length: usize, flags: *u
 /// Follows on `readBody`, with nothing between them.
 fn sendBody(_: *nghttp2.Session, _: *nghttp2.Frame, header: *const [nghttp2.frame_header_bytes]u8, length: usize, _: *anyopaque, user_data: ?*anyopaque) callconv(.c) c_int {
     const worker = selfOf(user_data).parent.worker;
-    worker.out[worker.out_length..][0..header.len].* = header.*;
-    worker.out_length += header.len + length;
-    return if (worker.out_length < gathered_bytes_max) 0 else nghttp2.error_pause;
+    worker.turn.out[worker.turn.out_length..][0..header.len].* = header.*;
+    worker.turn.out_length += header.len + length;
+    return if (worker.turn.out_length < gathered_bytes_max) 0 else nghttp2.error_pause;
 }

@@ -1,27 +1,27 @@
 //! HTTP/2 on one connection: libnghttp2 between its bytes and the engine's streams.
 //!
 //! Owns: the library's session, what the connection waits for. Never: requests and answers
-//! (edge/stream.zig), TLS, the order in which streams are sent (the library follows RFC 9218).
+//! (edge/opening.zig, edge/streams.zig), TLS, the order in which streams are sent (the library follows RFC 9218).
 //!
 //! Callbacks come while the library reads or writes, and it must not be called for either from inside of them. So they
-//! only submit, and everything leaves in `flush` at the end of the turn. See edge/stream.zig for what a stream is.
+//! only submit, and everything leaves in `flush` at the end of the turn. See edge/session.zig for what a stream is.
 
-const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../bridge/types.zig");
 const callbacks = @import("callbacks.zig");
 const nghttp2 = @import("nghttp2.zig");
-const body = @import("../edge/body.zig");
+const ending = @import("../edge/ending.zig");
 const opening = @import("../edge/opening.zig");
 const output = @import("../edge/output.zig");
 const pace = @import("../edge/pace.zig");
-const stream_of = @import("../edge/stream.zig");
+const edge = @import("../edge/session.zig");
 const HeadText = @import("../http/fields.zig").HeadText;
 const Pair = @import("../http/fields.zig").Pair;
 const Patience = @import("patience.zig").Patience;
 const Worker = @import("../edge/worker.zig").Worker;
-const Connection = @import("../edge/connection.zig").Connection;
-const Parent = stream_of.Parent;
+const Socket = @import("../edge/socket.zig").Socket;
+const Stream = edge.Stream;
+const Parent = edge.Parent;
 
 /// What a client says first (RFC 9113 section 3.4).
 pub const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -40,18 +40,19 @@ const early_reset_ms = 1000;
 const cut_reset_ms = 100;
 const early_max = 16;
 
-const operations = stream_of.Operations{
+const operations = edge.Operations{
     .respond = respond,
     .wake = wake,
     .reset = reset,
     .credit = credit,
     .widen = widen,
     .flush = flush,
+    .destroy = destroyByEngine,
 };
 
 pub const Session = struct {
     parent: Parent,
-    connection: *Connection,
+    socket: *Socket,
     library: *nghttp2.Session,
     patience: Patience = .{},
     /// The request whose fields arrive; its buffer is ours while there is one.
@@ -69,8 +70,13 @@ pub const Session = struct {
     /// The connection's own deadline while `early_ms` stands in its place.
     own_deadline_ms: ?u64 = null,
 
-    /// From now on the connection carries streams. False: out of memory.
-    pub fn begin(worker: *Worker, connection: *Connection) bool {
+    /// Of a socket in the phase `http2`.
+    pub fn of(socket: *Socket) *Session {
+        return sessionOf(socket.session.?);
+    }
+
+    /// From now on the socket carries streams. False: out of memory; the caller closes.
+    pub fn begin(worker: *Worker, socket: *Socket) bool {
         const raw = sys.malloc(@sizeOf(Session)) orelse return false;
         const self: *Session = @ptrCast(@alignCast(raw));
         var library: ?*nghttp2.Session = null;
@@ -79,40 +85,33 @@ pub const Session = struct {
             return false;
         }
         self.* = .{
-            .parent = .{
-                .operations = &operations,
-                .worker = worker,
-                .protocol = .http2,
-                .peer = connection.peer,
-                .peer_port = connection.peer_port,
-                .is_beside_http3 = connection.is_beside_http3,
-                .client_hash = connection.client_hash,
-                .scheme = connection.peer_scheme,
-            },
-            .connection = connection,
+            .parent = .{ .operations = &operations, .worker = worker, .peer = socket.peer },
+            .socket = socket,
             .library = library.?,
         };
-        connection.session = self;
-        connection.is_fresh = false;
+        self.parent.peer.protocol = .http2;
+        ending.dropExchange(worker, socket);
+        socket.session = &self.parent;
+        socket.phase = .http2;
         const settings = [_]nghttp2.Setting{
             .{ .id = nghttp2.max_concurrent_streams, .value = streams_max },
-            .{ .id = nghttp2.initial_window_size, .value = stream_of.window_bytes },
+            .{ .id = nghttp2.initial_window_size, .value = edge.window_bytes },
             .{ .id = nghttp2.max_header_list_size, .value = worker.limits.header_bytes_max },
             .{ .id = nghttp2.enable_connect_protocol, .value = 1 },
             .{ .id = nghttp2.no_rfc7540_priorities, .value = 1 },
         };
-        stream_of.due(&self.parent);
+        self.parent.makeDue();
         return nghttp2.nghttp2_submit_settings(self.library, 0, &settings, settings.len) == 0 and
             nghttp2.nghttp2_session_set_local_window_size(self.library, 0, 0, window_bytes) == 0;
     }
 
-    /// Ends every stream; the connection goes on without a session.
-    pub fn destroy(self: *Session) void {
-        while (self.parent.streams) |stream| stream_of.leave(stream);
-        stream_of.undue(&self.parent);
+    /// Ends every stream; the socket is closed next, or lingers.
+    fn destroy(self: *Session) void {
+        while (self.parent.streams) |stream| ending.leaveStream(stream);
+        self.parent.undue();
         self.giveBuffer();
         nghttp2.nghttp2_session_del(self.library);
-        self.connection.session = null;
+        self.socket.session = null;
         sys.free(self);
     }
 
@@ -137,21 +136,14 @@ pub const Session = struct {
 
     pub fn serve(self: *Session, ready: u32) void {
         const worker = self.parent.worker;
-        const connection = self.connection;
-        if (ready & (sys.EPOLLERR | sys.EPOLLHUP) != 0 and ready & sys.EPOLLIN == 0) return worker.close(connection);
-        stream_of.due(&self.parent);
+        const socket = self.socket;
+        if (ready & (sys.EPOLLERR | sys.EPOLLHUP) != 0 and ready & sys.EPOLLIN == 0) return ending.closeSocket(worker, socket);
+        self.parent.makeDue();
         if (ready & sys.EPOLLIN == 0) return;
-        const received = if (connection.tls) |channel| channel.receive(worker.shared) else sys.take(connection.fd, worker.shared);
-        switch (received) {
+        switch (socket.receive(worker.inbox, worker.inbox.len, &worker.turn.stats)) {
             .nothing => {},
-            .end, .failed => worker.close(connection),
-            .bytes => |count| {
-                if (connection.tls == null) {
-                    types.bump(&worker.stats.bytes_received, count);
-                    connection.received += count;
-                }
-                self.take(worker.shared[0..count]);
-            },
+            .end, .failed => ending.closeSocket(worker, socket),
+            .bytes => |count| self.take(worker.inbox[0..count]),
         }
     }
 
@@ -160,7 +152,7 @@ pub const Session = struct {
         const result = nghttp2.nghttp2_session_mem_recv2(self.library, bytes.ptr, bytes.len);
         // Not a frame that may be answered, but no HTTP/2 at all, a flood, or no memory.
         const queued = nghttp2.nghttp2_session_get_outbound_queue_size(self.library);
-        if (result < 0 or queued > queued_frames_max) self.connection.is_broken = true;
+        if (result < 0 or queued > queued_frames_max) self.socket.link.is_broken = true;
     }
 
     /// The server stops: the client is told, and what it has asked by then is answered.
@@ -169,27 +161,27 @@ pub const Session = struct {
         self.is_leaving = true;
         _ = nghttp2.nghttp2_submit_shutdown_notice(self.library);
         // A client that takes its time over an answer keeps the time that it has for this.
-        if (!self.connection.is_blocked) {
+        if (!self.socket.link.is_blocked) {
             self.own_deadline_ms = null;
-            self.connection.deadline_ms = self.parent.worker.now_ms + farewell_ms;
+            self.socket.link.deadline_ms = self.parent.worker.turn.now_ms + farewell_ms;
         }
-        stream_of.due(&self.parent);
+        self.parent.makeDue();
     }
 
     /// The connection's time has run out.
     pub fn expire(self: *Session) void {
         const worker = self.parent.worker;
-        const connection = self.connection;
-        if (self.early_count > 0 and worker.now_ms >= self.early_ms) return self.resetEarly();
-        if (pace.goesOn(worker, connection)) return;
-        if (connection.is_blocked) return pace.cut(worker, connection);
-        if (connection.head_started) return worker.close(connection);
-        connection.deadline_ms = 0;
-        if (!self.is_leaving) types.bump(&worker.stats.timeouts_idle, 1);
+        const socket = self.socket;
+        const link = &socket.link;
+        if (self.early_count > 0 and worker.turn.now_ms >= self.early_ms) return self.resetEarly();
+        if (link.is_blocked) return if (!pace.goesOn(worker, link)) pace.cut(worker, link);
+        if (link.awaited == .head) return ending.closeSocket(worker, socket);
+        link.deadline_ms = 0;
+        if (!self.is_leaving) types.bump(&worker.turn.stats.timeouts_idle, 1);
         self.is_leaving = true;
         const last = nghttp2.nghttp2_session_get_last_proc_stream_id(self.library);
         _ = nghttp2.nghttp2_submit_goaway(self.library, 0, last, nghttp2.code_no_error, null, 0);
-        stream_of.due(&self.parent);
+        self.parent.makeDue();
     }
 
     /// The answer of a stream is over, its request is not.
@@ -205,7 +197,7 @@ pub const Session = struct {
 
     fn resetLater(self: *Session, id: i32, delay_ms: u64) void {
         if (self.early_count == early_max) self.resetEarly();
-        const due_ms = self.parent.worker.now_ms + delay_ms;
+        const due_ms = self.parent.worker.turn.now_ms + delay_ms;
         self.early_ms = if (self.early_count == 0) due_ms else @min(self.early_ms, due_ms);
         self.early[self.early_count] = id;
         self.early_count += 1;
@@ -222,27 +214,27 @@ pub const Session = struct {
         self.early_count = 0;
         self.cut_mask = 0;
         self.has_news = true;
-        stream_of.due(&self.parent);
+        self.parent.makeDue();
     }
 
     /// Sends what the library has, until it has no more or the kernel takes no more.
     fn send(self: *Session) output.Progress {
         const worker = self.parent.worker;
-        const connection = self.connection;
-        connection.sent_in_turn = 0;
+        const socket = self.socket;
+        socket.sent_in_turn = 0;
         while (true) {
-            const progress = output.flush(worker, connection);
+            const progress = output.flush(worker, socket);
             if (progress != .done) return progress;
-            if (connection.sent_in_turn >= output.turn_bytes_max) return .blocked; // the others first
+            if (socket.sent_in_turn >= output.turn_bytes_max) return .blocked; // the others first
             // Heads and the like are given to us one at a time; bodies are in the output already.
-            while (worker.out_length < callbacks.gathered_bytes_max) {
+            while (worker.turn.out_length < callbacks.gathered_bytes_max) {
                 var start: [*]const u8 = undefined;
                 const count = nghttp2.nghttp2_session_mem_send2(self.library, &start);
                 if (count < 0) return .dead;
                 if (count == 0) break;
-                output.emit(worker, connection, start[0..@intCast(count)]);
+                worker.turn.emit(&socket.link, start[0..@intCast(count)]);
             }
-            if (worker.out_length == 0) return .done;
+            if (worker.turn.out_length == 0) return .done;
         }
     }
 
@@ -253,40 +245,38 @@ pub const Session = struct {
     /// What the connection waits for, and how long.
     fn settle(self: *Session, was_blocked: bool) void {
         const worker = self.parent.worker;
-        const connection = self.connection;
-        const engine_options = &worker.engine.options;
+        const socket = self.socket;
+        const link = &socket.link;
+        const options = &worker.options;
         const is_within_head = self.head_stream != 0;
-        if (self.own_deadline_ms) |own_ms| connection.deadline_ms = own_ms;
+        if (self.own_deadline_ms) |own_ms| link.deadline_ms = own_ms;
         self.own_deadline_ms = null;
-        if (connection.is_blocked) {
-            const moves = connection.sent_in_turn > 0 and engine_options.client_bytes_per_s_min == 0;
-            if (moves or !was_blocked) pace.begin(worker, connection, engine_options.send_timeout_ms);
+        if (link.is_blocked) {
+            const moves = socket.sent_in_turn > 0 and options.client_bytes_per_s_min == 0;
+            if (moves or !was_blocked) pace.begin(worker, link, options.send_timeout_ms);
         } else if (is_within_head) {
-            if (!connection.head_started) connection.deadline_ms = worker.now_ms + engine_options.header_timeout_ms;
+            if (link.awaited != .head) link.deadline_ms = worker.turn.now_ms + options.header_timeout_ms;
         } else if (self.is_leaving) {
             // Else the time that `drain` gave.
-            if (was_blocked) connection.deadline_ms = worker.now_ms + farewell_ms;
+            if (was_blocked) link.deadline_ms = worker.turn.now_ms + farewell_ms;
         } else if (self.parent.stream_count > 0) {
-            connection.deadline_ms = 0; // streams have times of their own
-        } else if (self.has_news or connection.deadline_ms == 0 or was_blocked) {
-            connection.deadline_ms = worker.now_ms + engine_options.idle_timeout_ms;
+            link.deadline_ms = 0; // streams have times of their own
+        } else if (self.has_news or link.deadline_ms == 0 or was_blocked) {
+            link.deadline_ms = worker.turn.now_ms + options.idle_timeout_ms;
         }
-        if (self.early_count > 0 and (connection.deadline_ms == 0 or connection.deadline_ms > self.early_ms)) {
-            self.own_deadline_ms = connection.deadline_ms;
-            connection.deadline_ms = self.early_ms;
+        if (self.early_count > 0 and (link.deadline_ms == 0 or link.deadline_ms > self.early_ms)) {
+            self.own_deadline_ms = link.deadline_ms;
+            link.deadline_ms = self.early_ms;
         }
-        connection.head_started = is_within_head;
+        link.awaited = if (is_within_head) .head else .nothing;
         self.has_news = false;
         // Also while it is blocked: the client's next frame may be the window that we wait for.
-        const wanted = if (connection.is_blocked) sys.EPOLLIN | sys.EPOLLOUT else sys.EPOLLIN;
-        if (wanted == connection.watched) return;
-        connection.watched = wanted;
-        sys.rewatch(worker.epoll, connection.fd, wanted, @intFromPtr(connection));
+        socket.watch(worker.epoll, if (link.is_blocked) sys.EPOLLIN | sys.EPOLLOUT else sys.EPOLLIN);
     }
 
     // ------------------------------------------------------------ streams
 
-    pub fn streamOf(self: *Session, id: i32) ?*Connection {
+    pub fn streamOf(self: *Session, id: i32) ?*Stream {
         return @ptrCast(@alignCast(nghttp2.nghttp2_session_get_stream_user_data(self.library, id) orelse return null));
     }
 
@@ -295,7 +285,7 @@ pub const Session = struct {
     }
 
     pub fn beginRequest(self: *Session, id: i32, is_ended: bool) void {
-        const stream = stream_of.open(&self.parent, id) orelse {
+        const stream = opening.open(&self.parent, id) orelse {
             self.giveBuffer();
             _ = nghttp2.nghttp2_submit_rst_stream(self.library, 0, id, nghttp2.code_refused);
             return;
@@ -319,10 +309,14 @@ fn sessionOf(parent: *Parent) *Session {
     return @fieldParentPtr("parent", parent);
 }
 
-fn respond(parent: *Parent, stream: *Connection, status: u16, pairs: []const Pair, is_end: bool) void {
+fn destroyByEngine(parent: *Parent) void {
+    sessionOf(parent).destroy();
+}
+
+fn respond(parent: *Parent, stream: *Stream, status: u16, pairs: []const Pair, is_end: bool) void {
     const self = sessionOf(parent);
-    const id: i32 = @intCast(stream.stream_id);
-    stream_of.due(parent);
+    const id: i32 = @intCast(stream.id);
+    parent.makeDue();
     if (status < 200) {
         _ = nghttp2.nghttp2_submit_headers(self.library, 0, id, null, pairs.ptr, pairs.len, null);
         return;
@@ -333,46 +327,47 @@ fn respond(parent: *Parent, stream: *Connection, status: u16, pairs: []const Pai
     if (result != 0) _ = nghttp2.nghttp2_submit_rst_stream(self.library, 0, id, nghttp2.code_internal);
 }
 
-fn wake(parent: *Parent, stream: *Connection) void {
-    _ = nghttp2.nghttp2_session_resume_data(sessionOf(parent).library, @intCast(stream.stream_id));
-    stream_of.due(parent);
+fn wake(parent: *Parent, stream: *Stream) void {
+    _ = nghttp2.nghttp2_session_resume_data(sessionOf(parent).library, @intCast(stream.id));
+    parent.makeDue();
 }
 
-fn reset(parent: *Parent, stream: *Connection, why: stream_of.Reset) void {
+fn reset(parent: *Parent, stream: *Stream, why: edge.Reset) void {
     const self = sessionOf(parent);
-    const id: i32 = @intCast(stream.stream_id);
+    const id: i32 = @intCast(stream.id);
     self.forget(id);
     _ = nghttp2.nghttp2_submit_rst_stream(self.library, 0, id, switch (why) {
         .internal => nghttp2.code_internal,
         .refused => nghttp2.code_refused,
         .cancelled => nghttp2.code_cancelled,
     });
-    stream_of.due(parent);
+    parent.makeDue();
 }
 
-fn credit(parent: *Parent, stream: *Connection, count: usize) void {
-    _ = nghttp2.nghttp2_session_consume_stream(sessionOf(parent).library, @intCast(stream.stream_id), count);
+fn credit(parent: *Parent, stream: *Stream, count: usize) void {
+    _ = nghttp2.nghttp2_session_consume_stream(sessionOf(parent).library, @intCast(stream.id), count);
 }
 
-fn widen(parent: *Parent, stream: *Connection) void {
-    const size = stream_of.reading_window_bytes;
-    _ = nghttp2.nghttp2_session_set_local_window_size(sessionOf(parent).library, 0, @intCast(stream.stream_id), size);
+fn widen(parent: *Parent, stream: *Stream) void {
+    const size = edge.reading_window_bytes;
+    _ = nghttp2.nghttp2_session_set_local_window_size(sessionOf(parent).library, 0, @intCast(stream.id), size);
 }
 
 fn flush(parent: *Parent) void {
     const self = sessionOf(parent);
     const worker = parent.worker;
-    const connection = self.connection;
-    const was_blocked = connection.is_blocked;
+    const socket = self.socket;
+    const link = &socket.link;
+    const was_blocked = link.is_blocked;
     const progress = self.send();
-    connection.is_blocked = progress == .blocked;
+    link.is_blocked = progress == .blocked;
     if (progress == .dead) {
-        worker.out_length = 0;
-        return worker.close(connection);
+        worker.turn.out_length = 0;
+        return ending.closeSocket(worker, socket);
     }
-    if (!connection.is_blocked and self.isOver()) {
+    if (!link.is_blocked and self.isOver()) {
         self.destroy();
-        return worker.linger(connection);
+        return ending.linger(worker, socket);
     }
     self.settle(was_blocked);
 }

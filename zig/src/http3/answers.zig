@@ -1,27 +1,28 @@
 //! Answers of HTTP/3: from the engine's streams to libnghttp3, which asks for bytes when it can send.
 //!
-//! Owns: what a QUIC session does for its streams (edge/stream.zig), and the copies of their bytes. Never: requests;
-//! those are exchange.zig.
+//! Owns: what a QUIC session does for its streams (edge/session.zig), and the copies of their bytes. Never: requests;
+//! those are requests.zig.
 
-const streams = @import("../edge/stream.zig");
+const streams = @import("../edge/streams.zig");
+const edge = @import("../edge/session.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
-const exchange = @import("requests.zig");
+const requests = @import("requests.zig");
 const Pair = @import("../http/fields.zig").Pair;
 const Session = @import("session.zig").Session;
-const Record = @import("../edge/connection.zig").Connection;
+const Stream = edge.Stream;
 
 const Any = ?*anyopaque;
 
 const reader = nghttp3.Reader{ .read = giveBody };
 
 fn giveBody(_: *nghttp3.Connection, _: i64, vectors: [*]nghttp3.Vector, _: usize, flags: *u32, _: Any, stream_data: Any) callconv(.c) isize {
-    const one = exchange.exchangeOf(stream_data) orelse return nghttp3.err_would_block;
+    const one = requests.requestOf(stream_data) orelse return nghttp3.err_would_block;
     // Reset a moment ago: libngtcp2 says so when it is asked to send.
-    const record = one.record orelse return nghttp3.err_would_block;
+    const stream = one.stream orelse return nghttp3.err_would_block;
     const pool = &one.session.endpoint.pool;
     const chunk = pool.take() orelse return nghttp3.err_callback;
-    const count = switch (streams.pull(record, &chunk.bytes)) {
+    const count = switch (streams.pull(stream, &chunk.bytes)) {
         .bytes => |count| count,
         .last => |count| last: {
             flags.* |= nghttp3.flag_eof;
@@ -34,7 +35,7 @@ fn giveBody(_: *nghttp3.Connection, _: i64, vectors: [*]nghttp3.Vector, _: usize
         },
         .failed => {
             pool.give(chunk);
-            one.record = null;
+            one.stream = null;
             one.reset(nghttp3.internal_error);
             return nghttp3.err_would_block;
         },
@@ -49,7 +50,7 @@ fn giveBody(_: *nghttp3.Connection, _: i64, vectors: [*]nghttp3.Vector, _: usize
     return 1;
 }
 
-pub const operations = streams.Operations{
+pub const operations = edge.Operations{
     .respond = respond,
     .wake = wake,
     .reset = resetByEngine,
@@ -58,12 +59,12 @@ pub const operations = streams.Operations{
     .flush = flush,
 };
 
-fn ofRecord(record: *Record) *exchange.Exchange {
-    return exchange.exchangeOf(record.attachment).?;
+fn ofStream(stream: *Stream) *requests.Request {
+    return requests.requestOf(stream.attachment).?;
 }
 
-fn respond(parent: *streams.Parent, record: *Record, status: u16, pairs: []const Pair, is_end: bool) void {
-    const one = ofRecord(record);
+fn respond(parent: *edge.Parent, stream: *Stream, status: u16, pairs: []const Pair, is_end: bool) void {
+    const one = ofStream(stream);
     const http = one.session.http.?;
     one.session.taken_back_count = 0;
     const code = if (status < 200)
@@ -72,18 +73,18 @@ fn respond(parent: *streams.Parent, record: *Record, status: u16, pairs: []const
         nghttp3.nghttp3_conn_submit_response(http, one.id, pairs.ptr, pairs.len, if (is_end) null else &reader);
     if (is_end) one.end();
     if (code != 0) one.reset(nghttp3.internal_error);
-    streams.due(parent);
+    parent.makeDue();
 }
 
-fn wake(parent: *streams.Parent, record: *Record) void {
-    const one = ofRecord(record);
+fn wake(parent: *edge.Parent, stream: *Stream) void {
+    const one = ofStream(stream);
     _ = nghttp3.nghttp3_conn_resume_stream(one.session.http.?, one.id);
-    streams.due(parent);
+    parent.makeDue();
 }
 
-fn resetByEngine(_: *streams.Parent, record: *Record, why: streams.Reset) void {
-    const one = ofRecord(record);
-    one.record = null;
+fn resetByEngine(_: *edge.Parent, stream: *Stream, why: edge.Reset) void {
+    const one = ofStream(stream);
+    one.stream = null;
     one.reset(switch (why) {
         .internal => nghttp3.internal_error,
         .refused => nghttp3.request_rejected,
@@ -91,16 +92,16 @@ fn resetByEngine(_: *streams.Parent, record: *Record, why: streams.Reset) void {
     });
 }
 
-fn credit(_: *streams.Parent, record: *Record, count: usize) void {
-    const one = ofRecord(record);
+fn credit(_: *edge.Parent, stream: *Stream, count: usize) void {
+    const one = ofStream(stream);
     _ = ngtcp2.ngtcp2_conn_extend_max_stream_offset(one.session.quic, one.id, count);
 }
 
-fn widen(parent: *streams.Parent, record: *Record) void {
-    credit(parent, record, streams.reading_window_bytes - streams.window_bytes);
+fn widen(parent: *edge.Parent, stream: *Stream) void {
+    credit(parent, stream, edge.reading_window_bytes - edge.window_bytes);
 }
 
-fn flush(parent: *streams.Parent) void {
+fn flush(parent: *edge.Parent) void {
     const session: *Session = @fieldParentPtr("parent", parent);
     session.flush();
 }

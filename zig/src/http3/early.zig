@@ -4,7 +4,7 @@
 //! only safe methods are, and an origin hears of it (RFC 8470); everything else gets 425, and comes again by itself.
 //!
 //! Nor does such a datagram prove where it comes from. A client that shows a token from an earlier visit is asked no
-//! more (RFC 9000 section 8.1.3); the requests of others wait for the end of the handshake (exchange.zig).
+//! more (RFC 9000 section 8.1.3); the requests of others wait for the end of the handshake (requests.zig).
 
 const std = @import("std");
 const gnutls = @import("gnutls.zig");

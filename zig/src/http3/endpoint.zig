@@ -19,8 +19,6 @@ const Timers = @import("timers.zig").Timers;
 const Session = @import("session.zig").Session;
 const HeadText = @import("../http/fields.zig").HeadText;
 const Worker = @import("../edge/worker.zig").Worker;
-const Engine = @import("../engine/core.zig").Engine;
-const Connection = @import("../edge/connection.zig").Connection;
 const Id = ngtcp2.Id;
 
 const memory = std.heap.c_allocator;
@@ -72,7 +70,7 @@ pub const Endpoint = struct {
     pool: chunks.Pool = .{},
     announcement: [48]u8 = undefined,
     announcement_length: usize = 0,
-    /// Of the request that is being read; see exchange.zig.
+    /// Of the request that is being read; see requests.zig.
     head: HeadText = .{ .buffer = &.{} },
     head_buffer: []u8,
     /// Half of the thread's share: a session that its client keeps awake gives way to nobody.
@@ -98,20 +96,20 @@ pub const Endpoint = struct {
         const self = try memory.create(Endpoint);
         // The slab's key outlives the process, and so do clients' tokens and our resets of lost sessions.
         var secret: [32]u8 = undefined;
-        std.crypto.auth.hmac.sha2.HmacSha256.create(&secret, "neurocache quic", &worker.slab.hash_key);
+        std.crypto.auth.hmac.sha2.HmacSha256.create(&secret, "neurocache quic", &worker.turn.slab.hash_key);
         self.* = .{
             .worker = worker,
             .fd = fd,
             .timer = timer,
             .thread_count = thread_count,
-            .sessions_max = @max(1, worker.engine.options.connections_max / thread_count / 2),
+            .sessions_max = @max(1, worker.options.connections_max / thread_count / 2),
             .address = address,
             .secret = secret,
             .context = .{ .key = secret[0..16].* },
             .tls = tls,
             .head_buffer = head_buffer,
         };
-        const named = worker.engine.options.alt_svc_port;
+        const named = worker.options.alt_svc_port;
         const text = "Alt-Svc: h3=\":{d}\"; ma=86400\r\n";
         self.announcement_length = (std.fmt.bufPrint(&self.announcement, text, .{if (named == 0) address.port() else named}) catch unreachable).len;
         return self;
@@ -121,6 +119,11 @@ pub const Endpoint = struct {
     pub fn watch(self: *Endpoint, datagrams_tag: u64, alarm_tag: u64) void {
         self.is_watched = sys.watch(self.worker.epoll, self.fd, sys.EPOLLIN, datagrams_tag) and
             sys.watch(self.worker.epoll, self.timer, sys.EPOLLIN, alarm_tag);
+    }
+
+    /// The field that tells clients of it (RFC 7838 section 3).
+    pub fn altSvc(self: *const Endpoint) []const u8 {
+        return self.announcement[0..self.announcement_length];
     }
 
     /// After the thread has ended.
@@ -148,7 +151,7 @@ pub const Endpoint = struct {
 
     /// The turn's: libngtcp2 wants time that never goes back, also between sessions.
     pub fn now(self: *const Endpoint) ngtcp2.Time {
-        return self.worker.turn_us * 1000;
+        return self.worker.turn.turn_us * 1000;
     }
 
     // ------------------------------------------------------------ datagrams
@@ -157,7 +160,7 @@ pub const Endpoint = struct {
         self.resets_in_turn = 0;
         for (0..self.batch.receive(self.fd)) |index| {
             const entry = self.batch.entry(index, &self.address);
-            types.bump(&self.worker.stats.bytes_received, entry.bytes.len);
+            types.bump(&self.worker.turn.stats.bytes_received, entry.bytes.len);
             var rest = entry.bytes;
             while (rest.len > 0) {
                 const length = @min(rest.len, entry.segment_bytes);
@@ -187,8 +190,8 @@ pub const Endpoint = struct {
     fn meet(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8) void {
         var head: ngtcp2.Header = undefined;
         if (ngtcp2.ngtcp2_accept(&head, bytes.ptr, bytes.len) != 0) return;
-        if (self.worker.credentials.find("") == null) return;
-        self.tls.follow(self.worker.credentials, self.worker.credentials_seen.load(.monotonic));
+        if (self.worker.tls.credentials.find("") == null) return;
+        self.tls.follow(self.worker.tls.credentials, self.worker.tls.credentials_seen.load(.monotonic));
         var first = First{ .head = &head, .original = head.destination };
         switch (self.readToken(route, &head, &first.original)) {
             .none => {
@@ -200,21 +203,21 @@ pub const Endpoint = struct {
             .address => {},
             .retry => first.is_retried = true,
         }
-        const engine = self.worker.engine;
-        const open = engine.connection_count.fetchAdd(1, .monotonic);
+        const shared = self.worker.turn.shared;
+        const open = shared.connection_count.fetchAdd(1, .monotonic);
         // TCP has the means to decide who gives way when all places are taken, and the client will try it.
-        const is_full = open >= engine.options.connections_max or self.timers.items.items.len >= self.sessions_max;
+        const is_full = open >= shared.options.connections_max or self.timers.items.items.len >= self.sessions_max;
         if (self.is_draining or is_full) {
-            _ = engine.connection_count.fetchSub(1, .monotonic);
-            types.bump(&self.worker.stats.connections_refused, 1);
+            _ = shared.connection_count.fetchSub(1, .monotonic);
+            types.bump(&self.worker.turn.stats.connections_refused, 1);
             return self.refuse(route, &head, ngtcp2.connection_refused);
         }
         const session = Session.create(self, route, &first) orelse {
-            _ = engine.connection_count.fetchSub(1, .monotonic);
+            _ = shared.connection_count.fetchSub(1, .monotonic);
             return;
         };
-        types.bump(&self.worker.stats.connections_accepted, 1);
-        types.bump(&self.worker.stats.connections_open, 1);
+        types.bump(&self.worker.turn.stats.connections_accepted, 1);
+        types.bump(&self.worker.turn.stats.connections_open, 1);
         session.read(route, bytes);
     }
 
@@ -288,7 +291,7 @@ pub const Endpoint = struct {
 
     /// What the kernel has no room for counts as lost on the way, and is sent again at the pace that follows.
     pub fn send(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8, segment_bytes: usize) void {
-        types.bump(&self.worker.stats.bytes_sent, bytes.len);
+        types.bump(&self.worker.turn.stats.bytes_sent, bytes.len);
         if (self.can_segment) {
             if (datagrams.send(self.fd, route, bytes, segment_bytes) != .unsegmented) return;
             self.can_segment = false;
@@ -308,7 +311,7 @@ pub const Endpoint = struct {
         var bytes: [id_bytes]u8 = undefined;
         kernel.fillRandom(&bytes);
         const round = bytes[0] / self.thread_count * self.thread_count;
-        const first = round + self.worker.number;
+        const first = round + self.worker.turn.number;
         bytes[0] = @intCast(if (first > 255) first - self.thread_count else first);
         return .from(&bytes);
     }
@@ -366,35 +369,3 @@ pub const Endpoint = struct {
         kernel.setTimer(self.timer, self.armed_at);
     }
 };
-
-/// The field that tells a client by TLS over TCP of HTTP/3 on the UDP port beside it (RFC 7838 section 3). Empty: it
-/// came by something else or to another address, which may be all that a firewall lets through, or there is no HTTP/3.
-pub fn announcement(worker: *const Worker, connection: *const Connection) []const u8 {
-    if (connection.peer_scheme != .https or !connection.is_beside_http3) return "";
-    const endpoint = worker.quic.load(.monotonic) orelse return "";
-    return endpoint.announcement[0..endpoint.announcement_length];
-}
-
-/// A socket for each thread, on the UDP port of the same number as its listener. By Python's thread, once there is a
-/// certificate. Where another program has the port there is no HTTP/3, and clients are not told of any.
-pub fn openAll(engine: *Engine) void {
-    const workers = engine.workers;
-    if (engine.life == .stopped or workers[0].quic.load(.monotonic) != null) return;
-    var address = datagrams.addressOf(workers[0].listener) orelse return;
-    const made = memory.alloc(?*Endpoint, workers.len) catch return;
-    defer memory.free(made);
-    @memset(made, null);
-    for (workers, made) |worker, *place| {
-        const fd = datagrams.open(&address);
-        if (fd < 0) break;
-        place.* = Endpoint.create(worker, fd, @intCast(workers.len)) catch {
-            _ = sys.close(fd);
-            break;
-        };
-    }
-    const is_whole = made[made.len - 1] != null and datagrams.steer(made[0].?.fd, @intCast(workers.len));
-    for (workers, made) |worker, one| {
-        const endpoint = one orelse continue;
-        if (is_whole) worker.quic.store(endpoint, .release) else endpoint.destroy();
-    }
-}

@@ -9,7 +9,7 @@ const ngtcp2 = @import("ngtcp2.zig");
 const gnutls = @import("gnutls.zig");
 const identities = @import("identities.zig");
 const replays = @import("replays.zig");
-const exchange = @import("requests.zig");
+const requests = @import("requests.zig");
 const session_of = @import("session.zig");
 const Session = session_of.Session;
 
@@ -39,9 +39,9 @@ pub fn chooseIdentity(tls: *gnutls.Session) callconv(.c) c_int {
     if (self.identity != null) return 0;
     const worker = self.endpoint.worker;
     var buffer: [256]u8 = undefined;
-    const identity = self.endpoint.tls.find(worker.credentials, identities.nameOf(tls, &buffer)) orelse return -1;
+    const identity = self.endpoint.tls.find(worker.tls.credentials, identities.nameOf(tls, &buffer)) orelse return -1;
     self.identity = identity;
-    identities.askClient(tls, &worker.credentials.clients, judgeClient);
+    identities.askClient(tls, &worker.tls.credentials.clients, judgeClient);
     return gnutls.gnutls_credentials_set(tls, gnutls.credentials_certificate, identity.credentials);
 }
 
@@ -73,14 +73,14 @@ pub fn noticeKey(quic: *ngtcp2.Connection, level: c_int, user_data: ?*anyopaque)
     const self = session_of.sessionOf(user_data);
     if (ngtcp2.ngtcp2_conn_get_remote_transport_params(quic) == null) return refuse(self, alert_missing_extension);
     if (level != ngtcp2.level_application) return 0;
-    return if (exchange.open(self)) 0 else ngtcp2.err_callback;
+    return if (requests.open(self)) 0 else ngtcp2.err_callback;
 }
 
 pub fn complete(quic: *ngtcp2.Connection, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = session_of.sessionOf(user_data);
     const endpoint = self.endpoint;
     self.endHalfOpen();
-    exchange.serveWaiting(self);
+    requests.serveWaiting(self);
     if (!self.is_asked_again) _ = gnutls.gnutls_session_ticket_send(self.tls, 1, 0);
     // With it the client need not prove its address again when many come at a time.
     const remote = ngtcp2.ngtcp2_conn_get_path(quic).remote;

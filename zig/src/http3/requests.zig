@@ -1,7 +1,7 @@
 //! Requests of a QUIC session: HTTP/3 (RFC 9114) between libnghttp3 and the engine's streams.
 //!
 //! Owns: libnghttp3's callbacks, and for each request a record of what is under way on both sides. Never: what a
-//! request means or how it is answered; edge/stream.zig gives it to the same code as HTTP/1.1's, and answers.zig sends
+//! request means or how it is answered; edge/opening.zig gives it to the same code as HTTP/1.1's, and answers.zig sends
 //! what comes of it.
 //!
 //! Bytes of answers are copied once, because they must lie still until they are acknowledged, which may be long after
@@ -9,7 +9,7 @@
 
 const std = @import("std");
 const opening = @import("../edge/opening.zig");
-const streams = @import("../edge/stream.zig");
+const ending = @import("../edge/ending.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
 const chunks = @import("chunks.zig");
@@ -18,7 +18,7 @@ const Lines = @import("lines.zig").Lines;
 const session_of = @import("session.zig");
 const HeadText = @import("../http/fields.zig").HeadText;
 const Session = session_of.Session;
-const Record = @import("../edge/connection.zig").Connection;
+const Stream = @import("../edge/session.zig").Stream;
 
 const memory = std.heap.c_allocator;
 const Any = ?*anyopaque;
@@ -29,11 +29,11 @@ const partial_heads_max = 2;
 /// go on by a new connection.
 const taken_back_max = 600;
 
-pub const Exchange = struct {
+pub const Request = struct {
     session: *Session,
     id: i64,
     /// The engine's; null when it has finished with the request, or the client has left.
-    record: ?*Record = null,
+    stream: ?*Stream = null,
     /// What its head has, and how many came out of libnghttp3.
     lines: Lines = .{},
     line_count: u32 = 0,
@@ -47,12 +47,12 @@ pub const Exchange = struct {
     is_stop_due: bool = false,
     is_answered: bool = false,
     sent: chunks.Unacknowledged = .{},
-    next: ?*Exchange = null,
-    previous: ?*Exchange = null,
+    next: ?*Request = null,
+    previous: ?*Request = null,
 
     /// The whole answer is there.
-    pub fn end(self: *Exchange) void {
-        self.record = null;
+    pub fn end(self: *Request) void {
+        self.stream = null;
         self.is_answered = true;
         if (self.is_request_over) return;
         self.is_stop_due = true;
@@ -60,27 +60,27 @@ pub const Exchange = struct {
     }
 
     /// With the first bytes of a stream. Null: out of memory.
-    fn create(session: *Session, id: i64) ?*Exchange {
-        const self = memory.create(Exchange) catch return null;
-        self.* = .{ .session = session, .id = id, .next = session.exchanges };
-        if (session.exchanges) |first| first.previous = self;
-        session.exchanges = self;
+    fn create(session: *Session, id: i64) ?*Request {
+        const self = memory.create(Request) catch return null;
+        self.* = .{ .session = session, .id = id, .next = session.requests };
+        if (session.requests) |first| first.previous = self;
+        session.requests = self;
         _ = ngtcp2.ngtcp2_conn_set_stream_user_data(session.quic, id, self);
         return self;
     }
 
     /// The head is whole and in the thread's buffer.
-    fn begin(self: *Exchange) void {
+    fn begin(self: *Request) void {
         const session = self.session;
         session.reading = null;
-        const record = streams.open(&session.parent, self.id) orelse return self.reset(nghttp3.request_rejected);
-        record.attachment = self;
-        self.record = record;
-        opening.begin(record, &session.endpoint.head, self.is_request_over);
+        const stream = opening.open(&session.parent, self.id) orelse return self.reset(nghttp3.request_rejected);
+        stream.attachment = self;
+        self.stream = stream;
+        opening.begin(stream, &session.endpoint.head, self.is_request_over);
     }
 
     /// Waits no longer. `status`: what it is refused with, or 0.
-    fn goOn(self: *Exchange, status: u16) void {
+    fn goOn(self: *Request, status: u16) void {
         self.is_waiting = false;
         self.resumeHead();
         if (status != 0) self.session.endpoint.head.status = status;
@@ -88,25 +88,25 @@ pub const Exchange = struct {
     }
 
     /// The client has given up.
-    fn leave(self: *Exchange) void {
+    fn leave(self: *Request) void {
         if (self.is_waiting) {
             self.is_waiting = false;
             self.dropPartial();
         }
-        const record = self.record orelse return;
-        self.record = null;
-        streams.leave(record);
+        const stream = self.stream orelse return;
+        self.stream = null;
+        ending.leaveStream(stream);
     }
 
-    pub fn reset(self: *Exchange, code: u64) void {
+    pub fn reset(self: *Request, code: u64) void {
         _ = ngtcp2.ngtcp2_conn_shutdown_stream(self.session.quic, 0, self.id, code);
-        streams.due(&self.session.parent);
+        self.session.parent.makeDue();
     }
 
     // A head is read into the thread's one buffer. Most are whole within a datagram; one that is not moves to memory
     // of its own until the next piece comes, so that idle clients hold what they have sent and no more.
 
-    fn resumeHead(self: *Exchange) void {
+    fn resumeHead(self: *Request) void {
         if (self.partial.len == 0) return;
         const endpoint = self.session.endpoint;
         @memcpy(endpoint.head_buffer[0..self.partial.len], self.partial);
@@ -116,7 +116,7 @@ pub const Exchange = struct {
     }
 
     /// False: out of memory, or too much waits.
-    fn keepHead(self: *Exchange) bool {
+    fn keepHead(self: *Request) bool {
         const session = self.session;
         const endpoint = session.endpoint;
         session.reading = null;
@@ -128,7 +128,7 @@ pub const Exchange = struct {
         return true;
     }
 
-    fn dropPartial(self: *Exchange) void {
+    fn dropPartial(self: *Request) void {
         self.session.partial_bytes -= self.partial.len;
         memory.free(self.partial);
         self.partial = &.{};
@@ -164,7 +164,7 @@ pub fn open(session: *Session) bool {
 /// not while libnghttp3 gives them: it would forget them.
 pub fn stopRequests(session: *Session) void {
     session.has_stops_due = false;
-    var next = session.exchanges;
+    var next = session.requests;
     while (next) |one| : (next = one.next) if (one.is_stop_due) {
         one.is_stop_due = false;
         _ = ngtcp2.ngtcp2_conn_shutdown_stream_read(session.quic, 0, one.id, nghttp3.no_error);
@@ -174,28 +174,28 @@ pub fn stopRequests(session: *Session) void {
 /// The client's handshake has come from the address that its datagrams name.
 pub fn serveWaiting(session: *Session) void {
     session.is_address_proven = true;
-    var next = session.exchanges;
+    var next = session.requests;
     while (next) |one| : (next = one.next) if (one.is_waiting) one.goOn(0);
 }
 
 pub fn leaveAll(session: *Session) void {
-    while (session.exchanges) |one| drop(one);
+    while (session.requests) |one| drop(one);
 }
 
-fn drop(one: *Exchange) void {
+fn drop(one: *Request) void {
     const session = one.session;
     if (session.reading == one) session.reading = null;
     if (one.partial.len > 0) one.dropPartial();
     one.leave();
     one.sent.clear(&session.endpoint.pool);
     if (one.next) |next| next.previous = one.previous;
-    if (one.previous) |previous| previous.next = one.next else session.exchanges = one.next;
+    if (one.previous) |previous| previous.next = one.next else session.requests = one.next;
     memory.destroy(one);
 }
 
 // ---------------------------------------------------------------- from libngtcp2: bytes of streams
 
-pub fn exchangeOf(user_data: Any) ?*Exchange {
+pub fn requestOf(user_data: Any) ?*Request {
     return @ptrCast(@alignCast(user_data));
 }
 
@@ -203,7 +203,7 @@ pub fn takeStreamData(quic: *ngtcp2.Connection, flags: u32, id: i64, _: u64, byt
     const session = session_of.sessionOf(user_data);
     const http = session.http orelse return ngtcp2.err_callback;
     const is_request = id & 3 == 0;
-    session.fed = exchangeOf(stream_data) orelse if (is_request) Exchange.create(session, id) orelse return ngtcp2.err_callback else null;
+    session.fed = requestOf(stream_data) orelse if (is_request) Request.create(session, id) orelse return ngtcp2.err_callback else null;
     if (session.fed) |one| {
         if (bytes) |start| one.lines.read(start[0..count]);
         if (!one.is_waiting) one.resumeHead();
@@ -242,9 +242,9 @@ pub fn noticeReset(_: *ngtcp2.Connection, id: i64, _: u64, _: u64, user_data: An
     const http = session.http orelse return 0;
     const code = nghttp3.nghttp3_conn_shutdown_stream_read(http, id);
     if (code != 0) return session.failHttp(code);
-    const one = exchangeOf(stream_data) orelse return 0;
+    const one = requestOf(stream_data) orelse return 0;
     // Half a request cannot be answered.
-    if (!one.is_request_over and (one.record != null or one.is_waiting)) {
+    if (!one.is_request_over and (one.stream != null or one.is_waiting)) {
         one.leave();
         one.reset(nghttp3.request_cancelled);
     }
@@ -255,7 +255,7 @@ pub fn noticeReset(_: *ngtcp2.Connection, id: i64, _: u64, _: u64, user_data: An
 pub fn noticeStop(_: *ngtcp2.Connection, id: i64, _: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
     const session = session_of.sessionOf(user_data);
     if (session.http) |http| nghttp3.nghttp3_conn_shutdown_stream_write(http, id);
-    if (exchangeOf(stream_data)) |one| one.leave();
+    if (requestOf(stream_data)) |one| one.leave();
     return 0;
 }
 
@@ -266,13 +266,13 @@ pub fn endStream(quic: *ngtcp2.Connection, flags: u32, id: i64, code: u64, user_
         const result = nghttp3.nghttp3_conn_close_stream(http, id, why);
         if (result != 0 and result != nghttp3.err_stream_not_found) return session.failHttp(result);
     }
-    if (exchangeOf(stream_data)) |one| {
+    if (requestOf(stream_data)) |one| {
         const is_answered = one.is_answered;
         drop(one);
         if (!is_answered) session.taken_back_count += 1;
         if (session.taken_back_count >= taken_back_max and !session.is_draining) session.drain();
         // The client took its request back, or made us give it up.
-        if (!is_answered and !session.patience.takeReset(session.parent.worker.now_ms)) {
+        if (!is_answered and !session.patience.takeReset(session.parent.worker.turn.now_ms)) {
             session.fault = nghttp3.excessive_load;
             return ngtcp2.err_callback;
         }
@@ -308,7 +308,7 @@ fn beginHead(http: *nghttp3.Connection, id: i64, user_data: Any, _: Any) callcon
 }
 
 fn takeField(_: *nghttp3.Connection, _: i64, _: i32, name: *nghttp3.Buffer, value: *nghttp3.Buffer, _: u8, _: Any, stream_data: Any) callconv(.c) c_int {
-    const one = exchangeOf(stream_data) orelse return 0;
+    const one = requestOf(stream_data) orelse return 0;
     one.line_count += 1;
     if (one.session.reading == one) one.session.endpoint.head.add(textOf(name), textOf(value));
     return 0;
@@ -320,7 +320,7 @@ fn textOf(buffer: *nghttp3.Buffer) []const u8 {
 }
 
 fn endHead(_: *nghttp3.Connection, _: i64, is_end: c_int, _: Any, stream_data: Any) callconv(.c) c_int {
-    const one = exchangeOf(stream_data) orelse return 0;
+    const one = requestOf(stream_data) orelse return 0;
     const session = one.session;
     if (session.reading != one) return 0;
     if (one.line_count != one.lines.count) {
@@ -345,19 +345,19 @@ fn endHead(_: *nghttp3.Connection, _: i64, is_end: c_int, _: Any, stream_data: A
 }
 
 fn takeBody(_: *nghttp3.Connection, _: i64, bytes: [*]const u8, count: usize, _: Any, stream_data: Any) callconv(.c) c_int {
-    const one = exchangeOf(stream_data) orelse return 0;
+    const one = requestOf(stream_data) orelse return 0;
     // Only heads wait.
     if (one.is_waiting) one.goOn(early.refusal);
     ngtcp2.ngtcp2_conn_extend_max_offset(one.session.quic, count);
-    if (one.record) |record| streams.takeBody(record, bytes[0..count]);
+    if (one.stream) |stream| opening.takeBody(stream, bytes[0..count]);
     return 0;
 }
 
 fn endRequest(_: *nghttp3.Connection, _: i64, _: Any, stream_data: Any) callconv(.c) c_int {
-    const one = exchangeOf(stream_data) orelse return 0;
+    const one = requestOf(stream_data) orelse return 0;
     if (one.is_request_over) return 0;
     one.is_request_over = true;
-    if (one.record) |record| streams.endBody(record);
+    if (one.stream) |stream| opening.endBody(stream);
     return 0;
 }
 
@@ -379,7 +379,7 @@ fn resetStream(_: *nghttp3.Connection, id: i64, code: u64, user_data: Any, _: An
 }
 
 fn releaseBytes(_: *nghttp3.Connection, _: i64, count: u64, _: Any, stream_data: Any) callconv(.c) c_int {
-    const one = exchangeOf(stream_data) orelse return 0;
+    const one = requestOf(stream_data) orelse return 0;
     one.sent.acknowledge(&one.session.endpoint.pool, count);
     return 0;
 }

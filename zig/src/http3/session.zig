@@ -1,6 +1,6 @@
 //! One QUIC connection of a client.
 //!
-//! Owns: the record, libngtcp2's callbacks, packets out, how it ends. Never: requests; those are exchange.zig.
+//! Owns: the record, libngtcp2's callbacks, packets out, how it ends. Never: requests; those are requests.zig.
 //!
 //! Two rules keep this safe. A session is destroyed only from the endpoint's loops and from `flush`, never inside a
 //! callback: libngtcp2 would go on with freed memory. And whatever a client sends ends in an error code that closes
@@ -8,15 +8,14 @@
 
 const std = @import("std");
 const types = @import("../bridge/types.zig");
-const client_of = @import("../answers/client.zig");
-const streams = @import("../edge/stream.zig");
+const edge = @import("../edge/session.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
 const gnutls = @import("gnutls.zig");
 const datagrams = @import("datagrams.zig");
 const identities = @import("identities.zig");
 const answers = @import("answers.zig");
-const exchange = @import("requests.zig");
+const requests = @import("requests.zig");
 const handshake = @import("handshake.zig");
 const kernel = @import("kernel.zig");
 const Patience = @import("../http2/patience.zig").Patience;
@@ -38,15 +37,15 @@ const ids_max = 7;
 const ids_given_max = 32;
 
 pub const Session = struct {
-    parent: streams.Parent,
+    parent: edge.Parent,
     endpoint: *Endpoint,
     quic: *ngtcp2.Connection,
     http: ?*nghttp3.Connection = null,
-    exchanges: ?*exchange.Exchange = null,
+    requests: ?*requests.Request = null,
     /// Whose bytes libnghttp3 reads.
-    fed: ?*exchange.Exchange = null,
+    fed: ?*requests.Request = null,
     /// Whose head is being read.
-    reading: ?*exchange.Exchange = null,
+    reading: ?*requests.Request = null,
     has_stops_due: bool = false,
     patience: Patience = .{},
     /// What is being read came before the handshake's end.
@@ -69,7 +68,7 @@ pub const Session = struct {
     is_draining: bool = false,
     /// No answer waits to be sent.
     is_silent: bool = true,
-    /// Requests since the last answer; see exchange.zig.
+    /// Requests since the last answer; see requests.zig.
     taken_back_count: u32 = 0,
     /// The HTTP/3 error that a callback has met: it can only say that it failed.
     fault: ?u64 = null,
@@ -82,15 +81,16 @@ pub const Session = struct {
 
     pub fn create(endpoint: *Endpoint, route: *const datagrams.Route, first: *const Endpoint.First) ?*Session {
         const self = memory.create(Session) catch return null;
-        const peer = client_of.Address.from(&route.remote);
         self.* = .{
             .parent = .{
                 .operations = &answers.operations,
                 .worker = endpoint.worker,
-                .peer = peer,
-                .peer_port = route.remote.port(),
-                .client_hash = peer.hash(endpoint.worker.slab),
-                .protocol = .http3,
+                .peer = .{
+                    .client = .at(.from(&route.remote), endpoint.worker.turn.slab),
+                    .port = route.remote.port(),
+                    .scheme = .https,
+                    .protocol = .http3,
+                },
             },
             .endpoint = endpoint,
             .quic = undefined,
@@ -114,7 +114,7 @@ pub const Session = struct {
 
     fn openTransport(self: *Session, route: *const datagrams.Route, first: *const Endpoint.First) bool {
         const endpoint = self.endpoint;
-        const options = &endpoint.worker.engine.options;
+        const options = &endpoint.worker.options;
         var settings: ngtcp2.Settings = undefined;
         ngtcp2.ngtcp2_settings_default_versioned(2, &settings);
         settings.congestion = ngtcp2.congestion_bbr;
@@ -127,8 +127,8 @@ pub const Session = struct {
         const source = endpoint.makeId();
         var parameters: ngtcp2.Parameters = undefined;
         ngtcp2.ngtcp2_transport_params_default_versioned(1, &parameters);
-        parameters.initial_max_stream_data_bidi_remote = streams.window_bytes;
-        parameters.initial_max_stream_data_uni = streams.window_bytes;
+        parameters.initial_max_stream_data_bidi_remote = edge.window_bytes;
+        parameters.initial_max_stream_data_uni = edge.window_bytes;
         parameters.initial_max_data = window_bytes;
         parameters.initial_max_streams_bidi = streams_max;
         parameters.initial_max_streams_uni = unidirectional_max;
@@ -171,8 +171,8 @@ pub const Session = struct {
     /// Without a word to the client.
     fn destroy(self: *Session) void {
         const endpoint = self.endpoint;
-        exchange.leaveAll(self);
-        streams.undue(&self.parent);
+        requests.leaveAll(self);
+        self.parent.undue();
         endpoint.timers.remove(&self.alarm);
         self.unnameAll();
         self.endHalfOpen();
@@ -180,8 +180,8 @@ pub const Session = struct {
         ngtcp2.ngtcp2_conn_del(self.quic);
         gnutls.gnutls_deinit(self.tls);
         if (self.identity) |identity| identity.release();
-        _ = endpoint.worker.engine.connection_count.fetchSub(1, .monotonic);
-        types.bump(&endpoint.worker.stats.connections_open, @as(u64, 0) -% 1);
+        _ = endpoint.worker.turn.shared.connection_count.fetchSub(1, .monotonic);
+        types.bump(&endpoint.worker.turn.stats.connections_open, @as(u64, 0) -% 1);
         memory.destroy(self);
     }
 
@@ -242,7 +242,7 @@ pub const Session = struct {
         if (self.is_draining) return;
         self.is_draining = true;
         if (self.http) |http| _ = nghttp3.nghttp3_conn_shutdown(http);
-        streams.due(&self.parent);
+        self.parent.makeDue();
     }
 
     // ------------------------------------------------------------ packets
@@ -253,7 +253,7 @@ pub const Session = struct {
         const code = ngtcp2.ngtcp2_conn_read_pkt_versioned(self.quic, &path, 1, &info, bytes.ptr, bytes.len, self.endpoint.now());
         if (code == ngtcp2.err_retry) self.endpoint.beginAgain(route, bytes);
         if (code != 0) return self.fail(code);
-        streams.due(&self.parent);
+        self.parent.makeDue();
     }
 
     pub fn expire(self: *Session) void {
@@ -268,7 +268,7 @@ pub const Session = struct {
         var run = run_of.Run{ .endpoint = endpoint };
         var code = run.fill(self);
         if (code == 0 and self.has_stops_due) {
-            exchange.stopRequests(self);
+            requests.stopRequests(self);
             code = run.fill(self);
         }
         run.flush();
@@ -301,20 +301,20 @@ const callbacks = ngtcp2.Callbacks{
     .encrypt = &ngtcp2.ngtcp2_crypto_encrypt_cb,
     .decrypt = &ngtcp2.ngtcp2_crypto_decrypt_cb,
     .hp_mask = &ngtcp2.ngtcp2_crypto_hp_mask_cb,
-    .recv_stream_data = exchange.takeStreamData,
-    .acked_stream_data_offset = exchange.acknowledge,
-    .stream_close = exchange.endStream,
+    .recv_stream_data = requests.takeStreamData,
+    .acked_stream_data_offset = requests.acknowledge,
+    .stream_close = requests.endStream,
     .rand = giveRandom,
     .get_new_connection_id = giveId,
     .remove_connection_id = dropId,
     .update_key = &ngtcp2.ngtcp2_crypto_update_key_cb,
-    .stream_reset = exchange.noticeReset,
-    .extend_max_remote_streams_bidi = exchange.allowRequests,
-    .extend_max_stream_data = exchange.unblock,
+    .stream_reset = requests.noticeReset,
+    .extend_max_remote_streams_bidi = requests.allowRequests,
+    .extend_max_stream_data = requests.unblock,
     .delete_crypto_aead_ctx = &ngtcp2.ngtcp2_crypto_delete_crypto_aead_ctx_cb,
     .delete_crypto_cipher_ctx = &ngtcp2.ngtcp2_crypto_delete_crypto_cipher_ctx_cb,
     .get_path_challenge_data = &ngtcp2.ngtcp2_crypto_get_path_challenge_data_cb,
-    .stream_stop_sending = exchange.noticeStop,
+    .stream_stop_sending = requests.noticeStop,
     .version_negotiation = &ngtcp2.ngtcp2_crypto_version_negotiation_cb,
     .recv_tx_key = handshake.noticeKey,
 };

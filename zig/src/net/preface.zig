@@ -9,7 +9,7 @@
 const std = @import("std");
 const scan = @import("../http/scan.zig");
 const sys = @import("../sys.zig");
-const Address = @import("../answers/client.zig").Address;
+const Address = @import("peer.zig").Address;
 
 /// Longest first version, its line end included (section 2.1).
 const text_bytes_max = 107;

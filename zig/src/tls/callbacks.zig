@@ -31,7 +31,7 @@ fn channelOf(ssl: *const library.SSL) *Channel {
 
 fn chooseCertificate(ssl: *library.SSL, alert: *c_int, _: ?*anyopaque) callconv(.c) c_int {
     const channel = channelOf(ssl);
-    const credentials = channel.worker.credentials;
+    const credentials = channel.desk.credentials;
     var buffer: [name_bytes_max]u8 = undefined;
     const name = readName(extensionOf(ssl, library.extension_server_name), &buffer);
     var protocols = Protocols{ .rest = listOf(extensionOf(ssl, library.extension_alpn)) };
@@ -53,7 +53,7 @@ fn chooseCertificate(ssl: *library.SSL, alert: *c_int, _: ?*anyopaque) callconv(
 /// OpenSSL asks when it has chosen a certificate, and the client wants to know what the authority says of it.
 fn confirmStatus(ssl: *library.SSL, _: ?*anyopaque) callconv(.c) c_int {
     const shown = library.SSL_get_certificate(ssl);
-    for (channelOf(ssl).worker.credentials.certificates.items) |*one| {
+    for (channelOf(ssl).desk.credentials.certificates.items) |*one| {
         if (one.staple.len > 0 and library.SSL_CTX_get0_certificate(one.context) == shown) library.staple(ssl, one.staple);
     }
     return library.tlsext_ok;
@@ -122,7 +122,7 @@ fn chooseProtocol(ssl: *library.SSL, out: *[*]const u8, out_length: *u8, list: [
 
 /// 1: done; 2: done, and the client is to get a new ticket; 0: an unknown key, so a full handshake; -1: an error.
 fn keepTicket(ssl: *library.SSL, name: *[16]u8, iv: *[16]u8, cipher: *library.EVP_CIPHER_CTX, mac: *library.EVP_MAC_CTX, is_new: c_int) callconv(.c) c_int {
-    const keys = channelOf(ssl).worker.credentials.ticket_keys;
+    const keys = channelOf(ssl).desk.credentials.ticket_keys;
     if (keys.len == 0) return 0;
     if (is_new != 0) {
         name.* = keys[0].name;

@@ -12,28 +12,40 @@ const sys = @import("../sys.zig");
 const types = @import("../bridge/types.zig");
 const callbacks = @import("callbacks.zig");
 const library = @import("library.zig");
-const Session = @import("../http2/session.zig").Session;
-const Worker = @import("../edge/worker.zig").Worker;
-const Connection = @import("../edge/connection.zig").Connection;
+const credentials_of = @import("credentials.zig");
+const Descriptor = @import("../net/descriptor.zig").Descriptor;
 const Received = sys.Received;
-const Pending = @import("../edge/connection.zig").Pending;
+const Pending = @import("../net/buffers.zig").Pending;
 
 /// Plain bytes of a full record (RFC 8446 section 5.1).
-pub const record_bytes = 16384;
+const record_bytes = 16384;
 /// Encrypted at once, and so sent at once: a body of 64 KiB and its head. It is also what a client that does not read
 /// can make us hold.
 const burst_bytes = 5 * record_bytes;
 /// Room for the records of a burst, the last one not full, and for what a handshake says.
-pub const cipher_bytes = burst_bytes + 16384;
+const cipher_bytes = burst_bytes + 16384;
 /// Ciphertext that may wait for a client that asks for answers of the handshake protocol and reads none.
 const pending_bytes_max = 4 * cipher_bytes;
 /// At most this much plaintext comes out of one receive: OpenSSL's buffer holds one record and its header.
 pub const receive_bytes = record_bytes + 2048;
 
+/// What the channels of one thread have in common.
+pub const Desk = struct {
+    stats: *types.Stats,
+    /// In force for this turn.
+    credentials: *const credentials_of.Table = undefined,
+    /// Their generation; see bridge/published.zig.
+    credentials_seen: std.atomic.Value(u64) = .init(0),
+    /// Of the channel that is being served: its ciphertext, and the record that is being filled.
+    cipher_length: usize = 0,
+    cipher: [cipher_bytes]u8 = undefined,
+    record: [record_bytes]u8 = undefined,
+};
+
 pub const Channel = struct {
     ssl: *library.SSL,
-    worker: *Worker,
-    connection: *Connection,
+    desk: *Desk,
+    descriptor: *Descriptor,
     /// Received before TLS was recognised.
     early: []const u8 = "",
     /// Ciphertext that the kernel has not taken.
@@ -46,21 +58,23 @@ pub const Channel = struct {
     /// The client asks for the answer to an ACME challenge, not for HTTP.
     is_challenge: bool = false,
 
-    /// The connection's first bytes are a handshake. False: no certificate, or no memory; the caller closes.
-    pub fn begin(worker: *Worker, connection: *Connection, first: []const u8) bool {
-        const certificate = worker.credentials.find("") orelse return false;
-        const raw = sys.malloc(@sizeOf(Channel)) orelse return false;
+    /// Null: no certificate, or no memory.
+    pub fn create(desk: *Desk, descriptor: *Descriptor) ?*Channel {
+        const certificate = desk.credentials.find("") orelse return null;
+        const raw = sys.malloc(@sizeOf(Channel)) orelse return null;
         const self: *Channel = @ptrCast(@alignCast(raw));
         const ssl = library.SSL_new(certificate.context) orelse {
             sys.free(raw);
-            return false;
+            return null;
         };
-        self.* = .{ .ssl = ssl, .worker = worker, .connection = connection, .early = first };
-        connection.tls = self;
-        connection.peer_scheme = .https;
-        // A slow handshake is a slow head.
-        connection.head_started = true;
-        connection.deadline_ms = worker.now_ms + worker.engine.options.header_timeout_ms;
+        self.* = .{ .ssl = ssl, .desk = desk, .descriptor = descriptor };
+        return self;
+    }
+
+    /// The connection's first bytes are a handshake. False: it has failed, and the caller closes.
+    pub fn begin(self: *Channel, first: []const u8) bool {
+        const ssl = self.ssl;
+        self.early = first;
         const bio = library.BIO_new(method orelse return false) orelse return false;
         library.BIO_set_data(bio, self);
         library.BIO_set_init(bio, 1);
@@ -95,7 +109,7 @@ pub const Channel = struct {
     /// Whether the handshake has failed where the client had to show a certificate. With it comes its first request
     /// already (RFC 8446 section 2), and a reset on that would take away the alert that says what is wrong.
     pub fn hasRefused(self: *const Channel) bool {
-        return self.is_failed and !self.is_established and self.worker.credentials.clients.wish != .none;
+        return self.is_failed and !self.is_established and self.desk.credentials.clients.wish != .none;
     }
 
     /// Says goodbye where there is somebody to hear it.
@@ -103,7 +117,6 @@ pub const Channel = struct {
         if (!self.is_failed and self.is_established and !self.isHeldBack()) self.end();
         self.pending.deinit();
         library.SSL_free(self.ssl);
-        self.connection.tls = null;
         sys.free(self);
     }
 
@@ -137,7 +150,7 @@ pub const Channel = struct {
             if (self.isWaitingForMore(result)) break .nothing;
             break if (self.is_failed) .failed else .end;
         } else .nothing;
-        if (!self.is_established and library.SSL_is_init_finished(self.ssl) == 1) self.establish();
+        if (!self.is_established and library.SSL_is_init_finished(self.ssl) == 1) self.is_established = true;
         // Alerts, tickets and the rest of a handshake.
         if (!self.push()) return .failed;
         if (self.is_challenge and count > 0) return .failed;
@@ -145,15 +158,12 @@ pub const Channel = struct {
         return if (count > 0) .{ .bytes = count } else state;
     }
 
-    fn establish(self: *Channel) void {
-        self.is_established = true;
-        self.connection.head_started = false;
-        self.connection.deadline_ms = self.worker.now_ms + self.worker.engine.options.idle_timeout_ms;
+    /// By ALPN, once it is established.
+    pub fn speaksHttp2(self: *const Channel) bool {
         var name: ?[*]const u8 = null;
         var length: c_uint = 0;
         library.SSL_get0_alpn_selected(self.ssl, &name, &length);
-        if (length != callbacks.protocol_http2.len) return;
-        if (!Session.begin(self.worker, self.connection)) self.connection.is_broken = true;
+        return length == callbacks.protocol_http2.len;
     }
 
     /// Bytes for OpenSSL; null: none for now.
@@ -165,7 +175,7 @@ pub const Channel = struct {
             return @intCast(count);
         }
         if (!self.may_receive) return null;
-        const count = switch (sys.take(self.connection.fd, to)) {
+        const count = switch (self.descriptor.take(to, &self.desk.stats.bytes_received)) {
             .bytes => |count| count,
             .nothing => 0,
             .end => {
@@ -176,10 +186,7 @@ pub const Channel = struct {
         };
         // A short read has emptied the socket: no call to be told EAGAIN.
         if (count < to.len) self.may_receive = false;
-        if (count == 0) return null;
-        types.bump(&self.worker.stats.bytes_received, count);
-        self.connection.received += count;
-        return @intCast(count);
+        return if (count == 0) null else @intCast(count);
     }
 
     // ------------------------------------------------------------ to the client
@@ -198,7 +205,7 @@ pub const Channel = struct {
 
     /// Records are filled across vectors: a head and its body share one.
     fn encrypt(self: *Channel, vectors: []const sys.Vector) ?usize {
-        const record = &self.worker.record;
+        const record = &self.desk.record;
         var staged: usize = 0;
         var count: usize = 0;
         for (vectors) |vector| {
@@ -231,23 +238,23 @@ pub const Channel = struct {
     }
 
     fn put(self: *Channel, bytes: []const u8) bool {
-        const worker = self.worker;
+        const desk = self.desk;
         if (self.pending.slice().len > pending_bytes_max) return false;
-        if (worker.cipher.len - worker.cipher_length < bytes.len) {
-            const is_kept = self.pending.append(worker.cipher[0..worker.cipher_length]) and self.pending.append(bytes);
-            worker.cipher_length = 0;
+        if (desk.cipher.len - desk.cipher_length < bytes.len) {
+            const is_kept = self.pending.append(desk.cipher[0..desk.cipher_length]) and self.pending.append(bytes);
+            desk.cipher_length = 0;
             return is_kept;
         }
-        @memcpy(worker.cipher[worker.cipher_length..][0..bytes.len], bytes);
-        worker.cipher_length += bytes.len;
+        @memcpy(desk.cipher[desk.cipher_length..][0..bytes.len], bytes);
+        desk.cipher_length += bytes.len;
         return true;
     }
 
     /// Sends ciphertext, and keeps what the kernel does not take. False: the connection is dead.
     pub fn push(self: *Channel) bool {
-        const worker = self.worker;
-        const fresh = worker.cipher[0..worker.cipher_length];
-        worker.cipher_length = 0;
+        const desk = self.desk;
+        const fresh = desk.cipher[0..desk.cipher_length];
+        desk.cipher_length = 0;
         var vectors: [2]sys.Vector = undefined;
         var vector_count: usize = 0;
         for ([_][]const u8{ self.pending.slice(), fresh }) |part| if (part.len > 0) {
@@ -255,15 +262,12 @@ pub const Channel = struct {
             vector_count += 1;
         };
         if (vector_count == 0) return true;
-        const sent = sys.give(self.connection.fd, vectors[0..vector_count]) orelse {
+        const sent = self.descriptor.give(vectors[0..vector_count], &desk.stats.bytes_sent) orelse {
             self.is_failed = true;
             return false;
         };
-        self.connection.handed_to_kernel += sent;
-        types.bump(&worker.stats.bytes_sent, sent);
         const waited = @min(self.pending.slice().len, sent);
-        self.pending.at += waited;
-        if (self.pending.slice().len == 0) self.pending.deinit();
+        self.pending.skip(waited);
         return self.pending.append(fresh[sent - waited ..]);
     }
 };

@@ -1,0 +1,75 @@
+//! The records of one kind that a thread has: sockets, streams or exchanges.
+//!
+//! Owns: their memory, in chunks that never move, so that Python's thread may look at an exchange and a late event of
+//! epoll at a socket. Never: what is in them.
+
+const std = @import("std");
+const sys = @import("../sys.zig");
+
+const Atomic = std.atomic.Value;
+
+/// `Record` has a field `next` for the free list, and `clear`; one with a field `index` is told its place.
+pub fn Table(comptime Record: type) type {
+    return struct {
+        const Self = @This();
+        const chunk_length = 256;
+        const Chunk = [chunk_length]Record;
+
+        chunks: []Atomic(?*Chunk) = &.{},
+        used: u32 = 0,
+        free: ?*Record = null,
+        capacity: u32 = 0,
+
+        pub fn init(self: *Self, capacity: u32) error{NoMemory}!void {
+            const chunk_count = capacity / chunk_length + 1;
+            const raw = sys.malloc(chunk_count * @sizeOf(Atomic(?*Chunk))) orelse return error.NoMemory;
+            const chunks: [*]Atomic(?*Chunk) = @ptrCast(@alignCast(raw));
+            self.* = .{ .chunks = chunks[0..chunk_count], .capacity = capacity };
+            for (self.chunks) |*chunk| chunk.* = .init(null);
+        }
+
+        pub fn deinit(self: *Self) void {
+            for (self.chunks) |*chunk| sys.free(chunk.load(.monotonic));
+            if (self.chunks.len > 0) sys.free(self.chunks.ptr);
+            self.* = .{};
+        }
+
+        /// Any thread, any index.
+        pub fn find(self: *const Self, index: usize) ?*Record {
+            if (index / chunk_length >= self.chunks.len) return null;
+            const chunk = self.chunks[index / chunk_length].load(.acquire) orelse return null;
+            return &chunk[index % chunk_length];
+        }
+
+        /// Below `used`; it may be free.
+        pub fn at(self: *const Self, index: usize) *Record {
+            return self.find(index).?;
+        }
+
+        pub fn take(self: *Self) ?*Record {
+            if (self.free) |record| {
+                self.free = record.next;
+                record.next = null;
+                return record;
+            }
+            if (self.used == self.capacity) return null;
+            const slot = &self.chunks[self.used / chunk_length];
+            if (slot.load(.monotonic) == null) {
+                const raw = sys.malloc(@sizeOf(Chunk)) orelse return null;
+                const chunk: *Chunk = @ptrCast(@alignCast(raw));
+                for (chunk) |*record| record.* = .{};
+                slot.store(chunk, .release);
+            }
+            const record = self.at(self.used);
+            if (@hasField(Record, "index")) record.index = self.used;
+            self.used += 1;
+            return record;
+        }
+
+        pub fn give(self: *Self, record: *Record) void {
+            record.clear();
+            record.next = self.free;
+            self.free = record;
+        }
+    };
+}

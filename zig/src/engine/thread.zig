@@ -1,0 +1,200 @@
+//! One thread of the engine: its event loop.
+//!
+//! Owns: the turn, who is called for which event, the begin and the end of a thread. Never: the Python C API, locks,
+//! blocking calls other than epoll_wait.
+//!
+//! A turn: epoll_wait, two clock reads, enter the slab's epoch, serve what is ready, leave. Objects named
+//! inside a turn need a pin only when their bytes outlive it.
+
+const std = @import("std");
+const sys = @import("../sys.zig");
+const queue_of = @import("../bridge/queue.zig");
+const commands = @import("../edge/commands.zig");
+const ending = @import("../edge/ending.zig");
+const input = @import("../edge/input.zig");
+const output = @import("../edge/output.zig");
+const session_of = @import("../edge/session.zig");
+const tunnel = @import("../edge/tunnel.zig");
+const deadlines = @import("deadlines.zig");
+const doors = @import("doors.zig");
+const greeting = @import("greeting.zig");
+const Acceptor = @import("accept.zig").Acceptor;
+const Endpoint = @import("../http3/endpoint.zig").Endpoint;
+const Engine = @import("core.zig").Engine;
+const Holding = @import("holding.zig").Holding;
+const Session = @import("../http2/session.zig").Session;
+const Socket = @import("../edge/socket.zig").Socket;
+const Worker = @import("../edge/worker.zig").Worker;
+
+const tag_commands = 1;
+const tag_datagrams = 2;
+const tag_alarm = 3;
+const event_count_max = 256;
+const scan_interval_ms_max = 500;
+const scan_interval_ms_min = 10;
+
+pub const Thread = struct {
+    engine: *Engine,
+    /// Its name among the readers of the slab.
+    reader: u32,
+    handle: ?std.Thread = null,
+    commands: queue_of.Queue,
+    /// Commands were queued without a wake-up; belongs to the thread that queues them.
+    owes_wake: bool = false,
+    sites_seen: std.atomic.Value(u64) align(128) = .init(0),
+    /// HTTP/3, from the first certificate on; written by Python's thread.
+    quic: std.atomic.Value(?*Endpoint) = .init(null),
+    next_scan_ms: u64 = 0,
+    scan_interval_ms: u64,
+    acceptor: Acceptor = .{},
+    holding: Holding = .{},
+    worker: Worker,
+
+    pub fn run(self: *Thread) void {
+        sys.blockSignals();
+        const worker = &self.worker;
+        const turn = &worker.turn;
+        var ready: [event_count_max]sys.EpollEvent = undefined;
+        while (!self.engine.is_stopping.load(.acquire)) {
+            const count = sys.epoll_wait(worker.epoll, &ready, event_count_max, self.timeoutMs());
+            turn.readClocks();
+            self.takeTables();
+            turn.slab.enter(self.reader);
+            for (ready[0..@intCast(@max(count, 0))]) |event| self.serve(event.events, event.data.u64);
+            // Last: a socket that was closed above may still be named by an event of this turn, which
+            // must not hit the client that takes the record next.
+            if (self.acceptor.is_due) self.acceptor.takeClients(worker);
+            worker.followers.wake(worker, commands.proceed);
+            self.acceptor.goOn(worker);
+            if (turn.now_ms >= self.next_scan_ms) {
+                self.next_scan_ms = turn.now_ms + self.scan_interval_ms;
+                deadlines.scan(worker);
+            }
+            self.holding.look(worker, self.engine.threads);
+            if (!turn.is_draining and self.engine.is_draining.load(.acquire)) self.beginDrain();
+            session_of.flushAll(worker);
+            turn.slab.leave(self.reader);
+        }
+        turn.slab.enter(self.reader);
+        self.closeAll();
+        turn.slab.leave(self.reader);
+    }
+
+    fn takeTables(self: *Thread) void {
+        const turn = &self.worker.turn;
+        const tls = &self.worker.tls;
+        turn.sites = self.engine.sites.take(&self.sites_seen);
+        tls.credentials = self.engine.credentials.take(&tls.credentials_seen);
+        turn.requires_certificate = tls.credentials.clients.wish == .required;
+        if (self.quic.load(.acquire)) |endpoint| if (!endpoint.is_watched) {
+            endpoint.watch(tag_datagrams, tag_alarm);
+            turn.alt_svc = endpoint.altSvc();
+        };
+    }
+
+    fn timeoutMs(self: *Thread) c_int {
+        if (self.acceptor.resumes_ms != 0) return scan_interval_ms_min;
+        if (self.worker.turn.stats.connections_open == 0) return -1;
+        return @intCast(self.scan_interval_ms);
+    }
+
+    fn serve(self: *Thread, ready: u32, tag: u64) void {
+        switch (tag) {
+            doors.tag => self.acceptor.is_due = true,
+            tag_commands => self.takeCommands(),
+            tag_datagrams => self.quic.raw.?.receive(),
+            tag_alarm => self.quic.raw.?.expire(),
+            else => if (tag & tunnel.origin_mark != 0) {
+                tunnel.serve(&self.worker, @ptrFromInt(tag & ~tunnel.origin_mark), ready, .origin);
+            } else serveSocket(&self.worker, @ptrFromInt(tag), ready),
+        }
+    }
+
+    fn takeCommands(self: *Thread) void {
+        self.commands.unsignal();
+        // Again: a table that was published between the turn's begin and this line found the queue
+        // still signalled, so nothing else would wake an idle thread for it.
+        self.takeTables();
+        while (self.commands.pop()) |node| commands.execute(&self.worker, @fieldParentPtr("node", node));
+    }
+
+    // ------------------------------------------------------------ the end
+
+    fn beginDrain(self: *Thread) void {
+        const worker = &self.worker;
+        worker.turn.is_draining = true;
+        self.acceptor.drain(worker);
+        if (self.quic.load(.acquire)) |endpoint| endpoint.drain();
+        for (0..worker.exchanges.used) |index| {
+            const exchange = worker.exchanges.at(index);
+            if (exchange.tunnel != null) tunnel.end(worker, exchange);
+        }
+        for (0..worker.sockets.used) |index| {
+            const socket = worker.sockets.at(index);
+            if (socket.phase == .http2) Session.of(socket).drain();
+            const exchange = socket.exchange orelse continue;
+            if (exchange.state != .head or socket.link.is_blocked or socket.link.input.length() > 0) continue;
+            if (!sys.hasBytes(socket.descriptor.fd)) ending.closeSocket(worker, socket);
+        }
+    }
+
+    /// Also after the thread has ended: commands may have come in since.
+    pub fn closeAll(self: *Thread) void {
+        const worker = &self.worker;
+        if (self.quic.load(.acquire)) |endpoint| endpoint.closeAll();
+        for (0..worker.sockets.used) |index| {
+            const socket = worker.sockets.at(index);
+            if (socket.isOpen()) ending.closeSocket(worker, socket);
+        }
+        while (self.commands.pop()) |node| commands.discard(worker, @fieldParentPtr("node", node));
+        self.acceptor.doors.close();
+    }
+
+    // ------------------------------------------------------------ construction
+
+    /// It listens at `address`, which gets the port that the kernel chose.
+    pub fn init(self: *Thread, engine: *Engine, number: u32, address: *sys.Address, reader: u32) !void {
+        const options = &engine.shared.options;
+        const shortest = @min(options.header_timeout_ms, options.idle_timeout_ms, options.body_timeout_ms, options.send_timeout_ms);
+        self.* = .{
+            .engine = engine,
+            .reader = reader,
+            .commands = undefined,
+            .worker = undefined,
+            .scan_interval_ms = std.math.clamp(shortest / 4, scan_interval_ms_min, scan_interval_ms_max),
+        };
+        try self.commands.init();
+        errdefer self.commands.deinit();
+        try self.worker.init(engine.slab, &engine.shared, number);
+        errdefer self.worker.deinit();
+        if (!sys.watch(self.worker.epoll, self.commands.event_fd, sys.EPOLLIN, tag_commands)) return error.System;
+        try self.acceptor.doors.open(self.worker.epoll, address);
+    }
+
+    /// After the thread has ended, or when it never ran.
+    pub fn deinit(self: *Thread) void {
+        self.closeAll();
+        if (self.quic.load(.acquire)) |endpoint| endpoint.destroy();
+        self.worker.deinit();
+        self.commands.deinit();
+    }
+};
+
+fn serveSocket(worker: *Worker, socket: *Socket, ready: u32) void {
+    switch (socket.phase) {
+        .free => return, // closed by an earlier event of this turn
+        .http2 => return Session.of(socket).serve(ready),
+        .lingering => return ending.discard(worker, socket),
+        .preface, .fresh, .handshake, .http1 => {},
+    }
+    const exchange = socket.exchange.?;
+    if (exchange.tunnel != null) return tunnel.serve(worker, exchange, ready, .client);
+    socket.sent_in_turn = 0;
+    const is_readable = ready & sys.EPOLLIN != 0;
+    if (ready & (sys.EPOLLERR | sys.EPOLLHUP) != 0 and !is_readable) return ending.closeSocket(worker, socket);
+    if (ready & sys.EPOLLOUT != 0) output.proceed(worker, socket);
+    // That was its last answer.
+    if (socket.exchange == null) return;
+    if (is_readable) return if (socket.phase == .http1) input.receive(worker, socket) else greeting.receive(worker, socket);
+    if (ready & sys.EPOLLRDHUP != 0) input.noticeEnd(worker, socket);
+}
