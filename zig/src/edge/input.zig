@@ -23,8 +23,8 @@ pub fn receive(worker: *Worker, socket: *Socket) void {
     take(worker, socket, read(worker, socket));
 }
 
-/// Adds to the socket's input; 0 bytes: none are wanted now. The caller sees to `keepRest`.
-pub fn read(worker: *Worker, socket: *Socket) sys.Received {
+/// Adds to the socket's input; 0 bytes: none are wanted now. They lie in the thread's inbox until they are kept.
+pub inline fn read(worker: *Worker, socket: *Socket) sys.Received {
     const room = makeRoom(worker, socket) orelse return .failed;
     const limit = body.receiveLimit(socket.exchange.?, room.len);
     if (limit == 0) return .{ .bytes = 0 };
@@ -34,10 +34,10 @@ pub fn read(worker: *Worker, socket: *Socket) sys.Received {
 }
 
 /// Goes on with what `read` has given.
-pub fn take(worker: *Worker, socket: *Socket, received: sys.Received) void {
+pub inline fn take(worker: *Worker, socket: *Socket, received: sys.Received) void {
     const count = switch (received) {
         .bytes => |count| count,
-        .nothing => return if (!worker.buffers.keepRest(&socket.link.input)) ending.closeSocket(worker, socket),
+        .nothing => return keepRest(worker, socket),
         .end => return reachEnd(worker, socket),
         .failed => return ending.closeSocket(worker, socket),
     };
@@ -45,10 +45,14 @@ pub fn take(worker: *Worker, socket: *Socket, received: sys.Received) void {
     const exchange = socket.exchange.?;
     if (exchange.state == .head) {
         // Still the same unfinished line; only the buffer grew.
-        if (!isWorthParsing(socket, count)) return take(worker, socket, .nothing);
+        if (!isWorthParsing(socket, count)) return keepRest(worker, socket);
         _ = pipeline.takeRequests(worker, socket);
     } else if (exchange.isBodyOpen()) body.deliver(worker, exchange);
     if (socket.isOpen()) output.proceed(worker, socket);
+}
+
+fn keepRest(worker: *Worker, socket: *Socket) void {
+    if (!worker.buffers.keepRest(&socket.link.input)) ending.closeSocket(worker, socket);
 }
 
 fn isWorthParsing(socket: *const Socket, count: usize) bool {
@@ -58,7 +62,7 @@ fn isWorthParsing(socket: *const Socket, count: usize) bool {
 }
 
 /// Where the next received bytes go: the thread's inbox for a connection that holds nothing.
-fn makeRoom(worker: *Worker, socket: *Socket) ?[]u8 {
+inline fn makeRoom(worker: *Worker, socket: *Socket) ?[]u8 {
     const in = &socket.link.input;
     if (in.length() == 0) {
         if (in.is_owned) worker.buffers.give(in.buffer);

@@ -80,13 +80,13 @@ pub const Socket = struct {
     }
 
     /// At most `wanted` bytes; but TLS gives whole records, as many as there is room for.
-    pub fn receive(self: *Socket, room: []u8, wanted: usize, stats: *types.Stats) sys.Received {
+    pub inline fn receive(self: *Socket, room: []u8, wanted: usize, stats: *types.Stats) sys.Received {
         if (self.tls) |channel| return channel.receive(room);
         return self.descriptor.take(room[0..wanted], &stats.bytes_received);
     }
 
     /// How many bytes were taken; null: the client is gone.
-    pub fn send(self: *Socket, vectors: []const sys.Vector, stats: *types.Stats) ?usize {
+    pub inline fn send(self: *Socket, vectors: []const sys.Vector, stats: *types.Stats) ?usize {
         if (self.tls) |channel| return channel.send(vectors);
         return self.descriptor.give(vectors, &stats.bytes_sent);
     }

@@ -10,7 +10,7 @@ pub const Descriptor = struct {
     handed_to_kernel: u64 = 0,
 
     /// `total`: a counter of the thread, which others read.
-    pub fn take(self: *Descriptor, to: []u8, total: *u64) sys.Received {
+    pub inline fn take(self: *Descriptor, to: []u8, total: *u64) sys.Received {
         const received = sys.take(self.fd, to);
         if (received == .bytes) {
             self.received += received.bytes;
@@ -20,7 +20,7 @@ pub const Descriptor = struct {
     }
 
     /// How many bytes the kernel took; null: the other end is gone.
-    pub fn give(self: *Descriptor, vectors: []const sys.Vector, total: *u64) ?usize {
+    pub inline fn give(self: *Descriptor, vectors: []const sys.Vector, total: *u64) ?usize {
         const count = sys.give(self.fd, vectors) orelse return null;
         self.handed_to_kernel += count;
         @atomicStore(u64, total, total.* +% count, .monotonic);
