@@ -110,6 +110,20 @@ def test_what_is_not_as_it_was_released_replaces_nothing(
     assert (target / "neurocache").read_text() == "the version before"
 
 
+@pytest.mark.needs("curl")
+def test_the_line_of_the_notes_installs_their_version(
+    tmp_path: Path, releases: tuple[Path, str], make: ModuleType
+) -> None:
+    latest, address = releases
+    (tmp_path / "served" / "download").mkdir()
+    folder = latest.rename(tmp_path / "served" / "download" / "v0.1.0")
+    script = (ROOT / "packaging/release/install.sh").read_text()
+    (folder / "install.sh").write_text(script.replace("@RELEASES@", address))
+    line = make.tell_installing(address, "0.1.0").splitlines()[1]
+    subprocess.run(["sh", "-c", f"{line} --to {tmp_path}"], check=True, timeout=60)
+    assert (tmp_path / "neurocache").read_text() == PROGRAM
+
+
 def test_notes_are_what_the_changelog_says_of_the_version(make: ModuleType) -> None:
     changelog = "# Changelog\n\n## 0.2.0, 2027-01-31\n\nNew.\n\n## 0.1.0\n\n### First\nOld.\n"
     assert make.read_notes(changelog, "0.2.0") == "New.\n"
@@ -156,3 +170,24 @@ def test_an_image_is_its_layers_and_how_it_starts(tmp_path: Path) -> None:
     with tarfile.open(tmp_path / "image" / manifest["Layers"][1]) as layer:
         assert layer.getmember("usr/bin/neurocache").linkname == "../lib/neurocache/neurocache"
         assert layer.getmember("var/lib/neurocache").uid == 65532
+
+
+def test_the_version_before_is_the_highest_that_was_tagged_earlier(tmp_path: Path) -> None:
+    def run(*words: str | Path) -> str:
+        return subprocess.check_output(words, cwd=tmp_path, text=True, timeout=60).strip()
+
+    def release(tag: str) -> None:
+        recipe = f"mkdir -p .venv/bin; echo {tag} >.venv/bin/neurocache"
+        (tmp_path / "Makefile").write_text(f"native:\n\t{recipe}\n")
+        run("git", "add", "Makefile")
+        run(*git, "commit", "--message", tag)
+        run(*git, "tag", "--annotate", "--message", tag, tag)
+
+    git = ("git", "-c", "user.name=a", "-c", "user.email=a@example.org")
+    script = ROOT / "packaging/release/version_before.sh"
+    run("git", "init", "--quiet")
+    release("v0.9.0")
+    assert run(script) == "", "the first has none, not even itself"
+    for tag in ("v0.10.0", "v0.11.0-rc1", "v0.11.0"):
+        release(tag)
+    assert Path(run(script)).read_text() == "v0.10.0\n"

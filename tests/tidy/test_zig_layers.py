@@ -28,7 +28,7 @@ LAYERS = (
     ({"answers"}, {"tls"}),
     ({"bridge"},),
     ({"net"},),
-    ({"http"}, {"slab", "arena", "eviction"}),
+    ({"http"}, {"slab", "arena", "eviction", "disk"}),
     ({GROUND},),
 )
 """From the top. Rooms of one set may import each other; sets of one layer may not."""

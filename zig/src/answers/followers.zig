@@ -1,4 +1,4 @@
-//! Exchanges that wait for a fill: who is woken when one moves.
+//! Exchanges that wait for a fill, or for a page of the disk: who is woken when one moves.
 //!
 //! Owns: the parked exchanges of one thread, hashed by the handle they follow, and the handshake that
 //! loses no wake-up. Never: bytes, sockets, pins (the body's source holds one).
@@ -6,6 +6,7 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const Queue = @import("../bridge/queue.zig").Queue;
+const Slab = @import("../slab/slab.zig").Slab;
 const Exchange = @import("exchange.zig").Exchange;
 
 const bucket_count = 64;
@@ -30,17 +31,16 @@ pub const Followers = struct {
     }
 
     /// Parks the exchange until its fill moves. False: it has moved already, nothing was parked.
-    pub fn park(self: *Followers, exchange: *Exchange) bool {
+    pub fn park(self: *Followers, slab: *Slab, exchange: *Exchange) bool {
         std.debug.assert(!exchange.is_following);
-        const bucket = &self.buckets[bucketOf(exchange.source.handle)];
+        const bucket = &self.buckets[bucketOf(exchange.source.followed())];
         exchange.is_following = true;
         exchange.previous = null;
         exchange.next = bucket.*;
         if (bucket.*) |first| first.previous = exchange;
         bucket.* = exchange;
         _ = self.count.fetchAdd(1, .seq_cst);
-        const object = exchange.source.object.?;
-        const is_moved = object.state() != .filling or object.followable() > exchange.source.position;
+        const is_moved = exchange.source.hasMoved(slab);
         if (is_moved) self.remove(exchange);
         return !is_moved;
     }
@@ -52,7 +52,7 @@ pub const Followers = struct {
         if (exchange.next) |next| next.previous = exchange.previous;
         if (exchange.previous) |previous| {
             previous.next = exchange.next;
-        } else self.buckets[bucketOf(exchange.source.handle)] = exchange.next;
+        } else self.buckets[bucketOf(exchange.source.followed())] = exchange.next;
         exchange.next = null;
         exchange.previous = null;
         _ = self.count.fetchSub(1, .seq_cst);

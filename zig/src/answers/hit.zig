@@ -8,6 +8,7 @@
 const std = @import("std");
 const types = @import("../bridge/types.zig");
 const object_of = @import("../slab/object.zig");
+const bodies = @import("../slab/bodies.zig");
 const request_of = @import("../http/request.zig");
 const client_of = @import("client.zig");
 const conditional = @import("../http/conditional.zig");
@@ -260,7 +261,9 @@ fn writeHitHead(
 
 fn sendHitBody(turn: *Turn, exchange: *Exchange, object: *Object, access: *types.Access, first: u64, end: u64) void {
     // A stream's bytes are asked for when it is their turn.
-    if (end - first <= copied_body_bytes_max and (exchange.link.carrier == .socket or end == first)) {
+    const is_short = end - first <= copied_body_bytes_max and (exchange.link.carrier == .socket or end == first);
+    if (is_short and bodies.findAbsent(turn.slab, object, first, end) == null) {
+        bodies.noteUse(turn.slab, object, first, end, false);
         var at = first;
         while (at < end) {
             const chunk = turn.slab.chunkAt(object, at);

@@ -126,7 +126,7 @@ pub fn proceed(worker: *Worker, socket: *Socket) void {
             .starved => {
                 link.is_blocked = false;
                 if (!announceRoom(worker, exchange)) return ending.closeSocket(worker, socket);
-                if (exchange.source.isFollowing() and !worker.followers.park(exchange)) continue;
+                if (exchange.source.isFollowing() and !worker.followers.park(worker.turn.slab, exchange)) continue;
                 break;
             },
             .done => {

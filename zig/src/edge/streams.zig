@@ -74,7 +74,7 @@ pub fn pull(stream: *Stream, out: []u8) session_of.Pulled {
         const state = if (exchange.source.kind == .none) .finished else exchange.source.gather(worker.turn.slab, &vectors, out.len - count);
         if (vectors.count == 0) {
             if (state != .starved) break state;
-            if (exchange.source.isFollowing() and !worker.followers.park(exchange)) continue;
+            if (exchange.source.isFollowing() and !worker.followers.park(worker.turn.slab, exchange)) continue;
             break state;
         }
         count += take(worker, stream, &vectors, out[count..]);

@@ -20,6 +20,7 @@ const sites_of = @import("../bridge/sites.zig");
 const credentials_of = @import("../tls/credentials.zig");
 const channel_of = @import("../tls/channel.zig");
 const http2_callbacks = @import("../http2/callbacks.zig");
+const Listener = @import("../disk/loaders.zig").Listener;
 const Published = @import("../bridge/published.zig").Published;
 const Command = @import("../bridge/command.zig").Command;
 const CommandKind = @import("../bridge/command.zig").Kind;
@@ -40,6 +41,7 @@ pub const Engine = struct {
     threads: []*Thread = &.{},
     sites: Published(sites_of.Table),
     credentials: Published(credentials_of.Table),
+    loads: Listener = .{ .tell = notifyLoad },
     is_stopping: Atomic(bool) align(64) = .init(false),
     is_draining: Atomic(bool) = .init(false),
     /// Whoever gives commands says when the threads are to be woken.
@@ -131,6 +133,7 @@ pub const Engine = struct {
     pub fn start(self: *Engine) error{ WrongState, System }!void {
         if (self.life != .created) return error.WrongState;
         self.life = .running;
+        self.slab.arena.residency.loaders.addListener(&self.loads);
         for (self.threads) |thread| {
             thread.handle = std.Thread.spawn(
                 .{ .stack_size = thread_stack_bytes },
@@ -158,6 +161,7 @@ pub const Engine = struct {
         }
         if (self.life == .stopped) return;
         self.life = .stopped;
+        self.slab.arena.residency.loaders.removeListener(&self.loads);
         // From here on the slab may be closed: nothing of it is touched any more.
         for (self.threads) |thread| {
             thread.closeAll();
@@ -370,6 +374,11 @@ pub const Engine = struct {
 
     pub fn notifyFill(self: *Engine, handle: u64) void {
         for (self.threads) |thread| thread.worker.followers.notify(handle, &thread.commands);
+    }
+
+    fn notifyLoad(listener: *Listener, page: u32) void {
+        const self: *Engine = @alignCast(@fieldParentPtr("loads", listener));
+        self.notifyFill(page);
     }
 
     // ------------------------------------------------------------ accounts

@@ -8,6 +8,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
+const threads = @import("../threads.zig");
 const queue_of = @import("../bridge/queue.zig");
 const commands = @import("../edge/commands.zig");
 const ending = @import("../edge/ending.zig");
@@ -51,7 +52,7 @@ pub const Thread = struct {
     worker: Worker,
 
     pub fn run(self: *Thread) void {
-        sys.blockSignals();
+        threads.begin("nc-edge");
         const worker = &self.worker;
         const turn = &worker.turn;
         var ready: [event_count_max]sys.EpollEvent = undefined;
