@@ -43,9 +43,10 @@ pub const http1 = struct {
     pub const request = @import("http/request.zig");
 };
 
-/// The engine's queues, for the race tests in zig/test.
+/// The engine's queues and sites, for the tests in zig/test.
 pub const engine = struct {
     pub const queue = @import("bridge/queue.zig");
+    pub const Site = @import("bridge/sites.zig").Site;
 };
 
 comptime {
@@ -57,7 +58,7 @@ comptime {
         _ = @import("slab/purge_abi.zig");
         _ = @import("slab/changes_abi.zig");
         _ = @import("eviction/simulator_abi.zig");
-        _ = @import("bridge/abi.zig");
+        _ = @import("engine/abi.zig");
         _ = @import("http3/ngtcp2.zig");
     }
 }

@@ -7,8 +7,8 @@
 //! as those of a fill are.
 
 const std = @import("std");
-const sys = @import("../edge/sys.zig");
-const types = @import("../edge/types.zig");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
 const slab_of = @import("../slab/slab.zig");
 const bodies = @import("../slab/bodies.zig");
 const quarantine = @import("../arena/quarantine.zig");
