@@ -141,13 +141,14 @@ def test_pins_on_every_page_of_heads_do_not_keep_other_sizes_out(path: str) -> N
     slab.close()
 
 
-def test_bodies_that_come_in_odd_pieces_leave_nothing_behind_in_the_kernel(path: str) -> None:
-    slab, rng = open_scarce(path, mib=256), random.Random(3)
-    while count(slab, "disk_written_bytes") < 300 * MIB:
-        fill = begin(slab, rng.randbytes(8), None)
-        for _ in range(rng.choice((1, 1, 2, 6, 20))):
-            fill.write(bytes(rng.randrange(1, 250_000)))
-        fill.publish().release()
+def test_bodies_that_leave_memory_in_parts_leave_nothing_behind_in_the_kernel(path: str) -> None:
+    slab, rng = open_scarce(path, mib=256), random.Random(1)
+    for number in range(1500):
+        body = bytes(int(10 ** rng.uniform(3, 6.2)))
+        put(slab, b"%d" % number, body, is_length_known=False).release()
+        if found := slab.acquire(b"%d" % rng.randint(max(0, number - 600), number)):
+            found.load(rng.randrange(found.filled), 65_536)
+            found.release()
     assert kernel.cached_bytes(path) < MEMORY_BYTES * 1.5
     slab.close()
 
