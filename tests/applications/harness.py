@@ -239,7 +239,7 @@ def open_site(name: str) -> Iterator[Site]:
         folder = home / "application"
         (folder / "www").mkdir(parents=True)
         port, admin = reserve_ports(2)
-        words = ("--admin", f"127.0.0.1:{admin}", "--memory", "128MiB")
+        words = ("--admin", f"127.0.0.1:{admin}", "--cache-size", "128MiB")
         origin = f"http://127.0.0.1:{port}"
         _run(folder, *SOURCES, "config", "init", "--for", name, "--origin", origin, *words)
         node = stack.enter_context(served(home, "--config", f"{folder}/neurocache.toml", *words))
