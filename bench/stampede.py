@@ -72,6 +72,7 @@ async def run_crowd(clients: int, body_bytes: int, control: bytes, pause_s: floa
         words = ["serve", "--origin", f"http://127.0.0.1:{port}", "--edge", "127.0.0.1:0"]
         words += ["--admin", "127.0.0.1:0", "--no-cluster", "--data", str(folder / "data")]
         words += ["--edge-requests-in-flight-max", "16384", "--log-format", "json"]
+        words += ["--cache-size", "256MiB"]
         with log.open("wb") as stream:
             node = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-m", "neuro.cli.main", *words),

@@ -18,7 +18,7 @@ trap '"${podman[@]}" rm --force --time 0 --volumes "$name" >/dev/null' EXIT
 program=("${podman[@]}" exec "$name" neurocache)
 
 say "run, with nothing to write to but its volume"
-"${podman[@]}" run --detach --name "$name" --read-only --network none "${options[@]}" neurocache:latest serve --origin http://127.0.0.1:9000
+"${podman[@]}" run --detach --name "$name" --read-only --network none "${options[@]}" neurocache:latest serve --cache-size 64MiB --origin http://127.0.0.1:9000
 for _ in {1..600}; do
     "${program[@]}" ctl health >/dev/null 2>&1 && break
     sleep 0.2

@@ -26,7 +26,7 @@ say "first start, which unpacks"
 time expect neurocache "${program[@]}" --version
 
 say "a node and its store"
-"${program[@]}" serve --id 1 --origin http://127.0.0.1:9000 2>"$folder/log" &
+"${program[@]}" serve --id 1 --cache-size 64MiB --origin http://127.0.0.1:9000 2>"$folder/log" &
 node=$!
 for _ in {1..600}; do
     "${program[@]}" ctl health >/dev/null 2>&1 && break

@@ -46,7 +46,8 @@ Each option can also stand in the environment (`NEUROCACHE_` and the flag in cap
 EXAMPLES: Final = """\
 examples:
   neurocache serve --origin http://127.0.0.1:9000
-  neurocache serve --id 2 --origin https://example.org --memory 2GiB --data /var/lib/neurocache
+  neurocache serve --id 2 --origin https://example.org --data /var/lib/neurocache
+  neurocache serve --origin https://example.org --cache-size 100GiB --memory 4GiB
   neurocache serve --config neurocache.toml --check-config
 """
 OWN_OPTIONS: Final = (

@@ -1,7 +1,7 @@
 """What one option is: the record that flags, environment, file, checks and reference page share.
 
 Owns the record, and the field function that puts it into a dataclass. Knows no particular option,
-but for the names of the twenty that people need.
+but for the names of the few that people need.
 """
 
 from __future__ import annotations

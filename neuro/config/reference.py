@@ -23,7 +23,7 @@ _INTRODUCTION = """\
 Made by `python -m neuro.config.reference`; do not edit by hand.
 
 {common}
-`neurocache serve --help` shows these twenty, `neurocache serve --help-all` every option. All have
+`neurocache serve --help` shows these, `neurocache serve --help-all` every option. All have
 defaults.
 
 # Three ways to set an option
@@ -53,10 +53,11 @@ what counts and why, `neurocache config validate FILE` finds faults.
 _EXAMPLES = """\
 # Examples
 
-A cache of 2 GiB before one server, with a log for machines:
+A cache of 50 GiB on the disk, 2 GiB of it in memory too, before one server, with a log for machines:
 
 ```toml
 [node]
+cache_size = "50GiB"
 memory = "2GiB"
 
 [origin]

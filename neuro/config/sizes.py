@@ -1,6 +1,7 @@
 """How large the cache is, and how much of it is in memory: what was asked for, and what fits.
 
-Owns that arithmetic, and what the machine and its control groups allow. Never opens the cache.
+Owns that arithmetic, what the machine and its control groups allow, and the words for it that the
+start and `doctor` share. Never opens the cache.
 """
 
 from __future__ import annotations
@@ -10,7 +11,9 @@ import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
+
+from neuro.units import format_size_bytes, format_size_rounded
 
 _MIB: Final = 1 << 20
 
@@ -28,7 +31,18 @@ DEFAULT_BYTES_MIN: Final = 64 * _MIB
 DEFAULT_BYTES_MAX: Final = 2048 * _MIB
 """Nobody has asked for it: a larger part of the disk is a decision."""
 
+FREE_BYTES_MIN: Final = 256 * _MIB
+"""On the disk, beside the cache: four times that at which the store takes no more writes."""
+
 _LIMIT_FILES: Final = ("memory.max", "memory.high", "memory.limit_in_bytes")
+
+
+class Trouble(NamedTuple):
+    """A warning about memory or disk: a stable word, what is so, and what mends it."""
+
+    word: str
+    text: str
+    fix: str
 
 
 def choose_size_bytes(data_dir: Path, memory_bytes: int | None) -> int:
@@ -53,6 +67,58 @@ def choose_memory_bytes(size_bytes: int, memory_bytes: int | None, machine_bytes
     """How much of a cache is kept in memory: what was asked for, or all, as far as it fits."""
     spare = machine_bytes - max(OTHER_BYTES, machine_bytes // 4)
     return min(size_bytes, memory_bytes or size_bytes, max(MEMORY_BYTES_MIN, spare // _MIB * _MIB))
+
+
+def describe_sizes(size_bytes: int, memory_bytes: int) -> str:
+    """What is disk and what is memory, for people."""
+    part = "all" if memory_bytes >= size_bytes else f"up to {format_size_rounded(memory_bytes)}"
+    return f"{format_size_rounded(size_bytes)} on the disk, {part} of it in memory too"
+
+
+def judge_sizes(
+    data_dir: Path, size_bytes: int, asked_bytes: int | None, memory_bytes: int
+) -> Iterator[Trouble]:
+    """What is wrong with a cache that has got `memory_bytes`, where `--memory` has asked."""
+    size, memory = format_size_bytes(size_bytes), format_size_bytes(memory_bytes)
+    if size_bytes - memory_bytes < _MIB:  # the slab counts in whole pages
+        return
+    if lies_in_memory(data_dir):
+        yield Trouble(
+            "disk_is_memory",
+            "the data directory lies in memory (tmpfs), which is no disk: the cache takes all its "
+            f"{format_size_rounded(size_bytes)} there, not {format_size_rounded(memory_bytes)}",
+            f"put `--data` on a disk, or take `--cache-size {memory}`",
+        )
+    elif asked_bytes is not None and asked_bytes - memory_bytes >= _MIB:
+        yield Trouble(
+            "memory_lowered",
+            f"`--memory` asks for {format_size_rounded(asked_bytes)}, but the machine or the "
+            f"control group can spare {format_size_rounded(memory_bytes)}: the rest is read from "
+            "the disk",
+            f"say `--cache-size {size}` and leave `--memory` out, or give the node more memory",
+        )
+
+
+def judge_room(free_bytes: int) -> Iterator[Trouble]:
+    """Whether what the cache leaves of its disk is enough."""
+    if free_bytes < FREE_BYTES_MIN:
+        yield Trouble(
+            "disk_full",
+            f"beside the cache the disk has {format_size_rounded(free_bytes)} left for the store "
+            "and the logs",
+            "make room on it, or take less with `--cache-size`, which empties the cache",
+        )
+
+
+def lies_in_memory(path: Path) -> bool:
+    """Whether a folder is, or would be, on a file system without a disk (proc_pid_mountinfo(5))."""
+    path = path.absolute()
+    with contextlib.suppress(OSError):
+        device = next(one for one in (path, *path.parents) if one.exists()).stat().st_dev
+        for line in Path("/proc/self/mountinfo").read_bytes().splitlines():
+            if line.split()[2] == b"%d:%d" % (os.major(device), os.minor(device)):
+                return line.partition(b" - ")[2].startswith((b"tmpfs ", b"ramfs ", b"devtmpfs "))
+    return False
 
 
 def find_machine_bytes(root: Path = Path("/")) -> int:

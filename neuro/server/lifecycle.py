@@ -153,7 +153,7 @@ async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: L
             "client": node.control.client_address if node.control else None,
             "sites": [site.title for site in config.sites],
             "threads": config.edge.threads,
-            "cache_size_bytes": config.node.cache_size_bytes,
+            "cache": node.room.sizes if node.room else None,
             "pid": os.getpid(),
         },
     )
@@ -209,6 +209,8 @@ def make_banner(config: Config, node: Node) -> str:
     if config.https.certificates == AUTO:
         authority = find_authority(config.node.data_dir)
         lines.append(f"  https   on the same port, for who trusts {authority}")
+    if node.room is not None:
+        lines.append(f"  cache   {node.room.sizes}")
     if config.cluster.enabled and config.cluster.control_plane:
         lines.append(f"  etcd    {','.join(map(str, config.cluster.control_plane))}")
     elif node.control is not None:

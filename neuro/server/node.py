@@ -29,6 +29,7 @@ from neuro.server.models.keeper import following_models
 from neuro.server.node_token import open_tokens
 from neuro.server.policy import NodePolicy
 from neuro.server.reload import Reloader, warn_of_settings
+from neuro.server.reports.room import RoomWatch
 from neuro.server.reports.search import search_objects
 from neuro.server.reports.status import NodeStatus
 from neuro.server.reports.watch import NodeWatch
@@ -99,6 +100,7 @@ class Node:
         self._store: ObjectStore | None = None
         self.access_log: AccessSwitch | None = None
         self.status: NodeStatus | None = None
+        self.room: RoomWatch | None = None
         self.control: Control | None = None
         self.shared: SharedCache | None = None
         self.policy: NodePolicy | None = None
@@ -134,13 +136,7 @@ class Node:
         self._name = directory.read_name()
         tokens = open_tokens(config)
 
-        store = self._open_store()
-        self._store = store
-        stack.callback(close_store, store)
-        report = RestoreReport(store)
-        report.start()
-        stack.callback(report.stop)
-
+        store = await self._start_store(stack)
         purge_log = self._open_purge_log()
         stack.callback(purge_log.close)
         edge = self._bind_edge(make_edge_settings(config, self._name, tokens), store, purge_log)
@@ -192,6 +188,18 @@ class Node:
             self.shared.start()
             stack.push_async_callback(self.shared.stop)
         status.is_edge_listening = True
+
+    async def _start_store(self, stack: contextlib.AsyncExitStack) -> ObjectStore:
+        """The cache, and those who tell how it is."""
+        self._store = store = self._open_store()
+        stack.callback(close_store, store)
+        report = RestoreReport(store)
+        report.start()
+        stack.callback(report.stop)
+        self.room = RoomWatch(self._config.node, store)
+        await self.room.start()
+        stack.push_async_callback(self.room.stop)
+        return store
 
     def _open_content_door(self, stack: contextlib.AsyncExitStack) -> ContentDoor | None:
         """The listener for other nodes; None where nothing is shared."""
@@ -313,7 +321,7 @@ class Node:
         except (OSError, MemoryError, SlabError) as error:
             size = format_size_bytes(node.cache_size_bytes)
             raise StartError(
-                f"the slab of {size} cannot be opened in `{node.data_dir}`: {error}",
+                f"the cache of {size} cannot be opened in `{node.data_dir}`: {error}",
                 hint="choose less with `--cache-size SIZE`, or another place with `--data DIR`",
             ) from error
 
@@ -377,6 +385,7 @@ class Node:
             find_shared=lambda: self.shared,
             prediction=edge.prediction,
             policy=self.policy,
+            room=self.room,
         )
 
     def _find_store_stats(self) -> Mapping[str, Any] | None:

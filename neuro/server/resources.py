@@ -28,6 +28,9 @@ if TYPE_CHECKING:
     from neuro.store import ObjectStore
 
 RESTORE_POLL_S = 0.05
+RESTORE_FIRST_US = 1_000_000
+RESTORE_AGAIN_US = 5_000_000
+"""A scan that takes longer than the first says how far it is, and again so often."""
 _LOCK_NAME = "lock"
 _NAME_NAME = "name"
 _log = logging.getLogger("neuro.server")
@@ -192,8 +195,8 @@ def name_arena(config: Config) -> bytes:
     return f"format 1\norigin {origin.url or ''}\nhost {origin.host or ''}\n".encode()
 
 
-# -- Says in one log line what became of the objects of the last run. The scan runs in threads of
-# the slab while the node serves; this looks now and then whether it has ended.
+# -- Says in the log what became of the objects of the last run. The scan runs in threads of the
+# slab while the node serves; this looks now and then how far it is.
 
 
 class RestoreReport:
@@ -201,6 +204,7 @@ class RestoreReport:
 
     def __init__(self, store: ObjectStore) -> None:
         self._store = store
+        self._due_us = RESTORE_FIRST_US
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
@@ -222,16 +226,22 @@ class RestoreReport:
 
     def _look(self) -> None:
         attachment = self._store.attachment()
+        found = {
+            "objects": attachment.objects,
+            "bytes": attachment.bytes,
+            "duration_ms": round(attachment.duration_us / 1_000, 1),
+        }
         if attachment.is_scanning:
+            if attachment.duration_us >= self._due_us:
+                self._due_us = attachment.duration_us + RESTORE_AGAIN_US
+                _log.info("the cache is coming back; found so far", extra=found)
             self._timer = asyncio.get_running_loop().call_later(RESTORE_POLL_S, self._look)
             return
         self._timer = None
         _log.info(
             "the cache is back",
             extra={
-                "objects": attachment.objects,
-                "bytes": attachment.bytes,
-                "duration_ms": round(attachment.duration_us / 1_000, 1),
+                **found,
                 "after": attachment.previous,
                 "torn": attachment.torn,
                 "superseded": attachment.superseded,

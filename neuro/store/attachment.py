@@ -20,7 +20,7 @@ IDENTITY_BYTES_MAX = 4096
 _REASONS = {
     "other_schema": "it was written by a version with another file format",
     "other_layout": "it was written by a version with other size classes or headers",
-    "other_size": "the memory size has changed",
+    "other_size": "the size of the cache has changed",
     "damaged": "its superblock is damaged",
     "gave_up": "five processes in a row ended while they read it",
     "clock_back": "the clock has gone back, and expired objects would be fresh again",

@@ -78,6 +78,11 @@ _SLAB_COUNTERS = (
     ("bytes_scrubbed", "scrubbed_bytes", "Bytes looked at by the background check"),
     ("checkpoints", "slab_checkpoints", "Times that the whole arena was written to its file"),
     ("sync_failures", "slab_sync_failures", "Background writes of the arena that the disk refused"),
+    ("disk_reads", "cache_disk_reads", "Reads of the cache from the disk, 1 MiB at most each"),
+    ("disk_read_bytes", "cache_disk_read_bytes", "Bytes of those reads"),
+    ("disk_written_bytes", "cache_disk_written_bytes", "Bytes of bodies written to the disk"),
+    ("disk_errors", "cache_disk_errors", "Reads and writes of the cache that the disk refused"),
+    ("reclaimed_bytes", "cache_reclaimed_bytes", "Memory that the kernel took from the cache"),
 )
 _UPSTREAM_COUNTERS = (
     ("requests", "origin_requests", "Requests sent to the origin"),
@@ -294,7 +299,12 @@ def slab_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     yield gauge(
         "slab_withheld_bytes", "Of damaged objects, not used again", stats["bytes_withheld"]
     )
-    yield gauge("slab_arena_bytes", "Size of the arena", stats["arena_bytes"])
+    yield gauge("slab_arena_bytes", "Size of the cache: its file", stats["arena_bytes"])
+    yield gauge("cache_memory_max_bytes", "Bound of the cache's memory", stats["memory_bytes_max"])
+    yield gauge("cache_memory_bytes", "Of the cache that is in memory", stats["memory_bytes"])
+    yield gauge("cache_head_bytes", "Of that memory: heads and small bodies", stats["head_bytes"])
+    read_s = stats["disk_read_us"] / 1_000_000
+    yield counter("cache_disk_read_seconds", "Time that reads from the disk took", read_s)
     yield gauge("slab_pages", "Pages of the arena", stats["pages_total"])
     yield gauge("slab_pages_free", "Pages that no size class owns", stats["pages_free"])
     yield gauge("slab_index_slots", "Slots of the index", stats["index_slots"])

@@ -56,7 +56,7 @@ def run_demo(arguments: list[str]) -> int:
     edge = port_of(arguments, "--edge", EDGE_PORT)
     admin = port_of(arguments, "--admin", ADMIN_PORT)
     program = str(Path(sys.executable).with_name("neurocache"))
-    arguments = [f"--data={DATA}", *arguments]
+    arguments = [f"--data={DATA}", "--memory=256MiB", *arguments]
     with (
         processes.running_origin(_free_or_any(ORIGIN_PORT)) as origin_port,
         processes.running_node([program], origin_port, ["--local-writes", *arguments]) as node,

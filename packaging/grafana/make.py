@@ -80,7 +80,9 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
         Panel("Client connections", "short", nodes(gauge("connections_open"))),
         Panel("CPU", "percentunit", nodes(_CPU)),
         Panel("Event loop late", "s", {"p99": quantile(0.99, "event_loop_lag_seconds")}),
-        Panel("Memory of the cache in use", "bytes", nodes(gauge("cache_bytes"))),
+        Panel("Stored in the cache", "bytes", nodes(gauge("cache_bytes"))),
+        Panel("Memory of the cache in use", "bytes", nodes(gauge("cache_memory_bytes"))),
+        Panel("Read from the disk", "Bps", nodes(rate("cache_disk_read_bytes_total"))),
     ),
     "Store": (
         Panel("Leader, as each node knows it", "none", nodes(gauge("store_leader"))),

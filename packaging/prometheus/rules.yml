@@ -59,6 +59,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} found damaged objects: look at its disk and memory"
           command: neurocache ctl stat 'objects_*'
+      - alert: NeuroCacheDiskRefuses
+        expr: increase(neurocache_cache_disk_errors_total[10m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} refuses reads or writes of the cache"
+          command: neurocache doctor
+      - alert: NeuroCacheSlowReads
+        expr: >
+          rate(neurocache_cache_disk_read_seconds_total[5m])
+          / (rate(neurocache_cache_disk_reads_total[5m]) > 1) > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} waits {{ $value | humanizeDuration }} for a read of its cache"
+          command: neurocache doctor
       - alert: NeuroCacheCertificateEnds
         # Some certificates live for a day: theirs is the last sixth.
         expr: neurocache_certificate_expires_in_seconds < 86400 and neurocache_certificate_ends_soon == 1

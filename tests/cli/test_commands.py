@@ -102,12 +102,12 @@ def test_every_option_has_its_flag_in_the_help(capsys: pytest.CaptureFixture[str
     assert all(f"{option.flag} " in text for option in OPTIONS)
 
 
-def test_the_short_help_has_the_twenty_that_people_need(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_short_help_has_the_few_that_people_need(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["serve", "--help"]) == exit_codes.OK
     text = capsys.readouterr().out
     shown = {option.path for option in OPTIONS if f"\n  {option.flag} " in text}
     assert shown == set(COMMON_PATHS)
-    assert len(COMMON_PATHS) == 20
+    assert len(COMMON_PATHS) == 21
 
 
 def test_the_help_names_each_variable_that_is_not_the_flag_in_capitals(

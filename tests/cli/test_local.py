@@ -172,7 +172,7 @@ def test_doctor_names_members_that_are_silent_or_run_an_older_build(
 
 def test_a_bug_report_names_nobody(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     words = ["--data", str(tmp_path / "data"), *free_ports(), "--origin", "http://shop.secret.test"]
-    words += ["--trusted-proxies", "203.0.113.7"]
+    words += ["--trusted-proxies", "203.0.113.7", "--cache-size", "96MiB"]
     Path("neurocache.toml").write_text(
         "[[site]]\nhosts = ['edge.secret.test']\norigins = ['http://secretbox:3000']\n"
         "[[site.request_headers]]\nset = { X-Api-Key = 'secret-of-the-origin' }\n"
@@ -189,7 +189,7 @@ def test_a_bug_report_names_nobody(capsys: pytest.CaptureFixture[str], tmp_path:
         *("system.txt", "doctor.json", "configuration.txt", "status.json", "metrics.txt")
     }
     everything = b"".join(texts.values()).decode()
-    assert "node.memory = 256MiB" in everything
+    assert "node.cache_size = 96MiB" in everything
     assert not re.search(rf"secret|203\.0|{re.escape(str(tmp_path))}", everything)
 
 
@@ -243,6 +243,8 @@ def test_the_file_of_init_is_valid_with_and_without_its_signs(tmp_path: Path) ->
         for value, default in zip(loaded.values, load_config({}, {}).values, strict=True)
         if value.value != default.value
     ]
+    assert loaded.config.node.memory_bytes == loaded.config.node.cache_size_bytes, "all of it"
+    differing.remove("node.memory")
     assert set(differing) <= {"origin.url", "log.access_file"}, "these have no default"
 
 

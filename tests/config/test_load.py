@@ -63,7 +63,7 @@ def test_nothing_set_gives_a_working_node_on_loopback(tmp_path: Path) -> None:
     assert config.admin.bind == Address("127.0.0.1", 9001)
     assert config.node.cache_size_bytes >= 8 << 20
     assert config.node.memory_bytes is None
-    assert config.cache.object_bytes_max == 64 << 20
+    assert config.cache.object_bytes_max == config.node.cache_size_bytes // 4
     assert config.origin.url is None
 
 

@@ -131,6 +131,7 @@ def test_slab_map_says_where_to_go_on() -> None:
 def status(**changes: Any) -> dict[str, Any]:
     return {
         "reasons": [],
+        "slab": {},
         "origins": [],
         "store": None,
         "shared": None,

@@ -48,7 +48,9 @@ def slab_stats(**changes: Any) -> dict[str, Any]:
         "arena_bytes pages_total pages_free objects_live objects_filling objects_retired "
         "body_bytes_live lookups lookup_hits fills fills_aborted evictions evicted_bytes deletes "
         "allocation_failures pages_moved expirations index_slots index_used objects_corrupt objects_verified "
-        "bytes_withheld bytes_scrubbed checkpoints objects_relocated relocated_bytes sync_failures objects_restored objects_torn"
+        "bytes_withheld bytes_scrubbed checkpoints objects_relocated relocated_bytes sync_failures objects_restored objects_torn "
+        "memory_bytes_max memory_bytes head_bytes disk_reads disk_read_bytes disk_read_us "
+        "disk_written_bytes disk_errors reclaimed_bytes"
     )
     row = {
         "slot_bytes": 1024,

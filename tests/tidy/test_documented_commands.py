@@ -47,7 +47,7 @@ origins = ["http://127.0.0.1:9000"]
 """
 SCRIPT = """
 ip link set lo up
-{python} -m neuro.cli.main serve --config neurocache.toml 2>log &
+{python} -m neuro.cli.main serve --config neurocache.toml --cache-size 64MiB 2>log &
 for attempt in $(seq 600); do
     {python} -m neuro.cli.main ctl health >/dev/null 2>&1 && break; sleep 0.2
 done

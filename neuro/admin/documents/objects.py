@@ -17,7 +17,7 @@ class FoundObject(TypedDict):
 
 
 class AgeGrid(TypedDict):
-    """Memory by size and age of objects; each last row and column is for the rest."""
+    """Bytes by size and age of objects; each last row and column is for the rest."""
 
     sizes: Annotated[list[int], "upper ends of the rows, bytes"]
     ages_s: Annotated[list[int], "upper ends of the columns"]

@@ -45,10 +45,31 @@ class SizeClass(TypedDict):
     evictions: int
 
 
-class Slab(TypedDict):
-    """The memory for objects."""
+class Restoring(TypedDict):
+    """What has been found so far of the objects of the last run."""
 
-    arena_bytes: int
+    objects: int
+    bytes: int
+
+
+class Trouble(TypedDict):
+    """A warning about memory or disk."""
+
+    word: Annotated[str, "as among the warnings of /readyz"]
+    text: str
+    fix: str
+
+
+class Slab(TypedDict):
+    """The room for objects: a file, of which all or a part is in memory."""
+
+    arena_bytes: Annotated[int, "the file's size"]
+    memory_bytes_max: Annotated[int, "of it that may be in memory"]
+    memory_bytes: Annotated[int, "that are"]
+    head_bytes: Annotated[int, "of those: heads and small bodies, which stay there"]
+    disk_read_mean_s: Annotated[float | None, "of the last minute's reads; null where few were"]
+    restoring: Annotated[Restoring | None, "null once the scan after a start has ended"]
+    warnings: list[Trouble]
     pages_total: Annotated[int, "of 1 MiB each"]
     pages_free: int
     policy: Annotated[dict[str, Any], "of eviction, and its settings in force"]

@@ -33,7 +33,7 @@ from neuro.cli.ctl import (
 from neuro.cli.ctl.finding import find_node
 from neuro.cli.ctl.habits import HABITS
 from neuro.cli.ctl.words import Verbs
-from neuro.cli.messages import print_error
+from neuro.cli.messages import print_error, print_warnings
 from neuro.cli.rows import print_rows
 from neuro.cli.words import Parser, arrange
 from neuro.errors import AdminError, AdminRefused, AdminTimeout, AdminUnreachable, NeuroCacheError
@@ -231,6 +231,7 @@ def _run_status(options: argparse.Namespace) -> int:
         if len(group := _list_group(document)) > 1:
             print()
             print_rows("table", tuple(group[0]), group)
+        _print_remarks(document["slab"])
     else:
         for name, value in _flatten("", document):
             print(name, value)
@@ -271,7 +272,9 @@ def _summarize(address: Address, document: dict[str, Any]) -> dict[str, str]:
     cache = document["cache"]
     ratio = cache["hit_ratio"]
     used = format_size_rounded(cache["bytes"])
-    quota = format_size_rounded(document["slab"]["arena_bytes"])
+    slab = document["slab"]
+    size = format_size_rounded(slab["arena_bytes"])
+    memory = (slab[key] for key in ("memory_bytes", "memory_bytes_max") if key in slab)
     return {
         "ENDPOINT": str(address),
         "ID": document["id"],
@@ -279,11 +282,20 @@ def _summarize(address: Address, document: dict[str, Any]) -> dict[str, str]:
         "READY": "yes" if document["ready"] else ",".join(document["reasons"]),
         "UPTIME": f"{document['uptime_s']:.0f}s",
         "OBJECTS": str(cache["objects"]),
-        "USED/QUOTA": f"{used} / {quota}",
+        "STORED/SIZE": f"{used} / {size}",
+        "IN-MEMORY": " / ".join(map(format_size_rounded, memory)) or "-",
         "HIT%": "-" if ratio is None else f"{100 * ratio:.1f}",
         "REQUESTS": str(document["edge"]["requests"]),
         "CONNECTIONS": str(document["edge"]["connections_open"]),
     }
+
+
+def _print_remarks(slab: dict[str, Any]) -> None:
+    """Below the table; older nodes have none."""
+    if found := slab.get("restoring"):
+        size = format_size_rounded(found["bytes"])
+        print(f"\nthe cache is coming back: {found['objects']} objects, {size} found so far")
+    print_warnings(f"{each['text']}\n  try: {each['fix']}" for each in slab.get("warnings", ()))
 
 
 def _list_group(document: dict[str, Any]) -> list[dict[str, Any]]:

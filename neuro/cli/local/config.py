@@ -9,7 +9,7 @@ import json
 import sys
 import textwrap
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cli import exit_codes
 from neuro.cli.local.words import JSON, OwnOption, Usage, load, load_running
@@ -19,6 +19,7 @@ from neuro.cli.words import refuse_words
 from neuro.config import OPTIONS, LoadedConfig, Option, load_config
 from neuro.config.kinds import BOOLEAN, INTEGER
 from neuro.config.option import COMMON_PATHS
+from neuro.config.sizes import choose_memory_bytes, find_machine_bytes
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -97,7 +98,12 @@ def _init(words: Sequence[str]) -> int:
 def render_file(chosen: Mapping[str, object], *, wants_all: bool) -> str:
     """A file with these values, by path; all else stands behind a `#`, as the default."""
     defaults = {value.option.path: value.value for value in load_config({}, {}).values}
-    values = {**defaults, **chosen}
+    values: dict[str, Any] = {**defaults, **chosen}
+    if "node.cache_size" not in chosen:
+        values["node.cache_size"] = values["node.memory"] or values["node.cache_size"]
+    if values["node.memory"] is None:
+        size = values["node.cache_size"]
+        values["node.memory"] = choose_memory_bytes(size, None, find_machine_bytes())
     lines, section = [_HEAD], ""
     for option in OPTIONS:
         if not wants_all and option.path not in (*COMMON_PATHS, *chosen):

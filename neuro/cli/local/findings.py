@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 
 from neuro.cli.admin_client import fetch
 from neuro.cli.local.words import ANSWER_MS
+from neuro.config import sizes
 from neuro.errors import AdminError, ConfigError, StartError
 from neuro.open_files import BESIDE_CLIENTS
 from neuro.units import format_size_rounded
@@ -36,8 +37,6 @@ SYNC_MS_MAX: Final = 50
 """A member's heartbeat waits for the disk: slower ones cost elections under load."""
 SILENT_S_MAX: Final = 10
 """As on the dashboard."""
-MEMORY_SHARE_MAX: Final = 0.75
-"""The rest is for the index, the process and the system's own cache."""
 _MS_PER_S: Final = 1_000
 _REMEDIES: Final = {
     "store_no_leader": "start the members that are missing, or see in the log why they do not "
@@ -67,7 +66,7 @@ def examine(config: Config) -> Iterator[Finding]:
     state = find_node(config)
     yield state
     looks: list[Callable[[Config], Iterator[Finding]]] = [
-        *(look_at_data, look_at_memory, look_at_files, look_at_disk, look_at_origins),
+        *(look_at_data, look_at_cache, look_at_files, look_at_disk, look_at_origins),
         *(look_at_certificates, look_at_https, look_at_members),
     ]
     if state.text.startswith("none"):
@@ -137,27 +136,45 @@ def look_at_data(config: Config) -> Iterator[Finding]:
         is_shared = data.stat().st_uid != os.geteuid() or data.stat().st_mode & stat.S_ISVTX
         own = f"give the node a folder of its own: `--data {data / 'neurocache'}`"
         yield Finding("warn", "data", text, own if is_shared else f"chmod 700 {data}")
-    arena = data / "arena"
-    held = arena.stat().st_blocks * 512 if arena.exists() else 0
-    free, wanted = shutil.disk_usage(existing).free, max(0, config.node.cache_size_bytes - held)
+    free, wanted = _measure_room(config)
     shown = f"{format_size_rounded(free)} free at {existing}"
     if free < wanted:
-        fix = "make room, or take less with `--memory`"
+        fix = "make room, or take less with `--cache-size`"
         text = f"{shown}, the cache takes another {format_size_rounded(wanted)}"
         yield Finding("fail", "data", text, fix)
     else:
         yield Finding("ok", "data", shown)
 
 
-def look_at_memory(config: Config) -> Iterator[Finding]:
-    """Whether the cache fits into memory: what does not is read from the disk at each hit."""
-    total = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    wanted = config.node.cache_size_bytes
-    text = f"{format_size_rounded(wanted)} of {format_size_rounded(total)}"
-    if wanted > total * MEMORY_SHARE_MAX:
-        yield Finding("warn", "memory", text, f"--memory {int(total * MEMORY_SHARE_MAX) >> 20}MiB")
-    else:
-        yield Finding("ok", "memory", text)
+def _measure_room(config: Config) -> tuple[int, int]:
+    """What is free on the disk, and how much of that the cache is yet to take."""
+    arena = config.node.data_dir.absolute() / sizes.ARENA_FILE_NAME
+    held = arena.stat().st_blocks * 512 if arena.exists() else 0
+    free = shutil.disk_usage(next(path for path in arena.parents if path.exists())).free
+    return free, max(0, config.node.cache_size_bytes - held)
+
+
+def look_at_cache(config: Config) -> Iterator[Finding]:
+    """What is memory and what is disk, and whether they do. A node that runs is asked: it has read
+    from the disk, and its control group may be another than ours."""
+    try:
+        _, body = fetch(config.admin.bind, "/api/v1/status", timeout_ms=ANSWER_MS)
+        slab = json.loads(body)["slab"]
+        text = sizes.describe_sizes(slab["arena_bytes"], slab["memory_bytes_max"])
+        if slab["disk_read_mean_s"] is not None:
+            text += f"; a read takes {slab['disk_read_mean_s'] * _MS_PER_S:.1f} ms"
+        troubles = [sizes.Trouble(one["word"], one["text"], one["fix"]) for one in slab["warnings"]]
+    except (AdminError, ValueError, KeyError, TypeError):
+        size, asked = config.node.cache_size_bytes, config.node.memory_bytes
+        memory = sizes.choose_memory_bytes(size, asked, sizes.find_machine_bytes())
+        text = sizes.describe_sizes(size, memory)
+        troubles = [*sizes.judge_sizes(config.node.data_dir, size, asked, memory)]
+        free, wanted = _measure_room(config)
+        if free >= wanted:  # else `look_at_data` has said it
+            troubles += sizes.judge_room(free - wanted)
+    yield Finding("ok", "cache", text)
+    for trouble in troubles:
+        yield Finding("warn", trouble.word.partition("_")[0], trouble.text, trouble.fix)
 
 
 def look_at_files(config: Config) -> Iterator[Finding]:

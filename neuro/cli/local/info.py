@@ -15,6 +15,7 @@ import neuro
 from neuro.cli import exit_codes
 from neuro.cli.local.words import JSON, Usage, load_running
 from neuro.cli.messages import print_detail, print_error
+from neuro.config.sizes import choose_memory_bytes, describe_sizes, find_machine_bytes
 from neuro.config_files import default_files
 from neuro.errors import ConfigError
 
@@ -32,7 +33,7 @@ USAGE: Final = Usage(
 
 
 class Place(NamedTuple):
-    """One row. `is_there` is None for addresses."""
+    """One row. `is_there` is None for what is no path."""
 
     name: str
     value: str
@@ -76,6 +77,9 @@ def find_places(loaded: LoadedConfig) -> Iterator[Place]:
         looked = ", ".join(map(str, default_files(os.environ, Path.cwd())))
         yield Place("configuration", f"none; looked for {looked}", None)
     yield path("data", data)
+    size = config.node.cache_size_bytes
+    memory = choose_memory_bytes(size, config.node.memory_bytes, find_machine_bytes())
+    yield Place("cache", describe_sizes(size, memory), None)
     for name, file in (
         ("cached objects", "arena"),
         ("store", "raft"),

@@ -83,7 +83,7 @@ class TracesConfig:
     sample: int = option(
         INTEGER,
         "One request of so many is traced, of those that no `traceparent` decides for; 0: none of "
-        "them. What is answered from memory has no trace",
+        "them. What is answered from the cache has no trace",
         reason="enough to see where time goes; whoever calls can ask for more",
         default=100,
         minimum=0,

@@ -73,7 +73,7 @@ class NodeConfig:
     memory_bytes: int | None = option(
         SIZE,
         "How much of the cache is kept in memory; the rest is read from the disk. Never more than "
-        "the machine or the node's control group can spare",
+        "the machine or the node's control group can spare. Alone, it is the cache's size too",
         reason="the node and the system need the rest",
         default_text="all of the cache, up to three quarters of the machine's memory",
         key="memory",

@@ -26,7 +26,7 @@ _DAYS_MIN: Final = 2.0
 """Below, hours say it better: some certificates live for a day."""
 
 _REASONS: Final = {
-    "slab_closed": ("the cache's memory is not open yet", "neurocache ctl health"),
+    "slab_closed": ("the cache is not open yet", "neurocache ctl health"),
     "edge_not_listening": ("clients cannot connect yet", "neurocache ctl health"),
     "store_starting": (
         "the store has not caught up since the start; it gets what it missed from the leader",
@@ -112,6 +112,8 @@ def _judge_node(status: Mapping[str, Any]) -> Iterator[Row]:
             ": its log has the details, which are worth a bug report"
         )
         yield "warning", text, "neurocache ctl status -o json"
+    for trouble in status["slab"].get("warnings", ()):
+        yield "warning", f"{trouble['text']}; {trouble['fix']}", "neurocache doctor"
     shared = status["shared"]
     if shared is not None and (fault := shared["control_plane"].get("fault")):
         yield "error", f"the control plane: {fault}", "neurocache ctl status"

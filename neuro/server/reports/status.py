@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from neuro.server.models.keeper import ModelKeeper
     from neuro.server.policy import NodePolicy
     from neuro.server.reload import Reloader
+    from neuro.server.reports.room import RoomWatch
     from neuro.server.reports.store_status import StoreStatus
     from neuro.server.reports.watch import NodeWatch
     from neuro.telemetry.access_tap import AccessTap
@@ -50,7 +51,10 @@ _EDGE_KEYS = (
     "bytes_received",
     "bytes_sent",
 )
-_SLAB_KEYS = ("arena_bytes", "pages_total", "pages_free")
+_SLAB_KEYS = (
+    *("arena_bytes", "memory_bytes_max", "memory_bytes", "head_bytes"),
+    *("pages_total", "pages_free"),
+)
 _SIZE_CLASS_KEYS = (
     "slot_bytes",
     "page_count",
@@ -85,7 +89,9 @@ class NodeStatus:
         prediction: Prediction | None = None,
         policy: NodePolicy | None = None,
         costs: Costs | None = None,
+        room: RoomWatch | None = None,
     ) -> None:
+        self._room = room
         self._policy = policy
         self._costs = costs
         self.group = GroupHand(find_control)
@@ -137,7 +143,8 @@ class NodeStatus:
     def find_warnings(self) -> Sequence[str]:
         """What is missing although traffic may come; words as those of `find_unready_reasons`."""
         shared = self._find_shared()
-        return [] if shared is None else shared.find_warnings()
+        own = [] if self._room is None else [trouble.word for trouble in self._room.troubles]
+        return own if shared is None else [*shared.find_warnings(), *own]
 
     async def purge(self, document: Any, *, by: str) -> dict[str, Any]:
         """Purges what the document names.
@@ -339,6 +346,7 @@ class NodeStatus:
             "cache": describe_cache(engine, slab),
             "slab": {
                 **{key: slab[key] for key in _SLAB_KEYS},
+                **({} if self._room is None else self._room.describe()),
                 "policy": slab.get("policy", {}),
                 "size_classes": [
                     {key: row[key] for key in _SIZE_CLASS_KEYS}

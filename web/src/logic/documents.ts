@@ -65,7 +65,7 @@ export interface AdviserLayer {
   biases: number[];
 }
 
-/** Memory by size and age of objects; each last row and column is for the rest. */
+/** Bytes by size and age of objects; each last row and column is for the rest. */
 export interface AgeGrid {
   /** upper ends of the rows, bytes */
   sizes: number[];
@@ -790,6 +790,12 @@ export interface RequestCounts {
   too_many: number;
 }
 
+/** What has been found so far of the objects of the last run. */
+export interface Restoring {
+  objects: number;
+  bytes: number;
+}
+
 /** A field by which variants differ. */
 export interface Selecting {
   name: string;
@@ -873,9 +879,21 @@ export interface SizeClass {
   evictions: number;
 }
 
-/** The memory for objects. */
+/** The room for objects: a file, of which all or a part is in memory. */
 export interface Slab {
+  /** the file's size */
   arena_bytes: number;
+  /** of it that may be in memory */
+  memory_bytes_max: number;
+  /** that are */
+  memory_bytes: number;
+  /** of those: heads and small bodies, which stay there */
+  head_bytes: number;
+  /** of the last minute's reads; null where few were */
+  disk_read_mean_s: number | null;
+  /** null once the scan after a start has ended */
+  restoring: Restoring | null;
+  warnings: Trouble[];
   /** of 1 MiB each */
   pages_total: number;
   pages_free: number;
@@ -1054,6 +1072,14 @@ export interface Top {
   costly: Costly[];
   /** the last misses, the newest first */
   missed: Missed[];
+}
+
+/** A warning about memory or disk. */
+export interface Trouble {
+  /** as among the warnings of /readyz */
+  word: string;
+  text: string;
+  fix: string;
 }
 
 /** What a request would get, and by which rule. */

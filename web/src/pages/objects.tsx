@@ -1,9 +1,9 @@
-// What the cache holds: a search, and the memory as a map.
+// What the cache holds: a search, and its pages as a map.
 
 import { useEffect, useState } from "react";
 import { ask } from "../logic/api.ts";
 import type { Found } from "../logic/documents.ts";
-import { age, bytes, count, percent } from "../logic/format.ts";
+import { age, bytes, count, latency, NONE, percent } from "../logic/format.ts";
 import { setQuery } from "../logic/route.ts";
 import { quote } from "../logic/words.ts";
 import { Ages } from "../parts/ages.tsx";
@@ -32,6 +32,7 @@ export function Objects({ live, query }: PageProps) {
   const [isAll, setAll] = useState(false);
   const shown = found?.rows.slice(0, isAll ? undefined : ROWS) ?? [];
   const { cache, slab } = live.status;
+  const isLarger = slab.arena_bytes > slab.memory_bytes_max;
   return (
     <>
       <div className="heading">
@@ -39,8 +40,26 @@ export function Objects({ live, query }: PageProps) {
         <Command text={`neurocache ctl objects ${text && quote(text)}`.trim()} />
       </div>
       <dl className="tiles">
-        <Tile name="Objects" value={count(cache.objects)} note={`${count(cache.evictions)} made room for others`} />
-        <Tile name="Bodies" value={bytes(cache.bytes)} note={`of ${bytes(slab.arena_bytes)} of memory`} />
+        <Tile
+          name="Objects" value={count(cache.objects)}
+          note={slab.restoring ? "so far: the cache is coming back" : `${count(cache.evictions)} made room for others`}
+        />
+        <Tile
+          name="Bodies" value={bytes(cache.bytes)}
+          note={`of ${bytes(slab.arena_bytes)} ${isLarger ? "on the disk" : "in memory and on the disk"}`}
+        />
+        {isLarger && (
+          <Tile
+            name="In memory" value={bytes(slab.memory_bytes)}
+            note={`of ${bytes(slab.memory_bytes_max)}; ${bytes(slab.head_bytes)} for heads and small bodies`}
+          />
+        )}
+        {isLarger && (
+          <Tile
+            name="A read from the disk" value={slab.disk_read_mean_s === null ? NONE : latency(slab.disk_read_mean_s)}
+            note={slab.disk_read_mean_s === null ? "hardly any in the last minute" : "mean of the last minute"}
+          />
+        )}
         <Tile
           name="Pages in use" value={percent(1 - slab.pages_free / slab.pages_total)}
           note={`${count(slab.pages_total - slab.pages_free)} of ${count(slab.pages_total)}`}

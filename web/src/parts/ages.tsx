@@ -1,4 +1,4 @@
-// Objects by size and age, as a map: the stronger the colour, the more memory they take.
+// Objects by size and age, as a map: the stronger the colour, the more room they take.
 
 import type { CSSProperties } from "react";
 import type { Found } from "../logic/documents.ts";
@@ -14,10 +14,10 @@ export function Ages({ found }: { found: Found }) {
   if (shown.length === 0) return null;
   return (
     <section className="card">
-      <div className="scroll heat" tabIndex={0} role="region" aria-label="Memory by size and age of objects">
+      <div className="scroll heat" tabIndex={0} role="region" aria-label="Bytes by size and age of objects">
         <table>
           <caption>
-            Memory by size and age of objects
+            Bytes by size and age of objects
             <div className="muted">Size of an object (down), time since it was fetched or confirmed (across)</div>
           </caption>
           <thead>

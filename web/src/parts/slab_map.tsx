@@ -1,4 +1,4 @@
-// The cache's memory, a cell for each page: the fuller, the darker. The table of size classes below it
+// The cache's file, a cell for each page: the fuller, the darker. The table of size classes below it
 // has the same figures.
 
 import { useEffect, useRef, useState } from "react";
@@ -30,14 +30,14 @@ export function SlabMap() {
   return (
     <figure className="chart">
       <figcaption>
-        <h2>Memory</h2>
+        <h2>Pages of the cache</h2>
         <p className="legend">
           {count(map.pages.length)} pages of {bytes(map.page_bytes)}, {count(used)} in use; the stronger the colour, the fuller
         </p>
       </figcaption>
       <canvas
         ref={canvas} role="img"
-        aria-label={`Map of the memory: ${used} of ${map.pages.length} pages in use; the table below has the figures`}
+        aria-label={`Map of the cache: ${used} of ${map.pages.length} pages in use; the table below has the figures`}
       />
     </figure>
   );

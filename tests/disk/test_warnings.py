@@ -1,0 +1,165 @@
+"""What an operator is told of memory and disk: at the start, by `doctor`, and while a node runs."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import logging
+import os
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from neuro.cli.ctl.command import _print_remarks
+from neuro.cli.local.findings import Finding, look_at_cache
+from neuro.cli.main import main
+from neuro.config import load_config, sizes
+from neuro.server.reports.attention import find_attention
+from neuro.server.reports.room import STEPS, RoomWatch, judge_counters
+from neuro.server.resources import RestoreReport
+from neuro.store import Attachment, ObjectStore
+from tests.nodes.serving import served
+from tests.ports import reserve_port
+from tests.slab.slab_driver import MIB
+from tests.telemetry.samples import slab_stats
+
+
+@pytest.fixture
+def in_memory() -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as name:
+        yield Path(name)
+
+
+def examine(folder: Path, **flags: str) -> list[Finding]:
+    given = {"--data": str(folder / "data"), "--admin": f"127.0.0.1:{reserve_port()}"}
+    given |= {f"--{name.replace('_', '-')}": value for name, value in flags.items()}
+    return [*look_at_cache(load_config(given, {}, directory=folder).config)]
+
+
+def test_doctor_says_what_is_memory_and_what_is_disk(folder: Path) -> None:
+    (whole,) = examine(folder, memory="32MiB")
+    assert whole.text == "32 MiB on the disk, all of it in memory too"
+    (part,) = examine(folder, cache_size="64MiB", memory="16MiB")
+    assert part.text == "64 MiB on the disk, up to 16 MiB of it in memory too"
+
+
+def test_memory_that_was_lowered_names_the_size_that_keeps_the_cache(folder: Path) -> None:
+    (lowered,) = sizes.judge_sizes(folder, 1_500 * MIB, 1_500 * MIB, 144 * MIB)
+    assert (lowered.word, "144 MiB" in lowered.text) == ("memory_lowered", True)
+    assert "--cache-size 1500MiB" in lowered.fix
+    assert not [*sizes.judge_sizes(folder, 1_500 * MIB, None, 144 * MIB)]
+    assert not [*sizes.judge_sizes(folder, 144 * MIB, 1_500 * MIB, 144 * MIB)]
+
+
+def test_tmpfs_is_no_disk_wherever_health_is_told(
+    in_memory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def is_warned(**flags: str) -> bool:
+        return any("tmpfs" in finding.text for finding in examine(in_memory, **flags))
+
+    assert not is_warned(memory="16MiB")
+    assert is_warned(cache_size="24MiB", memory="16MiB")
+    with served(in_memory, "--cache-size", "24MiB", "--no-cluster") as node:
+        assert "24 MiB on the disk, up to 16 MiB" in (node.find("ready") or {})["cache"]
+        assert "`--data`" in (node.find("the cache needs attention") or {})["to_mend_it"]
+        assert "disk_is_memory" in node.get_json("/readyz")[1]["warnings"]
+        assert "tmpfs" in find_attention(node.get_json("/api/v1/status")[1], [])[0]["text"]
+        assert is_warned(admin=str(node.admin), memory="16MiB"), "the node knows better"
+        metrics = node.get("/metrics", admin=True)[2]
+        assert b"\nneurocache_cache_memory_max_bytes 1.6777216e+07" in metrics
+        assert main(["ctl", "status", "-o", "table", "--admin", str(node.admin)]) == 0
+    told = capsys.readouterr()
+    assert ("/ 24 MiB" in told.out, "/ 16 MiB" in told.out, "tmpfs" in told.err) == (True,) * 3
+
+
+@pytest.fixture
+def small_disk(folder: Path) -> Iterator[Path]:
+    size = f"size={sizes.FREE_BYTES_MIN + 16 * MIB}"
+    mount = ["mount", "-t", "tmpfs", "-o", size, "tmpfs", str(folder)]
+    if subprocess.run(mount, capture_output=True, check=False).returncode:
+        pytest.skip("only root may mount a small disk")
+    yield folder
+    subprocess.run(["umount", "--lazy", str(folder)], check=True)
+
+
+async def test_a_full_disk_is_told_once_and_the_warning_ends_with_its_cause(
+    small_disk: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "neuro.server")
+    assert [found.level for found in examine(small_disk, memory="8MiB")] == ["ok"]
+    assert [found.level for found in examine(small_disk, memory="32MiB")] == ["ok", "warn"]
+    node = load_config({"--data": str(small_disk), "--memory": "8MiB"}, {}).config.node
+    with contextlib.closing(ObjectStore.open(8 * MIB, path=str(small_disk / "arena"))) as store:
+        watch = RoomWatch(node, store)
+        await watch.look()
+        assert watch.describe()["warnings"] == []
+        with tempfile.TemporaryFile(dir=small_disk) as other:
+            os.posix_fallocate(other.fileno(), 0, 16 * MIB)
+            await watch.look()
+            await watch.look()
+            assert [one["word"] for one in watch.describe()["warnings"]] == ["disk_full"]
+        await watch.look()
+        assert watch.describe()["warnings"] == []
+    assert [record.levelname for record in caplog.records] == ["WARNING", "INFO"]
+
+
+def judge(*steps: dict[str, int]) -> list[str]:
+    """The words for a cache with 1,000 MiB of memory, whose counters have risen so in each step."""
+    samples = [slab_stats(memory_bytes_max=1_000 * MIB)]
+    for step in steps:
+        samples.append(samples[-1] | {name: samples[-1][name] + by for name, by in step.items()})
+    return [trouble.word for trouble in judge_counters(samples[-STEPS - 1 :])]
+
+
+def pressed(taken_mib: int, read_mib: int) -> dict[str, int]:
+    return {"reclaimed_bytes": taken_mib * MIB, "disk_read_bytes": read_mib * MIB}
+
+
+@pytest.mark.parametrize(
+    ("steps", "expected"),
+    [
+        ([{"disk_errors": 1}], ["disk_failing"]),
+        ([{"sync_failures": 1}], ["disk_failing"]),
+        ([{"disk_reads": 100, "disk_read_us": 100 * 200_000}], ["disk_slow"]),
+        ([{"disk_reads": 100, "disk_read_us": 100 * 20_000}], []),
+        ([{"disk_reads": 3, "disk_read_us": 3_000_000}], []),
+        ([pressed(20, 20)] * STEPS, ["memory_reclaimed"]),
+        ([pressed(300, 300)] * 3, []),  # idle memory: much at once,
+        ([pressed(1, 500)] * STEPS, []),  # little,
+        ([pressed(50, 1)] * STEPS, []),  # or what nobody asks for
+    ],
+)
+def test_counters_warn_for_a_minute(steps: list[dict[str, int]], expected: list[str]) -> None:
+    assert judge(*steps) == expected
+    assert judge(*steps, *[{}] * STEPS) == []
+
+
+class SlowScan(ObjectStore):
+    """A store whose scan is where a test says: a real one is over before anybody looks."""
+
+    found = Attachment(7, 3 * MIB, 0, 0, 2_000_000, "killed", is_scanning=True)
+
+    def attachment(self) -> Attachment:
+        return self.found
+
+
+async def test_a_long_scan_says_how_much_it_has_found_so_far(
+    folder: Path, caplog: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str], until: Any
+) -> None:
+    caplog.set_level(logging.INFO, "neuro.server")
+    with contextlib.closing(SlowScan.open(8 * MIB)) as store:
+        watch = RoomWatch(load_config({"--data": str(folder)}, {}).config.node, store)
+        await watch.look()
+        _print_remarks(watch.describe())
+        assert "7 objects, 3 MiB found so far" in capsys.readouterr().out
+        RestoreReport(store).start()
+        store.found = dataclasses.replace(store.found, objects=8, duration_us=9_000_000)
+        await until(lambda: len(caplog.records) == 2)
+        store.found = dataclasses.replace(store.found, objects=9, is_scanning=False)
+        await until(lambda: "the cache is back" in caplog.messages)
+        assert [vars(record)["objects"] for record in caplog.records] == [7, 8, 9]
+        assert watch.describe()["restoring"] is None
