@@ -89,7 +89,8 @@ def format_size_rounded(size_bytes: float) -> str:
     """A size for people, about three digits: `1.5 GiB`. Not meant to be parsed."""
     for unit in _BINARY_UNITS:
         if size_bytes >= _SIZE_BYTES[unit]:
-            return f"{size_bytes / _SIZE_BYTES[unit]:.3g} {unit}"
+            rounded = float(f"{size_bytes / _SIZE_BYTES[unit]:.3g}")
+            return f"{rounded:g} {unit}"  # 1000, not 1e+03
     return f"{size_bytes:.0f} B"
 
 

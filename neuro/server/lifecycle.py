@@ -153,6 +153,7 @@ async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: L
             "client": node.control.client_address if node.control else None,
             "sites": [site.title for site in config.sites],
             "threads": config.edge.threads,
+            "cache_size_bytes": config.node.cache_size_bytes,
             "cache": node.room.sizes if node.room else None,
             "pid": os.getpid(),
         },

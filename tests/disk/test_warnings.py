@@ -42,6 +42,7 @@ def examine(folder: Path, **flags: str) -> list[Finding]:
 
 def test_doctor_says_what_is_memory_and_what_is_disk(folder: Path) -> None:
     (whole,) = examine(folder, memory="32MiB")
+    assert sizes.describe_sizes(1_000 * MIB, 1_000 * MIB).startswith("1000 MiB ")
     assert whole.text == "32 MiB on the disk, all of it in memory too"
     (part,) = examine(folder, cache_size="64MiB", memory="16MiB")
     assert part.text == "64 MiB on the disk, up to 16 MiB of it in memory too"

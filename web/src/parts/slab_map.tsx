@@ -32,6 +32,7 @@ export function SlabMap() {
       <figcaption>
         <h2>Pages of the cache</h2>
         <p className="legend">
+          {map.next !== null && "The first "}
           {count(map.pages.length)} pages of {bytes(map.page_bytes)}, {count(used)} in use; the stronger the colour, the fuller
         </p>
       </figcaption>
