@@ -24,7 +24,7 @@ TEST_PROCESSES ?= 3
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-control sim soak soak-sim soak-seeds soak-cache soak-parts soak-clients soak-sharing soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-disk bench-control sim soak soak-sim soak-seeds soak-cache soak-disk soak-parts soak-clients soak-sharing soak-upgrade freeze docs clean
 
 program: freeze ## dist/neurocache: the whole program as one file; what `make` alone does
 	@$(PYTHON) packaging/one_file.py
@@ -115,6 +115,9 @@ bench: tools ## pytest-benchmark suites; bench-macro compares with other servers
 bench-macro: tools ## NeuroCache beside nginx, Varnish, Traffic Server and the ceiling (15 minutes)
 	@$(PYTHON) -m bench.macro.run --require-all --judge $(BENCH_ARGS)
 
+bench-disk: tools ## caches that are larger than their memory: NeuroCache beside the same three (4 minutes); needs root
+	@$(PYTHON) -m bench.disk --require-all --judge $(BENCH_ARGS)
+
 bench-control: freeze ## the replicated store beside etcd, three processes each (15 minutes)
 	@$(PYTHON) -m bench.control.run --program build/out/freeze/neurocache/neurocache --require-all --judge $(BENCH_ARGS)
 
@@ -133,6 +136,9 @@ soak: tools ## a real cluster under random faults for SOAK_MINUTES (60), every h
 
 soak-cache: tools ## a node before an origin that errs, stalls, truncates and lies, every byte checked
 	@$(PYTHON) -m tests.soak.cache --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
+
+soak-disk: tools ## 20 GiB of cache in 2 GiB of memory, mixed traffic and kills for SOAK_MINUTES (60), every byte checked; needs root
+	@$(PYTHON) -m tests.soak.disk --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
 
 soak-parts: tools ## files asked for in parts, in every order, behind servers that disagree, for SOAK_MINUTES (10)
 	@$(PYTHON) -m tests.soak.parts --minutes $(or $(SOAK_MINUTES),10) $(SOAK_ARGS)

@@ -46,11 +46,14 @@ class FastOrigin(Nginx):
 
     name = "fast-origin"
 
+    def answer(self) -> str:
+        """The directives that make a body: nothing is read from a disk."""
+        return f'return 200 "{"x" * BODY_BYTES}";'
+
     def command(self) -> list[str]:
-        """Nothing is read from a disk."""
+        """It counts its requests at `/count`."""
         config = self.folder / "nginx.conf"
         user = "user root;" if os.geteuid() == 0 else ""
-        body = "x" * BODY_BYTES
         config.write_text(f"""
 {user} daemon off; worker_processes 1; pid {self.folder}/nginx.pid;
 error_log {self.folder}/error.log; events {{ worker_connections 4096; }}
@@ -59,7 +62,7 @@ http {{
   server {{
     listen 127.0.0.1:{self.port} backlog=1024; default_type text/plain;
     location = /count {{ stub_status; }}
-    location / {{ add_header Cache-Control "max-age=3600"; return 200 "{body}"; }}
+    location / {{ add_header Cache-Control "max-age=3600"; {self.answer()} }}
   }}
 }}
 """)

@@ -1,6 +1,11 @@
 -- Makes wrk print one line of JSON: counts, and latencies in microseconds.
 -- With the argument `new` each request is for another URL: the path of the command and a number.
+-- With `among COUNT` the number is any below COUNT.
 init = function(arguments)
+  if arguments[1] == "among" then
+    local last = tonumber(arguments[2]) - 1
+    request = function() return wrk.format("GET", wrk.path .. math.random(0, last)) end
+  end
   if arguments[1] ~= "new" then return end
   local count = 0
   request = function()

@@ -37,20 +37,29 @@ class Load:
 
 
 def run_wrk(
-    port: int, path: str, connections: int, seconds: float, core: int, *, has_new_urls: bool = False
+    port: int,
+    path: str,
+    connections: int,
+    seconds: float,
+    core: int | None,
+    *,
+    has_new_urls: bool = False,
+    among: int = 0,
 ) -> Load:
-    """Requests as fast as the server answers, from one thread on `core`.
+    """Requests as fast as the server answers, from one thread on `core`, or on any.
 
     Args:
         path: of all requests; with `has_new_urls` each has a number of its own behind it.
+        among: each has one of so many numbers behind it, at random.
 
     Raises:
         RuntimeError: wrk failed.
     """
     command = [
-        "taskset", "-c", str(core), "wrk", "-t1", f"-c{connections}",
+        *([] if core is None else ["taskset", "-c", str(core)]), "wrk", "-t1", f"-c{connections}",
         f"-d{max(1, round(seconds))}s", "--timeout", "10s", "-s", str(LUA),
         f"http://127.0.0.1:{port}{path}", *(["--", "new"] if has_new_urls else []),
+        *(["--", "among", str(among)] if among else []),
     ]  # fmt: skip
     done = subprocess.run(
         command, capture_output=True, text=True, timeout=seconds + 60, check=False
@@ -77,14 +86,14 @@ class Answer:
     body_bytes: int
 
 
-def fetch(port: int, path: str) -> Answer:
+def fetch(port: int, path: str, timeout_s: float = 10) -> Answer:
     """One GET on a connection of its own.
 
     Raises:
         OSError: no connection, or it broke.
         http.client.HTTPException: the answer is not whole.
     """
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)
     try:
         connection.request("GET", path, headers={"Host": f"127.0.0.1:{port}"})
         response = connection.getresponse()

@@ -24,13 +24,18 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 START_TIMEOUT_S = 30.0
 STOP_TIMEOUT_S = 5.0
+MEMORY_BYTES = 512 << 20
 SEARCH_PATH = os.pathsep.join([os.environ.get("PATH", ""), "/usr/sbin", "/sbin"])
 """Debian keeps servers below /usr/sbin, which is not in every user's PATH."""
 
 
 @dataclass
 class Server(ABC):
-    """One child process; `folder` is its own and may be removed after `stop()`."""
+    """One child process; `folder` is its own and may be removed after `stop()`.
+
+    `disk_bytes`: its cache is so large, and lies on the disk; 0: it is small, and in memory.
+    `launcher`: words before its command, in place of those that pin it to `core`.
+    """
 
     folder: Path
     origin_port: int
@@ -38,6 +43,8 @@ class Server(ABC):
     core: int
     port: int = field(default_factory=reserve_port)
     process: subprocess.Popen[bytes] | None = None
+    disk_bytes: int = 0
+    launcher: tuple[str, ...] = ()
 
     name = "server"
     program = ""
@@ -69,7 +76,7 @@ class Server(ABC):
         command = self.command()
         with (self.folder / "log.txt").open("wb") as log:
             self.process = subprocess.Popen(
-                ["taskset", "-c", str(self.core), *command],
+                [*(self.launcher or ("taskset", "-c", str(self.core))), *command],
                 stdout=log,
                 stderr=subprocess.STDOUT,
                 stdin=subprocess.DEVNULL,
@@ -163,7 +170,7 @@ class Nginx(Server):
         1 KiB), with sendfile at 1 MiB (237 against 277 us); each size gets what suits it.
         """
         config = self.folder / "nginx.conf"
-        at = self.folder
+        at, size = self.folder, self.disk_bytes or MEMORY_BYTES
         user = "user root;" if os.geteuid() == 0 else ""
         config.write_text(f"""
 {user} daemon off; worker_processes 1; pid {self.folder}/nginx.pid;
@@ -175,7 +182,7 @@ http {{
   open_file_cache max=1000 inactive=1h; open_file_cache_valid 1h;
   client_body_temp_path {at}/body; proxy_temp_path {at}/proxy;
   fastcgi_temp_path {at}/fastcgi; uwsgi_temp_path {at}/uwsgi; scgi_temp_path {at}/scgi;
-  proxy_cache_path {at}/cache keys_zone=main:16m max_size=512m inactive=1h use_temp_path=off;
+  proxy_cache_path {at}/cache keys_zone=main:16m max_size={size} inactive=1h use_temp_path=off;
   upstream origin {{ server 127.0.0.1:{self.origin_port}; keepalive 16; }}
   server {{
     listen 127.0.0.1:{self.port} reuseport backlog=1024;
@@ -189,7 +196,7 @@ http {{
 
 
 class Varnish(Server):
-    """Varnish with malloc storage."""
+    """Varnish with malloc storage, or with file storage."""
 
     name = "varnish"
     program = "varnishd"
@@ -200,11 +207,15 @@ class Varnish(Server):
         config.write_text(
             f'vcl 4.1;\nbackend default {{ .host = "127.0.0.1"; .port = "{self.origin_port}"; }}\n'
         )
-        parameters = ["thread_pools=1", "thread_pool_min=600", "thread_pool_max=2000"]
+        storage, parameters = f"malloc,{MEMORY_BYTES}", ["thread_pool_min=600"]
+        if self.disk_bytes:  # idle threads and a long log would take memory from the cache
+            storage = f"file,{self.folder}/storage,{self.disk_bytes}"
+            parameters = ["thread_pool_min=50", "vsl_space=2m"]
+        parameters += ["thread_pools=1", "thread_pool_max=2000"]
         options = [part for parameter in parameters for part in ("-p", parameter)]
         return [
             "varnishd", "-F", "-j", "none", "-f", str(config), "-a", f"127.0.0.1:{self.port}",
-            "-n", str(self.folder / "work"), "-s", "malloc,512m", "-T", "none", *options,
+            "-n", str(self.folder / "work"), "-s", storage, "-T", "none", *options,
         ]  # fmt: skip
 
 
@@ -235,7 +246,8 @@ class TrafficServer(Server):
         for name in ("sysconfdir", "localstatedir", "logdir", "cachedir", "datadir"):
             folders[name].mkdir(exist_ok=True)
         etc = folders["sysconfdir"]
-        (etc / "storage.config").write_text(f"{folders['cachedir']} 512M\n")
+        size = self.disk_bytes or MEMORY_BYTES
+        (etc / "storage.config").write_text(f"{folders['cachedir']} {size}\n")
         (etc / "remap.config").write_text(f"map / http://127.0.0.1:{self.origin_port}/\n")
         (etc / "ip_allow.yaml").write_text(
             "ip_allow:\n  - {apply: in, ip_addrs: 0/0, action: allow, methods: ALL}\n"
@@ -249,13 +261,15 @@ class TrafficServer(Server):
             "http.server_ports": f"{self.port}:ip-in=127.0.0.1",
             "exec_thread.autoconfig": 0, "exec_thread.limit": 1, "exec_thread.affinity": 4,
             "accept_threads": 1, "task_threads": 1, "cache.threads_per_disk": 2,
-            "cache.ram_cache.size": 512 << 20, "cache.ram_cache_cutoff": 8 << 20,
+            "cache.ram_cache.size": MEMORY_BYTES, "cache.ram_cache_cutoff": 8 << 20,
             "log.logging_enabled": 0, "diags.debug.enabled": 0, "admin.user_id": "#-1",
             "url_remap.remap_required": 1, "reverse_proxy.enabled": 1,
             "http.cache.http": 1, "http.insert_response_via_str": 0, "http.wait_for_cache": 1,
             "http.keep_alive_no_activity_timeout_in": 300, "net.connections_throttle": 30000,
             "body_factory.enable_customizations": 0,
         }  # fmt: skip
+        if self.disk_bytes:  # it reads past the kernel's cache: a thread for each read at a time
+            values |= {"cache.ram_cache.size": 64 << 20, "cache.threads_per_disk": 16}
         return "".join(
             f"CONFIG proxy.config.{name} {'INT' if isinstance(value, int) else 'STRING'} {value}\n"
             for name, value in values.items()
@@ -288,7 +302,8 @@ class NeuroCache(Server):
             "--edge", f"127.0.0.1:{self.port}", "--admin", f"127.0.0.1:{reserve_port()}",
             "--raft-bind", f"127.0.0.1:{reserve_port()}",
             "--client-bind", f"127.0.0.1:{reserve_port()}",
-            "--memory", "512MiB", "--data", str(self.folder / "data"),
+            "--cache-size" if self.disk_bytes else "--memory",
+            f"{self.disk_bytes or MEMORY_BYTES}B", "--data", str(self.folder / "data"),
         ]  # fmt: skip
 
 

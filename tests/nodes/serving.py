@@ -99,12 +99,21 @@ class ServedNode:
     """One process; its log lines are read as JSON from a file.
 
     `open_files`: it may have no more at a time; 0: as many as we.
+    `memory`: empty leaves it to the node. `launcher`: words before its command.
     """
 
-    def __init__(self, directory: Path, *words: str, open_files: int = 0) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        *words: str,
+        open_files: int = 0,
+        memory: str = "16MiB",
+        launcher: tuple[str, ...] = (),
+    ) -> None:
         self.log_file = directory / "log.jsonl"
         self.output_file = directory / "output.txt"
-        command = [sys.executable, "-m", "neuro.cli.main", "serve", "--memory", "16MiB"]
+        command = [*launcher, sys.executable, "-m", "neuro.cli.main", "serve"]
+        command += ["--memory", memory] if memory else []
         command += ["--data", str(directory / "data"), "--log-format", "json", *words]
         if "--edge" not in words:
             command += ["--edge", "127.0.0.1:0"]

@@ -9,5 +9,6 @@ things and mends them, `rounds` works on keys and judges what clients saw.
 Beside it, for the cache: `cache` replays logs against a node whose origin errs, stalls, truncates
 and lies (`make soak-cache`), with `cache_origin`, `cache_node`, `cache_visitor` and `cache_record`.
 `parts` asks for files in parts, in every order, behind servers that disagree (`make soak-parts`),
-with `parts_files`. `crowd` is a flood of unique URLs, a stampede for one cold page, and slow clients and origins.
+with `parts_files`. `disk` keeps a cache of ten times its memory busy and kills it (`make soak-disk`),
+with `disk_site` and `disk_visitor`. `crowd` is a flood of unique URLs, a stampede for one cold page, and slow clients and origins.
 """

@@ -1,0 +1,347 @@
+"""Caches that are larger than their memory: python -m bench.disk [--tiny] [--write], as root.
+
+Owns the load of random hits that come from the disk, what a small hit waits beside them, and the
+disk's own pace. The servers are those of bench.macro, one at a time, each in a control group of its
+own and on any core. The origin counts its requests, so a server that misses does not pass.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import http.client
+import mmap
+import os
+import platform
+import random
+import re
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from statistics import median
+from typing import Final
+
+from bench.figures import PAGES
+from bench.macro.cold import FastOrigin, count_asked
+from bench.macro.load import count_wrong, fetch, run_wrk
+from bench.macro.run import Verdict, choose_servers, say
+from bench.macro.servers import CEILING, OURS, SERVERS, Nginx, Server
+from tests.disk.kernel import count_major_faults
+from tests.disk.memory_group import limit_memory, why_no_groups
+
+MIB: Final = 1 << 20
+LARGE_BYTES, PICTURE_BYTES, SMALL_BYTES = MIB, 100 << 10, 1 << 10
+CONNECTIONS: Final = 16
+FILLERS: Final = 8
+PAUSE_S: Final = 0.002
+"""Between two small hits: they watch the server and are no load."""
+ANSWER_S_MAX: Final = 60.0
+"""A server whose memory is full of pages to be written may stand still for long."""
+CACHE_BYTES_MIN: Final = 256 * MIB
+"""Traffic Server takes no smaller one."""
+HIT_SHARE_MIN: Final = 0.99
+NGINX_RATIO_MAX: Final = 1.3
+
+
+@dataclass(frozen=True)
+class Workload:
+    """Files of one size, all asked for alike."""
+
+    body_bytes: int
+    count: int
+
+    def __str__(self) -> str:
+        return f"{self.count:,} files of {self.body_bytes >> 10:,} KiB"
+
+
+@dataclass(frozen=True)
+class Waits:
+    """Of small hits."""
+
+    median_ms: float
+    p99_ms: float
+
+    def __str__(self) -> str:
+        return f"{self.median_ms:.2f} / {self.p99_ms:.2f}"
+
+
+@dataclass(frozen=True)
+class DiskRun:
+    """One server under one workload."""
+
+    server: str
+    mib_per_s: float
+    read_mib_per_s: float  # from the disk, by the whole machine
+    alone: Waits
+    beside: Waits
+    hit_share: float
+    errors: int
+    major_faults: int | None  # of the threads that serve; known of ours only
+
+    @property
+    def counts(self) -> bool:
+        """Whether it measured whole hits."""
+        return self.errors == 0 and self.hit_share >= HIT_SHARE_MIN
+
+
+class FileOrigin(FastOrigin):
+    """`/SIZE/NUMBER` is the one file of that size."""
+
+    def answer(self) -> str:
+        """Writes the files."""
+        for size in self.sizes:
+            (self.folder / str(size)).write_bytes(os.urandom(size))
+        return f"root {self.folder}; sendfile on; rewrite ^(/[0-9]+)/ $1 break;"
+
+
+def fill(port: int, workload: Workload) -> None:
+    """Asks for each file once.
+
+    Raises:
+        RuntimeError: one did not come whole.
+    """
+
+    def ask(size: int, number: int) -> None:
+        answer = fetch(port, f"/{size}/{number}", ANSWER_S_MAX)
+        if (answer.status, answer.body_bytes) != (200, size):
+            raise RuntimeError(f"/{size}/{number} is answered with {answer}")
+
+    with ThreadPoolExecutor(FILLERS) as clients:
+        list(clients.map(ask, [workload.body_bytes] * workload.count, range(workload.count)))
+    ask(SMALL_BYTES, 0)
+
+
+def time_small_hits(port: int, seconds: float) -> Waits:
+    """One after the other, on one connection.
+
+    Raises:
+        RuntimeError: an answer was not the small file.
+    """
+    request = f"GET /{SMALL_BYTES}/0 HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n\r\n".encode()
+    waits_ms: list[float] = []
+    with socket.create_connection(("127.0.0.1", port), ANSWER_S_MAX) as client:
+        ends_s = time.monotonic() + seconds
+        while not waits_ms or time.monotonic() < ends_s:
+            begun_s, data = time.perf_counter(), b""
+            client.sendall(request)
+            while len(data.partition(b"\r\n\r\n")[2]) < SMALL_BYTES:
+                data += (more := client.recv(1 << 16))
+                if not more or not b"HTTP/1.1 200".startswith(data[:12]):
+                    raise RuntimeError(f"a small hit is answered with {data[:200]!r}")
+            waits_ms.append((time.perf_counter() - begun_s) * 1_000)
+            time.sleep(PAUSE_S)
+    return Waits(median(waits_ms), sorted(waits_ms)[len(waits_ms) * 99 // 100])
+
+
+def count_read_bytes() -> int:
+    """That this machine has read from its disks."""
+    found = re.search(r"pgpgin (\d+)", Path("/proc/vmstat").read_text())
+    assert found is not None, "the kernel tells no reads"
+    return int(found[1]) << 10
+
+
+def measure(server: Server, origin_port: int, workload: Workload, seconds: float) -> DiskRun:
+    """Fills a running server and loads it."""
+
+    def count_faults() -> int:
+        return count_major_faults(server.pid, "nc-edge") if server.name == OURS else 0
+
+    fill(server.port, workload)
+    subprocess.run(["sync", "--file-system", server.folder], check=True)
+    alone = time_small_hits(server.port, seconds / 10)
+    asked, faults, read_bytes = count_asked(origin_port), count_faults(), count_read_bytes()
+    with ThreadPoolExecutor(1) as pool:
+        words = (server.port, f"/{workload.body_bytes}/", CONNECTIONS, seconds, None)
+        loading = pool.submit(run_wrk, *words, among=workload.count)
+        time.sleep(seconds / 10)
+        beside = time_small_hits(server.port, seconds * 8 / 10)
+        load = loading.result()
+    asked = count_asked(origin_port) - asked - 1
+    return DiskRun(
+        server=server.name,
+        mib_per_s=load.requests_per_s * workload.body_bytes / MIB,
+        read_mib_per_s=(count_read_bytes() - read_bytes) / MIB * 1e6 / load.duration_us,
+        alone=alone,
+        beside=beside,
+        hit_share=max(0.0, 1 - asked / max(1, load.requests)),
+        errors=count_wrong(load, workload.body_bytes, CONNECTIONS),
+        major_faults=count_faults() - faults if server.name == OURS else None,
+    )
+
+
+def run_server(
+    kind: type[Server], origin_port: int, workload: Workload, options: argparse.Namespace
+) -> DiskRun:
+    """With an empty cache that has room for twice the files; nothing of it is left."""
+    with (
+        limit_memory(options.memory_mib * MIB) as group,
+        tempfile.TemporaryDirectory(prefix="neurocache-bench-", dir=options.folder) as folder,
+    ):
+        size = max(CACHE_BYTES_MIN, 2 * options.files * MIB)
+        server = kind(Path(folder), origin_port, (), 0, disk_bytes=size, launcher=group.launcher)
+        try:
+            server.start()
+            return measure(server, origin_port, workload, options.seconds)
+        finally:
+            server.stop()
+
+
+def measure_disk(folder: Path, workloads: list[Workload], seconds: float) -> list[float]:
+    """MiB/s of each workload with nothing but reads, which go past the kernel's cache."""
+
+    def read(workload: Workload) -> int:
+        size, done, ends_s = workload.body_bytes, 0, time.monotonic() + seconds
+        with mmap.mmap(-1, size) as aligned:
+            while time.monotonic() < ends_s:
+                done += os.preadv(file, [aligned], random.randrange(workload.count) * size)
+        return done
+
+    file = os.open(folder / "disk", os.O_RDWR | os.O_CREAT | os.O_DIRECT)
+    try:
+        with mmap.mmap(-1, 4 * MIB) as block:
+            block.write(os.urandom(len(block)))
+            for _ in range(0, max(one.body_bytes * one.count for one in workloads), len(block)):
+                os.write(file, block)
+        os.fsync(file)
+        rates = []
+        for workload in workloads:
+            begun_s = time.monotonic()
+            with ThreadPoolExecutor(CONNECTIONS) as readers:
+                done = sum(readers.map(read, [workload] * CONNECTIONS))
+            rates.append(done / MIB / (time.monotonic() - begun_s))
+        return rates
+    finally:
+        os.close(file)
+        (folder / "disk").unlink()
+
+
+def judge(runs: list[DiskRun]) -> list[Verdict]:
+    """The bar, which takes a run of ours and one of nginx that count."""
+    at = {run.server: run for run in runs if run.counts}
+    if OURS not in at or Nginx.name not in at:
+        return [Verdict(passed=False, text=f"the bar needs figures of {OURS} and of nginx")]
+    ours, peer = at[OURS], at[Nginx.name]
+    return [
+        Verdict(
+            passed=ours.mib_per_s * NGINX_RATIO_MAX >= peer.mib_per_s,
+            text=f"large hits bring {ours.mib_per_s:,.0f} MiB/s against {peer.mib_per_s:,.0f} "
+            f"of nginx, which may be {NGINX_RATIO_MAX} times as much",
+        ),
+        Verdict(
+            passed=ours.beside.median_ms < peer.beside.median_ms,
+            text=f"small hits beside them wait {ours.beside.median_ms:.2f} ms against "
+            f"{peer.beside.median_ms:.2f} ms of nginx",
+        ),
+    ]
+
+
+def to_row(run: DiskRun) -> str:
+    """One line of a table."""
+    note = "" if run.counts else f" (does not count; {run.errors} errors)"
+    return (
+        f"| {run.server}{note} | {run.mib_per_s:,.0f} | {run.read_mib_per_s:,.0f} | {run.alone} "
+        f"| {run.beside} | {run.hit_share:.1%} "
+        f"| {'' if run.major_faults is None else run.major_faults} |"
+    )
+
+
+def compare(
+    kinds: list[type[Server]], port: int, workload: Workload, options: argparse.Namespace
+) -> tuple[list[DiskRun], list[str]]:
+    """The runs and their rows; a server that breaks down has only a row."""
+    runs, rows = [], []
+    for kind in kinds:
+        begun_s = time.monotonic()
+        try:
+            runs.append(run_server(kind, port, workload, options))
+            rows.append(to_row(runs[-1]))
+        except (OSError, RuntimeError, http.client.HTTPException) as error:
+            say(f"{kind.name}: {error!r}")
+            rows.append(f"| {kind.name} (broke down) | | | | | | |")
+        say(f"{workload}, {time.monotonic() - begun_s:.0f} s: {rows[-1]}")
+    return runs, rows
+
+
+def write(markdown: str, options: argparse.Namespace) -> None:
+    """Stores the tables."""
+    machine = f"{platform.system()} {platform.release()} {platform.machine()}"
+    (PAGES / "disk.md").write_text(f"""\
+# A cache that is larger than its memory
+
+Each server has one worker and {options.memory_mib} MiB, the kernel's cache of its files included.
+wrk asks for stored files at random, on {CONNECTIONS} connections for {options.seconds:g} s; one
+more client asks for 1 KiB, alone and beside that. nginx reads by `sendfile`, without a pool of
+threads; Varnish has file storage. `disk` is {CONNECTIONS} threads that do nothing but read, with
+`O_DIRECT`. Major faults are those of the threads that serve, during the load.
+Made by `python -m bench.disk --require-all --write` on {machine},
+{os.cpu_count()} cores, {datetime.now(UTC).date().isoformat()}.
+
+{markdown}""")
+
+
+def parse(arguments: list[str] | None) -> argparse.Namespace:
+    """Command line; `--tiny` is what the test suite runs."""
+    parser = argparse.ArgumentParser(prog="python -m bench.disk", description=__doc__)
+    names = [name for name in SERVERS if name != CEILING]
+    parser.add_argument("--only", dest="servers", nargs="+", choices=names, default=names)
+    parser.add_argument("--files", type=int, default=1_500, help="of 1 MiB; 8 pictures for each")
+    parser.add_argument("--memory-mib", type=int, default=400, help="of each server")
+    parser.add_argument("--seconds", type=int, default=10, help="of one load")
+    parser.add_argument("--folder", default="/var/tmp", help="on the disk that is measured")
+    parser.add_argument("--tiny", action="store_true", help="a few files: does it work?")
+    parser.add_argument("--require-all", action="store_true", help="a missing server is an error")
+    parser.add_argument("--write", action="store_true", help="results to docs/benchmarks/")
+    parser.add_argument("--judge", action="store_true", help="exit code 1 when the bar is missed")
+    options = parser.parse_args(arguments)
+    if options.tiny:
+        options.files, options.seconds = 8, 1
+    return options
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Runs and prints; 1 when a run does not count, or the bar is judged and missed."""
+    options = parse(arguments)
+    if why := why_no_groups():
+        raise SystemExit(why)
+    kinds = choose_servers(options)
+    workloads = [Workload(LARGE_BYTES, options.files)]
+    workloads += [] if options.tiny else [Workload(PICTURE_BYTES, 8 * options.files)]
+    lines, verdicts, is_wrong = [], [], False
+    with contextlib.ExitStack() as stack:
+        scratch = tempfile.TemporaryDirectory(prefix="neurocache-bench-", dir=options.folder)
+        folder = Path(stack.enter_context(scratch))
+        sizes = (LARGE_BYTES, PICTURE_BYTES, SMALL_BYTES)
+        origin = FileOrigin(folder, 0, sizes, max(os.sched_getaffinity(0)))
+        stack.callback(origin.stop)
+        origin.start()
+        rates = measure_disk(folder, workloads, options.seconds * 3 / 10)
+        for workload, rate in zip(workloads, rates, strict=True):
+            runs, rows = compare(kinds, origin.port, workload, options)
+            is_wrong |= sum(run.counts for run in runs) < len(kinds)
+            verdicts += judge(runs) if workload.body_bytes == LARGE_BYTES else []
+            lines += [
+                f"## {workload}\n",
+                "| server | hits, MiB/s | read from the disk, MiB/s | small hits alone, "
+                "median / p99 ms | beside the load | hit share | major faults |",
+                "|---|---:|---:|---:|---:|---:|---:|",
+                *rows,
+                f"| disk | | {rate:,.0f} | | | | |\n",
+            ]
+    lines += [f"- {'PASS' if one.passed else 'FAIL'}: {one.text}" for one in verdicts]
+    markdown = "\n".join(lines) + "\n"
+    sys.stdout.write(markdown)
+    if options.write:
+        write(markdown, options)
+    return int(is_wrong or (options.judge and not all(one.passed for one in verdicts)))
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    sys.exit(main())
