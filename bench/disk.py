@@ -48,6 +48,10 @@ CACHE_BYTES_MIN: Final = 256 * MIB
 """Traffic Server takes no smaller one."""
 HIT_SHARE_MIN: Final = 0.99
 NGINX_RATIO_MAX: Final = 1.3
+_TABLE_HEAD: Final = (
+    "| server | hits, MiB/s | read from the disk, MiB/s | small hits alone, median / p99 ms "
+    "| beside the load | hit share | major faults |\n|---|---:|---:|---:|---:|---:|---:|"
+)
 
 
 @dataclass(frozen=True)
@@ -328,9 +332,7 @@ def main(arguments: list[str] | None = None) -> int:
             verdicts += judge(runs) if workload.body_bytes == LARGE_BYTES else []
             lines += [
                 f"## {workload}\n",
-                "| server | hits, MiB/s | read from the disk, MiB/s | small hits alone, "
-                "median / p99 ms | beside the load | hit share | major faults |",
-                "|---|---:|---:|---:|---:|---:|---:|",
+                _TABLE_HEAD,
                 *rows,
                 f"| disk | | {rate:,.0f} | | | | |\n",
             ]
