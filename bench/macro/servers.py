@@ -270,6 +270,7 @@ class TrafficServer(Server):
         }  # fmt: skip
         if self.disk_bytes:  # it reads past the kernel's cache: a thread for each read at a time
             values |= {"cache.ram_cache.size": 64 << 20, "cache.threads_per_disk": 16}
+            values["cache.agg_write_backlog"] = 64 << 20  # beyond it, answers are not stored
         return "".join(
             f"CONFIG proxy.config.{name} {'INT' if isinstance(value, int) else 'STRING'} {value}\n"
             for name, value in values.items()

@@ -13,7 +13,7 @@ const size_class = @import("size_class.zig");
 const space = @import("space.zig");
 const threads = @import("../threads.zig");
 const steady = @import("../steady.zig");
-const sys = @import("../edge/sys.zig");
+const sys = @import("../sys.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 
 const turn_ns = 25 * std.time.ns_per_ms;

@@ -1,0 +1,174 @@
+//! Events for Python: requests, body bytes, room to write, ends.
+//!
+//! Owns: building and freeing event blobs, and the rule that each REQUEST is followed by exactly one
+//! CLOSED as its last event. Never: touches Python. A request keeps its place until Python has given
+//! its CLOSED event back, which bounds what can be queued here when Python stalls.
+
+const std = @import("std");
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
+const Node = @import("../bridge/queue.zig").Node;
+const Field = @import("../http/head.zig").Field;
+const Request = @import("../http/request.zig").Request;
+const Hash = @import("../slab/slab.zig").Hash;
+const Turn = @import("turn.zig").Turn;
+const Exchange = @import("exchange.zig").Exchange;
+const Place = @import("../bridge/places.zig").Place;
+
+pub const Blob = struct {
+    node: Node = .{},
+    event: types.Event,
+    exchange: *Exchange,
+    /// CLOSED: of the request.
+    place: Place = .{},
+
+    fn create(kind: u16, exchange: *Exchange, extra: usize) ?*Blob {
+        const raw = sys.malloc(@sizeOf(Blob) + extra) orelse return null;
+        const self: *Blob = @ptrCast(@alignCast(raw));
+        self.* = .{ .event = .{ .kind = kind, .request = exchange.request }, .exchange = exchange };
+        return self;
+    }
+
+    fn tail(self: *Blob, length: usize) []u8 {
+        const start: [*]u8 = @ptrCast(self);
+        return start[@sizeOf(Blob)..][0..length];
+    }
+};
+
+comptime {
+    std.debug.assert(@sizeOf(Blob) % 8 == 0);
+}
+
+/// Where the exchange of a request stands in its thread's table.
+pub fn indexOf(request: u64) u32 {
+    return @intCast(request >> 32 & 0xffffff);
+}
+
+/// Hands the request to Python. False: out of memory, nothing was handed over.
+pub fn pushRequest(
+    turn: *Turn,
+    exchange: *Exchange,
+    request: *const Request,
+    key: []const u8,
+    hash: Hash,
+    is_known: bool,
+) bool {
+    const head = request.head;
+    const fields_bytes = head.fields.len * @sizeOf(Field);
+    const authority = request.authority.slice();
+    // The target is a part of the head, except for an absolute-form without a path.
+    const is_inside = @intFromPtr(request.target.ptr) >= @intFromPtr(head.bytes.ptr) and
+        @intFromPtr(request.target.ptr) < @intFromPtr(head.bytes.ptr) + head.bytes.len;
+    const outside: []const u8 = if (is_inside) "" else request.target;
+    const data_bytes = head.bytes.len + key.len + authority.len + outside.len;
+    const generation = if (exchange.generation == std.math.maxInt(u32)) 1 else exchange.generation + 1;
+    const name = @as(u64, turn.number) << 56 | @as(u64, exchange.index) << 32 | generation;
+    const blob = Blob.create(types.EventKind.request, exchange, fields_bytes + data_bytes) orelse return false;
+    exchange.generation = generation;
+    exchange.request = name;
+    const event = &blob.event;
+    const tail = blob.tail(fields_bytes + data_bytes);
+    @memcpy(tail[0..fields_bytes], std.mem.sliceAsBytes(head.fields));
+    const data = tail[fields_bytes..];
+    const key_at = head.bytes.len;
+    const authority_at = key_at + key.len;
+    const outside_at = authority_at + authority.len;
+    @memcpy(data[0..key_at], head.bytes);
+    @memcpy(data[key_at..authority_at], key);
+    @memcpy(data[authority_at..outside_at], authority);
+    @memcpy(data[outside_at..], outside);
+    const target_at = if (is_inside) @intFromPtr(request.target.ptr) - @intFromPtr(head.bytes.ptr) else outside_at;
+    event.* = .{
+        .kind = types.EventKind.request,
+        .flags = flagsOf(exchange, request, is_known),
+        .request = name,
+        .data = data.ptr,
+        .data_length = data.len,
+        .fields = @ptrCast(@alignCast(tail.ptr)),
+        .field_count = @intCast(head.fields.len),
+        .content_length = request.content_length,
+        .received_ms = turn.wallUs() / 1000,
+        .serial = exchange.account.access.serial,
+        .hash = .{ hash.lo, hash.hi },
+        .method_length = @intCast(head.method.len),
+        .target_offset = @intCast(target_at),
+        .target_length = @intCast(request.target.len),
+        .authority_offset = @intCast(authority_at),
+        .authority_length = @intCast(authority.len),
+        .key_offset = @intCast(key_at),
+        .key_length = @intCast(key.len),
+        .minor_version = head.minor_version,
+        .peer_family = exchange.peer.client.address.family,
+        .peer_address = exchange.peer.client.address.bytes,
+        .peer_port = exchange.peer.port,
+        .scheme = @backingInt(request.scheme),
+        .client_family = exchange.client.address.family,
+        .client_address = exchange.client.address.bytes,
+    };
+    exchange.seen.current.store(name, .release);
+    turn.shared.events.push(&blob.node);
+    return true;
+}
+
+fn flagsOf(exchange: *const Exchange, request: *const Request, is_known: bool) u16 {
+    const Flag = types.EventFlag;
+    var flags: u16 = 0;
+    if (request.is_object_api) flags |= Flag.object_api;
+    if (request.hasBody()) flags |= Flag.has_body;
+    if (request.expects_continue) flags |= Flag.expects_100;
+    if (request.is_upgrade) flags |= Flag.upgrade;
+    if (is_known) flags |= Flag.stale_hit;
+    if (sys.isLoopback(exchange.peer.client.address.family, &exchange.peer.client.address.bytes)) flags |= Flag.peer_loopback;
+    if (exchange.is_relayed) flags |= Flag.relayed;
+    return flags;
+}
+
+/// A BODY event under construction: room for `capacity` bytes.
+pub const BodyBuilder = struct {
+    blob: *Blob,
+    room: []u8,
+    length: usize = 0,
+
+    pub fn begin(exchange: *Exchange, capacity: usize) ?BodyBuilder {
+        const blob = Blob.create(types.EventKind.body, exchange, capacity) orelse return null;
+        return .{ .blob = blob, .room = blob.tail(capacity) };
+    }
+
+    pub fn append(self: *BodyBuilder, bytes: []const u8) void {
+        @memcpy(self.room[self.length..][0..bytes.len], bytes);
+        self.length += bytes.len;
+    }
+
+    pub fn drop(self: *BodyBuilder) void {
+        sys.free(self.blob);
+    }
+
+    pub fn push(self: *BodyBuilder, turn: *Turn, is_last: bool) void {
+        self.blob.event.data = self.room.ptr;
+        self.blob.event.data_length = self.length;
+        if (is_last) self.blob.event.flags |= types.EventFlag.last;
+        _ = self.blob.exchange.seen.bodies_out.fetchAdd(1, .seq_cst);
+        turn.shared.events.push(&self.blob.node);
+    }
+};
+
+/// False: out of memory.
+pub fn pushWritable(turn: *Turn, exchange: *Exchange) bool {
+    const blob = Blob.create(types.EventKind.writable, exchange, 0) orelse return false;
+    turn.shared.events.push(&blob.node);
+    return true;
+}
+
+/// The request is over for Python; no event of it follows. Does nothing when Python has none.
+pub fn endRequest(turn: *Turn, exchange: *Exchange, status: i16) void {
+    if (exchange.request == 0) return;
+    // Without this event Python would wait for ever: there is nothing sane left to do.
+    const blob = Blob.create(types.EventKind.closed, exchange, 0) orelse
+        @panic("out of memory for a closing event");
+    blob.event.status = status;
+    blob.place = exchange.place;
+    exchange.place = .{};
+    exchange.seen.current.store(0, .release);
+    exchange.request = 0;
+    turn.shared.events.push(&blob.node);
+}

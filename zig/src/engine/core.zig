@@ -1,0 +1,403 @@
+//! The engine as a whole: its threads, its queue of events, and Python's half of each request.
+//!
+//! Owns: creation, start, drain, stop; the checks that Python's thread makes before a command goes to
+//! the exchange's thread. Never: sockets of clients.
+
+const std = @import("std");
+const Atomic = std.atomic.Value;
+const sys = @import("../sys.zig");
+const types = @import("../bridge/types.zig");
+const queue_of = @import("../bridge/queue.zig");
+const head_of = @import("../http/head.zig");
+const events = @import("../answers/events.zig");
+const exchange_of = @import("../answers/exchange.zig");
+const Slab = @import("../slab/slab.zig").Slab;
+const Object = @import("../slab/slab.zig").Object;
+const Exchange = @import("../answers/exchange.zig").Exchange;
+const Shared = @import("../bridge/shared.zig").Shared;
+const Thread = @import("thread.zig").Thread;
+const sites_of = @import("../bridge/sites.zig");
+const credentials_of = @import("../tls/credentials.zig");
+const channel_of = @import("../tls/channel.zig");
+const http2_callbacks = @import("../http2/callbacks.zig");
+const Listener = @import("../disk/loaders.zig").Listener;
+const Published = @import("../bridge/published.zig").Published;
+const Command = @import("../bridge/command.zig").Command;
+const CommandKind = @import("../bridge/command.zig").Kind;
+
+/// Threads keep little on their stacks; the default of 16 MiB would only be address space.
+const thread_stack_bytes = 512 * 1024;
+const header_bytes_ceiling = 1 << 20;
+
+pub const CreateError = error{ Invalid, System, NoMemory, TooManyReaders };
+
+const Life = enum(u8) { created, running, stopped };
+
+pub const Engine = struct {
+    slab: *Slab,
+    shared: Shared,
+    port: u16 = 0,
+    life: Life = .created,
+    threads: []*Thread = &.{},
+    sites: Published(sites_of.Table),
+    credentials: Published(credentials_of.Table),
+    loads: Listener = .{ .tell = notifyLoad },
+    is_stopping: Atomic(bool) align(64) = .init(false),
+    is_draining: Atomic(bool) = .init(false),
+    /// Whoever gives commands says when the threads are to be woken.
+    defers_wakes: bool align(64) = false,
+
+    pub fn create(slab: *Slab, options: *const types.Options, errno: *i32) CreateError!*Engine {
+        if (!areValid(options)) return error.Invalid;
+        const self = std.heap.c_allocator.create(Engine) catch return error.NoMemory;
+        errdefer std.heap.c_allocator.destroy(self);
+        self.* = .{
+            .slab = slab,
+            .shared = .{
+                .options = options.*,
+                .events = undefined,
+                .waiting = .{ .count_max = options.requests_in_flight_max },
+                .answered = .{ .count_max = options.connections_max },
+            },
+            .sites = undefined,
+            .credentials = undefined,
+        };
+        self.shared.options.host = null;
+        self.shared.events.init() catch |err| {
+            errno.* = sys.errno();
+            return err;
+        };
+        errdefer self.shared.events.deinit();
+        self.sites = .init(sites_of.Table.create("") catch return error.NoMemory);
+        errdefer self.sites.deinit();
+        self.credentials = .init(credentials_of.Table.create("") catch return error.NoMemory);
+        errdefer self.credentials.deinit();
+        if (!channel_of.prepare() or !http2_callbacks.prepare()) return error.NoMemory;
+        const threads = std.heap.c_allocator.alloc(*Thread, options.thread_count) catch return error.NoMemory;
+        self.threads = threads[0..0];
+        errdefer std.heap.c_allocator.free(threads);
+        errdefer for (self.threads) |thread| self.dropThread(thread);
+        var port: u16 = @intCast(options.port);
+        for (0..options.thread_count) |number| {
+            var address = sys.Address.parse(options.host.?, port) orelse return error.Invalid;
+            threads[number] = self.makeThread(&address, @intCast(number)) catch |err| {
+                errno.* = sys.errno();
+                return err;
+            };
+            self.threads = threads[0 .. number + 1];
+            port = address.port();
+        }
+        self.port = port;
+        return self;
+    }
+
+    fn makeThread(self: *Engine, address: *sys.Address, number: u32) CreateError!*Thread {
+        const reader = try self.slab.registerReader();
+        errdefer self.slab.unregisterReader(reader);
+        const thread = std.heap.c_allocator.create(Thread) catch return error.NoMemory;
+        errdefer std.heap.c_allocator.destroy(thread);
+        try thread.init(self, number, address, reader);
+        return thread;
+    }
+
+    fn dropThread(self: *Engine, thread: *Thread) void {
+        thread.deinit();
+        self.slab.unregisterReader(thread.reader);
+        std.heap.c_allocator.destroy(thread);
+    }
+
+    fn areValid(options: *const types.Options) bool {
+        return options.host != null and options.port <= 65535 and
+            options.thread_count >= 1 and options.thread_count <= types.thread_count_max and
+            options.connections_max >= 1 and options.connections_max <= types.connections_ceiling and
+            options.requests_in_flight_max >= 1 and
+            options.requests_in_flight_max <= types.requests_in_flight_ceiling and
+            options.request_line_bytes_max >= 16 and options.request_line_bytes_max <= header_bytes_ceiling and
+            options.header_bytes_max >= 16 and options.header_bytes_max <= header_bytes_ceiling and
+            options.field_count_max >= 1 and options.field_count_max <= head_of.field_count_ceiling and
+            options.header_timeout_ms > 0 and options.idle_timeout_ms > 0 and
+            options.body_timeout_ms > 0 and options.send_timeout_ms > 0 and
+            options.access_ring_count <= 1 << 24 and options.access_text_bytes <= 1 << 30 and
+            (options.access_ring_count == 0 or std.math.isPowerOfTwo(options.access_ring_count));
+    }
+
+    /// A further address, before the threads run: each gets a listener there.
+    pub fn listen(self: *Engine, host: [*:0]const u8, port: u16) error{ Invalid, WrongState, System }!void {
+        if (self.life != .created) return error.WrongState;
+        for (self.threads) |thread| {
+            var address = sys.Address.parse(host, port) orelse return error.Invalid;
+            try thread.acceptor.doors.open(thread.worker.epoll, &address);
+        }
+    }
+
+    pub fn start(self: *Engine) error{ WrongState, System }!void {
+        if (self.life != .created) return error.WrongState;
+        self.life = .running;
+        self.slab.arena.residency.loaders.addListener(&self.loads);
+        for (self.threads) |thread| {
+            thread.handle = std.Thread.spawn(
+                .{ .stack_size = thread_stack_bytes },
+                Thread.run,
+                .{thread},
+            ) catch {
+                self.stop();
+                return error.System;
+            };
+        }
+    }
+
+    pub fn drain(self: *Engine) void {
+        self.is_draining.store(true, .release);
+        for (self.threads) |thread| thread.commands.wake();
+    }
+
+    /// Idempotent; returns when no thread runs any more.
+    pub fn stop(self: *Engine) void {
+        self.is_stopping.store(true, .release);
+        for (self.threads) |thread| thread.commands.wake();
+        for (self.threads) |thread| {
+            if (thread.handle) |handle| handle.join();
+            thread.handle = null;
+        }
+        if (self.life == .stopped) return;
+        self.life = .stopped;
+        self.slab.arena.residency.loaders.removeListener(&self.loads);
+        // From here on the slab may be closed: nothing of it is touched any more.
+        for (self.threads) |thread| {
+            thread.closeAll();
+            self.slab.unregisterReader(thread.reader);
+        }
+    }
+
+    pub fn destroy(self: *Engine) void {
+        self.stop();
+        const count = self.threads.len;
+        for (self.threads) |thread| {
+            thread.deinit();
+            std.heap.c_allocator.destroy(thread);
+        }
+        while (self.shared.events.pop()) |node| sys.free(@as(*events.Blob, @fieldParentPtr("node", node)));
+        self.shared.events.deinit();
+        self.sites.deinit();
+        self.credentials.deinit();
+        std.heap.c_allocator.free(self.threads.ptr[0..count]);
+        std.heap.c_allocator.destroy(self);
+    }
+
+    // ------------------------------------------------------------ events
+
+    pub fn poll(self: *Engine, out: []*types.Event) usize {
+        var count: usize = 0;
+        while (count < out.len) {
+            const node = self.shared.events.pop() orelse node: {
+                self.shared.events.unsignal();
+                break :node self.shared.events.pop() orelse break;
+            };
+            out[count] = &@as(*events.Blob, @fieldParentPtr("node", node)).event;
+            count += 1;
+        }
+        // What was not taken must show on the descriptor, which unsignal may have cleared.
+        if (count == out.len) self.shared.events.wake();
+        return count;
+    }
+
+    pub fn freeEvent(self: *Engine, event: *types.Event) void {
+        const blob: *events.Blob = @fieldParentPtr("event", event);
+        switch (event.kind) {
+            types.EventKind.closed => blob.place.giveBack(),
+            types.EventKind.body => {
+                const before = blob.exchange.seen.bodies_out.fetchSub(1, .seq_cst);
+                if (before == exchange_of.bodies_out_max) self.resumeBody(event.request);
+            },
+            else => {},
+        }
+        sys.free(blob);
+    }
+
+    fn resumeBody(self: *Engine, request: u64) void {
+        const thread = self.threadOf(request) orelse return;
+        const command = Command.create(.resume_body, request, "") orelse
+            @panic("out of memory for a body to go on");
+        thread.commands.push(&command.node);
+    }
+
+    // ------------------------------------------------------------ commands
+
+    fn threadOf(self: *const Engine, request: u64) ?*Thread {
+        const number = request >> 56;
+        return if (number < self.threads.len) self.threads[@intCast(number)] else null;
+    }
+
+    fn exchangeOf(self: *const Engine, request: u64) ?*Exchange {
+        if (request == 0) return null;
+        const thread = self.threadOf(request) orelse return null;
+        const exchange = thread.worker.exchanges.find(events.indexOf(request)) orelse return null;
+        return if (exchange.seen.current.load(.acquire) == request) exchange else null;
+    }
+
+    fn post(self: *Engine, thread: *Thread, node: *queue_of.Node) void {
+        if (self.defers_wakes) {
+            thread.commands.pushQuietly(node);
+            thread.owes_wake = true;
+        } else {
+            thread.commands.push(node);
+        }
+    }
+
+    /// For the commands that were queued while wake-ups were deferred.
+    pub fn wake(self: *Engine) void {
+        for (self.threads) |thread| {
+            if (thread.owes_wake) {
+                thread.owes_wake = false;
+                thread.commands.wake();
+            }
+        }
+    }
+
+    fn send(self: *Engine, kind: CommandKind, request: u64, count: u64, bytes: []const u8) types.Status {
+        const command = Command.create(kind, request, bytes) orelse return types.no_memory;
+        command.count = count;
+        command.status = @truncate(count);
+        self.post(self.threadOf(request).?, &command.node);
+        return types.ok;
+    }
+
+    pub fn inform(self: *Engine, request: u64, status: u16, fields: []const u8) types.Status {
+        if (status < 100 or status > 199 or status == 101) return types.invalid;
+        if (fields.len > types.answer_fields_bytes_max) return types.invalid;
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.answered_request == request) return types.wrong_state;
+        return self.send(.inform, request, status, fields);
+    }
+
+    pub fn read(self: *Engine, request: u64, count: u64) types.Status {
+        _ = self.exchangeOf(request) orelse return types.not_found;
+        return self.send(.read, request, count, "");
+    }
+
+    pub fn answer(self: *Engine, request: u64, spec: *const types.Answer) types.Status {
+        if (spec.status < 200 or spec.status > 599 or spec.outcome >= types.Outcome.count) return types.invalid;
+        if (spec.fields_length > types.answer_fields_bytes_max) return types.invalid;
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.answered_request == request) return types.wrong_state;
+        const fields: []const u8 = if (spec.fields) |pointer| pointer[0..spec.fields_length] else "";
+        const command = Command.create(.answer, request, fields) orelse return types.no_memory;
+        command.answer = spec.*;
+        if (spec.object != 0) {
+            const object = self.slab.pinHandle(spec.object) orelse {
+                command.destroy();
+                return types.invalid;
+            };
+            if (!isInside(object, spec.offset, if (spec.length == types.length_unknown) 0 else spec.length)) {
+                self.slab.unpin(object);
+                command.destroy();
+                return types.invalid;
+            }
+            command.object = object;
+        }
+        exchange.seen.answered_request = request;
+        const thread = self.threadOf(request).?;
+        if (spec.flags & types.AnswerFlag.more != 0) {
+            thread.commands.pushQuietly(&command.node);
+        } else {
+            self.post(thread, &command.node);
+        }
+        return types.ok;
+    }
+
+    pub fn write(self: *Engine, request: u64, bytes: []const u8) types.Status {
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.answered_request != request) return types.wrong_state;
+        // An empty chunk would be the end of a chunked body.
+        if (bytes.len == 0) return types.ok;
+        return self.send(.write, request, 0, bytes);
+    }
+
+    pub fn writeObject(self: *Engine, request: u64, handle: u64, offset: u64, length: u64) types.Status {
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.answered_request != request) return types.wrong_state;
+        if (length == 0) return types.ok;
+        const object = self.slab.pinHandle(handle) orelse return types.invalid;
+        const command = if (isInside(object, offset, length)) Command.create(.write, request, "") else {
+            self.slab.unpin(object);
+            return types.invalid;
+        };
+        const made = command orelse {
+            self.slab.unpin(object);
+            return types.no_memory;
+        };
+        made.object = object;
+        made.handle = handle;
+        made.offset = offset;
+        made.length = @intCast(length);
+        self.post(self.threadOf(request).?, &made.node);
+        return types.ok;
+    }
+
+    fn isInside(object: *const Object, offset: u64, length: u64) bool {
+        const end = std.math.add(u64, offset, length) catch return false;
+        const present = object.bodyLength();
+        return present == types.length_unknown or end <= present;
+    }
+
+    pub fn finish(self: *Engine, request: u64) types.Status {
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.answered_request != request) return types.wrong_state;
+        return self.send(.finish, request, 0, "");
+    }
+
+    pub fn abort(self: *Engine, request: u64) types.Status {
+        _ = self.exchangeOf(request) orelse return types.not_found;
+        return self.send(.abort, request, 0, "");
+    }
+
+    /// The engine owns the descriptor if this succeeds.
+    pub fn tunnel(
+        self: *Engine,
+        request: u64,
+        descriptor: i32,
+        idle_ms: u32,
+        bytes: []const u8,
+        head_length: u64,
+    ) types.Status {
+        if (descriptor < 0 or idle_ms == 0 or head_length > bytes.len) return types.invalid;
+        const exchange = self.exchangeOf(request) orelse return types.not_found;
+        if (exchange.seen.answered_request == request) return types.wrong_state;
+        const command = Command.create(.tunnel, request, bytes) orelse return types.no_memory;
+        command.descriptor = descriptor;
+        command.count = idle_ms;
+        command.offset = head_length;
+        exchange.seen.answered_request = request;
+        self.post(self.threadOf(request).?, &command.node);
+        return types.ok;
+    }
+
+    pub fn notifyFill(self: *Engine, handle: u64) void {
+        for (self.threads) |thread| thread.worker.followers.notify(handle, &thread.commands);
+    }
+
+    fn notifyLoad(listener: *Listener, page: u32) void {
+        const self: *Engine = @alignCast(@fieldParentPtr("loads", listener));
+        self.notifyFill(page);
+    }
+
+    // ------------------------------------------------------------ accounts
+
+    pub fn pollAccess(self: *Engine, out: []types.Access) usize {
+        var count: usize = 0;
+        for (self.threads) |thread| count += thread.worker.turn.access_ring.take(out[count..]);
+        return count;
+    }
+
+    pub fn pollAccessText(self: *Engine, out: []u8) usize {
+        var count: usize = 0;
+        for (self.threads) |thread| count += thread.worker.turn.text_ring.take(out[count..]);
+        return count;
+    }
+
+    pub fn readStats(self: *const Engine, out: *types.Stats) void {
+        out.* = .{};
+        for (self.threads) |thread| out.add(&thread.worker.turn.stats);
+        out.requests_in_flight = self.shared.waiting.taken.load(.monotonic);
+    }
+};
