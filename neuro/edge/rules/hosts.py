@@ -29,6 +29,7 @@ X_CACHE: Final = 64
 PYTHON_WITH_DIRECTIVES: Final = 128
 PYTHON_BY_HTTP: Final = 256
 ANY_SCHEME: Final = 512
+PYTHON_WITH_OWN_COOKIE: Final = 16_384
 ANY_ANSWER: Final = {
     b"accept": 1_024,
     b"content-type": 2_048,

@@ -88,7 +88,9 @@ class _Bypass:
         self.paths = PathSet(config.path)
         self._exceptions = PathSet(config.except_path)
         self._harmless = harmless if config.signed_in else None
-        self.reads_cookies = config.signed_in or bool(config.cookies)
+        self.cookie_flag = rules_hosts.PYTHON_WITH_COOKIE if config.cookies else 0
+        if config.signed_in:
+            self.cookie_flag = rules_hosts.PYTHON_WITH_OWN_COOKIE
         self.cookies = tuple(name.encode("ascii") for name in config.cookies)
         self.headers = tuple(name.encode("ascii") for name in config.headers)
 
@@ -174,8 +176,8 @@ class SiteRules:
         asks_all = self._allow or self._deny or self.limits.counts_hits or self.selection.is_needed
         if asks_all or any(rule.headers and rule.paths.is_any for rule in self._bypass):
             flags |= rules_hosts.ALWAYS_PYTHON
-        if any(rule.reads_cookies and rule.paths.is_any for rule in self._bypass):
-            flags |= rules_hosts.PYTHON_WITH_COOKIE
+        for rule in self._bypass:
+            flags |= rule.cookie_flag if rule.paths.is_any else 0
         if self.cors.is_needed and not self.cors.is_open:
             flags |= rules_hosts.PYTHON_WITH_ORIGIN
         flags |= rules_hosts.PYTHON_WITH_DIRECTIVES if self._obeys_directives else 0
@@ -196,7 +198,7 @@ class SiteRules:
         sets += [
             rule.paths
             for rule in self._bypass
-            if rule.paths.is_any and not rule.reads_cookies and not rule.headers
+            if rule.paths.is_any and not rule.cookie_flag and not rule.headers
         ]
         texts = [pattern.text for paths in sets for pattern in paths.patterns]
         texts += [pattern.text for pattern, _ in self._redirects]

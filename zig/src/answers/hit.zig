@@ -81,6 +81,7 @@ fn isPythons(turn: *const Turn, site: *const Site, request: *const Request) bool
     const flags = site.flags;
     return flags & SiteFlag.python != 0 or (flags & SiteFlag.python_http != 0 and request.scheme == .http) or
         (flags & SiteFlag.python_cookie != 0 and request.has(.cookie)) or
+        (flags & SiteFlag.python_own_cookie != 0 and request.has_own_cookie) or
         (flags & SiteFlag.python_origin != 0 and request.has(.origin)) or
         (flags & SiteFlag.python_directives != 0 and (request.has(.cache_control) or request.has(.pragma))) or
         site.guardsPath(request.target);

@@ -41,8 +41,10 @@ pub const Flag = struct {
     /// Requests by http go to Python, which sends them to https.
     pub const python_http: u32 = 1 << 8;
     pub const any_scheme: u32 = 1 << 9; // http and https have the same keys
-    /// Bits 10 to 13 are `SiteFlag` of http/asking.zig.
-    const all: u32 = (1 << 14) - 1;
+    // Bits 10 to 13 are `SiteFlag` of http/asking.zig.
+    /// Requests with a cookie that may mean a person go to Python.
+    pub const python_own_cookie: u32 = 1 << 14;
+    const all: u32 = (1 << 15) - 1;
 };
 
 pub const Site = struct {
