@@ -220,6 +220,19 @@ async def test_a_cookie_in_the_key_says_nothing_of_the_others(
         assert (b"; hit" in replies[1].cache_status) is (counting == "currency")
 
 
+async def test_a_cookie_in_the_key_does_not_undo_an_origins_vary_for_who_has_signed_in(
+    start_edge: Any, origin: Any
+) -> None:
+    greets(origin, b"/", HTML, STATED, b"Vary: Cookie")
+    async with start_edge(origin.url, rules=ruled(cookies=("currency",))) as edge:
+        for name in (b"alice", b"bob"):
+            reply = await edge.get(b"/", b"Cookie: currency=eur; session=" + name)
+            assert reply.body == b"hello " + name
+        replies = [await edge.get(b"/", VISITOR + b"; currency=eur") for _ in range(2)]
+        assert {reply.body for reply in replies} == {b"hello stranger"}
+        assert b"; hit" in replies[1].cache_status
+
+
 @pytest.mark.parametrize("word", [b"private", b"no-store"])
 async def test_a_field_that_an_edit_takes_away_still_forbids_to_store(
     start_edge: Any, origin: Any, word: bytes

@@ -39,7 +39,7 @@ from neuro.edge.rules.match import (
 from neuro.edge.rules.select import Selection, make_query
 from neuro.edge.rules.shape import BodySource, EncodedResponse, ReplacedResponse
 from neuro.edge.rules.ttl import TtlRules, judge_edit
-from neuro.http.caching.vary import add_vary
+from neuro.http.caching.vary import add_vary, parse_vary
 from neuro.http.proxying.asking import GROUPS
 from neuro.http.proxying.cookie_names import HarmlessCookies
 from neuro.http.proxying.request_names import is_listed
@@ -370,7 +370,16 @@ class SiteRules:
         )
         if is_edited:
             judged = judge_edit(judged, told, now_s)
+        if renewed is None and self._is_of_one_person(request, told):
+            judged = judged.without(b"vary").extend([(b"Vary", b"*")])
         return Shaped(response, fields, judged, length)
+
+    def _is_of_one_person(self, request: Fields, told: Fields) -> bool:
+        """Whether its origin says that an answer depends on cookies, of which the key knows only
+        some, and one of the others may mean a login."""
+        if b"cookie" not in self.selection.handled or self.harmless_cookies.are_all_of(request):
+            return False
+        return b"cookie" in (parse_vary(told) or ())
 
     def _reshape_body(
         self,
