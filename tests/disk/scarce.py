@@ -32,3 +32,12 @@ def push_out(slab: Slab) -> None:
     """Stores twice as much as memory holds: what was asked for only once is on the disk then."""
     for number in range(2 * MEMORY_BYTES // MIB):
         put(slab, b"filler-%d" % number, bytes(MIB)).release()
+
+
+def forget(slab: Slab) -> None:
+    """After `push_out`: so much else is asked for that nothing before it is remembered."""
+    for number in [*range(2 * MEMORY_BYTES // MIB)] * 2:
+        filler = slab.acquire(b"filler-%d" % number)
+        assert filler is not None
+        filler.load(0, MIB)
+        filler.release()

@@ -8,12 +8,14 @@ from collections.abc import Iterator
 import pytest
 
 from neuro._core.engine import OUTCOME_MISS
+from neuro.store.transfers import is_at_hand
 from tests.certificates import make_certificate
 from tests.disk import kernel
-from tests.disk.scarce import count, noise, open_scarce, push_out
+from tests.disk.scarce import count, forget, noise, open_scarce, push_out
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.http2_client import Http2Client
 from tests.engine.protocols.quic_client import QuicClient
+from tests.nodes.serving import wait_until
 from tests.slab.arena_file import change_in_memory
 from tests.slab.slab_driver import MIB
 
@@ -33,6 +35,7 @@ def put_on_disk(driver: EngineDriver, *lengths: int, scheme: str = "http") -> di
     for name, body in bodies.items():
         driver.put(body=body, key=f"{scheme}://{HOST}{name}".encode())
     push_out(driver.slab)
+    forget(driver.slab)
     return bodies
 
 
@@ -59,7 +62,41 @@ def test_pipelined_ranges_come_in_their_order_and_cost_what_they_are_long(
         client.get("/0", f"Range: bytes={first}-{first + length - 1}")
     for first, length in ranges:
         assert client.read_response().body == body[first : first + length]
-    assert count(driver.slab, "disk_read_bytes") - before == 8 * 16_384
+    assert count(driver.slab, "disk_read_bytes") - before == 9 * 16_384
+
+
+@pytest.mark.parametrize("length", [17_000, 100_000, 700_001, MIB])
+def test_a_short_body_gets_memory_only_when_it_is_asked_for_again(
+    driver: EngineDriver, length: int
+) -> None:
+    body, client = put_on_disk(driver, length)["/0"], driver.client()
+    stored = driver.slab.acquire(f"http://{HOST}/0".encode())
+    assert stored is not None
+    for is_kept in (False, True):
+        client.get("/0")
+        assert client.read_response().body == body
+        assert is_at_hand(stored, 0, length) is is_kept
+    stored.release()
+
+
+def test_who_does_not_read_keeps_nobody_from_the_disk(
+    driver: EngineDriver,
+) -> None:
+    bodies = put_on_disk(driver, *[500_000] * 8)
+    *unread, other, last = bodies
+    stalled = Http2Client(driver.engine.port)
+    driver.clients.append(stalled)
+    stalled.opens_windows = False
+    streams = [stalled.ask(name) for name in unread]
+    while not all(stalled.answers[stream].heads for stream in streams):
+        stalled.read_frame()
+    client = driver.client()
+    client.get(other)
+    assert client.read_response().body == bodies[other]
+    stalled.close()
+    wait_until(lambda: driver.engine.stats()["connections_open"] == 1, "it has left")
+    client.get(last)
+    assert client.read_response().body == bodies[last]
 
 
 def test_a_hit_in_memory_and_a_head_ask_nothing_of_the_disk(driver: EngineDriver) -> None:
@@ -117,18 +154,19 @@ def test_clients_that_leave_while_the_disk_reads_leave_no_pin(driver: EngineDriv
     assert client.read_response().body == bodies["/19"]
 
 
+@pytest.mark.parametrize("length", [MIB // 2, 2 * MIB])
 def test_a_disk_that_cannot_read_cuts_one_answer_and_the_object_is_forgotten(
-    driver: EngineDriver, path: str
+    driver: EngineDriver, path: str, length: int
 ) -> None:
     driver.put("/small", b"small")
-    body = put_on_disk(driver, 2 * MIB)["/0"]
+    body = put_on_disk(driver, length)["/0"]
     with open(path, "rb") as file:  # noqa: PTH123
-        at = file.read(8 * MIB).index(body[MIB : MIB + 32])
+        at = file.read(8 * MIB).index(body[length // 2 :][:32])
     os.truncate(path, at)
     client = driver.client()
     client.get("/0")
     client.read_head()
-    assert body[:MIB].startswith(client.read_rest())
+    assert body[: length // 2].startswith(client.read_rest())
     os.truncate(path, 96 * MIB)
     assert driver.slab.acquire(f"http://{HOST}/0".encode()) is None
     assert count(driver.slab, "disk_errors") > 0

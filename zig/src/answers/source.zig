@@ -14,6 +14,7 @@ const bodies = @import("../slab/bodies.zig");
 const quarantine = @import("../arena/quarantine.zig");
 const eviction = @import("../eviction/eviction.zig");
 const Command = @import("../bridge/command.zig").Command;
+const Passage = @import("../disk/passages.zig").Passage;
 const ReadAhead = @import("read_ahead.zig").ReadAhead;
 const Span = @import("../disk/granules.zig").Span;
 const Slab = slab_of.Slab;
@@ -74,8 +75,12 @@ pub const Source = struct {
     /// Stream: `handle` names a fill whose next bytes are due, from `position` on.
     is_waiting: bool = false,
     read_ahead: ReadAhead = .{},
-    /// The granule that has to come from the disk before more can be named; none: an empty mask.
+    /// The granule that has to come from the disk before more can be named; none: an empty mask. With a passage
+    /// `page` is its job.
     awaited: Span = .{ .page = 0, .mask = 0 },
+    /// The rest of the answer comes by this instead. An answer tries that once.
+    passage: ?*Passage = null,
+    has_tried_passage: bool = false,
 
     pub fn frameRest(self: *const Source) []const u8 {
         return self.frame[self.frame_at..self.frame_end];
@@ -128,6 +133,14 @@ pub const Source = struct {
             },
         };
         const wanted = @min(end, first +| left.*);
+        if (self.passage) |passage| switch (passage.state.load(.seq_cst)) {
+            .reading => return .starved,
+            .ready => {
+                vectors.add(passage.buffer[first - passage.first .. wanted - passage.first]);
+                return .more;
+            },
+            .failed, .abandoned => self.leavePassage(slab),
+        };
         const ready = bodies.findAbsent(slab, object, first, wanted) orelse wanted;
         // What can be sent goes first: the client may not even take that.
         if (ready == first and wanted != first and vectors.count == 0) return self.wait(slab, object, first);
@@ -153,11 +166,29 @@ pub const Source = struct {
             object.markDamaged();
             return .failed;
         }
-        self.read_ahead.stall(residency.isWanted(granule), residency.bytesMax());
+        if (self.mayTakePassage(object) and residency.isForgotten(granule)) {
+            self.has_tried_passage = true;
+            self.passage = bodies.askThrough(slab, object, at, @min(self.end, object.filled()));
+            if (self.passage) |passage| {
+                self.awaited.page = residency.jobOf(passage);
+                return .starved;
+            }
+        }
+        self.read_ahead.stall(residency.isWanted(granule), residency.bytes_max);
         if (self.read_ahead.isDue()) self.askAhead(slab);
         residency.ask(byte);
         self.awaited = granule;
         return .starved;
+    }
+
+    fn mayTakePassage(self: *const Source, object: *const Object) bool {
+        if (self.kind != .object or self.has_tried_passage or self.read_ahead.isOpen()) return false;
+        return object.state() == .live and !object.isUnverified();
+    }
+
+    fn leavePassage(self: *Source, slab: *Slab) void {
+        if (self.passage) |passage| slab.arena.residency.passages.leave(passage);
+        self.passage = null;
     }
 
     /// Asks for the next bytes of the answer, a window's worth of them.
@@ -253,13 +284,14 @@ pub const Source = struct {
         return self.kind == .object or self.is_waiting or self.awaited.mask != 0;
     }
 
-    /// Of one that follows: what it is woken by, the number of a page or the handle of a fill.
+    /// Of one that follows: what it is woken by, the job of a loader or the handle of a fill.
     pub fn followed(self: *const Source) u64 {
-        return if (self.awaited.mask != 0) self.awaited.page else self.handle;
+        return if (self.awaited.mask != 0 or self.passage != null) self.awaited.page else self.handle;
     }
 
     /// Of one that follows: whether something has happened since it was found to starve.
     pub fn hasMoved(self: *const Source, slab: *Slab) bool {
+        if (self.passage) |passage| return passage.state.load(.seq_cst) != .reading;
         if (self.awaited.mask != 0) return !slab.arena.residency.isWanted(self.awaited);
         return self.object.?.state() != .filling or self.object.?.followable() > self.position;
     }
@@ -362,6 +394,7 @@ pub const Source = struct {
     }
 
     pub fn release(self: *Source, slab: *Slab) void {
+        self.leavePassage(slab);
         if (self.is_pinned) slab.unpin(self.object.?);
         while (self.first) |command| {
             self.first = command.following;

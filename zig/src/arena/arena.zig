@@ -110,7 +110,7 @@ pub const Arena = struct {
     pub fn manageMemory(self: *Arena, failpoint: *memory.Failpoint, path: [*:0]const u8, memory_bytes: u64, errno: *i32) OpenError!void {
         const descriptor = c.open(path, .{ .ACCMODE = .RDWR, .CLOEXEC = true });
         if (descriptor < 0) return fail(errno);
-        try self.residency.init(failpoint, .{ .descriptor = descriptor, .bytes = self.bytes }, memory_bytes);
+        try self.residency.init(failpoint, path, .{ .descriptor = descriptor, .bytes = self.bytes }, memory_bytes);
         if (!self.residency.hold(self.pageBytes(0))) return fail(errno);
         self.residency.loaders.start(&self.residency) catch return error.NoMemory;
     }
@@ -156,7 +156,7 @@ pub const Arena = struct {
 
     /// Heads stay in memory, so they may have half of it where it is scarce.
     pub fn headPagesMax(self: *const Arena) u32 {
-        return if (self.residency.is_scarce) @intCast(self.residency.bytesMax() / page_bytes / 2) else self.pageCount();
+        return if (self.residency.is_scarce) @intCast(self.residency.bytes_max / page_bytes / 2) else self.pageCount();
     }
 
     /// `soil` for all that is in memory: of the rest there is nothing to write.

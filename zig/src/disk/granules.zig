@@ -55,7 +55,7 @@ pub const Span = struct {
 
 pub const Run = struct { offset: u64, length: u64, mask: u64 };
 
-/// Numbers of pages, first in, first out. Whoever uses it locks, and sees to it that no page stands in it twice.
+/// Numbers of pages or jobs, first in, first out. Whoever uses it locks, and sees to it that none stands in it twice.
 pub const Queue = struct {
     places: memory.Table(u32) = .{},
     first: usize = 0,

@@ -1,9 +1,10 @@
 //! Loaders: the threads that wait for the disk in place of those that serve.
 //!
-//! Owns: the queue of pages of which something is wanted, its threads, and who is told when bytes have come. Never:
+//! Owns: the queue of passages and of pages of which something is wanted, its threads, and who is told when bytes have come. Never:
 //! objects. A wish names granules and pins nothing: to load what has another owner by then does no harm.
 const std = @import("std");
 const granules = @import("granules.zig");
+const passages = @import("passages.zig");
 const threads = @import("../threads.zig");
 const Residency = @import("residency.zig").Residency;
 
@@ -12,8 +13,8 @@ const count_max = 16;
 /// A cache that fits into memory is read once, after the machine has started.
 const count_min = 2;
 
-/// Is told, on a loader's thread, the page of which wanted granules have come or have proved unreadable.
-pub const Listener = struct { tell: *const fn (*Listener, page: u32) void, next: ?*Listener = null };
+/// Is told, on a loader's thread, which job is done, well or not: the number of a page, or behind those of a passage.
+pub const Listener = struct { tell: *const fn (*Listener, job: u32) void, next: ?*Listener = null };
 
 pub const Loaders = struct {
     mutex: threads.Mutex = .{},
@@ -64,9 +65,10 @@ pub const Loaders = struct {
         };
     }
 
-    fn push(self: *Loaders, page: u32) void {
+    /// Any thread.
+    pub fn push(self: *Loaders, job: u32) void {
         self.mutex.lock();
-        self.queue.push(page);
+        self.queue.push(job);
         self.mutex.unlock();
         _ = std.c.pthread_cond_signal(&self.has_work);
     }
@@ -83,7 +85,14 @@ pub const Loaders = struct {
 
     fn run(self: *Loaders, residency: *Residency) void {
         threads.begin("nc-loader");
+        var reader: passages.Reader = .{};
+        defer reader.deinit();
         while (self.pop()) |page| {
+            if (page >= residency.pages.items.len) {
+                residency.readPassage(&reader, page);
+                self.tell(page);
+                continue;
+            }
             const wanted = &residency.pages.items[page].wanted;
             const mask = wanted.load(.seq_cst);
             _ = residency.bring(.{ .page = page, .mask = mask });

@@ -15,9 +15,11 @@ const memory = @import("../memory.zig");
 const threads = @import("../threads.zig");
 const size_class = @import("../arena/size_class.zig");
 const granules = @import("granules.zig");
+const passages_of = @import("passages.zig");
 const File = @import("file.zig").File;
 const Loaders = @import("loaders.zig").Loaders;
 const Replacement = @import("replacement.zig").Replacement;
+const Passage = passages_of.Passage;
 const Span = granules.Span;
 
 /// Pages share so many locks, which keep a drop from undoing a load.
@@ -47,6 +49,8 @@ pub const Residency = struct {
     file: File = .{},
     /// The file is larger than the memory that it may have.
     is_scarce: bool = false,
+    bytes_max: u64 = 0,
+    /// Granules: those bytes without the passages'.
     count_max: u64 = 0,
     count: Atomic(u64) align(64) = .init(0),
     /// The disk has refused bytes, of which memory may have the only copy: nothing is dropped until the keeper has
@@ -55,26 +59,31 @@ pub const Residency = struct {
     refuses_until_us: Atomic(u64) = .init(0),
     counters: Counters = .{},
     replacement: Replacement = .{},
+    passages: passages_of.Passages = .{},
     loaders: Loaders = .{},
     audited: u32 = 0,
     locks: [lock_count]threads.Mutex = @splat(.{}),
 
     /// Takes the descriptor over, also when it fails. `memory_bytes` 0: as many as the file has.
-    pub fn init(self: *Residency, failpoint: *memory.Failpoint, file: File, memory_bytes: u64) memory.Error!void {
+    pub fn init(self: *Residency, failpoint: *memory.Failpoint, path: [*:0]const u8, file: File, memory_bytes: u64) memory.Error!void {
         const is_scarce = memory_bytes != 0 and memory_bytes < file.bytes.len;
         self.* = .{ .file = file, .is_scarce = is_scarce };
-        self.count_max = (if (is_scarce) memory_bytes else file.bytes.len) / granules.bytes;
         errdefer self.deinit();
+        self.bytes_max = if (is_scarce) memory_bytes else file.bytes.len;
+        if (is_scarce) try self.passages.init(failpoint, path, memory_bytes);
+        const passage_count = self.passages.all.items.len;
+        self.count_max = (self.bytes_max - passage_count * passages_of.buffer_bytes) / granules.bytes;
         const page_count = file.bytes.len / size_class.page_bytes;
         self.pages = try .init(failpoint, page_count);
         self.replacement.queue.places = try .init(failpoint, page_count);
-        self.loaders.queue.places = try .init(failpoint, page_count);
+        self.loaders.queue.places = try .init(failpoint, page_count + passage_count);
     }
 
     pub fn deinit(self: *Residency) void {
         self.loaders.stop();
         self.loaders.queue.places.deinit();
         self.replacement.queue.places.deinit();
+        self.passages.deinit();
         self.pages.deinit();
         if (self.file.descriptor >= 0) _ = std.c.close(self.file.descriptor);
         self.file = .{};
@@ -82,10 +91,6 @@ pub const Residency = struct {
 
     pub fn hasFile(self: *const Residency) bool {
         return self.pages.items.len != 0;
-    }
-
-    pub fn bytesMax(self: *const Residency) u64 {
-        return self.count_max * granules.bytes;
     }
 
     /// Whether a fill that begins now can expect the disk to take its bytes.
@@ -100,7 +105,7 @@ pub const Residency = struct {
         return .of(self.offsetOf(bytes), bytes.len);
     }
 
-    fn offsetOf(self: *const Residency, bytes: []const u8) u64 {
+    pub fn offsetOf(self: *const Residency, bytes: []const u8) u64 {
         return @intFromPtr(bytes.ptr) - @intFromPtr(self.file.bytes.ptr);
     }
 
@@ -209,6 +214,43 @@ pub const Residency = struct {
         _ = self.pages.items[span.page].held.fetchAnd(~span.mask, .seq_cst);
     }
 
+    // ------------------------------------------------------------ passages
+
+    /// Whether nobody has wanted these granules of late, so that they are not worth memory yet.
+    pub fn isForgotten(self: *const Residency, span: Span) bool {
+        return !self.isWanted(span) and self.pages.items[span.page].used.load(.monotonic) & span.mask == 0;
+    }
+
+    /// A loader reads its parts, and tells the listeners. Who wants them next finds them remembered.
+    pub fn askThrough(self: *Residency, passage: *Passage) void {
+        for (passage.parts[0..passage.part_count]) |part| {
+            const span = Span.of(part.offset, part.length);
+            _ = self.pages.items[span.page].used.fetchOr(span.mask, .monotonic);
+        }
+        passage.state.store(.reading, .seq_cst);
+        self.loaders.push(self.jobOf(passage));
+    }
+
+    pub fn jobOf(self: *const Residency, passage: *const Passage) u32 {
+        return @intCast(self.pages.items.len + (passage - self.passages.all.items.ptr));
+    }
+
+    /// Waits.
+    pub fn readPassage(self: *Residency, reader: *passages_of.Reader, job: u32) void {
+        const passage = &self.passages.all.items[job - self.pages.items.len];
+        const began_us = threads.nowUs();
+        // After a refused write the disk may have other bytes than memory.
+        const is_read = reader.read(self.passages.descriptor, passage) and !self.has_failed.load(.acquire);
+        if (is_read) self.countRead(passage.length(), began_us);
+        self.passages.finish(passage, is_read);
+    }
+
+    fn countRead(self: *Residency, length: u64, began_us: u64) void {
+        add(&self.counters.disk_reads, 1);
+        add(&self.counters.disk_read_bytes, length);
+        add(&self.counters.disk_read_us, threads.nowUs() - began_us);
+    }
+
     // ------------------------------------------------------------ coming and going; all of it waits
 
     /// Whoever calls this calls `trim` afterwards.
@@ -216,9 +258,7 @@ pub const Residency = struct {
         const absent = self.missing(span);
         if (absent.mask == 0) return true;
         const began_us = threads.nowUs();
-        defer add(&self.counters.disk_read_us, threads.nowUs() - began_us);
-        add(&self.counters.disk_reads, 1);
-        add(&self.counters.disk_read_bytes, @as(u64, @popCount(absent.mask)) * granules.bytes);
+        defer self.countRead(@as(u64, @popCount(absent.mask)) * granules.bytes, began_us);
         return self.enter(absent);
     }
 

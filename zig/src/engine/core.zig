@@ -376,9 +376,9 @@ pub const Engine = struct {
         for (self.threads) |thread| thread.worker.followers.notify(handle, &thread.commands);
     }
 
-    fn notifyLoad(listener: *Listener, page: u32) void {
+    fn notifyLoad(listener: *Listener, job: u32) void {
         const self: *Engine = @alignCast(@fieldParentPtr("loads", listener));
-        self.notifyFill(page);
+        self.notifyFill(job);
     }
 
     // ------------------------------------------------------------ accounts

@@ -3,6 +3,8 @@
 //! Owns: the way from a part of a body to the bytes of the arena that disk/residency.zig knows. Never: heads, and the
 //! bodies that lie in them: those are always in memory. The caller has the object pinned, or found it in this epoch.
 const std = @import("std");
+const granules = @import("../disk/granules.zig");
+const passages = @import("../disk/passages.zig");
 const Slab = @import("slab.zig").Slab;
 const Object = @import("object.zig").Object;
 
@@ -53,6 +55,29 @@ pub inline fn noteUse(slab: *Slab, object: *Object, first: u64, end: u64, is_loa
 pub fn ask(slab: *Slab, object: *Object, first: u64, end: u64) void {
     var runs = Runs.of(slab, object, first, end);
     while (runs.next()) |run| slab.arena.residency.ask(run);
+}
+
+/// Instead of `ask`, for bytes of a complete body, 1 or more: a loader reads them into a passage, which is the caller's.
+/// Null: they are too many, or none is free.
+pub fn askThrough(slab: *Slab, object: *Object, first: u64, end: u64) ?*passages.Passage {
+    const residency = &slab.arena.residency;
+    var at = std.mem.alignBackward(u64, first, granules.bytes);
+    const last = std.mem.alignForward(u64, end, granules.bytes);
+    if (last - at > passages.buffer_bytes) return null;
+    const passage = residency.passages.take() orelse return null;
+    passage.first = at;
+    while (at < last) : (passage.part_count += 1) {
+        if (passage.part_count == passages.parts_max) {
+            residency.passages.leave(passage);
+            return null;
+        }
+        const extent = slab.extentAt(object, at);
+        const length = @min(extent.len, last - at);
+        passage.parts[passage.part_count] = .{ .offset = residency.offsetOf(extent), .length = length };
+        at += length;
+    }
+    residency.askThrough(passage);
+    return passage;
 }
 
 /// Waits until they are in memory. False: the disk cannot read them.

@@ -175,7 +175,7 @@ fn readMemory(slab: *Slab, out: *SlabStats) void {
         @field(out, name) = @field(residency.counters, name).load(.monotonic);
     }
     out.head_bytes = @as(u64, slab.pages.headPageCount()) * size_class.page_bytes;
-    out.memory_bytes_max = if (residency.hasFile()) residency.bytesMax() else out.arena_bytes;
+    out.memory_bytes_max = if (residency.hasFile()) residency.bytes_max else out.arena_bytes;
     out.memory_bytes = if (residency.hasFile())
         residency.count.load(.monotonic) * size_class.granule_bytes
     else
