@@ -162,7 +162,7 @@ pub const Residency = struct {
     /// Waits.
     pub fn giveBack(self: *Residency, span: Span) void {
         if (!self.is_scarce or span.mask == 0 or self.has_failed.load(.acquire)) return;
-        self.drop(span.only(~self.pages.items[span.page].used.load(.monotonic)), false);
+        self.drop(span, false);
     }
 
     /// Waits. Writes bytes of a fill, behind which nothing of their last granule is in use.
@@ -297,8 +297,10 @@ pub const Residency = struct {
         defer self.locks[span.page % lock_count].unlock();
         const cleared = self.clear(span);
         const held = page.held.load(.seq_cst);
-        self.set(cleared.only(held));
-        const leaving = cleared.only(~held);
+        // Who has begun to send them since they were chosen would wait.
+        const staying = held | page.used.load(.seq_cst);
+        self.set(cleared.only(staying));
+        const leaving = cleared.only(~staying);
         self.replacement.remove(self.pages.items, leaving, is_remembered);
         // With all that is gone beside them: the kernel keeps pages in groups, and drops only a whole one.
         var absent = self.missing(.{ .page = span.page, .mask = ~held });
