@@ -29,7 +29,8 @@ pub const Replacement = struct {
         const page = &pages[span.page];
         self.mutex.lock();
         defer self.mutex.unlock();
-        const young = span.mask & ~page.used.load(.monotonic);
+        const known = page.used.fetchAnd(~span.mask, .monotonic);
+        const young = span.mask & ~known;
         self.young_count += @popCount(young & ~page.young.fetchOr(young, .monotonic));
         if (young == 0 or page.is_queued) return;
         page.is_queued = true;
