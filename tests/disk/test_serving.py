@@ -143,6 +143,18 @@ def test_pieces_that_python_names_come_from_the_disk(driver: EngineDriver) -> No
     assert client.read_response().body == expected
 
 
+def test_bodies_still_come_where_heads_have_all_the_memory_that_they_may(path: str) -> None:
+    with EngineDriver(slab=open_scarce(path, memory_bytes=8 * MIB)) as driver:
+        body = driver.put("/film", noise("film", 6 * MIB))
+        for number in range(8):  # each in a class of its own
+            driver.put("/" + "x" * (60 << number), b"")
+        assert count(driver.slab, "head_bytes") == 6 * MIB
+        client, before = driver.client(), count(driver.slab, "disk_read_bytes")
+        client.get("/film")
+        assert client.read_response().body == body
+        assert count(driver.slab, "disk_read_bytes") - before < 2 * len(body)
+
+
 def test_clients_that_leave_while_the_disk_reads_leave_no_pin(driver: EngineDriver) -> None:
     bodies = put_on_disk(driver, *[MIB] * 20)
     for name in bodies:

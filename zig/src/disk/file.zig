@@ -54,12 +54,20 @@ pub const File = struct {
         _ = sync_file_range(self.descriptor, @intCast(offset), @intCast(length), range_write);
     }
 
-    /// Gives the memory back, once the disk has the bytes. False: it has refused them, and they stay.
-    pub fn drop(self: *const File, offset: u64, length: u64) bool {
+    /// The first of three steps that give memory back: what has changed in it is on its way to the disk.
+    pub fn unmap(self: *const File, offset: u64, length: u64) void {
         _ = madvise(self.bytes.ptr + offset, length, advice_dont_need);
-        if (sync_file_range(self.descriptor, @intCast(offset), @intCast(length), range_write | range_wait) != 0) return false;
+        self.writeBehind(offset, length);
+    }
+
+    /// The second. False: the disk has refused these or other bytes, which is said to one caller only.
+    pub fn waitForDisk(self: *const File, offset: u64, length: u64) bool {
+        return sync_file_range(self.descriptor, @intCast(offset), @intCast(length), range_write | range_wait) == 0;
+    }
+
+    /// The third.
+    pub fn discard(self: *const File, offset: u64, length: u64) void {
         self.advise(offset, length, advice_dont_need);
-        return true;
     }
 
     /// The granules of a page of the arena that the kernel has in memory now.

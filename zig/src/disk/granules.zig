@@ -16,7 +16,7 @@ pub const Page = struct {
     wanted: Atomic(u64),
     /// They stay in memory: heads, tables of extents, the superblock.
     held: Atomic(u64),
-    /// The disk could not read them the last time.
+    /// The disk could not read them the last time, and they were not written since.
     unreadable: Atomic(u64),
     /// Of replacement.zig.
     young: Atomic(u64),

@@ -15,6 +15,8 @@ const Page = granules.Page;
 const Span = granules.Span;
 
 const young_share = 4;
+/// So many stay, should heads have left no room for them: what is loaded must last until it is sent.
+const young_count_min = (2 << 20) / granules.bytes;
 
 pub const Victim = struct { span: Span, is_young: bool };
 
@@ -46,11 +48,12 @@ pub const Replacement = struct {
         if (is_remembered) _ = page.used.fetchOr(span.mask, .monotonic);
     }
 
-    /// What is to leave next, where memory has room for so many granules; null: all that is there is held.
+    /// What is to leave next, where memory has room for so many granules; null: nothing can.
     pub fn choose(self: *Replacement, pages: []Page, count_max: u64) ?Victim {
         self.mutex.lock();
         defer self.mutex.unlock();
-        return self.chooseYoung(pages, count_max / young_share) orelse self.chooseOld(pages) orelse self.chooseYoung(pages, 0);
+        return self.chooseYoung(pages, @max(count_max / young_share, young_count_min)) orelse
+            self.chooseOld(pages) orelse self.chooseYoung(pages, young_count_min);
     }
 
     fn chooseYoung(self: *Replacement, pages: []Page, kept_count: u64) ?Victim {

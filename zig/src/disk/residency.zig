@@ -56,6 +56,7 @@ pub const Residency = struct {
     /// The disk has refused bytes, of which memory may have the only copy: nothing is dropped until the keeper has
     /// written them again.
     has_failed: Atomic(bool) = .init(false),
+    sync_mutex: threads.Mutex = .{},
     refuses_until_us: Atomic(u64) = .init(0),
     counters: Counters = .{},
     replacement: Replacement = .{},
@@ -175,6 +176,7 @@ pub const Residency = struct {
         }
         add(&self.counters.disk_written_bytes, data.len);
         // What was known of them is of the object before this one.
+        _ = page.unreadable.fetchAnd(~span.mask, .release);
         _ = page.used.fetchAnd(~span.mask, .monotonic);
         if (!self.enter(span)) return false;
         // So little waits to be written that the kernel has no reason to slow down whoever changes a head.
@@ -219,6 +221,12 @@ pub const Residency = struct {
     /// Whether nobody has wanted these granules of late, so that they are not worth memory yet.
     pub fn isForgotten(self: *const Residency, span: Span) bool {
         return !self.isWanted(span) and self.pages.items[span.page].used.load(.monotonic) & span.mask == 0;
+    }
+
+    /// Whether none of them is in memory. Only of those the disk is known to have taken what was written.
+    pub fn isAbsent(self: *const Residency, bytes: []const u8) bool {
+        const span = self.spanOf(bytes);
+        return self.missing(span).mask == span.mask;
     }
 
     /// A loader reads its parts, and tells the listeners. Who wants them next finds them remembered.
@@ -305,11 +313,20 @@ pub const Residency = struct {
         // With all that is gone beside them: the kernel keeps pages in groups, and drops only a whole one.
         var absent = self.missing(.{ .page = span.page, .mask = ~held });
         while (absent.takeRun()) |run| {
-            if (run.mask & leaving.mask == 0 or self.file.drop(run.offset, run.length)) continue;
-            self.has_failed.store(true, .release);
-            self.set(leaving.only(run.mask | absent.mask));
-            return add(&self.counters.disk_errors, 1);
+            if (run.mask & leaving.mask == 0) continue;
+            self.file.unmap(run.offset, run.length);
+            if (!self.isOnDisk(run)) return self.set(leaving.only(run.mask | absent.mask));
+            self.file.discard(run.offset, run.length);
         }
+    }
+
+    /// One thread at a time: the refusal that it hears of may be that of another one's bytes.
+    fn isOnDisk(self: *Residency, run: granules.Run) bool {
+        self.sync_mutex.lock();
+        defer self.sync_mutex.unlock();
+        if (self.file.waitForDisk(run.offset, run.length)) return !self.has_failed.load(.acquire);
+        self.has_failed.store(true, .release);
+        return self.countError();
     }
 
     fn set(self: *Residency, span: Span) void {

@@ -58,7 +58,7 @@ pub fn ask(slab: *Slab, object: *Object, first: u64, end: u64) void {
 }
 
 /// Instead of `ask`, for bytes of a complete body, 1 or more: a loader reads them into a passage, which is the caller's.
-/// Null: they are too many, or none is free.
+/// Null: they are too many, some are in memory, or no passage is free.
 pub fn askThrough(slab: *Slab, object: *Object, first: u64, end: u64) ?*passages.Passage {
     const residency = &slab.arena.residency;
     var at = std.mem.alignBackward(u64, first, granules.bytes);
@@ -67,12 +67,12 @@ pub fn askThrough(slab: *Slab, object: *Object, first: u64, end: u64) ?*passages
     const passage = residency.passages.take() orelse return null;
     passage.first = at;
     while (at < last) : (passage.part_count += 1) {
-        if (passage.part_count == passages.parts_max) {
+        const extent = slab.extentAt(object, at);
+        const length = @min(extent.len, last - at);
+        if (passage.part_count == passages.parts_max or !residency.isAbsent(extent[0..length])) {
             residency.passages.leave(passage);
             return null;
         }
-        const extent = slab.extentAt(object, at);
-        const length = @min(extent.len, last - at);
         passage.parts[passage.part_count] = .{ .offset = residency.offsetOf(extent), .length = length };
         at += length;
     }
