@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from neuro.cli.local.words import load_running
 from tests.disk import kernel
 from tests.disk.scarce import noise
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, whole
@@ -106,6 +107,13 @@ def test_it_stores_and_serves_without_waiting_and_has_it_all_after_a_kill(
         wait_until(lambda: node.find("the cache is back"), "the scan ends")
         list(clients.map(lambda target: check(node, target), targets))
         assert {asked.target.decode() for asked in origin.take()} == {targets[0], damaged}
+
+
+def test_a_file_that_is_written_from_a_running_node_keeps_its_size(folder: Path) -> None:
+    with served(folder, "--cache-size", "128MiB", "--no-cluster") as node:
+        words = ["--admin", str(node.admin), "--data", str(folder / "data")]
+        config = load_running(words)[0].config
+    assert (config.node.cache_size_bytes, config.node.memory_bytes) == (128 * MIB, 16 * MIB)
 
 
 def test_objects_that_are_put_go_through_the_disk_and_a_full_cache_goes_on(folder: Path) -> None:

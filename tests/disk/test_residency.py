@@ -64,6 +64,14 @@ def test_bodies_of_every_size_come_back_through_a_sixth_of_their_room(path: str)
     slab.close()
 
 
+def test_little_memory_wastes_no_disk(path: str) -> None:
+    slab = open_scarce(path, mib=128)
+    for number in range(200):
+        put(slab, b"%d" % number, bytes(500_000)).release()
+    assert count(slab, "evictions") == 0
+    slab.close()
+
+
 def test_what_would_wait_says_so_and_can_be_done_again(path: str) -> None:
     slab = open_scarce(path)
     with pytest.raises(BlockingIOError):  # no page for heads is in memory yet

@@ -146,7 +146,7 @@ def test_pieces_that_python_names_come_from_the_disk(driver: EngineDriver) -> No
 def test_bodies_still_come_where_heads_have_all_the_memory_that_they_may(path: str) -> None:
     with EngineDriver(slab=open_scarce(path, memory_bytes=8 * MIB)) as driver:
         body = driver.put("/film", noise("film", 6 * MIB))
-        for number in range(8):  # each in a class of its own
+        for number in range(9):  # in as many classes as may have a page
             driver.put("/" + "x" * (60 << number), b"")
         assert count(driver.slab, "head_bytes") == 6 * MIB
         client, before = driver.client(), count(driver.slab, "disk_read_bytes")

@@ -105,17 +105,16 @@ def load_running(words: Sequence[str]) -> tuple[LoadedConfig, str]:
     loaded = load(words)
     if loaded.file is not None:
         return loaded, str(loaded.file)
-    own = loaded.describe()
     try:
         _, body = fetch(loaded.config.admin.bind, "/api/v1/config", timeout_ms=ANSWER_MS)
         running = json.loads(body)
-        flags = {
-            option.flag: str(running[option.path])
-            for option in OPTIONS
-            if running[option.path] != own[option.path]
-        }
         given, _, _ = read_flags(arrange(words))
-        found = load_config(flags | given, dict(os.environ), directory=Path.cwd())
+        found, flags = loaded, dict[str, str]()
+        for _ in range(3):  # a default may follow from another option, and that from a third
+            own = found.describe()
+            differing = [one for one in OPTIONS if running[one.path] != own[one.path]]
+            flags |= {option.flag: str(running[option.path]) for option in differing}
+            found = load_config(flags | given, dict(os.environ), directory=Path.cwd())
     except (AdminError, ConfigError, ValueError, KeyError, TypeError):
         return loaded, "no file, all defaults"
     if running.keys() - found.describe().keys() - FORMER.keys():

@@ -61,7 +61,7 @@ class NodeConfig:
         SIZE,
         "Size of the cache, a file in the data directory: all objects with their heads; full means "
         "eviction, never growth. It may be far larger than memory. Another size empties it",
-        reason="it fits into memory, and no disk is filled unasked",
+        reason="by default it fits into memory, and no disk is filled unasked",
         default_text="`--memory`; else the size of the cache that is there; else an eighth of the "
         "machine's memory, `64MiB` to `2GiB`",
         key="cache_size",

@@ -133,7 +133,7 @@ fn make(slab: *Slab, spec: *const Spec, patience: Patience) BeginError!*Object {
     }
     const table_bytes = 8 + @sizeOf(ExtentHeader) + entries * @sizeOf(Extent);
     const bytes = head + if (is_inline) spec.body_length else table_bytes;
-    const class = slab.grain.headFor(@intCast(bytes));
+    const class = slab.head_grain.headFor(@intCast(bytes));
     if (class == size_class.none) return error.TooLarge;
     const ref = try space.allocate(slab, class, patience);
     const object = slab.pages.object(ref);

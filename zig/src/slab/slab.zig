@@ -73,6 +73,8 @@ pub const Slab = struct {
     retired: space.Retired = .{},
     pressure: page_move.Pressure = .{},
     mover: relocation.Mover = .{},
+    /// Heads have only the pages of memory.
+    head_grain: size_class.Grain,
     grain: size_class.Grain,
     failpoint: memory.Failpoint,
     mutex: Mutex = .{},
@@ -130,7 +132,8 @@ pub const Slab = struct {
             .readers = readers,
             .owners = owners,
             .eviction = queues,
-            .grain = size_class.Grain.of(@intCast(memory_bytes / size_class.page_bytes)),
+            .head_grain = size_class.Grain.of(@intCast(memory_bytes / size_class.page_bytes)),
+            .grain = size_class.Grain.of(arena.pageCount()),
             .failpoint = failpoint,
             .hash_key = hash_key,
             .seal_seed = crc32c.of(&hash_key),
