@@ -149,6 +149,8 @@ class Client:
             try:
                 answer = await self._ask(attempts, message, left_s)
             except ClientError as error:
+                if attempts.share_s(left_s) == left_s and attempts.says_nothing_new(error, left_s):
+                    break
                 self._judge(attempts, error, is_read=is_read)
             else:
                 self._prefer(attempts.endpoint)

@@ -103,6 +103,11 @@ class Attempts:
         heard_count = len(self._endpoints) - len(self._silent)
         return left_s / max(heard_count, 1 if self.redirect is None else 2)
 
+    def says_nothing_new(self, error: ClientError, given_s: float) -> bool:
+        """Whether a last try had too little time to count against what the member said before."""
+        is_unasked = isinstance(error, MemberSilent) and error.is_certain
+        return is_unasked and given_s * 1_000 < PAUSE_MS_MAX and self.endpoint in self._failures
+
     def may_retry(self, error: ClientError) -> bool:
         """Takes note of a failure; whether to try again, at `endpoint`, after `pause_ms`."""
         code = error.remote_code or error.code

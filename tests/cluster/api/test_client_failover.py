@@ -35,6 +35,20 @@ def frozen() -> Iterator[str]:
         yield f"127.0.0.1:{listener.getsockname()[1]}"
 
 
+async def test_a_last_try_that_has_no_time_does_not_hide_what_the_member_said() -> None:
+    refusals = [ClusterUnreachable("its certificate is wrong", remote_code="node_untrusted")]
+
+    class Slow(Client):
+        async def _connect(self, _endpoint: Address) -> Any:
+            if refusals:
+                raise refusals.pop()
+            await asyncio.Event().wait()
+
+    async with Slow(["127.0.0.1:1"], timeout_ms=100) as asking:
+        with pytest.raises(ClusterUnreachable, match="its certificate is wrong"):
+            await asking.get("k")
+
+
 def test_a_silent_member_has_its_share_of_the_time_and_is_not_asked_again() -> None:
     first, second, third = (Address("h", port) for port in (1, 2, 3))
     attempts = Attempts([first, second, third], 0, is_repeatable=True)
