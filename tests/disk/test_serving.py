@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -172,7 +173,7 @@ def test_a_disk_that_cannot_read_cuts_one_answer_and_the_object_is_forgotten(
 ) -> None:
     driver.put("/small", b"small")
     body = put_on_disk(driver, length)["/0"]
-    with open(path, "rb") as file:  # noqa: PTH123
+    with Path(path).open("rb") as file:
         at = file.read(8 * MIB).index(body[length // 2 :][:32])
     os.truncate(path, at)
     client = driver.client()

@@ -1,4 +1,4 @@
-//! Threads of the library: how one begins, its lock, its clock.
+//! Threads of the library: how one begins, and its lock.
 //!
 //! Owns: what all of them share. Never: their work.
 const std = @import("std");
@@ -31,19 +31,10 @@ pub const Mutex = struct {
     }
 };
 
-/// Microseconds of a clock that never jumps.
-pub fn nowUs() u64 {
-    var now: c.timespec = undefined;
-    _ = clock_gettime(clock_monotonic, &now);
-    return @as(u64, @intCast(now.sec)) * 1_000_000 + @as(u64, @intCast(now.nsec)) / 1000;
-}
-
-const clock_monotonic = 1;
 const set_name = 15;
 const signal_block = 0;
 /// glibc and musl both use 1024 bits.
 const SignalSet = extern struct { words: [16]u64 };
 
-extern "c" fn clock_gettime(clock: c_int, out: *c.timespec) c_int;
 extern "c" fn prctl(option: c_int, ...) c_int;
 extern "c" fn pthread_sigmask(how: c_int, set: *const SignalSet, old: ?*SignalSet) c_int;

@@ -20,6 +20,7 @@ const reopen = @import("reopen.zig");
 const seal = @import("../slab/seal.zig");
 const space = @import("space.zig");
 const superblock = @import("superblock.zig");
+const sys = @import("../sys.zig");
 const threads = @import("../threads.zig");
 const Arena = @import("arena.zig").Arena;
 const Slab = @import("../slab/slab.zig").Slab;
@@ -74,7 +75,7 @@ pub fn prepare(slab: *Slab, failpoint: *memory.Failpoint) memory.Error!void {
     self.is_suspect = slab.arena.previous == .crashed;
     self.is_scanning = true;
     self.is_done.store(false, .release);
-    self.started_us = threads.nowUs();
+    self.started_us = sys.steadyMicroseconds();
     reopen.prepare(&slab.pages);
     var slots: u64 = 0;
     for (self.classes.items[1..]) |class| {
@@ -119,7 +120,7 @@ pub fn run(slab: *Slab) void {
     // Pages that nothing claimed join the pool: the first turn retires them, the second one's epochs end their grace.
     for (0..2) |_| _ = space.reclaim(slab, 0);
     slab.unlock();
-    self.duration_us.store(threads.nowUs() - self.started_us, .release);
+    self.duration_us.store(sys.steadyMicroseconds() - self.started_us, .release);
     self.is_done.store(true, .release);
 }
 

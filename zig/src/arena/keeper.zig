@@ -86,9 +86,9 @@ fn run(slab: *Slab) void {
     if (!slab.attach.is_done.load(.acquire)) attach.run(slab);
     if (self.stop.load(.acquire)) return;
     if (slab.arena.isFile()) finishAttach(slab);
-    self.last_us = threads.nowUs();
+    self.last_us = sys.steadyMicroseconds();
     while (!self.stop.load(.acquire)) {
-        const now_us = threads.nowUs();
+        const now_us = sys.steadyMicroseconds();
         if (slab.arena.isFile()) keepFile(slab, now_us);
         space.makeRoomAhead(slab);
         scrub(slab, now_us, now_us - self.last_us);
@@ -117,7 +117,7 @@ fn keepFile(slab: *Slab, now_us: u64) void {
     if (slab.arena.residency.has_failed.load(.acquire)) slab.journal.has_failed.store(true, .release);
     if (slab.journal.has_failed.load(.acquire) and now_us - self.recovered_us >= recovery_interval_us) {
         recover(slab);
-        self.recovered_us = threads.nowUs();
+        self.recovered_us = sys.steadyMicroseconds();
     }
     if (now_us - self.flushed_us >= flush_interval_us and slab.journal.hasUnsynced()) {
         slab.journal.flush() catch {

@@ -12,6 +12,7 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const memory = @import("../memory.zig");
+const sys = @import("../sys.zig");
 const threads = @import("../threads.zig");
 const size_class = @import("../arena/size_class.zig");
 const granules = @import("granules.zig");
@@ -97,7 +98,7 @@ pub const Residency = struct {
     /// Whether a fill that begins now can expect the disk to take its bytes.
     pub fn isWritable(self: *const Residency) bool {
         const until_us = self.refuses_until_us.load(.monotonic);
-        return !self.has_failed.load(.acquire) and (until_us == 0 or threads.nowUs() >= until_us);
+        return !self.has_failed.load(.acquire) and (until_us == 0 or sys.steadyMicroseconds() >= until_us);
     }
 
     // ------------------------------------------------------------ bytes of one page, 1 or more
@@ -171,7 +172,7 @@ pub const Residency = struct {
         const span = self.spanOf(room);
         const page = &self.pages.items[span.page];
         if (!self.file.write(self.offsetOf(room), data)) {
-            self.refuses_until_us.store(threads.nowUs() + refusal_us, .monotonic);
+            self.refuses_until_us.store(sys.steadyMicroseconds() + refusal_us, .monotonic);
             return self.countError();
         }
         add(&self.counters.disk_written_bytes, data.len);
@@ -246,7 +247,7 @@ pub const Residency = struct {
     /// Waits.
     pub fn readPassage(self: *Residency, reader: *passages_of.Reader, job: u32) void {
         const passage = &self.passages.all.items[job - self.pages.items.len];
-        const began_us = threads.nowUs();
+        const began_us = sys.steadyMicroseconds();
         // After a refused write the disk may have other bytes than memory.
         const is_read = reader.read(self.passages.descriptor, passage) and !self.has_failed.load(.acquire);
         if (is_read) self.countRead(passage.length(), began_us);
@@ -256,7 +257,7 @@ pub const Residency = struct {
     fn countRead(self: *Residency, length: u64, began_us: u64) void {
         add(&self.counters.disk_reads, 1);
         add(&self.counters.disk_read_bytes, length);
-        add(&self.counters.disk_read_us, threads.nowUs() - began_us);
+        add(&self.counters.disk_read_us, sys.steadyMicroseconds() - began_us);
     }
 
     // ------------------------------------------------------------ coming and going; all of it waits
@@ -265,7 +266,7 @@ pub const Residency = struct {
     pub fn bring(self: *Residency, span: Span) bool {
         const absent = self.missing(span);
         if (absent.mask == 0) return true;
-        const began_us = threads.nowUs();
+        const began_us = sys.steadyMicroseconds();
         defer self.countRead(@as(u64, @popCount(absent.mask)) * granules.bytes, began_us);
         return self.enter(absent);
     }

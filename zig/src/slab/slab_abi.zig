@@ -14,7 +14,7 @@ const size_class = @import("../arena/size_class.zig");
 const slab_module = @import("slab.zig");
 const space = @import("../arena/space.zig");
 const stats = @import("stats.zig");
-const threads = @import("../threads.zig");
+const sys = @import("../sys.zig");
 const Slab = slab_module.Slab;
 const Object = object_module.Object;
 
@@ -381,7 +381,7 @@ export fn nc_slab_read_attachment(slab: *Slab, out: *Attachment) void {
         .bytes = self.restored_bytes.load(.monotonic),
         .torn = self.torn.load(.monotonic),
         .superseded = self.superseded.load(.monotonic),
-        .duration_us = if (is_done) self.duration_us.load(.acquire) else threads.nowUs() - self.started_us,
+        .duration_us = if (is_done) self.duration_us.load(.acquire) else sys.steadyMicroseconds() - self.started_us,
         .previous = @backingInt(slab.arena.previous),
         .is_scanning = @intFromBool(!is_done),
     };
