@@ -25,7 +25,7 @@ TEST_PROCESSES ?= 3
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-applications test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-disk bench-control sim soak soak-sim soak-seeds soak-cache soak-disk soak-parts soak-clients soak-sharing soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-applications test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-disk bench-control sim soak soak-sim soak-seeds soak-cache soak-disk soak-parts soak-clients soak-sharing soak-join soak-upgrade freeze docs clean
 
 program: freeze ## dist/neurocache: the whole program as one file; what `make` alone does
 	@$(PYTHON) packaging/one_file.py
@@ -156,6 +156,9 @@ soak-clients: tools ## HTTP/2 and HTTP/3 clients that send random frames, stream
 
 soak-sharing: tools ## five nodes in network namespaces that fail, for SOAK_MINUTES (10); needs root
 	@$(PYTHON) -m tests.soak.sharing --minutes $(or $(SOAK_MINUTES),10) $(SOAK_ARGS)
+
+soak-join: tools ## `up` and `join` as the guide prints them, on machines that are network namespaces: https on all three within a minute, then the drills; needs root
+	@$(PYTHON) -m tests.soak.joining
 
 soak-upgrade: tools ## a rolling upgrade under load, from the version before to this one and back; OLD=its/neurocache names another build
 	@old=$(if $(OLD),$(abspath $(OLD)),$$(packaging/release/version_before.sh)); \

@@ -15,7 +15,9 @@ from neuro.open_files import share_files
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable, Mapping
+
+    SideDoor = Callable[[socket.socket], Awaitable[None]]
 
 ACCEPTS_PER_TURN: Final = 16
 """Between two turns those who are too many can be sent away."""
@@ -50,7 +52,10 @@ def bind_listener(host: str, port: int) -> socket.socket:
 
 
 class Door:
-    """Lets clients in from `open` to `close`, which closes the listener as well."""
+    """Lets clients in from `open` to `close`, which closes the listener as well.
+
+    Who begins with a byte that is in `side_doors` is served by that: in the doorway, in clear.
+    """
 
     def __init__(
         self,
@@ -60,7 +65,9 @@ class Door:
         backlog: int,
         tls: ssl.SSLContext | None,
         handshake_s: float = HANDSHAKE_S,
+        side_doors: Mapping[bytes, SideDoor] | None = None,
     ) -> None:
+        self._side_doors = side_doors
         self._listener = listener
         self._make_protocol = make_protocol
         self._backlog = backlog
@@ -133,6 +140,9 @@ class Door:
 
     async def _enter(self, client: socket.socket) -> None:
         try:
+            if self._side_doors and (side := self._side_doors.get(await self._peek(client))):
+                with client:
+                    return await side(client)
             await self._loop.connect_accepted_socket(
                 self._make_protocol,
                 client,
@@ -143,3 +153,14 @@ class Door:
             client.close()
             if not isinstance(error, OSError):  # of TLS, or the client has left
                 raise
+
+    async def _peek(self, client: socket.socket) -> bytes:
+        """The first byte, which stays where it is."""
+        has_spoken = asyncio.Event()
+        self._loop.add_reader(client, has_spoken.set)
+        try:
+            async with asyncio.timeout(self._handshake_s):
+                await has_spoken.wait()
+        finally:
+            self._loop.remove_reader(client)
+        return client.recv(1, socket.MSG_PEEK)

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 _MODULES = {
     "serve": "serve",
+    "up": "machine.up",
+    "join": "machine.join",
     "ctl": "ctl.command",
     "test": "test.command",
     "doctor": "local.doctor",
@@ -48,6 +50,8 @@ usage: neurocache COMMAND [OPTIONS]
 
 commands:
   serve       run a node
+  up          make this machine the first of a CDN, with https, for good
+  join        add this machine to one, with the line that a member has printed
   ctl         ask a node or a cluster: status, health, put, get, scan, watch, members, ...
   test        try, measure and break a cluster on this machine
   doctor      look for what keeps a node from working well, and what mends it

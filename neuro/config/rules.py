@@ -91,6 +91,10 @@ def _find_cluster_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
             )
     if values["cluster.transport"] == "quic" and not tls:
         yield fault_of("cluster.transport", "`quic` needs `cluster.tls_ca_file` and its fellows")
+    if values["cluster.enrolled"] and not tls:
+        yield fault_of("cluster.enrolled", "needs `cluster.tls_ca_file` and its fellows")
+    if values["cluster.witness"] and not values["cluster.join"]:
+        yield fault_of("cluster.witness", "needs `cluster.join`: a witness founds no group")
     peers = values["cluster.peers"]
     if values["cluster.join"] and not peers:
         yield fault_of("cluster.join", "needs `cluster.peers`: whom to join")
@@ -103,7 +107,7 @@ def _find_etcd_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
     endpoints: tuple[Address, ...] = values["cluster.control_plane"]
     if not endpoints:
         return
-    for path in ("cluster.peers", "cluster.join"):
+    for path in ("cluster.peers", "cluster.join", "cluster.enrolled"):
         if values[path]:
             yield fault_of(path, "means nothing with etcd: nodes find each other there")
     if values["etcd.tls_ca_file"] is None and not values["node.insecure"]:

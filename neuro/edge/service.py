@@ -164,6 +164,10 @@ class EdgeService:
                 self.peers.sources, self.purger, self.peers.is_alone
             )
 
+    def make_own_fetcher(self, excluded: tuple[str, ...]) -> AheadFetcher:
+        """For requests that no client has made; `excluded` are patterns of private URLs."""
+        return AheadFetcher(lambda: self._handler.sites, self._store.slab, self._clock, excluded)
+
     async def start(self) -> None:
         """Begins to serve."""
         error_fields = text_fields(self._clock.wall_s(), CacheStatus(detail=b"failure"))
@@ -279,14 +283,14 @@ class EdgeService:
     # ------------------------------------------------------------- helpers
 
     def _make_prediction(self) -> Prediction | None:
-        settings, slab = self._settings.prediction, self._store.slab
+        settings = self._settings.prediction
         if settings is None:
             return None
         return Prediction(
             settings,
             self.access,
             self._store,
-            AheadFetcher(lambda: self._handler.sites, slab, self._clock, settings.excluded),
+            self.make_own_fetcher(settings.excluded),
             self._clock,
             lambda key: self.peers is None or self.peers.sources.is_owner(key),
         )

@@ -151,6 +151,7 @@ async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: L
             "admin": str(node.admin_address),
             "raft": node.control.describe_door() if node.control else None,
             "client": node.control.client_address if node.control else None,
+            "region": config.node.region,
             "sites": [site.title for site in config.sites],
             "threads": config.edge.threads,
             "cache_size_bytes": config.node.cache_size_bytes,

@@ -205,7 +205,7 @@ class Node:
         """The listener for other nodes; None where nothing is shared."""
         from neuro.server.cluster.content import ContentDoor  # noqa: PLC0415  (as the control plane)
 
-        if not self._config.sharing.enabled:
+        if not self._config.sharing.enabled or self._config.cluster.witness:
             return None
         door = ContentDoor(self._config)
         stack.callback(door.close)
@@ -220,15 +220,18 @@ class Node:
     ) -> None:
         """Purges go through the group's log, others are told what this node holds, and get it."""
         from neuro.server.cluster.shared_cache import SharedCache  # noqa: PLC0415  (as the control plane)
+        from neuro.server.cluster.warmth import Warmth  # noqa: PLC0415
 
         plane, purger = control.plane, edge.purger
         if plane is None or purger is None:
             return
         shared = purger.share(plane.purges, may_have_missed=control.has_peers)
         visits = self._watch_visits(plane.patterns, edge, store)
-        self.shared = SharedCache(plane, shared, store, control, visits)
+        warmth = None
         if door is not None:
             edge.share_content(door.hand_over(control, plane))
+            warmth = Warmth(self._config, edge, store, plane.metadata, control.has_peers)
+        self.shared = SharedCache(plane, shared, store, control, visits, warmth)
 
     def _watch_visits(
         self, patterns: Patterns, edge: EdgeService, store: ObjectStore
@@ -380,7 +383,7 @@ class Node:
             edge_explain=edge.explainer.explain,
             costs=edge.costs,
             search=partial(search_objects, store),
-            purger=edge.purger,
+            purger=None if self._config.cluster.witness else edge.purger,
             find_control=lambda: self.control,
             find_shared=lambda: self.shared,
             prediction=edge.prediction,

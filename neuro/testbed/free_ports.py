@@ -40,8 +40,11 @@ def find_gap(first: int, last: int) -> range:
     return widest if len(widest) >= PORT_COUNT_MIN else range(PORT_MIN, PORT_MAX + 1)
 
 
-def reserve_port() -> int:
+def reserve_port(following: int = 0) -> int:
     """A port that nobody uses on loopback, TCP nor UDP, and that no other test process gets.
+
+    Args:
+        following: so many behind it are reserved with it.
 
     Raises:
         LocalClusterError: none is free.
@@ -55,7 +58,8 @@ def reserve_port() -> int:
     chance = random.SystemRandom()
     for _ in range(ATTEMPT_COUNT_MAX):
         port = chance.choice(ports)
-        if port not in _held and _try_reserve(port):
+        row = range(port, port + following + 1)
+        if all(each in ports and each not in _held and _try_reserve(each) for each in row):
             return port
     raise LocalClusterError(f"{ATTEMPT_COUNT_MAX} ports of {ports} are taken")
 

@@ -1,6 +1,6 @@
 """`make deb`: the frozen program as a Debian package, dist/neurocache_VERSION_ARCH.deb.
 
-Owns: where its files go, and its control file. Never: how it runs, that is neurocache.service.
+Owns: where its files go, and its control file. Never: how it runs, that is the unit.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ from neuro.cli.pages.completion import render
 from neuro.cli.pages.manual import render_pages
 
 HERE = Path(__file__).resolve().parent
+UNIT = HERE.parents[1] / "neuro/cli/machine/neurocache.service"
+"""In the program: `neurocache up` installs it where no package has."""
 ROOT = HERE.parent.parent
 FROZEN = ROOT / "build" / "out" / "freeze" / "neurocache"
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -59,7 +61,7 @@ def build(folder: Path = FROZEN, target: Path = ROOT / "dist") -> Path:
             (tree / name).mkdir(parents=True)
         shutil.copytree(folder, tree / "usr/lib/neurocache", symlinks=True)
         (tree / "usr/bin/neurocache").symlink_to("../lib/neurocache/neurocache")
-        shutil.copy(HERE / "neurocache.service", tree / "usr/lib/systemd/system")
+        shutil.copy(UNIT, tree / "usr/lib/systemd/system")
         shutil.copy(HERE / "neurocache.toml", tree / CONFIGURATION)
         write_pages(tree)
         for name in SCRIPTS:

@@ -43,19 +43,26 @@ class Pebble:
 
 @contextlib.contextmanager
 def running_pebble(
-    directory: Path, *, http_port: int, tls_port: int, account_keys: dict[str, str] | None = None
+    directory: Path,
+    *,
+    http_port: int,
+    tls_port: int,
+    account_keys: dict[str, str] | None = None,
+    host: str = "127.0.0.1",
+    target: str = "127.0.0.1",
 ) -> Iterator[Pebble]:
     """A server that looks for proofs at these ports; it takes connections when this returns.
 
     With `account_keys`, HMAC keys by their id, it takes accounts that are bound to one of them only.
+    It listens on `host`, and every name leads to `target`.
     """
     directory.mkdir(parents=True, exist_ok=True)
     port, management, dns, dns_management = reserve_ports(4)
-    own = issue("pebble", names=("127.0.0.1",), is_authority=True)
+    own = issue("pebble", names=(host,), is_authority=True)
     certificate = write(directory / "pebble.pem", own.pem)
     config = {
-        "listenAddress": f"127.0.0.1:{port}",
-        "managementListenAddress": f"127.0.0.1:{management}",
+        "listenAddress": f"{host}:{port}",
+        "managementListenAddress": f"{host}:{management}",
         "certificate": str(certificate),
         "privateKey": str(write(directory / "pebble.key", own.key_pem())),
         "httpPort": http_port,
@@ -65,7 +72,7 @@ def running_pebble(
         "externalAccountMACKeys": account_keys or {},
     }
     file = write(directory / "pebble.json", json.dumps({"pebble": config}).encode())
-    names = ["pebble-challtestsrv", "-defaultIPv4", "127.0.0.1", "-defaultIPv6", ""]
+    names = ["pebble-challtestsrv", "-defaultIPv4", target, "-defaultIPv6", ""]
     names += ["-dns01", f"127.0.0.1:{dns}", "-management", f"127.0.0.1:{dns_management}"]
     names += ["-http01", "", "-https01", "", "-tlsalpn01", ""]
     server = ["pebble", "-config", str(file), "-dnsserver", f"127.0.0.1:{dns}"]
@@ -78,9 +85,9 @@ def running_pebble(
             stack.callback(process.wait)
             stack.callback(process.kill)
         pebble = Pebble(
-            f"https://127.0.0.1:{port}/dir",
+            f"https://{host}:{port}/dir",
             certificate,
-            f"https://127.0.0.1:{management}",
+            f"https://{host}:{management}",
             log_file,
         )
         _wait_for(pebble)

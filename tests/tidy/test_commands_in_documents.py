@@ -11,6 +11,7 @@ import pytest
 
 from neuro.cli.ctl import command as ctl
 from neuro.cli.local import config, doctor, info
+from neuro.cli.machine import up
 from neuro.cli.main import COMMANDS
 from neuro.cli.serve import read_flags
 from neuro.cli.serve_words import arrange as arrange_serve
@@ -34,7 +35,7 @@ INLINE = re.compile(r"`((?:\./dist/)?neurocache [^`\n]+)`")
 PROGRAM = re.compile(r"(?:\./dist/)?neurocache")
 BEFORE = re.compile(r"sudo|do|then|[A-Z_]+=.*")
 SHELL = {"&", "&&", "|", "||", ";", "<", ">", "(", ")", "2>", "<<<"}
-USAGES = {"doctor": doctor.USAGE, "info": info.USAGE}
+USAGES = {"doctor": doctor.USAGE, "info": info.USAGE, "up": up.USAGE}
 
 
 def find_commands(document: Path) -> Iterator[tuple[list[str], bool]]:
@@ -90,7 +91,7 @@ def check(words: list[str]) -> None:
         parser.parse_args(arrange(parser, rest, Habits()))
     elif command == "config" and rest:
         assert rest[0] in config.VERBS
-    elif command in ("serve", "doctor", "info"):
+    elif command in ("serve", "doctor", "info", "up"):
         if command != "serve":
             _, rest = USAGES[command].take(rest)
         flags, _, _ = read_flags(arrange_serve(rest))

@@ -31,6 +31,8 @@ class Question(Enum):
     """Only for what it has."""
     FETCH = "fetch"
     """For what it has, or can get from a holder or the origin."""
+    WANTED = "wanted"
+    """For the keys that its clients have asked for last, whatever the target is."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,9 +15,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cli import exit_codes
+from neuro.cli.ctl import inviting
 from neuro.cli.ctl.words import Verbs, duration_ms, open_link, whole_number
 from neuro.cli.rows import print_one, print_rows
 from neuro.cli.store_link import StoreLink
+from neuro.cli.words import refuse_words
 from neuro.cluster.client.errors import ClientError
 from neuro.units import parse_address
 
@@ -48,6 +50,8 @@ PASSING: Final = frozenset(
 """Failures that an election, or a change under way, brings along."""
 
 _ORDER: Final = """\
+With OLD alone it prints one line for the new machine, and the group does the rest. Else:
+
 The new member is added as a learner and gets the whole state; start it before or meanwhile, with
 `neurocache serve --id NEW --join --peers ...`. Then it gets the old one's place in one step. If it
 does not catch up in time, the exit code is 8 and the old member keeps its place: repeat the command
@@ -56,8 +60,9 @@ to go on, or give up with `neurocache ctl members remove NEW`."""
 
 def add_verbs(verbs: Verbs) -> Verbs:
     """Adds the verbs to the command line; the group `snapshot`, for one verb more."""
-    members = verbs.add_group("members", "list, add, remove, promote, replace members")
+    members = verbs.add_group("members", "list, invite, add, remove, promote, replace members")
     members.add("list", run_members, "who belongs to the cluster")
+    inviting.add_verbs(members)
     add = members.add(
         "add",
         run_add,
@@ -212,6 +217,10 @@ def run_promote(options: argparse.Namespace) -> int:
 
 def run_replace(options: argparse.Namespace) -> int:
     """`members replace`."""
+    if options.node is None:
+        return inviting.run_invite(options, replaces=options.old)
+    if options.raft_address is None:
+        refuse_words("the new member needs its address", "neurocache ctl members replace --help")
     joining = {**_joining(options), "kind": "add_voter", "promote": False}
     print_rows(options.output, MEMBER, replace_member(options, joining)["members"])
     return exit_codes.OK
@@ -349,9 +358,10 @@ def add_replace(members: Verbs, run: Callable[[argparse.Namespace], int]) -> Non
         epilog=_ORDER,
     )
     replace.add_argument("old", type=whole_number)
-    replace.add_argument("node", metavar="new", type=whole_number)
-    replace.add_argument("raft_address", metavar="RAFT-ADDRESS")
+    replace.add_argument("node", metavar="new", type=whole_number, nargs="?")
+    replace.add_argument("raft_address", metavar="RAFT-ADDRESS", nargs="?")
     replace.add_argument("client_address", metavar="CLIENT-ADDRESS", nargs="?", default="")
+    inviting.add_valid_option(replace)
     replace.add_argument(
         "--wait",
         metavar="DURATION",

@@ -43,6 +43,7 @@ _REMEDIES: Final = {
     "reach each other; where a majority is lost for good: docs/guides/store.md",
     "store_starting": "wait: it gets from the leader what it has missed",
     "purges_replaying": "wait: it carries out what was purged while it was down",
+    "warming": "wait: it copies from the other nodes what is asked for most",
     "etcd_unreachable": "start etcd; `neurocache ctl status` names what is wrong with it",
     "store_corrupt": "docs/guides/store.md, `A member is damaged`",
     "store_removed": "stop it; it may join again with `--join`, an empty data directory and an id "

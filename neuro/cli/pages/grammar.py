@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cli.ctl import command as ctl
 from neuro.cli.local import config, doctor, info
+from neuro.cli.machine import join, up
 from neuro.cli.serve import EXAMPLES, OWN_OPTIONS, describe_default
 from neuro.cli.test import command as test
 from neuro.config import OPTIONS
@@ -51,6 +52,8 @@ def read_grammar() -> list[CommandText]:
     """All of it: the program itself first, then each command before those below it."""
     commands = [
         CommandText(("serve",), "run a node", (*_serve_options(),), notes=EXAMPLES),
+        _local(("up",), up.USAGE),
+        _local(("join",), join.USAGE),
         *_walk(ctl.make_parser(), ("ctl",)),
         *_walk(test.make_parser(), ("test",)),
         _local(("doctor",), doctor.USAGE),

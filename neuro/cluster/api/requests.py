@@ -136,6 +136,8 @@ class Requests:
             "transfer": self._transfer,
             "snapshot_take": self._snapshot_take,
             "alarms": self._alarms,
+            "invite": _refuse_invitations,
+            "uninvite": _refuse_invitations,
         }
         """Everything else."""
 
@@ -215,6 +217,14 @@ class Requests:
 
     def _list_alarms(self) -> list[Message]:
         return [{"node": alarm.node, "kind": str(alarm.kind)} for alarm in self._replica.alarms()]
+
+
+async def _refuse_invitations(_message: Message, _timeout_ms: int) -> Message:
+    """A member that keeps its group's door puts its own operations in the place of this."""
+    raise InvalidRequest(
+        "this node invites nobody: ask a member with data that was started by `neurocache up` or "
+        "`neurocache join`, or has `cluster.enrolled`"
+    )
 
 
 def answer_write(outcome: Outcome) -> Message:

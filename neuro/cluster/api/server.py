@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from neuro.cluster.machine import KeyValueMachine, Outcome
     from neuro.cluster.member.replica import Replica
     from neuro.cluster.trust.identities import Trust
+    from neuro.door import SideDoor
 
 CONNECTION_COUNT_MAX: Final = 4_096
 LISTEN_BACKLOG: Final = 1_024
@@ -53,6 +54,8 @@ class ClientApi:
         self.requests = Requests(replica, machine)
         self.streams = Streams(replica, machine)
         self.backlog = Backlog()
+        self.side_doors: dict[bytes, SideDoor] = {}
+        """See `Door`."""
         self._door: Door | None = None
         self._connections: set[ApiConnection] = set()
         self._trust: Trust | None = None
@@ -80,8 +83,13 @@ class ClientApi:
         """
         self._trust = trust
         listener = bind_listener(host, port)
-        door = Door(listener, lambda: ApiConnection(self), backlog=LISTEN_BACKLOG, tls=tls)
-        self._door = door
+        door = self._door = Door(
+            listener,
+            lambda: ApiConnection(self),
+            backlog=LISTEN_BACKLOG,
+            tls=tls,
+            side_doors=self.side_doors,
+        )
         door.open()
         return door.address
 

@@ -1,7 +1,7 @@
 """The cluster's own certificate authority: makes it, issues certificates, reads identities.
 
-Owns the files `ca.pem` and `ca.key` and what stands in a certificate. Never talks to anybody, and a
-running node never needs `ca.key`: keep it where certificates are issued.
+Owns the files `ca.pem` and `ca.key` and what stands in a certificate. Never talks to anybody. A
+running node needs `ca.key` only where the group itself signs (neuro.cluster.enrolment).
 
 Who a certificate speaks for is a URI in its subject alternative names, `urn:neurocache:node:3` or
 `urn:neurocache:client:backup`. Host names stand there too, for clients that check them; members do
@@ -34,8 +34,8 @@ from neuro.errors import NeuroCacheError
 
 AUTHORITY_DAYS: Final = 3_650
 CERTIFICATE_DAYS: Final = 365
-BACKDATE: Final = timedelta(minutes=5)
-"""Clocks of members differ a little; a certificate made now must be valid everywhere now."""
+BACKDATE: Final = timedelta(days=1)
+"""Clocks of members differ, by a time zone too; a certificate must be valid everywhere at once."""
 URN_PREFIX: Final = "urn:neurocache:"
 ISSUED_NAME: Final = "issued"
 """Serial numbers and names of all certificates of an authority, beside it: for revocation."""
@@ -104,7 +104,7 @@ def init_authority(
         .sign(key, hashes.SHA256())
     )
     directory.mkdir(parents=True, exist_ok=True)
-    _write_new(directory / "ca.key", _key_pem(key), 0o600)
+    _write_new(directory / "ca.key", encode_key(key), 0o600)
     path = directory / "ca.pem"
     _write_new(path, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
     return path
@@ -127,8 +127,20 @@ def issue_node(
     """
     if not 1 <= node <= NODE_ID_MAX:
         raise CertificateError(f"a node id is from 1 to {NODE_ID_MAX}, not {node}")
-    names = (*dict.fromkeys(("localhost", "127.0.0.1", "::1", *hosts)),)
-    return _issue(authority, Identity(IdentityKind.NODE, str(node)), names, out, days)
+    return _issue(authority, Identity(IdentityKind.NODE, str(node)), hosts, out, days)
+
+
+def sign_node(
+    issuer: x509.Certificate,
+    issuer_key: ec.EllipticCurvePrivateKey,
+    node: int,
+    key: ec.EllipticCurvePublicKey,
+    hosts: Sequence[str],
+    days: int,
+    role: ClientRole | None,
+) -> x509.Certificate:
+    """A member's certificate for a key that stays where it was made."""
+    return _sign(issuer, issuer_key, Identity(IdentityKind.NODE, str(node)), key, hosts, days, role)
 
 
 def issue_client(
@@ -152,7 +164,7 @@ def issue_client(
 def read_role(der: bytes) -> ClientRole:
     """What the certificate's holder may ask; the caller has verified its chain.
 
-    A member's certificate, and a client's without a role, may do everything.
+    A certificate without a role, as that of a member with data, may do everything.
 
     Raises:
         CertificateError: the role is none that is known here.
@@ -250,13 +262,35 @@ def _issue(
     _check_days(days)
     issuer, issuer_key = read_authority(authority)
     key = ec.generate_private_key(ec.SECP256R1())
+    certificate = _sign(issuer, issuer_key, identity, key.public_key(), hosts, days, role)
+    stem = f"{identity.kind}-{identity.name}"
+    directory = out or authority
+    directory.mkdir(parents=True, exist_ok=True)
+    files = TlsFiles(authority / "ca.pem", directory / f"{stem}.pem", directory / f"{stem}.key")
+    # First the record: what is not in it could not be revoked by name.
+    append_line(authority / ISSUED_NAME, f"{certificate.serial_number:x} {identity.urn}")
+    _write_new(files.key, encode_key(key), 0o600)
+    _write_new(files.certificate, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
+    return files
+
+
+def _sign(
+    issuer: x509.Certificate,
+    issuer_key: ec.EllipticCurvePrivateKey,
+    identity: Identity,
+    key: ec.EllipticCurvePublicKey,
+    hosts: Iterable[str],
+    days: int,
+    role: ClientRole | None,
+) -> x509.Certificate:
     usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
     if identity.kind is IdentityKind.NODE:
         usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
+        hosts = dict.fromkeys(("localhost", "127.0.0.1", "::1", *hosts))
     stem = f"{identity.kind}-{identity.name}"
     names = [x509.UniformResourceIdentifier(identity.urn), *(make_host(host) for host in hosts)]
-    certificate = (
-        start_certificate(_name(stem, role), issuer.subject, key.public_key(), days)
+    return (
+        start_certificate(_name(stem, role), issuer.subject, key, days)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(make_key_usage(is_authority=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
@@ -267,14 +301,6 @@ def _issue(
         )
         .sign(issuer_key, hashes.SHA256())
     )
-    directory = out or authority
-    directory.mkdir(parents=True, exist_ok=True)
-    files = TlsFiles(authority / "ca.pem", directory / f"{stem}.pem", directory / f"{stem}.key")
-    # First the record: what is not in it could not be revoked by name.
-    append_line(authority / ISSUED_NAME, f"{certificate.serial_number:x} {identity.urn}")
-    _write_new(files.key, _key_pem(key), 0o600)
-    _write_new(files.certificate, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
-    return files
 
 
 def read_authority(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
@@ -298,6 +324,21 @@ def read_authority(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurveP
             f"`{key_path}` does not belong to `{certificate_path}`", path=str(key_path)
         )
     return certificate, key
+
+
+def read_key(path: Path) -> ec.EllipticCurvePrivateKey:
+    """A member's key.
+
+    Raises:
+        CertificateError: it can not be read, or is of another kind than those made here.
+    """
+    try:
+        key = serialization.load_pem_private_key(path.read_bytes(), password=None)
+    except (OSError, ValueError, TypeError) as error:
+        raise CertificateError(f"`{path}` can not be read: {error}", path=str(path)) from error
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise CertificateError(f"`{path}` is no elliptic curve key", path=str(path))
+    return key
 
 
 def start_certificate(
@@ -360,7 +401,8 @@ def _check_days(days: int) -> None:
         raise CertificateError(f"a certificate is valid from 1 to {AUTHORITY_DAYS} days")
 
 
-def _key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+def encode_key(key: ec.EllipticCurvePrivateKey) -> bytes:
+    """As it stands in a file."""
     return key.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,

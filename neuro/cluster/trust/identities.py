@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -31,6 +31,9 @@ from neuro.cluster.trust.ca import (
     append_line,
     read_identity,
 )
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 REVOKED_NAME: Final = "revoked"
 _SWEEP_COUNT_MIN: Final = 64
@@ -51,6 +54,8 @@ class Trust:
         self._revoked: frozenset[int] = frozenset()
         self._admitted: list[asyncio.Transport] = []
         self._sweep_count = _SWEEP_COUNT_MIN
+        self.is_member: Callable[[int], bool] | None = None
+        """Where the group itself signs, a node's certificate counts only while it is a member."""
         self.reload()
 
     def reload(self) -> None:
@@ -67,6 +72,10 @@ class Trust:
             ) from error
         self._revoked = read_revoked(find_revoked(self._ca))
         self._authorities = authorities
+        self.judge_again()
+
+    def judge_again(self) -> None:
+        """Ends the connections whose certificates count no more."""
         self._sweep()
         for transport in self._admitted:
             try:
@@ -88,6 +97,9 @@ class Trust:
             raise CertificateError(
                 f"the certificate of `{name}` is of an authority that is not trusted any more"
             )
+        is_member = self.is_member
+        if is_member is not None and (node := read_identity(der).node) and not is_member(node):
+            raise CertificateError(f"node {node} is not a member")
 
     def admit(self, transport: asyncio.Transport) -> bytes:
         """The certificate at the other end of a TLS connection; a later `reload` may end it.

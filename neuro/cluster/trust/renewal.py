@@ -9,6 +9,7 @@ Source: RFC 5280 sections 4.1.2.5 (validity), 4.2.1.1 (the issuer is found by it
 
 from __future__ import annotations
 
+import os
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final
 
@@ -94,15 +95,15 @@ def renew(authority: Path, files: Sequence[Path] = ()) -> dict[Path, datetime]:
     if issuer.not_valid_after_utc < datetime.now(UTC) + timedelta(days=CERTIFICATE_DAYS):
         file = authority / "ca.pem"
         others = x509.load_pem_x509_certificates(file.read_bytes())[1:]
-        issuer = _sign_again(issuer, issuer, key, AUTHORITY_DAYS)
-        _replace(file, issuer, *others)
+        issuer = sign_again(issuer, issuer, key, AUTHORITY_DAYS)
+        replace_certificates(file, issuer, *others)
         ends[file] = issuer.not_valid_after_utc
     for file, old in chosen.items():
-        new = _sign_again(old, issuer, key, CERTIFICATE_DAYS)
+        new = sign_again(old, issuer, key, CERTIFICATE_DAYS)
         # First the record: what is not in it could not be revoked by name.
         urn = read_identity(new.public_bytes(Encoding.DER)).urn
         append_line(authority / ISSUED_NAME, f"{new.serial_number:x} {urn}")
-        _replace(file, new)
+        replace_certificates(file, new)
         ends[file] = new.not_valid_after_utc
     return ends
 
@@ -119,9 +120,10 @@ def _find_issued(authority: Path) -> list[Path]:
     return [file for pattern in _ISSUED for file in sorted(authority.glob(pattern))]
 
 
-def _sign_again(
+def sign_again(
     old: x509.Certificate, issuer: x509.Certificate, key: ec.EllipticCurvePrivateKey, days: int
 ) -> x509.Certificate:
+    """What `old` says, for so many days from now."""
     public = old.public_key()
     if not isinstance(public, ec.EllipticCurvePublicKey):
         raise CertificateError(f"`{old.subject.rfc4514_string()}` has no elliptic curve key")
@@ -134,11 +136,14 @@ def _sign_again(
     return builder.sign(key, hashes.SHA256())
 
 
-def _replace(file: Path, *certificates: x509.Certificate) -> None:
+def replace_certificates(file: Path, *certificates: x509.Certificate) -> None:
     """Whole or not at all: a node may read it at any time."""
     draft = file.with_name(f".{file.name}")
     try:
-        draft.write_bytes(b"".join(each.public_bytes(Encoding.PEM) for each in certificates))
+        with draft.open("wb") as stream:
+            stream.write(b"".join(each.public_bytes(Encoding.PEM) for each in certificates))
+            stream.flush()
+            os.fsync(stream.fileno())
         draft.replace(file)
     except OSError as error:
         raise CertificateError(f"`{file}` can not be written: {error}", path=str(file)) from error

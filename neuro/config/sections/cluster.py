@@ -128,6 +128,22 @@ class ClusterConfig:
         "Key of this node's certificate; readable by its owner only",
         flag="--tls-key",
     )
+    enrolled: bool = option(
+        BOOLEAN,
+        "Let the group sign certificates: this node's is renewed in its file, machines join by "
+        "invitation, and a node's counts only while it is a member. A `ca.key` beside "
+        "`cluster.tls_ca_file` is given to the group for that. `neurocache up` and `join` set it",
+        reason="then every member with data holds the authority's key",
+        default=False,
+        flag="--enrolled",
+    )
+    witness: bool = option(
+        BOOLEAN,
+        "This node is a witness of its group: it votes, and neither shares nor purges",
+        reason="a member serves",
+        default=False,
+        flag="--witness",
+    )
 
 
 # -- The options of content that nodes share: the door for peers, and which copies are kept.
@@ -157,6 +173,17 @@ class SharingConfig:
         default_text="the address of `cluster.raft_bind`, 500 ports further",
         flag="--content-bind",
         derive=_beside_raft,
+    )
+    warm_up_ms: int = option(
+        DURATION,
+        "How long a node that starts with an empty cache may copy from the others what the group "
+        "asks for most, into half of its cache; meanwhile `/readyz` says `warming`. 0: not at all",
+        reason="the first visitors of a new machine get hits, and the origin notices nothing",
+        default_text="`30s` with `cluster.enrolled` or `cluster.join`, else `0s`",
+        flag="--warm-up",
+        derive=lambda values: 30_000 * (values["cluster.enrolled"] or values["cluster.join"]),
+        minimum=0,
+        maximum=3_600_000,
     )
 
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.kinds import BOOLEAN, DURATION, INTEGER, PATH, SIZE
+from neuro.config.kinds import BOOLEAN, DURATION, INTEGER, NAME, PATH, SIZE
 from neuro.config.option import option
 from neuro.config.sizes import SIZE_BYTES_MAX, SIZE_BYTES_MIN, choose_size_bytes
 
@@ -46,6 +46,11 @@ class NodeConfig:
         flag="--id",
         minimum=1,
         maximum=NODE_ID_MAX,
+    )
+    region: str | None = option(
+        NAME,
+        "Where this machine stands, in a word of your choice; its log names it at the start",
+        flag="--region",
     )
     data_dir: Path = option(
         PATH,

@@ -118,7 +118,15 @@ class AheadFetcher:
 
     def fetch(self, key: bytes, on_end: OnEnd) -> bool:
         """Asks for what is not stored, or not fresh any more; False: nothing was begun."""
-        own = make_own_request(key)
+        return self._fetch(make_own_request(key), on_end)
+
+    def copy(self, key: bytes, on_end: OnEnd) -> bool:
+        """The same of other nodes alone, so also for a site whose origin wants none of ours."""
+        return self._fetch(replace(make_own_request(key), is_copy=True), on_end)
+
+    # ------------------------------------------------------------- helpers
+
+    def _fetch(self, own: OwnRequest, on_end: OnEnd) -> bool:
         site = self._find_site(own)
         if site is None:
             return False
@@ -132,11 +140,9 @@ class AheadFetcher:
             if found is not None:
                 found.release()
 
-    # ------------------------------------------------------------- helpers
-
     def _find_site(self, own: OwnRequest) -> SiteHandler | None:
         site = self._get_sites().find(own.authority)
-        if site is None or not site.rules.config.prediction:
+        if site is None or not (site.rules.config.prediction or own.is_copy):
             return None
         if own.target.startswith(_OF_THE_NODE) or find_secret(url_of(own.key), self._excluded):
             return None

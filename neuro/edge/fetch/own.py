@@ -76,6 +76,8 @@ class OwnRequest(RequestFacts):
     is_stale_hit: bool = False
     is_ahead: bool = False
     """Whether no client has asked yet."""
+    is_copy: bool = False
+    """Whether it is for what another node holds, and no origin is asked."""
     waited: int = 0
     """Clients that had come to wait for the answer when its head arrived."""
     taken_ms: int = 0

@@ -18,6 +18,7 @@ from neuro.cache.habits.popularity import Popularity
 from neuro.cache.peers.sharing import Keeping, judge_keeping
 from neuro.cache.variants import place_variant
 from neuro.edge.engine.facts import is_for_everybody
+from neuro.edge.fetch.own import own_request
 from neuro.edge.fetch.passing import discard
 from neuro.edge.peer.sources import PeerPlain
 from neuro.errors import UpstreamError, UpstreamTimeout
@@ -95,17 +96,22 @@ class PeerFetcher:
         has asked it, and got no answer that anybody could use."""
         count = self._popularity.note(request.key)
         digest, in_flight = self._policy.rules_digest, self._limits.find(facts.request)
-        answer = await self._sources.ask(facts, request, digest, in_flight=in_flight)
+        is_copy = (own := own_request(facts)) is not None and own.is_copy
+        answer = await self._sources.ask(
+            facts, request, digest, may_fetch=not is_copy, in_flight=in_flight
+        )
         if isinstance(answer, PeerPlain) and is_for_everybody(facts):
             answer.close()  # not for all, or refused: this node finds out by itself
             return None
         if isinstance(answer, PeerPlain):
             return await _judge_plain(answer)
         if answer is None:
-            return None
+            return UpstreamError("no other node has it") if is_copy else None
         stored = answer.entry.stored
         rules = self._sources.settings.rules
-        keeping = judge_keeping(stored.body_length, count, rules, is_owner=answer.is_owner)
+        keeping = judge_keeping(
+            stored.body_length, count, rules, is_owner=answer.is_owner, is_predicted=is_copy
+        )
         if b"range" in request.fields and keeping is not Keeping.STORE:
             if stored.body_length is None or stored.body_length > rules.copy_bytes_max:
                 answer.body.close()  # most of it would be moved for nothing

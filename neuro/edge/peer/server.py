@@ -12,6 +12,7 @@ import logging
 import time
 from typing import TYPE_CHECKING, Final, cast
 
+from neuro.cache import Outcome
 from neuro.cache.key import site_key
 from neuro.cache.peers.sharing import Question
 from neuro.door import Door
@@ -79,6 +80,8 @@ class PeerServer:
         self.stats = PeerServerStats()
         self.node_of = identify
         self.position = position
+        self.list_wanted: Callable[[], bytes] = bytes
+        """See `Question.WANTED`."""
         self._handler = handler
         self._is_uncacheable = is_uncacheable
         self._clock = clock
@@ -184,6 +187,10 @@ class PeerServer:
 
     async def _route(self, exchange: ClientExchange) -> None:
         facts = cast("PeerRequest", exchange.request)
+        if facts.question is Question.WANTED:
+            fields = text_fields(self._clock.wall_s(), CacheStatus())
+            exchange.answer_bytes(200, fields, self.list_wanted(), outcome=Outcome.BYPASS)
+            return
         if facts.is_object_api:
             await self._handler.object_api.handle(exchange)
             return

@@ -10,6 +10,7 @@ does not have the object, because it may hold what this node was told to forget.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import logging
 from dataclasses import dataclass, field
@@ -26,7 +27,7 @@ from neuro.edge.engine.facts import asker_of
 from neuro.edge.fetch.passing import discard
 from neuro.edge.origin.request import UpstreamRequest
 from neuro.edge.peer.body import PeerBody, read_entry
-from neuro.edge.peer.pool import Peer, PeerPool
+from neuro.edge.peer.pool import SILENT_MS, Peer, PeerPool
 from neuro.edge.peer.request import is_lookup
 from neuro.edge.peer.wire import (
     ANSWER,
@@ -214,6 +215,26 @@ class PeerSources:
             if found is not None:
                 return found
         return None
+
+    async def ask_wanted(self, bytes_max: int) -> list[bytes]:
+        """What each other node says to `Question.WANTED`; nothing of one that fails."""
+        wanted = Question.WANTED.value.encode("ascii")
+        fields = [(b"Host", b"node"), (QUESTION, wanted), (ASKER, b"%d" % self.settings.node)]
+
+        async def ask(peer: Peer) -> bytes:
+            text = bytearray()
+            try:
+                response = await peer.ask(UpstreamRequest(b"GET", b"/", fields), SILENT_MS)
+                with contextlib.closing(response):
+                    while len(text) < bytes_max and (more := await response.read()):
+                        text += more
+            except UpstreamError as error:
+                _log.info("node %d did not help: %s", peer.pool.node, error)
+                return b""
+            return bytes(text)
+
+        peers = [self._find_peer(*each) for each in self._find_addresses().items()]
+        return await asyncio.gather(*map(ask, peers))
 
     def is_owner(self, key: bytes) -> bool:
         """Whether this node is the one that asks the origin for a key, of all that live."""

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
 POLL_S = 10.0
 RENEW: Final = "neurocache ctl ca renew ./ca"
+RENEW_ENROLLED: Final = "the group renews it: the log says why it has not"
 _log = logging.getLogger("neuro.server")
 _Stamp = tuple[tuple[int, int, int], ...]
 
@@ -68,6 +69,7 @@ def watch_certificates(
     files: TlsFiles,
     contexts: Sequence[ssl.SSLContext],
     others: Sequence[Callable[[], None]] = (),
+    remedy: str = RENEW,
 ) -> CertificateWatch:
     """Has contexts, and whoever else is named, use new files as they come; it runs."""
     reloads: list[Callable[[], None]] = [partial(reload, context, files) for context in contexts]
@@ -76,7 +78,7 @@ def watch_certificates(
         (files.ca, files.certificate, files.key),
         reloads,
         optional=(find_revoked(files.ca),),
-        remedy=RENEW,
+        remedy=remedy,
     )
     watch.start()
     return watch

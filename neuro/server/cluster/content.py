@@ -12,7 +12,8 @@ import socket
 from functools import partial
 from typing import TYPE_CHECKING
 
-from neuro.cluster.trust.ca import CertificateError, read_identity
+from neuro.cluster.api.permissions import ClientRole
+from neuro.cluster.trust.ca import CertificateError, read_identity, read_role
 from neuro.edge.peer.content import PeerContentParts
 from neuro.edge.peer.request import QuestionError
 from neuro.edge.peer.sources import PeerSettings
@@ -104,10 +105,13 @@ def identify_node(trust: Trust | None, transport: asyncio.Transport) -> int:
     if trust is None:
         return 0
     try:
-        node = read_identity(trust.admit(transport)).node
+        der = trust.admit(transport)
+        node, role = read_identity(der).node, read_role(der)
     except CertificateError as error:
         _log.warning("a node is refused", extra={"reason": error.message})
         raise QuestionError(error.message) from error
     if not node:
         raise QuestionError("the certificate is a client's: only nodes share content")
+    if role is not ClientRole.ADMIN:
+        raise QuestionError("the certificate is a witness's, which gets no content")
     return node

@@ -31,7 +31,14 @@ from neuro.cluster.trust.ca import CertificateError, make_server_context
 from neuro.cluster.versions import find_spoken_version
 from neuro.errors import NeuroCacheError, StartError
 from neuro.raft import NOBODY, Configuration, Options
-from neuro.server.cluster.certificates import ContentTls, find_tls_files, watch_certificates
+from neuro.server.cluster.certificates import (
+    RENEW,
+    RENEW_ENROLLED,
+    ContentTls,
+    find_tls_files,
+    watch_certificates,
+)
+from neuro.server.cluster.enrolment import Enrolment
 from neuro.server.reports.store_status import StoreStatus
 from neuro.server.resources import describe_bind_error
 
@@ -125,6 +132,10 @@ class ControlPlane:
         self.raft_address, self.company = transport.address, transport.company
         api = ClientApi(driver, self._state.keys)
         stack.push_async_callback(api.close)
+        enrolment = None
+        if config.enrolled and tls is not None and self.content_tls is not None:
+            enrolment = Enrolment(tls, self.content_tls.trust, driver)
+            stack.push_async_callback(enrolment.close)
         try:
             host, port = await api.start(
                 config.client_bind.host,
@@ -142,8 +153,17 @@ class ControlPlane:
         if tls is not None and context is not None and self.content_tls is not None:
             contexts = (context, self.content_tls.server, self.content_tls.client)
             others = [self.content_tls.trust.reload, transport.carrier.reload]
-            self._certificates = watch_certificates(tls, contexts, others)
+            remedy = RENEW_ENROLLED if config.enrolled else RENEW
+            self._certificates = watch_certificates(tls, contexts, others, remedy)
             stack.push_async_callback(self._certificates.close)
+        driver.ended.add_done_callback(self._note_end)
+        if not config.witness:
+            secrets = self._start_plane(stack, driver).secrets
+            if enrolment is not None:
+                enrolment.keep_door(api, secrets, config)
+
+    def _start_plane(self, stack: contextlib.AsyncExitStack, driver: Driver[Outcome]) -> GroupPlane:
+        """What only a member with data does."""
         clock = MachineClock(driver, self._state, self._clock)
         clock.start()
         stack.push_async_callback(clock.close)
@@ -152,7 +172,7 @@ class ControlPlane:
         plane = self.plane = GroupPlane(log, self._content_address)
         plane.start()
         stack.push_async_callback(plane.stop)
-        driver.ended.add_done_callback(self._note_end)
+        return plane
 
     def open_client(self, timeout_ms: int) -> Client:
         """A client of the group that begins with this member, and finds the leader."""

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from neuro.edge.purge.shared import SharedPurges
     from neuro.edge.site.visits import VisitWatch
     from neuro.server.cluster.group import Control
+    from neuro.server.cluster.warmth import Warmth
     from neuro.store import ObjectStore
 
 _log = logging.getLogger("neuro.server")
@@ -46,7 +47,9 @@ class SharedCache:
         store: ObjectStore,
         control: Control,
         visits: VisitWatch | None = None,
+        warmth: Warmth | None = None,
     ) -> None:
+        self._warmth = warmth
         self._plane = plane
         self._control = control
         self._wait = StartWait(self._find_faults)
@@ -58,6 +61,8 @@ class SharedCache:
         """Begins to announce; a node alone has no epoch, so nothing is read for it."""
         self._wait.start()
         self._announcer.start()
+        if self._warmth is not None:
+            self._warmth.start(self._find_faults)
         if self._visits is not None:
             self._visits.start()
 
@@ -65,6 +70,8 @@ class SharedCache:
         """Ends; every pin is given back."""
         if self._visits is not None:
             await self._visits.stop()
+        if self._warmth is not None:
+            await self._warmth.stop()
         await self._announcer.stop()
         await self._wait.stop()
 
@@ -76,7 +83,10 @@ class SharedCache:
 
     def find_unready_reasons(self) -> Sequence[str]:
         """Why the group keeps clients away: at the start, or since this node has left it."""
-        return [fault for fault in self._find_faults() if self._is_forbidding(fault)]
+        faults = self._find_faults()
+        if not faults and self._warmth is not None and self._warmth.is_due:
+            return ["warming"]
+        return [fault for fault in faults if self._is_forbidding(fault)]
 
     def find_warnings(self) -> Sequence[str]:
         """What of the group is missing although clients may come."""

@@ -103,6 +103,7 @@ class AcmeKeeper:
         self._leave: Callable[[], None] | None = None
         self._task: asyncio.Task[None] | None = None
         self._order = former
+        self._is_new = True
 
     def start(self) -> None:
         """Hands over what is there already, and begins to ask: also where it was refused before,
@@ -202,6 +203,13 @@ class AcmeKeeper:
     async def _run(self) -> None:
         if self._order is not None:
             await asyncio.wait([self._order])
+        if self._is_new:
+            # A machine that joins hears of earlier failures only now, and may be their cause: its
+            # address was in the DNS before it served.
+            await self._vault.wait_current()
+            self._is_new = False
+            for state in self._names.values():
+                state.failure_count, state.not_before, state.reason = 0, None, ""
         while True:
             self._news.clear()
             name, state = min(self._names.items(), key=lambda item: self._due_at(item[1]))

@@ -36,6 +36,7 @@ _REASONS: Final = {
         "purges of the group are being caught up with; older objects are not served until then",
         "neurocache ctl health",
     ),
+    "warming": ("what is asked for most is being copied from other nodes", "neurocache ctl health"),
     "purges_refused": ("the disk takes no purges", "neurocache ctl log --status 5xx"),
     "drained": (
         "the node is out of rotation until somebody undoes it",

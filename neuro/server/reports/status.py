@@ -132,6 +132,8 @@ class NodeStatus:
             reasons.append("edge_not_listening")
         if (shared := self._find_shared()) is not None:
             reasons += shared.find_unready_reasons()
+        elif (store := self._find_store()) is not None:  # a witness, which has nothing but its vote
+            reasons += store.find_faults()
         if self._purger is not None and self._purger.is_refused:
             reasons.append("purges_refused")
         if self.group.is_drained:
@@ -156,7 +158,7 @@ class NodeStatus:
         """
         asked = parse_document(document)
         if self._purger is None:
-            raise PurgeInvalid("this node keeps no log of purges")
+            raise PurgeInvalid("a witness keeps no log of purges: ask a member with data")
         if asked.is_dry_run:
             report = await self._purger.dry_run(asked.selectors, is_soft=asked.is_soft)
         else:

@@ -1,0 +1,81 @@
+"""What a node with `cluster.enrolled` does beside being a member: its part in who is one.
+
+Owns the tasks of it, and that only members' certificates open the ports of clients and of content.
+Never what is said or signed (neuro.cluster.enrolment). A witness has no authority to keep: it only
+has its certificate renewed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from neuro.cluster.enrolment.doorkeeper import LOOK_S, Doorkeeper
+from neuro.cluster.enrolment.knock import MARK
+from neuro.cluster.enrolment.renewer import keep_certificate
+from neuro.cluster.member.replica import ReplicaError
+from neuro.raft import RaftError
+from neuro.tasks import keep_running
+
+if TYPE_CHECKING:
+    from neuro.cluster.api.server import ClientApi
+    from neuro.cluster.control_plane.group_secrets import GroupSecrets
+    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.trust.ca import TlsFiles
+    from neuro.cluster.trust.identities import Trust
+    from neuro.config.sections.cluster import ClusterConfig
+
+_log = logging.getLogger("neuro.server")
+
+
+class Enrolment:
+    """At work from its construction to `close`."""
+
+    def __init__(self, files: TlsFiles, trust: Trust, driver: Driver[Any]) -> None:
+        self._files = files
+        self._trust = trust
+        self._driver = driver
+        trust.is_member = self._is_member
+        self._tasks = [
+            keep_running(partial(keep_certificate, files, driver), "renew the certificate"),
+            keep_running(self._shut_out, "shut former members out"),
+        ]
+
+    def keep_door(self, api: ClientApi, secrets: GroupSecrets, config: ClusterConfig) -> None:
+        """From now on this member invites, and answers knocks."""
+        options = {"cluster.name": config.name, "cluster.transport": config.transport}
+        keeper = Doorkeeper(self._driver, secrets, self._trust, self._files.ca.parent, options)
+        api.requests.calls.update(invite=keeper.invite, uninvite=keeper.uninvite)
+        api.side_doors[MARK] = keeper.answer
+        self._tasks += [
+            keep_running(partial(self._bring_authority, keeper), "bring the authority"),
+            keep_running(keeper.admit_machines, "admit machines"),
+        ]
+
+    async def close(self) -> None:
+        """Ends."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _is_member(self, node: int) -> bool:
+        return node == self._driver.node.id or node in self._driver.node.configuration.members()
+
+    async def _shut_out(self) -> None:
+        """Connections that a member had end with its removal."""
+        removed = self._driver.node.configuration.removed
+        while True:
+            await asyncio.sleep(LOOK_S)
+            before, removed = removed, self._driver.node.configuration.removed
+            if removed != before:
+                self._trust.judge_again()
+
+    async def _bring_authority(self, keeper: Doorkeeper) -> None:
+        while True:
+            try:
+                return await keeper.bring_authority()
+            except (ReplicaError, RaftError) as error:
+                _log.debug("the group does not take its authority yet: %s", error.message)
+                await asyncio.sleep(LOOK_S)

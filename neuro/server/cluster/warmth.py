@@ -1,0 +1,77 @@
+"""When a node warms its cache, and that it counts for those who come later.
+
+Owns the moment and the time that it may take: once, after a start with nothing, as soon as the
+group is heard. Never what is copied (neuro.edge.peer.warming).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING, Final
+
+from neuro.edge.peer.warming import Demand, warm_up
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from neuro.cache.peers.metadata import Metadata
+    from neuro.config import Config
+    from neuro.edge.service import EdgeService
+    from neuro.store import ObjectStore
+
+POLL_S: Final = 0.05
+
+
+class Warmth:
+    """Of a node that shares content; `start` once, then `stop`."""
+
+    def __init__(
+        self,
+        config: Config,
+        edge: EdgeService,
+        store: ObjectStore,
+        metadata: Metadata,
+        has_peers: bool,
+    ) -> None:
+        self._config = config
+        self._edge = edge
+        self._store = store
+        self._metadata = metadata
+        self._task: asyncio.Task[None] | None = None
+        self.is_due = has_peers and config.sharing.warm_up_ms > 0
+        """Whether visitors had better go to another node yet."""
+
+    def start(self, find_faults: Callable[[], Sequence[str]]) -> None:
+        """`find_faults` says what of the group is missing; empty once the node has caught up."""
+        peers = self._edge.peers
+        assert peers is not None
+        demand = Demand(self._store.find_key, self._metadata)
+        peers.server.list_wanted = demand.to_bytes
+        self._edge.access.subscribe(
+            pick=lambda block: b"" if peers.sources.is_alone else demand.pick(block)
+        )
+        if self.is_due:
+            self._task = asyncio.create_task(self._warm(find_faults), name="warm the cache")
+
+    async def stop(self) -> None:
+        """Ends. Idempotent."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    async def _warm(self, find_faults: Callable[[], Sequence[str]]) -> None:
+        config, peers = self._config, self._edge.peers
+        assert peers is not None
+        try:
+            if self._store.attachment().is_scanning or self._store.slab.stats()["objects_live"]:
+                return
+            while find_faults():
+                await asyncio.sleep(POLL_S)
+            fetcher = self._edge.make_own_fetcher(config.patterns.exclude or ())
+            room_bytes = config.node.cache_size_bytes // 2
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(config.sharing.warm_up_ms / 1_000):
+                    await warm_up(peers.sources, fetcher, self._metadata, room_bytes)
+        finally:
+            self.is_due = False
