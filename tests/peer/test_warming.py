@@ -8,11 +8,11 @@ from typing import Any
 
 from neuro.cache.key import variant_key
 from neuro.cache.peers.metadata import CacheEntry, hash_key
+from neuro.cli.main import main
 from neuro.edge.peer.warming import KEYS_MAX, Demand, choose_keys
 from tests.nodes.recording_origin import RecordingOrigin, whole
 from tests.nodes.serving import ServedNode, request, served, wait_until
 from tests.ports import reserve_ports
-from tests.tidy.test_documented_commands import carry_out
 
 FRESH = b"Cache-Control: max-age=600"
 
@@ -84,11 +84,11 @@ def test_a_new_node_is_ready_when_it_has_what_the_others_are_asked_for(tmp_path:
         first = stack.enter_context(served(tmp_path / "1", *words, peers[0]))
         store = ("--endpoints", f"127.0.0.1:{ports[1]}")
         addresses = [f"127.0.0.1:{port}" for port in ports[2:]]
-        assert carry_out(["ctl", "members", "add", "2", *addresses, *store])[0] == 0
+        assert main(["ctl", "members", "add", "2", *addresses, *store]) == 0
         for path in [*pages, "/purged", "/reset?token=0123456789abcdef"] * 2:
             get(first, path)
         admin = ("--admin", str(first.admin))
-        assert carry_out(["ctl", "purge", "http://a.test/purged", *admin])[0] == 0
+        assert main(["ctl", "purge", "http://a.test/purged", *admin]) == 0
         wait_until(
             lambda: first.get_json("/api/v1/status")[1]["shared"]["entries"] > len(pages),
             "that the group knows who holds them",
@@ -97,10 +97,9 @@ def test_a_new_node_is_ready_when_it_has_what_the_others_are_asked_for(tmp_path:
 
         joining = (*words, ",".join(peers), "--id", "2", "--join")
         second = stack.enter_context(served(tmp_path / "2", *joining))
-        warmed = second.find("the cache was warmed")
         assert [path for path in pages if "; hit" not in get(second, path)] == []
         assert origin.take() == []
-        wait_until(lambda: warmed or second.find("the cache was warmed"), "a word of it")
+        wait_until(lambda: second.find("the cache was warmed"), "a word of it")
         assert (second.find("the cache was warmed") or {})["objects"] == len(pages)
         # No client gets the list, whatever he says.
         for path in ("/a", "/b", "/c", "/d", "/e", "/f"):

@@ -34,6 +34,8 @@ BLOCK_RECORDS_MAX: Final = 50
 """Looked at of what is drained ten times a second: 2 ms of the event loop a second at most."""
 COPIES_AT_ONCE: Final = 16
 """Hides the way to another continent, and leaves the others' loops to their own visitors."""
+POLL_S: Final = 0.25
+QUIET_S: Final = 3.0
 _HANDLE: Final = struct.Struct("=40xQ")  # of nc_access in zig/include/neurocache.h
 _log = logging.getLogger("neuro.edge")
 
@@ -85,8 +87,10 @@ async def warm_up(
     sources: PeerSources, fetcher: AheadFetcher, metadata: Metadata, room_bytes: int
 ) -> None:
     """Copies up to so many bytes; whoever has no more time for it cancels."""
+    await _wait_until_none(lambda: sources.is_alone)
     lists = await sources.ask_wanted(LIST_BYTES_MAX)
-    named = dict.fromkeys(key for text in lists for key in text.split(b"\n")[:KEYS_MAX])
+    named = {key: hash_key(key) for text in lists for key in text.split(b"\n")[:KEYS_MAX] if key}
+    await _wait_until_none(lambda: sum(metadata.find(each) is None for each in named.values()))
     keys, copied = choose_keys(named, metadata, room_bytes), 0
 
     async def copy() -> None:
@@ -101,6 +105,15 @@ async def warm_up(
         await asyncio.gather(*(copy() for _ in range(COPIES_AT_ONCE)))
     finally:
         _log.info("the cache was warmed", extra={"objects": copied, "named": len(named)})
+
+
+async def _wait_until_none(count_missing: Callable[[], int]) -> None:
+    """Or until they get no fewer: a node that was alone has only now begun to say what it holds."""
+    fewest, quiet_s = count_missing(), 0.0
+    while fewest and quiet_s < QUIET_S:
+        await asyncio.sleep(POLL_S)
+        missing = count_missing()
+        fewest, quiet_s = (missing, 0.0) if missing < fewest else (fewest, quiet_s + POLL_S)
 
 
 def _is_page(key: bytes) -> bool:

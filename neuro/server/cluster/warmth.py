@@ -48,8 +48,9 @@ class Warmth:
         assert peers is not None
         demand = Demand(self._store.find_key, self._metadata)
         peers.server.list_wanted = demand.to_bytes
+        expects_others = self._config.cluster.enrolled
         self._edge.access.subscribe(
-            pick=lambda block: b"" if peers.sources.is_alone else demand.pick(block)
+            pick=lambda block: demand.pick(block) if expects_others or not peers.is_alone() else b""
         )
         if self.is_due:
             self._task = asyncio.create_task(self._warm(find_faults), name="warm the cache")
