@@ -26,6 +26,7 @@ from neuro.admin.pages import make_pages
 from neuro.admin.policy import PolicyView, list_policy_operations
 from neuro.admin.prediction import PredictionView, list_prediction_operations
 from neuro.admin.purge import PurgeView, list_purge_operations
+from neuro.admin.revisions import RevisionsView, list_revision_operations
 from neuro.admin.session import list_session_operations
 from neuro.admin.sessions import Sessions
 from neuro.http.host import is_name_of
@@ -74,12 +75,18 @@ class NodeView(
         """Trained models; None where nothing is predicted."""
         ...
 
+    @property
+    def revisions(self) -> RevisionsView | None:
+        """The configuration for all nodes; None where this one has its own."""
+        ...
+
 
 def list_operations(view: NodeView, tokens: Tokens) -> list[Operation]:
     """Everything that the port does for programs."""
     operations = [
         *list_health_operations(view),
         *list_node_operations(view),
+        *list_revision_operations(lambda: view.revisions),
         *list_live_operations(view),
         *list_log_operations(view),
         *list_explain_operations(view),

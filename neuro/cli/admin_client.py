@@ -18,7 +18,7 @@ from neuro.units import Address, format_duration_ms
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-ANSWER_BYTES_MAX = 4 << 20
+ANSWER_BYTES_MAX = 32 << 20  # the text of a configuration is the longest
 _READ_BYTES = 65_536
 _OK: Final = 200
 _INVALID: Final = 400

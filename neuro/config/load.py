@@ -1,28 +1,31 @@
 """From flags, environment and file to one checked Config.
 
 Owns the order (flags, then `NEUROCACHE_*`, then the file, then defaults), the source of each value,
-and the list of faults. Never stops at the first fault: an operator repairs a file once, not once
-for each.
+and the list of faults. What a group's revision sets has no place in that order: nothing else may
+set it. Never stops at the first fault: an operator repairs a file once, not once for each.
 """
 
 from __future__ import annotations
 
 import difflib
+import functools
 import re
 import tomllib
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from neuro.config.former import FORMER, FORMER_FLAGS, FORMER_VARIABLES, describe_former
+from neuro.config.revision import SharedText, is_shared, load_kept, read_text
 from neuro.config.rules import find_conflicts
 from neuro.config.schema import OPTIONS, SECTIONS, Config
-from neuro.config.sections.https import find_https_conflicts
+from neuro.config.sections.https import ACME, find_https_conflicts
 from neuro.config.sites.reading import (
     SITES_KEY,
     describe_sites,
     find_origin_conflicts,
     join_sites,
+    parse_text,
     read_sites,
 )
 from neuro.config_files import CONFIG_VARIABLE, default_files
@@ -33,9 +36,8 @@ if TYPE_CHECKING:
 
     from neuro.config.option import Option
     from neuro.config.sites.schema import SiteConfig
-    from neuro.config.table import Where
+    from neuro.config.table import Locate, Where
 
-CONFIG_FILE_BYTES_MAX = 1 << 20  # a configuration, not a data set
 _ENVIRONMENT_PREFIX = "NEUROCACHE_"
 # Kubernetes puts variables like these into every pod beside a Service named "neurocache".
 _FOREIGN_VARIABLE = re.compile(r"NEUROCACHE_(SERVICE_(HOST|PORT).*|PORT|PORT_[0-9]+_(TCP|UDP).*)")
@@ -84,6 +86,17 @@ class LoadedConfig:
     file: Path | None
     warnings: tuple[str, ...]
     """What was set for nothing, and where."""
+    own: _Gathering = field(repr=False, compare=False)
+    """What file, environment and flags say."""
+    shared: SharedText | None = None
+
+    def with_shared(self, shared: SharedText) -> LoadedConfig:
+        """The node's own settings as they were read, with another revision.
+
+        Raises:
+            ConfigError: one or more faults; all of them are in `faults`.
+        """
+        return _finish(self.own, self.file, shared)
 
     def describe(self) -> dict[str, str]:
         """Every option, and every key of a site that is not at its default, by its path."""
@@ -93,11 +106,14 @@ class LoadedConfig:
     def describe_settings(self) -> list[dict[str, str]]:
         """The same as rows, each with what set it and what it means."""
         known = {item.option.path: item for item in self.values}
+        of_sites = str(self.file or "flags")
+        if self.shared is not None and not self.own.sites:
+            of_sites = self.shared.name
         return [
             {
                 "path": path,
                 "value": value,
-                "source": known[path].source if path in known else str(self.file or "flags"),
+                "source": known[path].source if path in known else of_sites,
                 "text": known[path].option.help if path in known else "",
             }
             for path, value in self.describe().items()
@@ -112,6 +128,7 @@ class _Gathering:
     warnings: list[str] = field(default_factory=list)
     broken: set[str] = field(default_factory=set)
     sites: tuple[SiteConfig, ...] = ()
+    sites_source: str = ""
     has_read_file: bool = False
 
     def set(self, option: Option, value: Any, source: str) -> None:
@@ -148,9 +165,67 @@ def load_config(
         _read_file(gathering, file, base)
     _read_environment(gathering, environ, base)
     _read_flags(gathering, flags, base)
+    return _finish(gathering, file, _find_shared(gathering))
+
+
+def _find_shared(own: _Gathering) -> SharedText | None:
+    """What a node starts with until it hears its group: what it ran last, or the first one."""
+    if not own.values.get("cluster.shared_config"):
+        return None
+    whole = _copy(own)
+    _fill_defaults(whole)
+    kept, first = load_kept(whole.values["node.data_dir"]), whole.values["cluster.first_config"]
+    if kept is not None or first is None:
+        return kept
+    try:
+        return SharedText(str(first), read_text(first), first.parent)
+    except ConfigError as error:
+        own.faults.append(f"{first}: {error.message}")
+        return None
+
+
+def _copy(own: _Gathering) -> _Gathering:
+    return replace(
+        own,
+        values=dict(own.values),
+        sources=dict(own.sources),
+        faults=list(own.faults),
+        warnings=list(own.warnings),
+        broken=set(own.broken),
+    )
+
+
+def _add_shared(gathering: _Gathering, shared: SharedText) -> None:
+    """What is for all nodes, beside what is this one's."""
+    theirs = _Gathering(faults=gathering.faults, warnings=gathering.warnings)
+    _read_document(theirs, shared.name, shared.text, shared.locate)
+    gathering.broken |= theirs.broken
+    twice = "is set in {} as well: what is for all nodes stands in the revision alone"
+    for path, source in theirs.sources.items():
+        if not is_shared(path):
+            reason = "is one node's affair: write it into that node's own file"
+            gathering.faults.append(f"{source}: {path}: {reason}")
+        elif path in gathering.sources:
+            gathering.faults.append(f"{source}: {path}: {twice.format(gathering.sources[path])}")
+        else:
+            gathering.values[path], gathering.sources[path] = theirs.values[path], source
+    if theirs.sites and gathering.sites:
+        reason = twice.format(gathering.sites_source)
+        gathering.faults.append(f"{theirs.sites_source}: {SITES_KEY}: {reason}")
+    gathering.sites = theirs.sites or gathering.sites
+
+
+def _finish(own: _Gathering, file: Path | None, shared: SharedText | None) -> LoadedConfig:
+    gathering = _copy(own)
+    if shared is not None:
+        _add_shared(gathering, shared)
     _fill_defaults(gathering)
     if not gathering.broken:
-        gathering.faults.extend(find_conflicts(gathering.values, gathering.sources))
+        values = gathering.values
+        if shared is None and values["cluster.shared_config"]:
+            # It has nothing to serve yet, and each revision is asked for its certificates.
+            values = values | {"https.certificates": ACME}
+        gathering.faults.extend(find_conflicts(values, gathering.sources))
         source = gathering.sources["origin.url"]
         gathering.faults.extend(
             f"{source}: origin.url: {reason}"
@@ -173,7 +248,7 @@ def load_config(
     )
     sites = join_sites(gathering.values, gathering.sites)
     config = _build_config(gathering.values, sites)
-    return LoadedConfig(config, effective, file, tuple(gathering.warnings))
+    return LoadedConfig(config, effective, file, tuple(gathering.warnings), own, shared)
 
 
 def load_values(file: Path, environ: Mapping[str, str]) -> dict[str, Any]:
@@ -211,18 +286,16 @@ def _find_file(
 def _read_file(gathering: _Gathering, file: Path, base: Path) -> None:
     name = str(file.relative_to(base)) if file.is_relative_to(base) else str(file)
     try:
-        with file.open("rb") as stream:
-            text = stream.read(CONFIG_FILE_BYTES_MAX + 1).decode("utf-8")
-        if len(text) > CONFIG_FILE_BYTES_MAX:
-            gathering.faults.append(f"{name}: larger than 1 MiB")
-            return
-        document = tomllib.loads(text)
-    except OSError as error:
-        gathering.faults.append(f"{name}: cannot be read: {error.strerror}")
+        text = read_text(file)
+    except ConfigError as error:
+        gathering.faults.append(f"{name}: {error.message}")
         return
-    except UnicodeDecodeError as error:
-        gathering.faults.append(f"{name}: not UTF-8 at byte {error.start}")
-        return
+    _read_document(gathering, name, text, _locate_in(file.parent))
+
+
+def _read_document(gathering: _Gathering, name: str, text: str, locate: Locate) -> None:
+    try:
+        document, rest = parse_text(text)
     except tomllib.TOMLDecodeError as error:
         match = re.search(r"\(at line (\d+), column (\d+)\)", str(error))
         place = f"{name}:{match[1]}" if match else name
@@ -231,25 +304,29 @@ def _read_file(gathering: _Gathering, file: Path, base: Path) -> None:
         gathering.faults.append(f"{place}: not valid TOML: {reason}")
         return
     gathering.has_read_file = True
-    lines = find_key_lines(text)
+    find_lines = functools.cache(find_key_lines)
 
     def where(*path: str) -> str:
         """The file, and the line of the key or of the nearest table around it."""
+        lines = find_lines(text if path[0] == SITES_KEY else rest)
         known = (lines.get(path[:length]) for length in range(len(path), 0, -1))
         number = next((number for number in known if number), None)
         return f"{name}:{number}" if number else name
 
     for section, table in document.items():
         if section == SITES_KEY:
-            gathering.sites, faults, warnings = read_sites(table, where, file.parent)
+            gathering.sites, faults, warnings = read_sites(table, where, locate)
+            before, found, _ = f"\n{text}".partition(f"\n[[{SITES_KEY}")
+            line = before.count("\n") + 1
+            gathering.sites_source = f"{name}:{line}" if found else name
             gathering.faults.extend(faults)
             gathering.warnings.extend(warnings)
             continue
-        _read_table(gathering, where, section, table, file.parent)
+        _read_table(gathering, where, section, table, locate)
 
 
 def _read_table(
-    gathering: _Gathering, where: Where, section: str, table: object, directory: Path
+    gathering: _Gathering, where: Where, section: str, table: object, locate: Locate
 ) -> None:
     if section not in SECTIONS:
         is_section = isinstance(table, dict)
@@ -279,7 +356,7 @@ def _read_table(
         except UnitError as error:
             gathering.fault(option, source, error.message)
             continue
-        _accept(gathering, option, value, source, directory)
+        _accept(gathering, option, value, source, locate)
 
 
 def _read_environment(gathering: _Gathering, environ: Mapping[str, str], base: Path) -> None:
@@ -318,12 +395,10 @@ def _read_text(
     except UnitError as error:
         gathering.fault(option, source, error.message)
         return
-    _accept(gathering, option, value, source, directory)
+    _accept(gathering, option, value, source, _locate_in(directory))
 
 
-def _accept(
-    gathering: _Gathering, option: Option, value: Any, source: str, directory: Path
-) -> None:
+def _accept(gathering: _Gathering, option: Option, value: Any, source: str, locate: Locate) -> None:
     """Checks the range, makes paths absolute, and lets the value win over weaker sources."""
     low, high = option.minimum, option.maximum
     if (low is not None and value < low) or (high is not None and value > high):
@@ -335,15 +410,19 @@ def _accept(
         )
         return
     if option.kind.is_path:
-        value = _make_absolute(value, directory)
+        value = _make_absolute(value, locate)
     gathering.set(option, value, source)
 
 
-def _make_absolute(value: Any, directory: Path) -> Any:
+def _make_absolute(value: Any, locate: Locate) -> Any:
     """A path or several; a word in the place of one stays as it is."""
     if isinstance(value, tuple):
-        return tuple(_make_absolute(item, directory) for item in value)
-    return (directory / value.expanduser()).absolute() if isinstance(value, Path) else value
+        return tuple(_make_absolute(item, locate) for item in value)
+    return locate(value) if isinstance(value, Path) else value
+
+
+def _locate_in(directory: Path) -> Locate:
+    return lambda path: (directory / path.expanduser()).absolute()
 
 
 def _fill_defaults(gathering: _Gathering) -> None:
@@ -390,8 +469,11 @@ def find_key_lines(text: str) -> dict[KeyPath, int]:
     counts: dict[KeyPath, int] = {}
     table: KeyPath = ()
     depth = 0
-    for number, line in enumerate(_blank_strings(text).splitlines(), start=1):
-        original = text.splitlines()[number - 1]
+    originals = text.split("\n")
+    for number, line in enumerate(_blank_strings(text).split("\n"), start=1):
+        if not line:
+            continue
+        original = originals[number - 1]
         if depth == 0:
             header = _HEADER.match(original) if line.lstrip().startswith("[") else None
             if header:

@@ -65,6 +65,10 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
     origin = values["origin.url"]
     if origin is not None and origin.rpartition("://")[2] == str(edge):
         yield fault("origin.url", "is the edge of this node: requests would go round in a circle")
+    if values["cluster.shared_config"] and not values["cluster.enabled"]:
+        yield fault("cluster.shared_config", "revisions lie in the store: leave out `--no-cluster`")
+    if values["cluster.first_config"] is not None and not values["cluster.shared_config"]:
+        yield fault("cluster.first_config", "is of no use without `cluster.shared_config = true`")
     if values["cluster.enabled"]:
         yield from _find_cluster_faults(values, fault_of=fault)
         yield from _find_etcd_faults(values, fault_of=fault)

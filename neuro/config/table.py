@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import dataclasses
 import difflib
-from collections.abc import Iterator, Mapping
+import functools
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -18,6 +19,8 @@ from neuro.config.sites.kinds import ArrayKind
 from neuro.errors import UnitError
 
 TABLES_MAX = 1_000
+Locate = Callable[[Path], Path]
+"""From a path as it is written to the file that is meant."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -71,7 +74,7 @@ def setting(
 
 def table(table_type: type[Any]) -> Any:
     """A dataclass field that a table inside this one sets."""
-    return dataclasses.field(default_factory=table_type, metadata={"table": table_type})
+    return dataclasses.field(default=table_type(), metadata={"table": table_type})
 
 
 def tables(table_type: type[Any]) -> Any:
@@ -79,7 +82,8 @@ def tables(table_type: type[Any]) -> Any:
     return dataclasses.field(default=(), metadata={"tables": table_type})
 
 
-def keys_of(table_type: type[Any]) -> dict[str, Key]:
+@functools.cache
+def keys_of(table_type: type[Any]) -> Mapping[str, Key]:
     """The keys of a table by their name in the file."""
     keys = {}
     for item in dataclasses.fields(table_type):
@@ -90,7 +94,8 @@ def keys_of(table_type: type[Any]) -> dict[str, Key]:
     return keys
 
 
-def subtables_of(table_type: type[Any]) -> dict[str, tuple[type[Any], bool]]:
+@functools.cache
+def subtables_of(table_type: type[Any]) -> Mapping[str, tuple[type[Any], bool]]:
     """The tables inside a table: name, type, and whether it is an array of them."""
     found = {}
     for item in dataclasses.fields(table_type):
@@ -109,22 +114,29 @@ class Where(Protocol):
 class TableReader:
     """Reads tables of one file, and collects their faults as `FILE:LINE: KEY: what and why`."""
 
-    def __init__(self, where: Where, directory: Path) -> None:
+    def __init__(self, where: Where, locate: Locate) -> None:
         self._where = where
-        self._directory = directory
+        self._locate = locate
         self.faults: list[str] = []
         self.warnings: list[str] = []
 
-    def read_array(self, table_type: type[Any], value: object, *path: str) -> tuple[Any, ...]:
-        """The tables of `[[path]]`; faulty ones are left out, their faults noted."""
-        if not isinstance(value, list) or not all(isinstance(item, dict) for item in value):
+    def read_array(
+        self, table_type: type[Any], value: object, *path: str, count_max: int = TABLES_MAX
+    ) -> tuple[Any, ...]:
+        """The tables of `[[path]]`, of which some may be read already; faulty ones are left out,
+        their faults noted."""
+        kinds = (dict, table_type)
+        if not isinstance(value, list) or not all(isinstance(item, kinds) for item in value):
             name = _generic(path)
             self.fault(path, f"is an array of tables: write `[[{name}]]` above its keys")
             return ()
-        if len(value) > TABLES_MAX:
-            self.fault(path, f"more than {TABLES_MAX} of them")
+        if len(value) > count_max:
+            self.fault(path, f"more than {count_max} of them")
             return ()
-        found = [self.read(table_type, item, *path, str(index)) for index, item in enumerate(value)]
+        found = [
+            self.read(table_type, item, *path, str(index)) if isinstance(item, dict) else item
+            for index, item in enumerate(value)
+        ]
         return tuple(item for item in found if item is not None)
 
     def read(self, table_type: type[Any], value: Mapping[str, Any], *path: str) -> Any:
@@ -181,7 +193,7 @@ class TableReader:
             self.fault(path, "names something twice")
             return
         if key.kind.is_path:
-            value = (self._directory / value.expanduser()).absolute()
+            value = self._locate(value)
         values[key.attribute] = value
 
 

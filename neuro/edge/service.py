@@ -42,7 +42,6 @@ from neuro.edge.peer.content import PeerContent
 from neuro.edge.peer.objects import PeerObjects
 from neuro.edge.purge.method import PurgeMethod
 from neuro.edge.purge.purger import Purger
-from neuro.edge.rules.hosts import HostTable, encode_sites
 from neuro.edge.rules.https import HttpsRules
 from neuro.edge.site.answerer import Answerer
 from neuro.edge.site.answers import text_fields
@@ -50,7 +49,8 @@ from neuro.edge.site.caching import SiteHandler
 from neuro.edge.site.decisions import Decisions
 from neuro.edge.site.explain import Explainer
 from neuro.edge.site.handler import EdgeHandler
-from neuro.edge.site.profiles import make_policy, make_rules
+from neuro.edge.site.profiles import make_policy
+from neuro.edge.site.table import SiteTable
 from neuro.http.caching.cache_status import CacheStatus
 
 if TYPE_CHECKING:
@@ -58,6 +58,7 @@ if TYPE_CHECKING:
 
     from neuro.clock import Clock
     from neuro.edge.engine.access import AccessSubscription
+    from neuro.edge.engine.exchange import ClientExchange
     from neuro.edge.peer.content import PeerContentParts
     from neuro.edge.purge.log import LocalPurgeLog
     from neuro.edge.rules.rulebook import SiteRules
@@ -117,7 +118,7 @@ class EdgeService:
             self._purge_method = PurgeMethod(self.purger, settings.purge_tokens, clock)
         self._handler = EdgeHandler(
             object_api=ObjectApi(store, settings.object_api, clock),
-            sites=HostTable(()),
+            sites=SiteTable(self._open_site),
             cdn_id=settings.loop_token.encode("ascii"),
             clock=clock,
             purge_method=self._purge_method,
@@ -130,7 +131,7 @@ class EdgeService:
         self._bridge: EngineBridge | None = None
         self._own_access: AccessSubscription | None = None
         self._text_every = settings.access_text_every
-        self._rules: list[SiteRules] = []
+        self._checked = self._handler.sites
         self.access = AccessFeed(self._engine.poll_access)
         self.prediction = self._make_prediction()
 
@@ -147,6 +148,10 @@ class EdgeService:
     def answer_authorities(self, find_proof: Callable[[bytes], bytes | None]) -> None:
         """From now on ACME servers find the proofs that a name is ours."""
         self._handler.find_proof = find_proof
+
+    def watch_answers(self, listener: Callable[[ClientExchange], None]) -> None:
+        """From now on it is told of each request of a site that Python has answered."""
+        self._handler.note_answered = listener
 
     def share_content(self, parts: PeerContentParts) -> None:
         """From `start` on other nodes are asked for what is missed, and answered."""
@@ -167,7 +172,7 @@ class EdgeService:
     async def start(self) -> None:
         """Begins to serve."""
         error_fields = text_fields(self._clock.wall_s(), CacheStatus(detail=b"failure"))
-        self._install(self._settings)
+        self._install(self._settings, self._make_table(self._settings))
         if self.purger is not None:
             self.purger.start()  # before the first hit
         if self.peers is not None:
@@ -193,9 +198,17 @@ class EdgeService:
             ConfigError: a key file cannot be used any more.
             OSError: an error page cannot be read any more.
         """
-        self._install(settings)
+        table = await asyncio.to_thread(self._make_table, settings)
+        if self._bridge is None:
+            self._settings = settings  # `start` goes by them
+            return
+        self._install(settings, table)
         while not self._engine.are_sites_settled():
             await asyncio.sleep(_SETTLE_POLL_S)
+
+    async def check(self, settings: EdgeSettings) -> None:
+        """Raises what `reload` would, and changes nothing; that takes less time afterwards."""
+        await asyncio.to_thread(self._make_table, settings)
 
     async def drain(self, deadline_s: float) -> bool:
         """Takes no new connections; whether all requests in flight ended within the deadline."""
@@ -249,7 +262,7 @@ class EdgeService:
         """From now on one request of so many has its text in `drain_access_log`; 0: none."""
         self._text_every = every
         trusted = self._settings.trusted_proxies
-        self._engine.set_sites(encode_sites(self._rules, text_every=every, trusted=trusted))
+        self._engine.set_sites(self._handler.sites.encode(every, trusted))
         self._notes.clear()
         if self._bridge is not None:
             self._bridge.notes = self._notes if every else None
@@ -302,47 +315,39 @@ class EdgeService:
         target = target_of_key(selector.text, authority)
         return Selector(Kind.URL, site_key(authority, target, site.rules.query))
 
-    def _install(self, settings: EdgeSettings) -> None:
-        """Makes everything first, then puts it in force without a step that can fail."""
-        all_rules = [make_rules(site) for site in settings.sites]
-        table = encode_sites(
-            all_rules, text_every=self._text_every, trusted=settings.trusted_proxies
-        )
-        groups = [site.all_origins for site in settings.sites]
-        pools = {
-            member.origin: self._pools.get(member.origin) or OriginPool(member.origin)
-            for group in groups
-            for member in group.members
-        }
-        origins = {
-            group: self._origins.get(group)
-            or Origins(group, [pools[m.origin] for m in group.members], clock=self._clock)
-            for group in groups
-        }
-        sites = [
-            self._make_site(settings, site, rules, origins[site.all_origins])
-            for site, rules in zip(settings.sites, all_rules, strict=True)
-        ]
+    def _make_table(self, settings: EdgeSettings) -> SiteTable:
+        """All that can fail; any thread may do it."""
+        table = SiteTable(self._open_site, settings, self._handler.sites, self._checked)
+        self._checked = table
+        return table
+
+    def _install(self, settings: EdgeSettings, table: SiteTable) -> None:
+        """Puts it in force without a step that can fail."""
         # The engine first: what it does not answer yet, Python answers by either set of rules.
-        self._engine.set_sites(table)
-        self._handler.sites = HostTable(
-            (host, handler) for handler in sites for host in handler.rules.hosts
-        )
-        retired = [pool for origin, pool in self._pools.items() if origin not in pools]
-        for group, gone in self._origins.items():
-            if group not in origins:
-                gone.stop_probes()
-        self._pools, self._origins, self._settings = pools, origins, settings
+        self._engine.set_sites(table.encode(self._text_every, settings.trusted_proxies))
+        self._handler.sites, self._settings, self._checked = table, settings, table
+        used = {id(handler.origins) for handler in table.open()}
+        for gone in [each for each in self._origins.values() if id(each) not in used]:
+            self._origins.pop(gone.settings).stop_probes()
+        pools = {id(member.pool) for each in self._origins.values() for member in each.members}
+        for pool in [each for each in self._pools.values() if id(each) not in pools]:
+            self._pools.pop(pool.settings).retire()
         self.explainer.knows_schemes = settings.speaks_tls or bool(settings.trusted_proxies)
         self._handler.object_api.serves_sites = bool(settings.sites)
         if self._purge_method is not None:
             self._purge_method.admit(settings.purge_from, proxies=settings.trusted_proxies)
         self._handler.objects_https = HttpsRules(redirects=settings.asks_certificates)
-        self._rules = all_rules
-        for running in origins.values():
-            running.start_probes(self._background.spawn)
-        for pool in retired:
-            pool.retire()
+
+    def _open_site(self, site: SiteSettings, rules: SiteRules) -> SiteHandler:
+        group = site.all_origins
+        if (origins := self._origins.get(group)) is None:
+            for member in group.members:
+                if member.origin not in self._pools:
+                    self._pools[member.origin] = OriginPool(member.origin)
+            pools = [self._pools[member.origin] for member in group.members]
+            origins = self._origins[group] = Origins(group, pools, clock=self._clock)
+            origins.start_probes(self._background.spawn)
+        return self._make_site(self._settings, site, rules, origins)
 
     def _make_site(
         self, settings: EdgeSettings, site: SiteSettings, rules: SiteRules, origins: Origins

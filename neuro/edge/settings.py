@@ -180,6 +180,7 @@ class SiteSettings:
     ignore_request_cache_control: bool = True  # a client cannot make the origin work
     redirects_to_https: bool = False
     hsts_s: int = 0  # how long browsers shall use nothing but https
+    tasted_as: bytes = b""  # names rules that only this node tries: nothing of them is shared
 
     @property
     def all_origins(self) -> OriginsSettings:

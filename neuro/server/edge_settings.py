@@ -30,10 +30,14 @@ from neuro.predict.model_folder import DIRECTORY_NAME
 from neuro.server.node_token import NodeTokens
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
     from neuro.config import Config
     from neuro.config.sites.schema import SiteConfig
 
 _MS_PER_S = 1_000
+_MADE_KEPT = 3
+"""What is in force, what is about to be, and what somebody tries in between."""
 _ENGINE_OPTIONS = tuple(
     field.name for field in fields(ListenSettings) if hasattr(EdgeConfig, field.name)
 )
@@ -47,12 +51,35 @@ _ACCESS_TEXT_BYTES = 16 << 20
 so that the log can be switched on at any time."""
 
 
-def make_edge_settings(config: Config, name: str, tokens: NodeTokens | None = None) -> EdgeSettings:
+class SettingsMaker:
+    """Those of one node, again and again: a site is made anew only when it has changed."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._made: list[tuple[object, EdgeSettings]] = []
+        self.mark: Callable[[EdgeSettings], EdgeSettings] = lambda settings: settings
+        """The last word on what is put in force."""
+
+    def make(self, config: Config, tokens: NodeTokens | None = None) -> EdgeSettings:
+        """See `make_edge_settings`; any thread may ask."""
+        https = (config.https.hsts_ms, sends_to_https(config.https))
+        common = (config.origin, config.cache, config.policy.lifetimes, https)
+        known = [settings for made_by, settings in self._made if made_by == common]
+        sites = (site for settings in known for site in settings.sites)
+        settings = make_edge_settings(config, self._name, tokens, sites)
+        self._made = [*self._made[1 - _MADE_KEPT :], (common, settings)]
+        return settings
+
+
+def make_edge_settings(
+    config: Config, name: str, tokens: NodeTokens | None = None, known: Iterable[SiteSettings] = ()
+) -> EdgeSettings:
     """The edge's settings.
 
     Args:
         name: of the node, for other servers; see DataDirectory.read_name.
         tokens: what writes and purges need; a reload has none, because it leaves those in force.
+        known: sites that were made under the same `[origin]`, `[cache]` and their like.
     """
     tokens = tokens or NodeTokens()
     edge = config.edge
@@ -66,7 +93,7 @@ def make_edge_settings(config: Config, name: str, tokens: NodeTokens | None = No
             **{name: getattr(edge, name) for name in _ENGINE_OPTIONS}
             | {"connections_max": share_clients(edge.connections_max, edge.tunnels_max)},
         ),
-        sites=_make_sites(config),
+        sites=_make_sites(config, known),
         object_api=ObjectApiSettings(
             token=tokens.write,
             own_token=tokens.own,
@@ -96,8 +123,9 @@ def make_edge_settings(config: Config, name: str, tokens: NodeTokens | None = No
     )
 
 
-def _make_sites(config: Config) -> tuple[SiteSettings, ...]:
-    return tuple(_make_site(config, site) for site in config.sites)
+def _make_sites(config: Config, known: Iterable[SiteSettings]) -> tuple[SiteSettings, ...]:
+    made = {id(site.rules): site for site in known}
+    return tuple(made.get(id(site)) or _make_site(config, site) for site in config.sites)
 
 
 def _make_site(config: Config, site: SiteConfig) -> SiteSettings:

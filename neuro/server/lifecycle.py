@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 _US_PER_S = 1_000_000
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 _EXIT_SIGNAL_BASE = 128
+_SITES_NAMED_MAX = 20
 GC_THRESHOLDS = (50_000, 20, 20)
 """Net allocations before a young collection, and young and middle ones before the next older. With
 Python's own (700, 10, 10) the requests under way are walked again and again: a third of a busy
@@ -151,7 +152,7 @@ async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: L
             "admin": str(node.admin_address),
             "raft": node.control.describe_door() if node.control else None,
             "client": node.control.client_address if node.control else None,
-            "sites": [site.title for site in config.sites],
+            "sites": _name_sites(node.reloader.loaded.config),
             "threads": config.edge.threads,
             "cache_size_bytes": config.node.cache_size_bytes,
             "cache": node.room.sizes if node.room else None,
@@ -159,7 +160,7 @@ async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: L
         },
     )
     supervisor.tell_ready("serving")
-    _greet(make_banner(config, node))
+    _greet(make_banner(node.reloader.loaded.config, node))
     ended = node.control.ended if node.control is not None else signals.first
     await asyncio.wait({signals.first, ended}, return_when=asyncio.FIRST_COMPLETED)
     supervisor.tell_stopping()
@@ -186,6 +187,11 @@ async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: L
     return 0 if is_healthy else 1
 
 
+def _name_sites(config: Config) -> list[str]:
+    named, others = config.sites[:_SITES_NAMED_MAX], config.sites[_SITES_NAMED_MAX:]
+    return [*(site.title for site in named), *([f"{len(others)} more"] if others else [])]
+
+
 def _greet(text: str) -> None:
     """Shows the text to a person, if there is one: files and supervisors have the log."""
     for stream in (sys.stdout, sys.stderr):
@@ -206,7 +212,7 @@ def make_banner(config: Config, node: Node) -> str:
     elif config.origin.url is not None:
         lines.append(f"  edge    {edge}  in front of {config.origin.url}")
     else:
-        lines.append(f"  edge    {edge}  for {', '.join(site.title for site in config.sites)}")
+        lines.append(f"  edge    {edge}  for {', '.join(_name_sites(config))}")
     if config.https.certificates == AUTO:
         authority = find_authority(config.node.data_dir)
         lines.append(f"  https   on the same port, for who trusts {authority}")

@@ -23,7 +23,7 @@ from neuro.edge.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.edge.service import EdgeService
 from neuro.edge.site.visits import VisitSettings, VisitWatch
 from neuro.errors import ConfigError, SlabError, StartError
-from neuro.server.edge_settings import make_edge_settings
+from neuro.server.edge_settings import SettingsMaker
 from neuro.server.https.service import HttpsService
 from neuro.server.models.keeper import following_models
 from neuro.server.node_token import open_tokens
@@ -68,6 +68,7 @@ if TYPE_CHECKING:
     from neuro.server.cluster.control import ControlPlane
     from neuro.server.cluster.etcd_control import EtcdControl
     from neuro.server.cluster.shared_cache import SharedCache
+    from neuro.server.revisions.orders import Orders
 
     Control = ControlPlane | EtcdControl
 
@@ -106,7 +107,7 @@ class Node:
         self.policy: NodePolicy | None = None
         self.https: HttpsService | None = None
         self.last_summary: Mapping[str, Any] = {}
-        self._name = ""
+        self._maker = SettingsMaker("")
         self.edge_address = config.edge.bind
         self.admin_address = config.admin.bind
 
@@ -133,13 +134,13 @@ class Node:
         directory = DataDirectory(config.node.data_dir)
         directory.open()
         stack.callback(directory.close)
-        self._name = directory.read_name()
+        self._maker = SettingsMaker(directory.read_name())
         tokens = open_tokens(config)
 
         store = await self._start_store(stack)
         purge_log = self._open_purge_log()
         stack.callback(purge_log.close)
-        edge = self._bind_edge(make_edge_settings(config, self._name, tokens), store, purge_log)
+        edge = self._bind_edge(self._maker.make(config, tokens), store, purge_log)
         stack.push_async_callback(edge.stop)
         self._edge = edge
         self.policy = NodePolicy(config, edge, store, self._clock)
@@ -163,6 +164,7 @@ class Node:
             await self.control.start()
             stack.push_async_callback(self.control.stop)
             self._share(self.control, edge, store, door)
+        status.revisions = await self._follow_revisions(stack, edge, store)
         await https.start(self.control)
         status.describe_https, status.describe_failures = https.describe, self._failures.describe
         status.edge_address = str(self.edge_address)
@@ -200,6 +202,19 @@ class Node:
         await self.room.start()
         stack.push_async_callback(self.room.stop)
         return store
+
+    async def _follow_revisions(
+        self, stack: contextlib.AsyncExitStack, edge: EdgeService, store: ObjectStore
+    ) -> Orders | None:
+        """The configuration for all is in force on return, if the group answers in time."""
+        plane = None if self.control is None else self.control.plane
+        purger, https = edge.purger, self.https
+        if not (self._config.cluster.shared_config and plane and purger and https):
+            return None
+        from neuro.server.revisions import follower, orders  # noqa: PLC0415  (as the control plane)
+
+        parts = follower.Parts(plane, self.reloader, self._maker, edge, purger, https, store)
+        return await stack.enter_async_context(orders.following(parts))
 
     def _open_content_door(self, stack: contextlib.AsyncExitStack) -> ContentDoor | None:
         """The listener for other nodes; None where nothing is shared."""
@@ -249,7 +264,7 @@ class Node:
             self.access_log.apply(config.log)
         try:
             if self._edge is not None:
-                await self._edge.reload(make_edge_settings(config, self._name))
+                await self._reload_edge(self._edge, config)
             if self.https is not None and certificates is not None:
                 await self.https.install(config, certificates)
         except (ConfigError, OSError):
@@ -266,7 +281,11 @@ class Node:
         if self._edge is not None:
             # A file that is gone since the start has kept the new sites out, too.
             with contextlib.suppress(ConfigError, OSError):
-                await self._edge.reload(make_edge_settings(self._config, self._name))
+                await self._reload_edge(self._edge, self._config)
+
+    async def _reload_edge(self, edge: EdgeService, config: Config) -> None:
+        maker = self._maker
+        await edge.reload(await asyncio.to_thread(lambda: maker.mark(maker.make(config))))
 
     async def stop(self, timeout_ms: int, *, delay_ms: int = 0) -> bool:
         """Says so on `/readyz`, goes on for `delay_ms`, finishes requests in flight, stops; whether

@@ -12,11 +12,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.config.revision import refuse
 from neuro.config.sites.reading import hide_credentials
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:
     from neuro.config import Config, LoadedConfig
+    from neuro.config.revision import SharedText
 
 _log = logging.getLogger("neuro.server")
 
@@ -67,6 +69,29 @@ class Reloader:
         """Whether there is anything to read again."""
         return self._loaded.file is not None
 
+    @property
+    def loaded(self) -> LoadedConfig:
+        """What is in force."""
+        return self._loaded
+
+    async def try_shared(self, shared: SharedText) -> Config:
+        """What the node would run with under a revision.
+
+        Raises:
+            ConfigError: that has faults.
+        """
+        loaded = await asyncio.to_thread(self._loaded.with_shared, shared)
+        return _merge(self._loaded.config, loaded.config)
+
+    async def put_shared(self, shared: SharedText) -> None:
+        """Puts a revision in force. The node's own file is not read: somebody may be writing it.
+
+        Raises:
+            ConfigError, OSError: all is as it was.
+        """
+        async with self._turn:
+            await self._put(await asyncio.to_thread(self._loaded.with_shared, shared))
+
     def describe(self) -> dict[str, str]:
         """What is in force, by path, without what origins are sent as credentials."""
         found = self._loaded.describe()
@@ -107,27 +132,36 @@ class Reloader:
         return report
 
     async def _run(self, *, is_dry_run: bool) -> ReloadReport:
-        loop = asyncio.get_running_loop()
         try:
-            loaded = await loop.run_in_executor(None, self._load)
+            loaded, changes = await asyncio.to_thread(self._read)
         except ConfigError as error:
             return ReloadReport(False, faults=error.faults or (error.message,))
-        changes = tuple(_compare(self._loaded.describe(), loaded.describe()))
         fixed = tuple(path for path, _, _ in changes if not _is_live(path))
         if is_dry_run:
             return ReloadReport(False, changes, fixed, warnings=loaded.warnings)
-        merged = _merge(self._loaded.config, loaded.config)
         try:
-            await self._apply(merged)
+            await self._put(loaded)
         except (ConfigError, OSError) as error:
             return ReloadReport(False, changes, fixed, faults=(str(error),))
+        return ReloadReport(True, changes, fixed, warnings=loaded.warnings)
+
+    def _read(self) -> tuple[LoadedConfig, tuple[tuple[str, str, str], ...]]:
+        old, new = self._loaded, self._load()
+        if new.config.cluster.shared_config != old.config.cluster.shared_config:
+            raise refuse("cluster.shared_config: says where all sites come from: restart the node")
+        if old.shared is not None and new.shared != old.shared:
+            new = new.with_shared(old.shared)
+        return new, tuple(_compare(_describe_beside(old, new), _describe_beside(new, old)))
+
+    async def _put(self, loaded: LoadedConfig) -> None:
+        merged = _merge(self._loaded.config, loaded.config)
+        await self._apply(merged)
         # What needs a restart stays in the comparison until it has happened.
         values = tuple(
             new if _is_live(new.option.path) else old
             for old, new in zip(self._loaded.values, loaded.values, strict=True)
         )
         self._loaded = replace(loaded, config=merged, values=values)
-        return ReloadReport(True, changes, fixed, warnings=loaded.warnings)
 
 
 def warn_of_settings(warnings: Sequence[str]) -> None:
@@ -156,6 +190,13 @@ def _merge(old: Config, new: Config) -> Config:
         policy=new.policy,
         log=log,
     )
+
+
+def _describe_beside(loaded: LoadedConfig, other: LoadedConfig) -> dict[str, str]:
+    """Without the sites that both have: of thousands few change."""
+    same = set(map(id, other.config.sites))
+    sites = tuple(site for site in loaded.config.sites if id(site) not in same)
+    return replace(loaded, config=replace(loaded.config, sites=sites)).describe()
 
 
 def _compare(old: dict[str, str], new: dict[str, str]) -> list[tuple[str, str, str]]:

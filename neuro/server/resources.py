@@ -129,6 +129,7 @@ def warn_about_limits(config: Config) -> None:
             },
         )
     has_tls = config.https.certificates not in (AUTO, OFF)
+    has_tls |= config.cluster.shared_config and not config.sites  # they come together
     for path, address in (("edge.bind", edge.bind), ("admin.bind", config.admin.bind)):
         if not address.is_loopback and not (has_tls and path == "edge.bind"):
             _log.warning(

@@ -34,6 +34,7 @@ class FakeView:
         self.faults: list[str] = []
         self.store_reasons: list[str] | None = None
         self.models = None
+        self.revisions = None
         self.knobs = Knobs(0)
         self.adviser = b"shipped"
 

@@ -58,7 +58,7 @@ def test_a_site_is_read_or_refused_with_the_place_of_each_fault(
     engine: Engine, table: dict[str, object]
 ) -> None:
     table = {"hosts": ["a.test"], "origins": ["http://o"], **table}
-    reader = TableReader(lambda *path: "f:" + ".".join(path), Path("/nowhere"))
+    reader = TableReader(lambda *path: "f:" + ".".join(path), Path("/nowhere").joinpath)
     site = reader.read(SiteConfig, table, "site", "0")
     assert (site is None) == bool(reader.faults)
     assert all(fault.startswith("f:") and ": " in fault for fault in reader.faults)

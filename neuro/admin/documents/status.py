@@ -131,6 +131,14 @@ class Failures(TypedDict):
     last_ago_s: float
 
 
+class RevisionRun(TypedDict):
+    """Which configuration for all this node runs."""
+
+    runs: Annotated[int, "0: none of the group's yet"]
+    is_tasting: bool
+    behind: Annotated[str | None, "why it cannot run the one in force"]
+
+
 class Status(TypedDict):
     """A node, now. New members may come at any time; `schema_version` changes when one goes."""
 
@@ -151,6 +159,7 @@ class Status(TypedDict):
     origins: list[Origin]
     store: Annotated[Store | None, "null without the store"]
     shared: Annotated[Shared | None, "null without a group"]
+    revision: NotRequired[Annotated[RevisionRun | None, "null with a configuration of its own"]]
 
 
 # -- The member of the replicated store in this node, and what nodes share.

@@ -61,7 +61,10 @@ def add_admin_option(parser: argparse.ArgumentParser) -> None:
 
 def add_verbs(verbs: Verbs) -> None:
     """Adds the verbs to the command line."""
-    config = verbs.add_group("config", "check, show and reload a node's configuration")
+    from neuro.cli.ctl import revisions  # noqa: PLC0415 (it asks nodes by this module's options)
+
+    config = verbs.add_group("config", "the configuration of a node, or that for all nodes")
+    revisions.add_verbs(config)
     check = config.add(
         "validate", run_validate, "check a configuration file; exit code 2 on faults", is_local=True
     )

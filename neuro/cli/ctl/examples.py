@@ -11,6 +11,11 @@ EXAMPLES: Final[dict[str, tuple[str, ...]]] = {
     "status": ("status", "status --endpoints 10.0.0.1:3001,10.0.0.2:3002 -o table"),
     "health": ("health", "health --endpoints 10.0.0.1:3001,10.0.0.2:3002"),
     "config validate": ("config validate neurocache.toml",),
+    "config push": ("config push site.toml --dry-run", "config push site.toml --taste 2m"),
+    "config get": ("config get > site.toml", "config get 16"),
+    "config history": ("config history",),
+    "config diff": ("config diff", "config diff 16 17"),
+    "config rollback": ("config rollback", "config rollback 12 --keep-cache"),
     "config show": ("config show -o json",),
     "config reload": ("config reload --dry-run", "config reload --admin 127.0.0.1:9002"),
     "explain": (

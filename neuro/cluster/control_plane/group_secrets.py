@@ -41,6 +41,20 @@ class GroupSecrets:
         found = self._log.machine.secrets.items(prefix)
         return {name: value for name, (_, value) in found.items()}
 
+    def find(self, name: str) -> tuple[int, bytes]:
+        """The revision of a name and its value; 0 and nothing where there is none."""
+        return self._log.machine.secrets.items(name).get(name, (0, b""))
+
+    async def swap(self, name: str, value: bytes, revision: int) -> bool:
+        """Keeps a value unless somebody has changed it since that revision; whether it is kept."""
+        try:
+            await self._say(name, value, revision)
+        except CommandRefused as error:
+            if error.reason != COMPARE_FAILED:
+                raise
+            return False
+        return True
+
     async def put(self, name: str, value: bytes | None) -> None:
         """Keeps a value in the group; None forgets it. In force on a majority on return."""
         await self._say(name, value or b"", ANY_REVISION)

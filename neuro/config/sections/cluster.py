@@ -81,6 +81,19 @@ class ClusterConfig:
         default=False,
         flag="--join",
     )
+    shared_config: bool = option(
+        BOOLEAN,
+        "Take sites, `[https]`, `[origin]`, `[cache]` and `[policy]` from the group, where "
+        "`neurocache ctl config push` changes them for all nodes",
+        reason="a node's own file says all, until somebody decides otherwise",
+        default=False,
+        flag="--shared-config",
+    )
+    first_config: Path | None = option(
+        PATH,
+        "File with those sections, which becomes revision 1 if the group has none yet",
+        flag="--first-config",
+    )
     raft_bind: Address = option(
         ADDRESS,
         "Address that other members connect to",

@@ -5,35 +5,95 @@ Owns what concerns all sites together. Never the schema of one site (schema.py).
 
 from __future__ import annotations
 
+import functools
+import os
+import re
+import tomllib
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig, find_site_conflicts
-from neuro.config.table import TableReader, Where, keys_of, subtables_of
+from neuro.config.table import Locate, TableReader, Where, keys_of, subtables_of
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from neuro.config.kinds import Kind
 
 SITES_KEY = "site"
+SITES_MAX = 50_000
+NAMES_FILE = re.compile(r"file(?<![a-z]file)\b")
+"""Finds each key of a site that does, and little else."""
+_SITE_BEGINS = "\n[[site]]"
+_PLAIN_SITE = SiteConfig()
 _STAND_IN = {"hosts": [DEFAULT_HOST], "origins": ["http://localhost"]}
 
 
+def split_sites(text: str) -> list[str]:
+    """What stands before the first `[[site]]`, then each with all that follows it."""
+    first, *others = f"\n{text}".split(_SITE_BEGINS)
+    pieces = [f"{first}\n"[1:], *(f"{_SITE_BEGINS[1:]}{piece}\n" for piece in others)]
+    pieces[-1] = pieces[-1][:-1]
+    return pieces
+
+
+def parse_text(text: str) -> tuple[dict[str, Any], str]:
+    """The document of a configuration, and its text with empty lines for the sites that are read.
+
+    A site whose text is as it was before is not read again, and stays the same object.
+
+    Raises:
+        TOMLDecodeError: it is no TOML.
+    """
+    pieces = split_sites(text)
+    known = [None, *map(_read_alone, pieces[1:])]
+    rest = "".join(
+        piece if site is None else "\n" * piece.count("\n")
+        for piece, site in zip(pieces, known, strict=True)
+    )
+    try:
+        # A piece that is no TOML by itself may end within a string.
+        alone = [tomllib.loads(p) for p, site in zip(pieces, known, strict=True) if site is None]
+        document = tomllib.loads(rest)
+    except tomllib.TOMLDecodeError:
+        return tomllib.loads(text), text
+    if SITES_KEY in alone[0] or any(len(each[SITES_KEY]) != 1 for each in alone[1:]):
+        return tomllib.loads(text), text
+    if len(pieces) > 1:
+        unread = iter(document.get(SITES_KEY, ()))
+        document[SITES_KEY] = [site or next(unread) for site in known[1:]]
+    return document, rest
+
+
+@functools.lru_cache(maxsize=SITES_MAX)
+def _read_alone(text: str) -> SiteConfig | None:
+    """None where there is more to it than one site's text: a file, a section, a fault."""
+    if NAMES_FILE.search(text):
+        return None
+    try:
+        document = tomllib.loads(text)
+    except tomllib.TOMLDecodeError:
+        return None
+    if len(document) != 1 or len(document[SITES_KEY]) != 1:
+        return None
+    reader = TableReader(lambda *_: "", lambda _: Path(os.devnull, "none"))
+    site: SiteConfig | None = reader.read(SiteConfig, document[SITES_KEY][0], SITES_KEY)
+    return None if reader.warnings else site
+
+
 def read_sites(
-    value: object, where: Where, directory: Path
+    value: object, where: Where, locate: Locate
 ) -> tuple[tuple[SiteConfig, ...], list[str], list[str]]:
     """The sites of a file, its faults and warnings; with faults the sites are incomplete.
 
     Rules without any `[[site]]` above them make a site without origins: `origin.url` is to be that.
     """
-    reader = TableReader(where, directory)
+    reader = TableReader(where, locate)
     if isinstance(value, dict) and value and value.keys() <= subtables_of(SiteConfig).keys():
         rules = reader.read(SiteConfig, value | _STAND_IN, SITES_KEY)
         return (replace(rules, origins=()),) if rules else (), reader.faults, reader.warnings
-    sites = reader.read_array(SiteConfig, value, SITES_KEY)
+    sites = reader.read_array(SiteConfig, value, SITES_KEY, count_max=SITES_MAX)
     if not reader.faults:
         for index, key, reason in find_site_conflicts(sites):
             reader.fault((SITES_KEY, str(index), key), reason)
@@ -105,7 +165,7 @@ def _describe(table: Any, path: str) -> Iterator[tuple[str, str]]:
         if is_array:
             for index, item in enumerate(value):
                 yield from _describe(item, f"{path}.{name}[{index + 1}]")
-        elif value != type(value)():
+        elif value is not getattr(_PLAIN_SITE, name, None) and value != type(value)():
             yield from _describe(value, f"{path}.{name}")
 
 

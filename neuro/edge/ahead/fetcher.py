@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.edge.fetch.found import Found
     from neuro.edge.fetch.result import FetchResult
-    from neuro.edge.rules.hosts import HostTable
     from neuro.edge.site.caching import SiteHandler
+    from neuro.edge.site.table import SiteTable
     from neuro.native import RequestEvent, Slab
 
 _OF_THE_NODE: Final = (b"/cache/", b"/.neurocache/")
@@ -55,7 +55,7 @@ class AheadFetcher:
 
     def __init__(
         self,
-        get_sites: Callable[[], HostTable[SiteHandler]],
+        get_sites: Callable[[], SiteTable],
         slab: Slab,
         clock: Clock,
         excluded: tuple[str, ...] = (),

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from neuro.cache import CacheRequest, Freshen, MarkerPlan, StorePlan
+    from neuro.cache.entry import EntryMeta
     from neuro.cache.group_index import Group
     from neuro.cache.purging.purge import Purge
     from neuro.edge.fetch.costs import Costs
@@ -63,6 +64,7 @@ class Shelf:
         self._groups = GroupIndex()
         self.purges = PurgeWindow()
         self.purges_of_late: deque[Purge] = deque(maxlen=PURGES_OF_LATE_MAX)
+        self.refused_rules: bytes | None = None  # the digest of those that were taken back
         self.fill_count = 0  # fills in progress, joinable or not
         self._slab_bytes = store.arena_bytes
         self._filling_bytes = 0
@@ -178,7 +180,7 @@ class Shelf:
         """Notes a fill; requests for its key join it if it is shared, and no purge since `mark`
         means it."""
         meta = run.stored.meta
-        if self.purges.is_struck(mark, primary_key, meta.tags):
+        if self._is_struck(mark, primary_key, meta):
             run.spoil()
         else:
             self._runs.setdefault(primary_key, []).append(run)
@@ -232,7 +234,7 @@ class Shelf:
         marker, is_stored = await self.begin_marker(plan.marker), False
         try:
             fill = await self._begin(plan, plan.body_length, plan.last_modified_s)
-            if self.purges.is_struck(mark, primary_key, plan.meta.tags):
+            if self._is_struck(mark, primary_key, plan.meta):
                 fill.abort()
             else:
                 self.delete(plan.delete)
@@ -292,6 +294,10 @@ class Shelf:
             fill.abort()
 
     # ------------------------------------------------------------- helpers
+
+    def _is_struck(self, mark: int, primary_key: bytes, meta: EntryMeta) -> bool:
+        is_refused = meta.rules_digest == self.refused_rules
+        return is_refused or self.purges.is_struck(mark, primary_key, meta.tags)
 
     def _find_by_language(self, request: CacheRequest, marker: StoredResponse) -> Found | None:
         """The variant in the language that the request likes best."""

@@ -116,6 +116,7 @@ class Purger:
         self._standing: list[LoggedPurge] = []  # in force, and not swept yet
         self._waiting: list[PurgeJob] = []
         self._hidden: list[LoggedPurge] = []
+        self._veiled: list[LoggedPurge] = []
         self._shared: SharedPurges | None = None
         self._holds_log = asyncio.Lock()
         self._wakes_logger = asyncio.Event()
@@ -225,6 +226,25 @@ class Purger:
         self._hidden = []
         self._enforce()
 
+    def veil(self, selectors: Sequence[Selector]) -> None:
+        """Until the next call, this node does not serve what it has stored of these so far."""
+        purge = Purge(0, 0, False, "", tuple(selectors))
+        self._veiled = [LoggedPurge(purge, self._store.slab.generation() or 1)] if selectors else []
+        self._enforce()
+
+    async def purge_here(self, selectors: Sequence[Selector], *, actor: str) -> None:
+        """Purges in this node alone, which needs no quorum.
+
+        Raises:
+            OSError: the disk refused.
+        """
+        job = self.enter(Purge(0, self._clock.wall_s(), False, actor, tuple(selectors)))
+        await asyncio.shield(job.in_force)
+
+    def refuse_rules(self, digest: bytes) -> None:
+        """Requests that began under these rules, and still wait, store nothing."""
+        self._shelf.refused_rules = digest
+
     async def dry_run(self, selectors: Sequence[Selector], *, is_soft: bool) -> PurgeReport:
         """What the purge would strike now; nothing is changed or logged.
 
@@ -322,7 +342,7 @@ class Purger:
     def _enforce(self) -> None:
         from neuro.native import purge_enforce  # noqa: PLC0415
 
-        entries = [*self._standing, *self._hidden]
+        entries = [*self._standing, *self._hidden, *self._veiled]
         rules = _pack(entries) if entries else _NO_RULES
         purge_enforce(self._store.slab, rules.text, rules.rules, rules.counts, rules.wall_s)
 

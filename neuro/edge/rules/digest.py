@@ -6,9 +6,11 @@ its answer and for how long. Where an origin lies does not count: each node may 
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import json
 from hashlib import blake2b
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
@@ -28,6 +30,8 @@ _DIGEST_BYTES: Final = 8
 
 def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
     """16 letters, the same on every node with these rules; none where no rule is set."""
+    if site.tasted_as:
+        return site.tasted_as
     written = {**_find_set(config, _TABLES), **_find_set(site, _INHERITED)}
     if not written:
         return b""
@@ -50,4 +54,7 @@ def _find_set(table: Any, names: tuple[str, ...] = ()) -> dict[str, Any]:
 def _to_plain(value: Any) -> Any:
     if isinstance(value, tuple):
         return [_to_plain(each) for each in value]
+    if isinstance(value, Path):  # each node has it somewhere else
+        with contextlib.suppress(OSError):
+            return blake2b(value.read_bytes(), digest_size=_DIGEST_BYTES).hexdigest()
     return _find_set(value) if dataclasses.is_dataclass(value) else str(value)

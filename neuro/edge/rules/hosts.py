@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _FORMAT_VERSION: Final = 4
+ENGINE_SITES_MAX: Final = 4_096  # site_count_max in zig/src/bridge/sites.zig
 # The bits of Flag in zig/src/bridge/sites.zig.
 ALWAYS_PYTHON: Final = 1
 PYTHON_WITH_COOKIE: Final = 2
@@ -79,17 +80,22 @@ class HostTable(Generic[T]):
 
 
 def encode_sites(
-    sites: Iterable[SiteRules], *, text_every: int, trusted: Iterable[Network] = ()
+    sites: Iterable[SiteRules],
+    *,
+    text_every: int,
+    trusted: Iterable[Network] = (),
+    alike: Iterable[tuple[SiteRules, Iterable[str]]] = (),
 ) -> bytes:
     """The table for the engine.
 
     Args:
         text_every: one request of so many gets its text into the access log; 0: none.
         trusted: networks of the proxies that are believed; see zig/src/answers/client.zig.
+        alike: rules without hosts and origins, each with the hosts of all sites that have them.
     """
     blocks = []
-    for site in sites:
-        hosts = [host.encode("ascii") for host in site.hosts]
+    for site, names in (*((site, site.hosts) for site in sites), *alike):
+        hosts = [host.encode("ascii") for host in names]
         query = site.query
         blocks.append(
             struct.pack("<I", site.native_flags)

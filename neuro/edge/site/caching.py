@@ -102,7 +102,7 @@ class SiteHandler:
         self._tunnels = tunnels
         self._slices = slices
         self._fetcher = fetcher
-        self._origins = origins
+        self.origins = origins
         self._forwarder = forwarder
         self.ask = forwarder.ask
         self.policy = policy
@@ -115,7 +115,7 @@ class SiteHandler:
     @property
     def origin_url(self) -> str:
         """The first of its origins, which names them all."""
-        return self._origins.url
+        return self.origins.url
 
     async def handle(self, exchange: ClientExchange) -> None:
         """Answers one request."""
@@ -160,7 +160,7 @@ class SiteHandler:
         except SliceChanged as error:
             if not is_last:
                 return _AGAIN
-            failure = UpstreamError(str(error), origin=self._origins.url)
+            failure = UpstreamError(str(error), origin=self.origins.url)
             answer_failure(exchange, failure, now_s=self._clock.wall_s())
             return None
         finally:
@@ -331,7 +331,7 @@ class SiteHandler:
         )
         sent_ms, mark = self._clock.monotonic_ms(), self._shelf.purges.mark
         try:
-            answer = await self._origins.fetch(upstream)
+            answer = await self.origins.fetch(upstream)
         except UpstreamError as error:
             return Failed(error)
         if answer.head.status == SWITCHING_PROTOCOLS:

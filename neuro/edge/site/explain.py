@@ -33,9 +33,9 @@ if TYPE_CHECKING:
     from neuro.edge.fetch.flights import Flights
     from neuro.edge.fetch.found import Found
     from neuro.edge.fetch.shelf import Shelf
-    from neuro.edge.rules.hosts import HostTable
     from neuro.edge.site.caching import SiteHandler
     from neuro.edge.site.decisions import Decision
+    from neuro.edge.site.table import SiteTable
 
 SCHEMA_VERSION: Final = 1
 _OBJECT_PATH: Final = b"/cache/"
@@ -54,7 +54,7 @@ class Explainer:
 
     def __init__(
         self,
-        get_sites: Callable[[], HostTable[SiteHandler]],
+        get_sites: Callable[[], SiteTable],
         shelf: Shelf,
         flights: Flights,
         clock: Clock,

@@ -41,9 +41,9 @@ if TYPE_CHECKING:
     from neuro.edge.engine.exchange import ClientExchange
     from neuro.edge.objects.api import ObjectApi
     from neuro.edge.purge.method import PurgeMethod
-    from neuro.edge.rules.hosts import HostTable
     from neuro.edge.rules.rulebook import SiteRules
     from neuro.edge.site.caching import SiteHandler
+    from neuro.edge.site.table import SiteTable
 
 _log = logging.getLogger("neuro.edge")
 
@@ -60,7 +60,7 @@ class EdgeHandler:
         self,
         *,
         object_api: ObjectApi,
-        sites: HostTable[SiteHandler],
+        sites: SiteTable,
         cdn_id: bytes,
         clock: Clock,
         purge_method: PurgeMethod | None = None,
@@ -74,6 +74,7 @@ class EdgeHandler:
         self.objects_https = NO_HTTPS_RULES
         """For who reads objects; who writes them has a token, or is on this machine."""
         self.find_proof: Callable[[bytes], bytes | None] = lambda _token: None
+        self.note_answered: Callable[[ClientExchange], None] | None = None
 
     async def __call__(self, exchange: ClientExchange) -> None:
         """Answers one request."""
@@ -191,6 +192,8 @@ class EdgeHandler:
                 await site.handle(exchange)
         finally:
             rules.limits.leave(exchange.request.request)
+            if self.note_answered is not None:
+                self.note_answered(exchange)
 
     def _find_denial(self, exchange: ClientExchange, rules: SiteRules) -> Denial | None:
         """The answer that ends the request here, if a rule gives one."""

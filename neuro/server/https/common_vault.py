@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 KEPT: Final = ("account/", "certificate/", "failure/", "tickets")
 """What stays in files; nobody ever forgets any of it. Proofs are good for a minute."""
+_OF_CONFIG: Final = "config/"
+"""Changes every second while a revision is tasted, and is none of our business."""
 _WAIT_S: Final = 5.0
 """For a group to be there, before whoever writes is told that it is not."""
 _CARRY_S: Final = 60
@@ -49,6 +51,7 @@ class CommonVault:
             self._company.set()
         self._is_newest = self._is_alone  # what others bring along is from an earlier group
         self._turn_s = 0  # for how long this node has taken its turn while it was alone
+        self._known: dict[str, bytes] = {}
         self._left_out: set[str] = set()  # the group has no room for them
         self._is_settled = asyncio.Event()  # alone, and its files have all that there is
         self._is_joined = asyncio.Event()
@@ -132,7 +135,10 @@ class CommonVault:
 
     def _note_group(self) -> None:
         """Before this node has joined, its replica still goes through what has long changed."""
-        if self._is_joined.is_set():
+        known = self._group.items("")
+        known = {name: value for name, value in known.items() if not name.startswith(_OF_CONFIG)}
+        is_new, self._known = known != self._known, known
+        if is_new and self._is_joined.is_set():
             self._has_changed.set()
             self._on_change()
 

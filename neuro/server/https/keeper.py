@@ -67,7 +67,7 @@ class CertificateKeeper:
         self._engine = engine
         self._data_dir = data_dir
         self._poll_s = poll_s
-        self._current = Prepared(None, (), ())
+        self._current = self._checked = Prepared(None, (), ())
         self._acme: tuple[ServerCertificate, ...] = ()
         self._fault = ""  # why the newest files are not used
         self._refused: _Stamp = ()
@@ -93,8 +93,7 @@ class CertificateKeeper:
         Raises:
             ConfigError: it cannot be used, with the way out for each fault.
         """
-        names = find_names(config.https.names, config.sites)
-        return await asyncio.to_thread(self._read, config.https, names)
+        return await asyncio.to_thread(self._prepare, config)
 
     def install(self, prepared: Prepared) -> None:
         """Serves with it from the next handshake on.
@@ -104,6 +103,8 @@ class CertificateKeeper:
         """
         before = self._current
         self._current = prepared
+        if prepared.certificates and prepared.certificates is before.certificates:
+            return
         try:
             self._serve()
         except ConfigError:
@@ -164,6 +165,17 @@ class CertificateKeeper:
         except ValueError as error:
             text = f"a certificate cannot be served: {error}"
             raise ConfigError(text, faults=(text,)) from error
+
+    def _prepare(self, config: Config) -> Prepared:
+        """Thousands of files take seconds: they are not read again while they are the same."""
+        https, names = config.https, find_names(config.https.names, config.sites)
+        if isinstance(https.certificates, tuple):
+            stamp = _stamp(https)
+            for known in (self._current, self._checked):
+                if known.config == https and known.stamp == stamp:
+                    return replace(known, names=names)
+        self._checked = self._read(https, names)
+        return self._checked
 
     def _read(self, config: HttpsConfig, names: tuple[str, ...]) -> Prepared:
         source = config.certificates

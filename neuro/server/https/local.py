@@ -28,6 +28,8 @@ DIRECTORY_NAME: Final = "https/authority"
 CERTIFICATE_NAME: Final = "ca.pem"
 DAYS: Final = 90
 """Renewed long before; Apple's clients refuse what is valid for more than 825."""
+NAMES_MAX: Final = 1_000
+"""Clients refuse a handshake of more than 100 KB; further sites need certificates of their own."""
 _HOST_LENGTH_MAX: Final = 24  # a common name has room for 64 characters
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
@@ -51,7 +53,7 @@ def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
         host = socket.gethostname()[:_HOST_LENGTH_MAX]
         ca.init_authority(authority.parent, name=f"NeuroCache on {host}:")
     issuer, issuer_key = ca.read_authority(authority.parent)
-    hosts = tuple(dict.fromkeys((*_LOOPBACK, *_find_machine_names(), *names)))
+    hosts = tuple(dict.fromkeys((*_LOOPBACK, *_find_machine_names(), *names)))[:NAMES_MAX]
     key = ec.generate_private_key(ec.SECP256R1())
     title = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "NeuroCache edge")])
     certificate = (

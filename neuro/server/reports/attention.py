@@ -36,6 +36,10 @@ _REASONS: Final = {
         "purges of the group are being caught up with; older objects are not served until then",
         "neurocache ctl health",
     ),
+    "config_missing": (
+        "the group's configuration has not arrived, so the node knows no site",
+        "neurocache ctl config history",
+    ),
     "purges_refused": ("the disk takes no purges", "neurocache ctl log --status 5xx"),
     "drained": (
         "the node is out of rotation until somebody undoes it",
@@ -62,6 +66,9 @@ def find_attention(
     rows = [*_judge_node(status), *_judge_answers(minutes)]
     for origin in status["origins"]:
         rows += _judge_origin(origin)
+    if behind := (status.get("revision") or {}).get("behind"):
+        text = f"the group's configuration is not in force here: {behind}"
+        rows.append(("error", text, "neurocache ctl config history"))
     if status.get("https") is not None:
         rows += _judge_https(status["https"])
     rows += [

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from neuro.server.reports.room import RoomWatch
     from neuro.server.reports.store_status import StoreStatus
     from neuro.server.reports.watch import NodeWatch
+    from neuro.server.revisions.orders import Orders
     from neuro.telemetry.access_tap import AccessTap
 
 SCHEMA_VERSION = 1
@@ -113,6 +114,7 @@ class NodeStatus:
         self._search = search
         self.access_tap: AccessTap | None = None
         self.models: ModelKeeper | None = None
+        self.revisions: Orders | None = None
         self.describe_https: Callable[[], Mapping[str, Any] | None] = lambda: None
         self.describe_failures: Callable[[], Mapping[str, Any] | None] = lambda: None
         self._started_wall_ms = clock.wall_ms()
@@ -132,6 +134,8 @@ class NodeStatus:
             reasons.append("edge_not_listening")
         if (shared := self._find_shared()) is not None:
             reasons += shared.find_unready_reasons()
+        if self.revisions is not None and self.revisions.follower.is_missing:
+            reasons.append("config_missing")
         if self._purger is not None and self._purger.is_refused:
             reasons.append("purges_refused")
         if self.group.is_drained:
@@ -144,6 +148,8 @@ class NodeStatus:
         """What is missing although traffic may come; words as those of `find_unready_reasons`."""
         shared = self._find_shared()
         own = [] if self._room is None else [trouble.word for trouble in self._room.troubles]
+        if self.revisions is not None and self.revisions.follower.behind:
+            own.append("config_behind")
         return own if shared is None else [*shared.find_warnings(), *own]
 
     async def purge(self, document: Any, *, by: str) -> dict[str, Any]:
@@ -360,6 +366,7 @@ class NodeStatus:
             ],
             "store": store.describe() if store is not None else None,
             "shared": shared.describe() if shared is not None else None,
+            "revision": None if self.revisions is None else self.revisions.follower.describe(),
         }
 
     def _describe_origin(self, origin: str, stats: Mapping[str, Any]) -> dict[str, Any]:

@@ -178,6 +178,13 @@ export interface Decision {
   origin: string | null;
 }
 
+/** Between two revisions. */
+export interface Difference {
+  old: number;
+  new: number;
+  lines: string[];
+}
+
 /** Whether this node is out of rotation. */
 export interface DrainOrder {
   /** true: no balancer should send anybody here */
@@ -705,6 +712,32 @@ export interface PurgeReport {
   sample: string[];
 }
 
+/** A configuration for all nodes. */
+export interface PushOrder {
+  /** TOML: sites, `[https]`, `[origin]`, `[cache]`, `[policy]` */
+  text: string;
+  /** what faults call it */
+  name?: string;
+  /** Base64, by their names in the text; others stay as they are */
+  files?: Record<string, string>;
+  /** refused unless this revision is still the one in force */
+  base?: number;
+  note?: string;
+  /** for how long one node tries it first; 30 */
+  taste_s?: number;
+  dry_run?: boolean;
+}
+
+/** A revision that is on its way. */
+export interface Pushed {
+  /** 0: a dry run, or nothing has changed */
+  number: number;
+  /** what it changes */
+  lines: string[];
+  /** what would become of this node's last requests */
+  replay: string[];
+}
+
 /** A supposed request: nothing is fetched, and no limit is counted. */
 export interface Question {
   /** http://HOST/PATH?QUERY */
@@ -794,6 +827,71 @@ export interface RequestCounts {
 export interface Restoring {
   objects: number;
   bytes: number;
+}
+
+/** A node that is there. */
+export interface RevisionNode {
+  node: number;
+  runs: number;
+  /** why it cannot run the one in force */
+  behind: string;
+}
+
+/** What became of a revision. */
+export interface RevisionRow {
+  number: number;
+  state: "in force" | "on its way" | "was in force" | "given up";
+  /** when it was pushed, in seconds since 1970 */
+  at: number;
+  /** where */
+  node: number;
+  note: string;
+  taste_s: number;
+  /** why it was given up, or what tasting has shown */
+  verdict: string;
+}
+
+/** Which configuration for all this node runs. */
+export interface RevisionRun {
+  /** 0: none of the group's yet */
+  runs: number;
+  is_tasting: boolean;
+  /** why it cannot run the one in force */
+  behind: string | null;
+}
+
+/** One revision. */
+export interface RevisionText {
+  number: number;
+  text: string;
+  /** the names of those that it has brought along */
+  files: string[];
+}
+
+/** The configuration for all nodes. */
+export interface Revisions {
+  /** the revision in force; 0: none yet */
+  stable: number;
+  /** the one on its way; 0: none */
+  next: number;
+  step: "" | "check" | "taste";
+  taster: number;
+  tasted_s: number;
+  /** the newest first */
+  revisions: RevisionRow[];
+  nodes: RevisionNode[];
+  /** nodes with a configuration of their own, or an older build */
+  apart: number[];
+  /** what the newest one makes of the last requests of all nodes */
+  replay: string[];
+}
+
+/** Where to go back to. */
+export interface RollbackOrder {
+  /** 0: the revision before */
+  to?: number;
+  /** else the sites that change are purged */
+  keep_cache?: boolean;
 }
 
 /** A field by which variants differ. */
@@ -938,6 +1036,8 @@ export interface Status {
   store: Store | null;
   /** null without a group */
   shared: Shared | null;
+  /** null with a configuration of its own */
+  revision?: RevisionRun | null;
 }
 
 /** A page of a visit. */

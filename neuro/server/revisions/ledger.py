@@ -1,0 +1,96 @@
+"""Revisions, the state of their roll-out, and the nodes' reports, as the group's log keeps them.
+
+Owns names and bytes. They lie among the group's secrets, where no client of the store can ask for
+them, and which etcd keeps as well as our Raft. A revision is named in the state first and written
+afterwards, so that whatever the state does not name is rubbish.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import asdict, fields, replace
+from typing import TYPE_CHECKING, Any, Final
+
+import msgpack
+
+from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
+from neuro.config.revision import name_bytes
+from neuro.server.revisions.rollout import Counts, Entry, Report, State
+
+if TYPE_CHECKING:
+    from neuro.cluster.control_plane.group_secrets import GroupSecrets
+
+_STATE: Final = "config/state"
+_NODES: Final = "config/node/"
+_PARTS: Final = "config/part/"
+
+
+class Ledger:
+    """Reads this node's replica; every call that writes may raise a ReplicaError."""
+
+    def __init__(self, secrets: GroupSecrets) -> None:
+        self._secrets = secrets
+
+    def read(self) -> tuple[int, State]:
+        """The state, behind the version that `swap` wants."""
+        version, data = self._secrets.find(_STATE)
+        if not data:
+            return version, State()
+        known = _keep_known(State, msgpack.unpackb(data))
+        entries = tuple(Entry(**_keep_known(Entry, each)) for each in known.pop("entries"))
+        return version, State(entries=entries, **known)
+
+    async def swap(self, version: int, state: State) -> bool:
+        """Whether this is the state now; else somebody was quicker."""
+        return await self._secrets.swap(_STATE, msgpack.packb(asdict(state)), version)
+
+    def read_packed(self, entry: Entry) -> bytes | None:
+        """The bytes of a revision; None until all of them are here."""
+        parts = self._secrets.items(f"{_PARTS}{entry.number}/")
+        data = b"".join(part for _, part in sorted(parts.items()))
+        return data if name_bytes(data) == entry.digest else None
+
+    async def write_packed(self, number: int, packed: bytes) -> None:
+        """Of a revision that the state names; those that it names no more go first."""
+        kept = tuple(f"{_PARTS}{entry.number}/" for entry in self.read()[1].entries)
+        old = [name for name in self._secrets.items(_PARTS) if not name.startswith(kept)]
+        for name in old:
+            await self._secrets.put(name, None)
+        for index, at in enumerate(range(0, len(packed), SECRET_BYTES_MAX)):
+            part = packed[at : at + SECRET_BYTES_MAX]
+            await self._secrets.put(f"{_PARTS}{number}/{index:03}", part)
+
+    def read_reports(self) -> dict[int, Report]:
+        """Of each node that has ever taken part."""
+        reports = {}
+        for name, data in self._secrets.items(_NODES).items():
+            report = Report(**_keep_known(Report, msgpack.unpackb(data, use_list=False)))
+            counts = {"before": Counts(*report.before), "during": Counts(*report.during)}
+            reports[int(name.removeprefix(_NODES))] = replace(report, **counts)  # type: ignore[arg-type]
+        return reports
+
+    async def report(self, node: int, report: Report) -> None:
+        """Tells the others, if they do not know it."""
+        name, data = f"{_NODES}{node}", msgpack.packb(asdict(report))
+        if self._secrets.find(name)[1] != data:
+            await self._secrets.put(name, data)
+
+    async def wait_for_packed(self, entry: Entry, timeout_s: float) -> bytes | None:
+        """As `read_packed`, of a revision that is on its way."""
+        has_news = asyncio.Event()
+        leave = self._secrets.watch(has_news.set)
+        try:
+            async with asyncio.timeout(timeout_s):
+                while (packed := self.read_packed(entry)) is None:
+                    await has_news.wait()
+                    has_news.clear()
+                return packed
+        except TimeoutError:
+            return None
+        finally:
+            leave()
+
+
+def _keep_known(kind: type[Any], found: dict[str, Any]) -> dict[str, Any]:
+    """A later build may say more."""
+    return {item.name: found[item.name] for item in fields(kind) if item.name in found}
