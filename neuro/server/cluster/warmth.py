@@ -1,7 +1,7 @@
 """When a node warms its cache, and that it counts for those who come later.
 
 Owns the moment and the time that it may take: once, after a start with nothing, as soon as the
-group is heard. Never what is copied (neuro.edge.peer.warming).
+group and its configuration are heard. Never what is copied (neuro.edge.peer.warming).
 """
 
 from __future__ import annotations
@@ -33,7 +33,9 @@ class Warmth:
         store: ObjectStore,
         metadata: Metadata,
         has_peers: bool,
+        lacks_sites: Callable[[], bool],
     ) -> None:
+        self._lacks_sites = lacks_sites
         self._config = config
         self._edge = edge
         self._store = store
@@ -67,7 +69,7 @@ class Warmth:
         try:
             if self._store.attachment().is_scanning or self._store.slab.stats()["objects_live"]:
                 return
-            while find_faults():
+            while find_faults() or self._lacks_sites():
                 await asyncio.sleep(POLL_S)
             fetcher = self._edge.make_own_fetcher(config.patterns.exclude or ())
             room_bytes = config.node.cache_size_bytes // 2
