@@ -100,6 +100,7 @@ def test_a_cdn_begins_with_two_machines_and_a_witness_and_outlives_the_first(
         assert "used by another machine, as node 2" in spare.run("join", for_second, code=1)
         assert "node 2 of a group already" in second.run("join", unused, code=1)
         assert "runs already" in second.run("join", for_second)
+        assert "stays at" in second.run("join", for_second, "--address", "10.0.0.2", code=1)
         second.get("/page")
         assert "; hit" in second.get("/before")
 

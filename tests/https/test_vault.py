@@ -106,6 +106,25 @@ async def test_nodes_of_a_group_share_the_patience_of_the_server(
     assert theirs == ours
 
 
+class Joining(FileVault):
+    """That of a node which hears only after its start what the group knows."""
+
+    async def wait_current(self) -> None:
+        await self.put("failure/127.0.0.1-1/a.test", b"2 4000000000 connection refused")
+
+
+async def test_a_machine_that_joins_asks_at_once_for_what_was_refused_without_it(
+    tmp_path: Path,
+) -> None:
+    config = load_config({"--acme-directory": "https://127.0.0.1:1/dir"}, {}).config.https
+    vault = Joining(tmp_path)
+    keeper = AcmeKeeper(config, ["a.test"], vault, Proofs(vault, NoEngine()), lambda _: None)
+    keeper.start()
+    await vault.wait_current()
+    await wait_for(lambda: keeper.describe()[0]["failures"] == 1)  # its own: nobody listens there
+    await keeper.close()
+
+
 @pytest.mark.parametrize(
     ("flags", "is_private"),
     [

@@ -113,19 +113,21 @@ def begin(machines: Machines, origin: str, authority: dict[str, str]) -> tuple[s
     block = re.findall(r"```sh\n(.*?)```", GUIDE.read_text(), re.DOTALL)[0]
     up, *joins = (line.partition("#")[0].strip() for line in block.splitlines())
     said = machines.type(1, up.replace("https://origin.example.org", origin), **authority)
-    for machine, printed, shown in zip((2, 3), find_lines(said), joins, strict=True):
-        machines.type(machine, line := printed + shown.partition("...")[2])
+    pairs = zip(find_lines(said), joins, strict=True)
+    second, third = (printed + shown.partition("...")[2] for printed, shown in pairs)
+    machines.type(2, second)
+    machines.type(3, third)
     wait_until(lambda: all(machines.visit(machine, "/") for machine in (1, 2, 3)), "https")
     taken_s = time.monotonic() - machines.began_s
     assert len({(machines.visit(machine, "/") or [b""])[0] for machine in (1, 2, 3)}) == 1
-    return line, taken_s
+    return third, taken_s
 
 
 def drill(machines: Machines, third: str) -> dict[str, Any]:
     """A machine dies and is replaced; the majority is lost; two machines and a witness."""
     figures: dict[str, Any] = {}
     pages = [f"/page/{number}" for number in range(200)]
-    for page in pages:
+    for page in pages * 2:  # what is asked for once lives at its owner alone
         machines.read(2, page)
     machines.kill(1)
     began_s = time.monotonic()
@@ -134,7 +136,7 @@ def drill(machines: Machines, third: str) -> dict[str, Any]:
     figures["replaced_s"] = round(time.monotonic() - began_s, 1)
     answers = [machines.visit(4, page) for page in pages]
     figures["first_hits_of_200"] = sum("; hit" in each[1] for each in answers if each)
-    assert figures["first_hits_of_200"] > 0
+    assert figures["first_hits_of_200"] > len(pages) // 2
 
     machines.kill(3)
     machines.kill(4)

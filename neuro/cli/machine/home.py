@@ -27,7 +27,7 @@ from neuro.config.sections.node import find_data_home
 from neuro.config_files import CONFIG_VARIABLE, default_files
 from neuro.errors import ConfigError, NeuroCacheError, StartError, UnitError
 from neuro.server.resources import probe_address
-from neuro.units import format_address, parse_address
+from neuro.units import Address, format_address, parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -127,6 +127,13 @@ class Home:
             f"`{values['node.data_dir']}`",
         )
 
+    def go_on(self, values: Mapping[str, Any], host: str) -> None:
+        """For the same command again; raises StartError if it names another address now."""
+        own = find_own_address(values)
+        if host not in ("", own.host):
+            raise self.refuse_anew(values, f"it stays at {own.host}")
+        print(f"this machine is node {values['node.id']}; its settings stay as in {self.file}")
+
     def make_settings(self, host: str, *, is_witness: bool = False) -> Settings:
         """All but who the node is. A witness leaves the ports of the web to whoever has them."""
         anywhere = "::" if ":" in host else "0.0.0.0"  # noqa: S104
@@ -162,6 +169,12 @@ class Home:
             print(f"kept the former configuration as {aside}")
         write_file(self.file, (_HEAD.format(command=command) + render(settings)).encode(), 0o644)
         print(f"wrote {self.file}; data and keys lie in {self.data_dir}")
+
+
+def find_own_address(values: Mapping[str, Any]) -> Address:
+    """Where members reach the node with these options."""
+    address: Address = next(p.raft for p in values["cluster.peers"] if p.node == values["node.id"])
+    return address
 
 
 def check(settings: Settings, sites: str = "") -> Config:

@@ -71,11 +71,11 @@ def _join(home: Home, host: str, token: Token) -> int:
         taken = values["cluster.tls_key_file"].with_name(_TAKEN_NAME)
         if not taken.exists() or taken.read_text("ascii") != name_invitation(token.secret):
             raise home.refuse_anew(values, "this line is for another one")
+        home.go_on(values, host)
     service = Service(home.file)
     service.start()
-    node = service.values["node.id"]
-    own = next(peer.raft for peer in service.values["cluster.peers"] if peer.node == node)
-    if service.wait_for(lambda status: status["store"]["leader"], HEARD_S) is None:
+    node, own = service.values["node.id"], homes.find_own_address(service.values)
+    if service.wait_for(_has_heard, HEARD_S) is None:
         print(
             f"the group has not reached this machine yet: open TCP ports {own.port} to "
             f"{own.port + PORT_COUNT - 1} of {own.host} for the others",
@@ -89,7 +89,7 @@ def _join(home: Home, host: str, token: Token) -> int:
     print(f"node {node} is a {kinds[node]}, one of {len(kinds)} members")
     if replaces:
         print(f"node {replaces} is removed: take it out of the DNS, and wipe its disk")
-    if count := status["cache"]["objects"]:
+    if values is None and (count := status["cache"]["objects"]):
         print(f"it has {count} of the objects that are asked for most")
     if sum(kind != "learner" for kind in kinds.values()) == 2:
         print("two votes can not spare one: add a third machine, or `ctl members invite --witness`")
@@ -146,10 +146,22 @@ def _format_peer(node: int, address: str) -> str:
     return f"{node}={raft}/{parse_address(client).port}" if client else f"{node}={raft}"
 
 
+def _has_heard(status: Status) -> bool:
+    """Whether somebody leads.
+
+    Raises:
+        EnrolmentError: this node is no member any more.
+    """
+    if "store_removed" in status["store"]["reasons"]:
+        hint = f"stop it, remove its settings and data, and join anew: {INVITE}"
+        raise EnrolmentError(f"node {status['id']} was removed from the group", hint=hint)
+    return bool(status["store"]["leader"])
+
+
 def _has_joined(status: Status, replaces: int) -> bool:
     """Ready, and with its vote where there is one to be had."""
     kinds = {each["node"]: each["kind"] for each in status["store"]["members"]}
     own = kinds.get(int(status["id"]))
     is_full = sum(kind != "learner" for kind in kinds.values()) >= Options().voter_count_max
     is_placed = own is not None and (own != "learner" or is_full) and replaces not in kinds
-    return bool(is_placed and status["ready"] and status["store"]["ready"])
+    return bool(_has_heard(status) and is_placed and status["ready"] and status["store"]["ready"])

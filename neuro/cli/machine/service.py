@@ -72,9 +72,9 @@ class Service:
             print("the node runs already")
             return
         if has_systemd(self._file) and self._prepare_unit():
-            for words in (("daemon-reload",), ("enable", UNIT), ("restart", "--no-block", UNIT)):
-                if _run("systemctl", *words) != 0:
-                    raise StartError(f"`systemctl {' '.join(words)}` failed", hint=self.log_hint)
+            for order in ("daemon-reload", f"enable {UNIT}", f"restart {UNIT}"):
+                if _run("systemctl", *order.split()) != 0:
+                    raise StartError(f"`systemctl {order}` failed", hint=self.log_hint)
             print(f"started {UNIT}, which starts again with the machine")
             return
         words = (*program_words(), "serve", "--config", str(self._file))
@@ -140,9 +140,12 @@ class Service:
             return False
         program = program_words()
         is_hidden = program[0].startswith(("/root/", "/home/", "/tmp/"))  # noqa: S108  (by the unit)
-        if is_hidden or not data_dir.is_relative_to(STATE):
-            print_warnings([f"{UNIT} needs the program in /usr/local/bin, and its data in {STATE}"])
+        as_user = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": (), "cwd": "/"}
+        if is_hidden or not data_dir.is_relative_to(STATE) or _run(*program, "-V", **as_user) != 0:
+            needs = f"a program that `{USER}` may run, as in /usr/local/bin, and data in {STATE}"
+            print_warnings([f"{UNIT} needs {needs}"])
             return False
+        self._file.parent.chmod(0o755)  # whatever root's umask is
         os.chown(STATE, user.pw_uid, user.pw_gid)
         # Never by a link: who has taken the node over may have put one there.
         _run("chown", "-hR", f"{user.pw_uid}:{user.pw_gid}", str(data_dir))
@@ -154,11 +157,11 @@ class Service:
         return True
 
 
-def _run(*words: str) -> int:
+def _run(*words: str, **how: Any) -> int:
     """The exit code of a program of the system; not 0 where there is none."""
     try:
         environment = program_environment()
-        ran = subprocess.run(words, env=environment, capture_output=True, check=False)  # noqa: S603
+        ran = subprocess.run(words, env=environment, capture_output=True, check=False, **how)  # noqa: S603
     except OSError:
         return 1
     return ran.returncode

@@ -75,13 +75,14 @@ def _bring_up(home: Home, host: str, sites: str) -> int:
         _found(home, host or _find_own_host(), shared, sites, first)
     elif (file := values["cluster.first_config"]) is None or file.read_text("utf-8") != first:
         raise home.refuse_anew(values, "change its sites with `neurocache ctl config push FILE`")
+    else:
+        home.go_on(values, host)
     service = Service(home.file)
     service.start()
     status = service.wait_for(lambda status: status["ready"], START_S)
     if status is None:
         raise StartError("the node does not get ready", hint=service.log_hint)
-    own = service.values["cluster.peers"][0].raft
-    service.tell_of_https(own.host)
+    service.tell_of_https(homes.find_own_address(service.values).host)
     _print_lines(service, _MEMBERS_WANTED - len(status["store"]["members"]))
     return exit_codes.OK
 
@@ -113,7 +114,7 @@ def _print_lines(service: Service, count: int) -> None:
     tls = ca.make_client_context(ca.TlsFiles(*(values[f"cluster.tls_{n}_file"] for n in names)))
     link = StoreLink([values["cluster.client_bind"]], timeout_ms=_LINK_MS, tls=tls)
     tokens = [invite(link) for _ in range(count)]
-    own = values["cluster.peers"][0].raft
+    own = homes.find_own_address(values)
     print(
         f"\nother machines reach this one at {own.host}: open TCP ports {own.port} to "
         f"{own.port + PORT_COUNT - 1} between all of them.\nEach line lets one machine in, once, "

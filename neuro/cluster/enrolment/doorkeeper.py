@@ -3,7 +3,7 @@
 Owns the authority's key in the log, and what is signed with it. A machine chooses its key and says
 its address; id, role and names in its certificate are the group's choice. It is added once it
 listens, so a line that was pasted in vain leaves no member behind, and until then its certificate
-opens nothing (`Trust.is_member`). A stranger's knock costs three signatures, and writes nothing.
+opens no store (`Trust.is_member`). A stranger's knock costs three signatures, and writes nothing.
 """
 
 from __future__ import annotations
@@ -129,6 +129,10 @@ class Doorkeeper:
         """The operation `uninvite`."""
         return {"withdrawn": await self._change(lambda all_: all_.withdraw(self._group))}
 
+    def list_void(self) -> set[int]:
+        """See `Invitations.list_void`."""
+        return self._read().list_void(self._group)
+
     # ------------------------------------------------------------- machines
 
     async def answer(self, client: socket.socket) -> None:
@@ -208,15 +212,13 @@ class Doorkeeper:
 
     def _renew(self, knock: Knock, authority: Authority) -> str:
         """The same for the same key, also after its end: a machine may have been off for long."""
-        try:
+        with contextlib.suppress(ValueError, x509.InvalidVersion, ca.CertificateError):
             der = base64.b64decode(str(knock.fields.get("certificate")))
             self._trust.check(der)
             old, node = x509.load_der_x509_certificate(der), ca.read_identity(der).node
-        except (ValueError, x509.InvalidVersion, ca.CertificateError):
-            node = 0
-        if node not in self._group.members() or old.public_key() != knock.key:
-            raise EnrolmentError("this machine is no member of the group", hint=INVITE)
-        return _encode(sign_again(old, *authority, MEMBER_DAYS))
+            if node in self._group.members() and old.public_key() == knock.key:
+                return _encode(sign_again(old, *authority, MEMBER_DAYS))
+        raise EnrolmentError("this machine is no member of the group", hint=INVITE)
 
     # ------------------------------------------------------------- the leader
 

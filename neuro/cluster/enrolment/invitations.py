@@ -93,6 +93,11 @@ class Invitations:
         self.known = {name: each for name, each in self.known.items() if each.node in came}
         return before - len(self.known)
 
+    def list_void(self, group: Configuration) -> set[int]:
+        """Ids that were given to machines which never came, and may not any more."""
+        coming = (each.node for each in self.known.values())
+        return set(range(1, self.last_node + 1)) - {*group.members(), *group.removed, *coming}
+
     def find(self, name: str, key: str, group: Configuration, now_s: int) -> Invitation:
         """The invitation, if the machine with this key may use it now.
 

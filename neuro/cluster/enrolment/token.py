@@ -8,6 +8,7 @@ not join with what he finds. The authority is named by its key, which a renewal 
 from __future__ import annotations
 
 import base64
+import contextlib
 import hashlib
 import re
 import secrets
@@ -62,20 +63,17 @@ class Token:
         Raises:
             EnrolmentError: it is not that. No message repeats it.
         """
-        found = _WORD.fullmatch(text.strip())
-        try:
+        found, hash_at = _WORD.fullmatch(text.strip()), _END_BYTES + _SECRET_BYTES
+        with contextlib.suppress(ValueError):
             whole = base64.urlsafe_b64decode(f"{found[1]}==" if found else "")
             raw = whole[:-_CHECK_BYTES]
-            hash_at = _END_BYTES + _SECRET_BYTES
             door = parse_address(raw[hash_at + _HASH_BYTES :].decode("ascii"))
-        except ValueError:
-            door = None
-        if door is None or whole[-_CHECK_BYTES:] != _sum_up(raw):
-            raise EnrolmentError(
-                "this is no whole token", hint=f"copy it again: one word that begins with {PREFIX}"
-            )
-        authority, ends_s = raw[hash_at : hash_at + _HASH_BYTES], int.from_bytes(raw[:_END_BYTES])
-        return cls(door, authority, raw[_END_BYTES:hash_at], ends_s)
+            if whole[-_CHECK_BYTES:] == _sum_up(raw):
+                authority, secret = raw[hash_at : hash_at + _HASH_BYTES], raw[_END_BYTES:hash_at]
+                return cls(door, authority, secret, int.from_bytes(raw[:_END_BYTES]))
+        raise EnrolmentError(
+            "this is no whole token", hint=f"copy it again: one word that begins with {PREFIX}"
+        )
 
 
 def draw_secret() -> bytes:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, cast
@@ -100,6 +100,7 @@ class MemberTransport:
         self._inbound: set[Inbound] = set()
         self._transfers: dict[NodeId, _Transfer] = {}
         self._unreachable: set[NodeId] = set()
+        self._shut_out: Collection[NodeId] = ()
         self._is_closed = False
         self.company = asyncio.Event()
         """Set with the first other member, or where one is expected from the start."""
@@ -237,13 +238,23 @@ class MemberTransport:
             asyncio.get_running_loop().call_soon(self._report_unreachable)
         self._unreachable.add(peer)
 
+    def shut_out(self, nodes: Collection[NodeId]) -> None:
+        """These have a certificate and will never be members: a core without a leader would listen
+        to them, as to any member whose joining it may have missed."""
+        self._shut_out = nodes
+        for inbound in [each for each in self._inbound if each.peer in nodes]:
+            inbound.close()
+
     def admit(self, hello: Hello) -> None:
         """Lets a peer in, and older channels of its lane out.
 
         Raises:
-            PeerRefused: a later incarnation of it was here.
+            PeerRefused: a later incarnation of it was here, or it is shut out.
         """
         peer, incarnation = hello.member.node, hello.member.incarnation
+        if peer in self._shut_out:
+            text = f"the invitation of node {peer} was withdrawn"
+            raise PeerRefused(text, reason="certificate", peer=peer)
         self._forget_silent()
         if incarnation < self._incarnations.get(peer, 0):
             raise PeerRefused(

@@ -134,7 +134,7 @@ class ControlPlane:
         stack.push_async_callback(api.close)
         enrolment = None
         if config.enrolled and tls is not None and self.content_tls is not None:
-            enrolment = Enrolment(tls, self.content_tls.trust, driver)
+            enrolment = Enrolment(tls, self.content_tls.trust, driver, transport)
             stack.push_async_callback(enrolment.close)
         try:
             host, port = await api.start(

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from neuro.cluster.api.server import ClientApi
     from neuro.cluster.control_plane.group_secrets import GroupSecrets
     from neuro.cluster.member.driver import Driver
+    from neuro.cluster.transport import MemberTransport
     from neuro.cluster.trust.ca import TlsFiles
     from neuro.cluster.trust.identities import Trust
     from neuro.config.sections.cluster import ClusterConfig
@@ -33,7 +34,10 @@ _log = logging.getLogger("neuro.server")
 class Enrolment:
     """At work from its construction to `close`."""
 
-    def __init__(self, files: TlsFiles, trust: Trust, driver: Driver[Any]) -> None:
+    def __init__(
+        self, files: TlsFiles, trust: Trust, driver: Driver[Any], transport: MemberTransport
+    ) -> None:
+        self._transport = transport
         self._files = files
         self._trust = trust
         self._driver = driver
@@ -52,6 +56,7 @@ class Enrolment:
         self._tasks += [
             keep_running(partial(self._bring_authority, keeper), "bring the authority"),
             keep_running(keeper.admit_machines, "admit machines"),
+            keep_running(partial(self._shut_void_out, keeper), "shut withdrawn machines out"),
         ]
 
     async def close(self) -> None:
@@ -71,6 +76,11 @@ class Enrolment:
             before, removed = removed, self._driver.node.configuration.removed
             if removed != before:
                 self._trust.judge_again()
+
+    async def _shut_void_out(self, keeper: Doorkeeper) -> None:
+        while True:
+            self._transport.shut_out(keeper.list_void())
+            await asyncio.sleep(LOOK_S)
 
     async def _bring_authority(self, keeper: Doorkeeper) -> None:
         while True:

@@ -25,6 +25,15 @@ from neuro.cluster.enrolment import knock as knocks
 from neuro.cluster.enrolment.knock import NoAnswer, ask_door, write_knock
 from neuro.cluster.enrolment.renewer import is_due, renew_at
 from neuro.cluster.enrolment.token import EnrolmentError, Token, draw_secret, name_invitation
+from neuro.cluster.transport.frames import (
+    PROTOCOL_VERSION,
+    Hello,
+    Lane,
+    Member,
+    encode_hello,
+    encode_refusal,
+    encode_welcome,
+)
 from neuro.cluster.trust import ca
 from neuro.cluster.trust.identities import read_certificate
 from neuro.config import load_config
@@ -271,6 +280,28 @@ async def test_a_certificate_opens_the_store_only_while_it_is_a_members(group: G
     for machine in (member, unseen):
         with pytest.raises(EnrolmentError, match="no member"):
             await renew_at(str(first.door), machine.files)
+
+
+async def test_who_took_a_line_that_is_withdrawn_is_not_heard_among_members(group: Group) -> None:
+    thief = group.make_machine()
+    await thief.take(await group.invite())
+    await group.grow()
+    hello = Hello(PROTOCOL_VERSION, Member("neurocache", thief.node, 1), 1, Lane.MESSAGES, "", "")
+
+    async def greet() -> tuple[bytes, asyncio.StreamReader, asyncio.StreamWriter]:
+        tls = ca.make_client_context(thief.files)
+        reader, writer = await asyncio.open_connection(*group.first.raft, ssl=tls)
+        writer.write(encode_hello(hello))
+        return await reader.read(1_000), reader, writer
+
+    said, reader, writer = await greet()
+    assert said == encode_welcome(Member("neurocache", 1, group.describe()["incarnation"]))
+    assert (await group.first.call(group.first, "uninvite"))["withdrawn"] == 1
+    with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+        assert not await asyncio.wait_for(reader.read(), 60)
+    said, _, writer = await greet()
+    writer.close()
+    assert said == encode_refusal("certificate")
 
 
 async def test_a_witness_gets_neither_secrets_nor_content_nor_anybody_in(group: Group) -> None:
