@@ -37,6 +37,8 @@ _NEEDED: Final = """\
   it needs DNS records that name only machines which have joined, with ports 80 and 443 open;
   it is ordered again by itself, and at once by each machine that joins"""
 _PACKAGED: Final = "/usr/bin/neurocache"
+_HIDDEN: Final = ("root", "home", "tmp")
+"""Folders that the unit keeps from the node."""
 _ANSWER_MS: Final = 3_000
 _LAST_WORDS_BYTES: Final = 2_000
 
@@ -139,7 +141,7 @@ class Service:
         except KeyError:
             return False
         program = program_words()
-        is_hidden = program[0].startswith(("/root/", "/home/", "/tmp/"))  # noqa: S108  (by the unit)
+        is_hidden = Path(program[0]).parts[1] in _HIDDEN
         as_user = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": (), "cwd": "/"}
         if is_hidden or not data_dir.is_relative_to(STATE) or _run(*program, "-V", **as_user) != 0:
             needs = f"a program that `{USER}` may run, as in /usr/local/bin, and data in {STATE}"

@@ -49,8 +49,7 @@ _MEMBERS_WANTED: Final = 3
 _LINK_MS: Final = 20_000
 _FIRST_NAME: Final = "first.toml"
 _FIRST_HEAD: Final = """\
-# What `neurocache up` gave the group as its first configuration. A change here does nothing by
-# itself: docs/guides/cdn.md
+# The configuration for all machines. A change counts after `neurocache ctl config push FILE`
 """
 _FAR_AWAY: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
 
