@@ -60,7 +60,11 @@ class RevisionsView(Protocol):
         ...
 
     async def go_back(self, number: int, *, keeps_cache: bool, by: str) -> dict[str, Any]:
-        """Stops what is on its way, or sets an earlier revision on its way again."""
+        """Sets an earlier revision on its way again; 0: the one before."""
+        ...
+
+    async def stop(self, number: int, *, by: str) -> dict[str, Any]:
+        """Gives up a revision that is still on its way."""
         ...
 
 
@@ -147,7 +151,9 @@ async def _describe(view: RevisionsView, _: Call) -> dict[str, Any]:
 
 async def _go_back(view: RevisionsView, call: Call) -> dict[str, Any]:
     order = {"to": 0, "keep_cache": False} | call.document
-    _check_types(order, to=int, keep_cache=bool)
+    _check_types(order, to=int, keep_cache=bool, stop=int)
+    if "stop" in order:
+        return await view.stop(order["stop"], by=call.actor)
     return await view.go_back(order["to"], keeps_cache=order["keep_cache"], by=call.actor)
 
 
@@ -191,6 +197,7 @@ class RollbackOrder(TypedDict):
     """Where to go back to."""
 
     to: NotRequired[Annotated[int, "0: the revision before"]]
+    stop: NotRequired[Annotated[int, "instead: gives up this one, if it is still on its way"]]
     keep_cache: NotRequired[Annotated[bool, "else the sites that change are purged"]]
 
 

@@ -55,12 +55,22 @@ class PathOrigin(ThreadingHTTPServer):
         return f'[[site]]\nhosts = ["{host}"]\norigins = ["{url}"]\n{more}'
 
 
+@contextlib.contextmanager
+def running_origin() -> Iterator[PathOrigin]:
+    """One for a test."""
+    with PathOrigin() as origin:
+        try:
+            yield origin
+        finally:
+            origin.shutdown()
+
+
 class RevisionGroup:
     """Node 1 brings the first revision; the others have nothing but their own file."""
 
-    def __init__(self, directory: Path, count: int, *words: str) -> None:
+    def __init__(self, directory: Path, origin: PathOrigin, count: int, *words: str) -> None:
         self.directory = directory
-        self.origin = PathOrigin()
+        self.origin = origin
         self.nodes: dict[int, ServedNode] = {}
         self._ports = {node: reserve_ports(2) for node in range(1, count + 1)}
         self._words = words
@@ -128,11 +138,10 @@ class RevisionGroup:
 @contextlib.contextmanager
 def revision_group(directory: Path, count: int, *words: str) -> Iterator[RevisionGroup]:
     """One that is not started yet; all of it ends afterwards."""
-    group = RevisionGroup(directory, count, *words)
-    try:
-        yield group
-    finally:
-        for node in list(group.nodes):
-            group.kill(node)
-        group.origin.shutdown()
-        group.origin.server_close()
+    with running_origin() as origin:
+        group = RevisionGroup(directory, origin, count, *words)
+        try:
+            yield group
+        finally:
+            for node in list(group.nodes):
+                group.kill(node)

@@ -98,6 +98,7 @@ def push_what_breaks_half_the_pages(group: RevisionGroup, capsys: Capture) -> No
     """All of them are in every cache, and would be for an hour."""
     with visitors(group) as wrong:
         code = group.push(1, group.origin.site(BREAKS_HALF), "--taste", "1h")
+        group.wait_for(3)
     said = capsys.readouterr()
     assert code == exit_codes.FAILED
     assert "hits ask the origin for another path" in said.out

@@ -116,9 +116,9 @@ def run_push(options: argparse.Namespace) -> int:
 def run_rollback(options: argparse.Namespace) -> int:
     """`config rollback [N]`."""
     order = {"to": options.number or 0, "keep_cache": options.keep_cache}
-    on_its_way = _look(options, "history")["next"]
-    number = _order(options, "rollback", order)["number"]
-    return _follow(options, number, is_stopped=number == on_its_way)
+    stop = 0 if options.number else _look(options, "history")["next"]
+    number = _order(options, "rollback", {"stop": stop} if stop else order)["number"]
+    return _follow(options, number, is_stopped=bool(stop))
 
 
 def run_get(options: argparse.Namespace) -> int:

@@ -15,7 +15,7 @@ import logging
 import random
 import re
 import threading
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -68,6 +68,7 @@ class _Name:
     """What is known of one name. Times are UTC."""
 
     served: ServerCertificate | None = None
+    pem: bytes = field(default=b"", repr=False)  # what that was read from
     renew_at: datetime | None = None
     failure_count: int = 0
     not_before: datetime | None = None  # the next try after a failure
@@ -107,8 +108,9 @@ class AcmeKeeper:
     def start(self) -> None:
         """Hands over what is there already, and begins to ask: also where it was refused before,
         for whoever starts a node anew has changed something."""
+        failures = self._find_failures()
         for name, state in self._names.items():
-            state.told = self._find_failure(name)
+            state.told = failures.get(name, b"")
         self._leave = self._vault.watch(self._note)
         self._note()
         self._task = keep_running(self._run, "ask for certificates")
@@ -148,12 +150,12 @@ class AcmeKeeper:
     def _note(self) -> None:
         """Takes what the vault holds now, whoever got it."""
         prefix = f"certificate/{self._place}/"
-        found = self._vault.items(prefix)
+        found, failures = self._vault.items(prefix), self._find_failures()
         is_new = False
         for name, state in self._names.items():
-            self._take_failure(name, state)
+            self._take_failure(failures.get(name, b""), state)
             pem = found.get(prefix + name)
-            if pem is None:
+            if pem is None or pem == state.pem:
                 continue
             try:
                 served = _load(pem, name, self._config.acme_directory)
@@ -161,6 +163,7 @@ class AcmeKeeper:
                 reason = str(error).partition("\n")[0]
                 _log.warning("a certificate is damaged", extra={"host": name, "reason": reason})
                 continue
+            state.pem = pem
             if state.served is None or state.served.served != served.served:
                 state.served, is_new = served, True
                 state.failure_count, state.not_before, state.reason = 0, None, ""
@@ -171,13 +174,12 @@ class AcmeKeeper:
             self._deliver([each.served for each in self._names.values() if each.served])
             self._news.set()
 
-    def _find_failure(self, name: str) -> bytes:
-        place = f"failure/{self._place}/{name}"
-        return self._vault.items(place).get(place, b"")
+    def _find_failures(self) -> dict[str, bytes]:
+        prefix = f"failure/{self._place}/"
+        return {name.removeprefix(prefix): told for name, told in self._vault.items(prefix).items()}
 
-    def _take_failure(self, name: str, state: _Name) -> None:
+    def _take_failure(self, told: bytes, state: _Name) -> None:
         """What another node was refused would be refused here, and the server counts it."""
-        told = self._find_failure(name)
         if told in (b"", state.told):
             return
         state.told = told

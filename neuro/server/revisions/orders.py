@@ -155,14 +155,20 @@ class Orders:
         _log.warning("a revision was pushed", extra={"by": by, "revision": number})
         return answer | {"number": number}
 
+    async def stop(self, number: int, *, by: str) -> dict[str, Any]:
+        """See `RevisionsView`."""
+        version, state = await self._read_current()
+        while number and state.next == number:
+            if await self._swap(version, rollout.end(state, "stopped by an operator")):
+                _log.warning("a revision was stopped", extra={"by": by, "revision": number})
+                return {"number": number, "lines": [], "replay": []}
+            version, state = self._ledger.read()
+        text = f"revision {number} is not on its way any more: see `neurocache ctl config history`"
+        raise RevisionRefused(text)
+
     async def go_back(self, number: int, *, keeps_cache: bool, by: str) -> dict[str, Any]:
         """See `RevisionsView`."""
         version, state = await self._read_current()
-        if state.next and not number:
-            if not await self._swap(version, rollout.end(state, "taken back by an operator")):
-                raise RevisionRefused("the roll-out has just moved on: look at the history")
-            _log.warning("a revision was stopped", extra={"by": by, "revision": state.next})
-            return {"number": state.next, "lines": [], "replay": []}
         if state.next:
             raise await self._explain_conflict(state, state.stable)
         number = number or self._find(state, state.stable).before

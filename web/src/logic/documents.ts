@@ -890,6 +890,8 @@ export interface Revisions {
 export interface RollbackOrder {
   /** 0: the revision before */
   to?: number;
+  /** instead: gives up this one, if it is still on its way */
+  stop?: number;
   /** else the sites that change are purged */
   keep_cache?: boolean;
 }

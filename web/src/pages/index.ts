@@ -3,6 +3,7 @@
 import type { ComponentType } from "react";
 import type { History, LiveEvent } from "../logic/documents.ts";
 import { Cluster } from "./cluster.tsx";
+import { Configuration } from "./configuration.tsx";
 import { Explain } from "./explain.tsx";
 import { Learning } from "./learning.tsx";
 import { Objects } from "./objects.tsx";
@@ -40,6 +41,7 @@ const PAGES: Page[] = [
     isThere: ({ prediction }) => prediction?.enabled ?? false,
   },
   { name: "learning", title: "Learning", View: Learning, isThere: ({ policy }) => (policy?.knobs ?? []).length > 0 },
+  { name: "configuration", title: "Configuration", View: Configuration, isThere: ({ status }) => Boolean(status.revision) },
   { name: "settings", title: "Settings", View: Settings },
 ];
 

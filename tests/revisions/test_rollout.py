@@ -1,0 +1,102 @@
+"""The steps of a roll-out, in groups that exist only as their reports."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from neuro.server.revisions import rollout
+from neuro.server.revisions.rollout import Counts, Entry, Report, State
+
+
+def push(state: State, size_bytes: int = 1) -> State:
+    entry = Entry(digest="", size_bytes=size_bytes, taste_s=rollout.TASTE_S, before=state.stable)
+    return rollout.begin(state, entry)
+
+
+FIRST = rollout.end(push(State()), "", is_taken=True)
+
+
+def run(
+    rates: dict[int, int], *, bad: float = 0.0, base: dict[int, float] | None = None, seed: int = 0
+) -> tuple[State, int]:
+    """Revision 2 fails the share `bad`, a node anyway its `base`; the end, and after how long."""
+    draw, state, since_s = random.Random(seed), push(FIRST), 0
+
+    def count(node: int, seconds: int, share: float) -> Counts:
+        requests, share = rates[node] * seconds, share + (base or {}).get(node, 0.005)
+        return Counts(requests, sum(draw.random() < share for _ in range(requests)))
+
+    live = {node: Report(runs=1, about=2, before=count(node, 60, 0.0)) for node in rates}
+    for now_s in range(200):
+        after = rollout.advance(state, live, now_s - since_s)
+        if not after.next:
+            return after, now_s
+        since_s, state = (since_s if after == state else now_s), after
+        for node, report in live.items():
+            more = count(node, 1, bad if node == state.taster else 0.0)
+            during = Counts(*map(sum, zip(report.during, more, strict=True)))
+            live[node] = replace(report, during=during, tasted_s=report.tasted_s + 1)
+    raise AssertionError("it never ends")
+
+
+@pytest.mark.parametrize(("rate", "bad", "within_s"), [(50, 0.5, 2), (50, 0.1, 8), (5, 0.5, 10)])
+def test_what_fails_is_given_up_soon(rate: int, bad: float, within_s: int) -> None:
+    for seed in range(10):
+        state, taken_s = run(dict.fromkeys((1, 2, 3), rate), bad=bad, seed=seed)
+        assert state.stable == 1 and taken_s <= within_s, seed
+
+
+@pytest.mark.parametrize("base", [{}, {1: 0.4}, {1: 0.9, 2: 0.9, 3: 0.9}])
+def test_neither_chance_nor_a_scanner_nor_a_sick_origin_is_blamed_on_it(
+    base: dict[int, float],
+) -> None:
+    ends = {run({1: 30, 2: 20, 3: 20}, base=base, seed=seed)[0].stable for seed in range(20)}
+    assert ends == {2}
+
+
+def test_an_origin_that_goes_down_meanwhile_fails_all_alike() -> None:
+    state = replace(push(FIRST), step=rollout.TASTE, taster=1)
+    report = Report(about=2, before=Counts(3_000, 0), during=Counts(500, 500), tasted_s=10)
+    assert rollout.advance(state, {1: report, 2: report}, 10) == state
+
+
+def test_where_the_others_are_idle_the_taster_is_measured_by_its_own_past() -> None:
+    assert run({1: 20, 2: 0}, bad=0.5)[0].stable == 1
+    assert run({1: 20, 2: 0})[0].stable == 2
+
+
+def test_no_traffic_is_called_neither_good_nor_bad() -> None:
+    state, taken_s = run({1: 0, 2: 0}, bad=1.0)
+    assert (state.stable, taken_s) == (2, 0)
+    assert state.entries[-1].verdict == "not tasted: there was no request in the last minute"
+
+
+def test_who_is_silent_is_waited_for_but_not_for_ever() -> None:
+    state, late_s = push(FIRST), rollout.CHECK_S + 1
+    live = {1: Report(about=2), 2: Report(about=1, fault="of the revision before")}
+    assert rollout.advance(state, live, 1) == state
+    assert rollout.advance(state, live, late_s).stable == 2
+    unheard = rollout.advance(state, {1: Report()}, late_s)
+    assert (unheard.stable, unheard.next) == (1, 0)
+
+
+def test_a_taster_that_dies_or_hangs_takes_the_revision_along() -> None:
+    state, good = replace(push(FIRST), step=rollout.TASTE, taster=1), Report(about=2, tasted_s=99)
+    hangs = {1: Report(about=2), 2: good}
+    assert rollout.advance(state, hangs, rollout.TASTE_S + 1) == state
+    for live, age_s in (({2: good}, 1), (hangs, 99)):
+        after = rollout.advance(state, live, age_s)
+        assert (after.stable, after.next) == (1, 0)
+
+
+@pytest.mark.parametrize("size_bytes", [1, rollout.PACKED_BYTES_MAX])
+def test_the_way_back_outlasts_any_number_of_revisions_that_are_given_up(size_bytes: int) -> None:
+    state = rollout.end(push(FIRST, size_bytes), "", is_taken=True)
+    for _ in range(50):
+        state = rollout.end(push(state, size_bytes), "no")
+        assert len(state.entries) <= rollout.KEPT_COUNT_MAX
+        assert sum(entry.size_bytes for entry in state.entries) <= rollout.KEPT_BYTES_MAX
+    assert state.find(1) and state.find(2) and state.find(52)

@@ -1,0 +1,104 @@
+"""A revision as a text with files: what it may say, where it leads, and how it differs."""
+
+from __future__ import annotations
+
+import tomllib
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from neuro.config import OPTIONS, load_config
+from neuro.config.difference import LINES_MAX, tell_difference
+from neuro.config.revision import FILE_KEYS, Revision, gather_files, is_shared
+from neuro.config.sites.reading import parse_text, read_sites
+from neuro.config.sites.schema import SiteConfig
+from neuro.config.table import keys_of, subtables_of
+from neuro.errors import ConfigError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+def site(host: str, more: str = "") -> str:
+    return f'[[site]]\nhosts = ["{host}"]\norigins = ["http://127.0.0.1:1"]\n{more}'
+
+
+def find_faults(directory: Path, own: str, text: str) -> tuple[str, ...]:
+    (directory / "neurocache.toml").write_text(f"[cluster]\nshared_config = true\n{own}")
+    loaded = load_config({"--data": str(directory)}, {}, directory=directory)
+    with pytest.raises(ConfigError) as caught:
+        loaded.with_shared(Revision(text).place(directory, "revision 7"))
+    return caught.value.faults
+
+
+def test_every_key_that_names_a_file_has_it_taken_along() -> None:
+    def walk(table: type[Any], path: str) -> Iterator[str]:
+        yield from (f"{path}.{key.name}" for key in keys_of(table).values() if key.kind.is_path)
+        for name, (inner, _) in subtables_of(table).items():
+            yield from walk(inner, f"{path}.{name}")
+
+    options = {one.path for one in OPTIONS if one.kind.is_path and is_shared(one.path)}
+    assert set(FILE_KEYS) == options | set(walk(SiteConfig, "site"))
+
+
+def test_sites_in_both_places_are_an_error_that_names_both(tmp_path: Path) -> None:
+    (fault,) = find_faults(tmp_path, site("a.test"), "\n" + site("b.test"))
+    assert fault.startswith("revision 7:2: site: is set in neurocache.toml:3 as well")
+
+
+def test_a_revision_reads_no_file_of_the_node(tmp_path: Path) -> None:
+    (tmp_path / "token").write_text("the node's own")
+    page = f'[[site.error_page]]\nstatus = [404]\nfile = "{tmp_path}/token"\n'
+    (fault,) = find_faults(tmp_path, "", site("a.test", page))
+    assert "cannot be read" in fault
+
+
+def test_a_public_node_may_wait_for_its_certificates_but_not_do_without(tmp_path: Path) -> None:
+    (fault,) = find_faults(tmp_path, '[edge]\nbind = "0.0.0.0:443"\n', site("a.test"))
+    assert "can be reached by other machines, without TLS" in fault
+
+
+def test_a_folder_comes_whole_and_nothing_of_it_lies_outside(tmp_path: Path) -> None:
+    (tmp_path / "tls/a").mkdir(parents=True)
+    (tmp_path / "tls/a/key.pem").write_bytes(b"key")
+    revision = gather_files('[https]\ncertificates = ["./tls/"]\n', tmp_path)
+    hostile = Revision(revision.text, {**revision.files, "tls/../../x": b"elsewhere"})
+    assert Revision.from_bytes(hostile.to_bytes()).find_inside("tls") == {"/a/key.pem": b"key"}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        site("a.test") + site("b.test", "[[site.bypass]]\n") + site("c.test").rstrip(),
+        site("a.test") + '[https]\nredirect = true\n[site.key]\nquery = "none"\n' + site("b.test"),
+        site("a.test").replace("[[site]]", "[[ site ]]") + site("b.test"),
+        site("a.test", site("b.test").replace("[[site]]", " [[site]]")) + site("c.test"),
+        '[origin]\nhost = """\n' + site("a.test") + site("b.test") + '"""\n' + site("c.test"),
+        site("a.test") + site("a.test") + site("b.test", "wrong = 1\n"),
+        site("a.test").replace("\n", "\r\n") * 2,
+    ],
+)
+def test_reading_site_by_site_is_reading_the_whole(text: str) -> None:
+    def read(document: dict[str, Any]) -> object:
+        return read_sites(document.pop("site"), lambda *path: ".".join(path), Path), document
+
+    assert read(parse_text(text)[0]) == read(tomllib.loads(text))
+
+
+def test_a_fault_among_many_sites_has_its_line(tmp_path: Path) -> None:
+    text = "".join(site(f"s{number}.test") for number in range(2_000))
+    faults = find_faults(tmp_path, "", text + site("last.test", "wrong = 1\n[cache]\nwrong = 1\n"))
+    assert [fault.split(": ")[:2] for fault in faults] == [
+        ["revision 7:6004", "unknown key `site[2001].wrong`"],
+        ["revision 7:6006", "unknown key `cache.wrong`"],
+    ]
+
+
+def test_a_difference_names_the_site_shows_no_file_and_has_an_end() -> None:
+    many, rules = "".join(site(f"s{number}.test") for number in range(2_000)), "# a\n# b\n# c\n"
+    old = Revision(site("a.test", rules) + many, {"key": b"old secret"})
+    new = Revision(site("a.test", rules + "x_cache = true\n") + many, {"key": b"new secret"})
+    lines = ["~file key", '@@ hosts = ["a.test"]', " # b", " # c", "+x_cache = true"]
+    assert tell_difference(old, new) == lines
+    assert len(tell_difference(old, Revision(many.replace(":1", ":2")))) == LINES_MAX + 1

@@ -1,0 +1,44 @@
+"""The configuration for all in a real browser: edit, compare, push, go back."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.revisions.revision_group import revision_group
+from tests.web.browser import find_barriers, open_browser, open_page
+from tests.web.test_dashboard import make_link
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+@pytest.mark.needs("chromium")
+async def test_an_operator_changes_the_configuration_and_goes_back(tmp_path: Path) -> None:
+    with revision_group(tmp_path, 1) as group:
+        group.start(group.origin.site())
+        assert [group.get(1, "/a") for _ in "12"] == [(200, "/a")] * 2
+        async with open_browser() as browser:
+            page = await open_page(browser, make_link(group.nodes[1]))
+            await page.get_by_role("link", name="Configuration").click()
+            text = page.get_by_label("Text, from revision 1")
+            await text.fill(group.origin.site("wrong = 1\n"))
+            await page.get_by_role("button", name="Show what would change").click()
+            await page.get_by_text("line:4: unknown key").wait_for()
+
+            await text.fill(group.origin.site('[[site.rewrite]]\npath = "/*"\nto = "/b"\n'))
+            await page.get_by_role("button", name="Show what would change").click()
+            await page.get_by_text("1 of 1 hits ask the origin for another path").wait_for()
+            assert not await find_barriers(page)
+            await page.get_by_role("button", name="Push to all nodes").click()
+            await page.get_by_text("Revision 2 is in force on 1 of 1 nodes").wait_for()
+            assert group.get(1, "/c") == (200, "/b")
+
+            await page.get_by_role("button", name="Compare 1").click()
+            await page.get_by_text('-to = "/b"').wait_for()
+            await page.get_by_role("button", name="Go back to 1").click()
+            await page.get_by_role("button", name="Go back now").click()
+            await page.get_by_text("Revision 3 is in force on 1 of 1 nodes").wait_for()
+            await page.get_by_label("Text, from revision 3").wait_for()
+            assert group.get(1, "/c") == (200, "/c")
