@@ -11,13 +11,14 @@ import difflib
 import functools
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from neuro.config.former import FORMER, describe_former
 from neuro.config.kinds import Kind, toml_name
 from neuro.config.sites.kinds import ArrayKind
 from neuro.errors import UnitError
 
+T = TypeVar("T")
 TABLES_MAX = 1_000
 Locate = Callable[[Path], Path]
 """From a path as it is written to the file that is meant."""
@@ -82,7 +83,12 @@ def tables(table_type: type[Any]) -> Any:
     return dataclasses.field(default=(), metadata={"tables": table_type})
 
 
-@functools.cache
+def _remember(find: Callable[[type[Any]], T]) -> Callable[[type[Any]], T]:
+    """It is asked for each table of thousands of sites."""
+    return functools.cache(find)
+
+
+@_remember
 def keys_of(table_type: type[Any]) -> Mapping[str, Key]:
     """The keys of a table by their name in the file."""
     keys = {}
@@ -94,7 +100,7 @@ def keys_of(table_type: type[Any]) -> Mapping[str, Key]:
     return keys
 
 
-@functools.cache
+@_remember
 def subtables_of(table_type: type[Any]) -> Mapping[str, tuple[type[Any], bool]]:
     """The tables inside a table: name, type, and whether it is an array of them."""
     found = {}

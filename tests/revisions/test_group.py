@@ -97,7 +97,7 @@ def push_with_a_file(group: RevisionGroup, capsys: Capture) -> None:
 def push_what_breaks_half_the_pages(group: RevisionGroup, capsys: Capture) -> None:
     """All of them are in every cache, and would be for an hour."""
     with visitors(group) as wrong:
-        code = group.push(1, group.origin.site(BREAKS_HALF), "--taste", "1h")
+        code = group.push(1, group.origin.site(BREAKS_HALF), "--taste", "60s")
         group.wait_for(3)
     said = capsys.readouterr()
     assert code == exit_codes.FAILED

@@ -89,7 +89,7 @@ def test_reading_site_by_site_is_reading_the_whole(text: str) -> None:
 def test_a_fault_among_many_sites_has_its_line(tmp_path: Path) -> None:
     text = "".join(site(f"s{number}.test") for number in range(2_000))
     faults = find_faults(tmp_path, "", text + site("last.test", "wrong = 1\n[cache]\nwrong = 1\n"))
-    assert [fault.split(": ")[:2] for fault in faults] == [
+    assert [fault.partition(";")[0].split(": ") for fault in faults] == [
         ["revision 7:6004", "unknown key `site[2001].wrong`"],
         ["revision 7:6006", "unknown key `cache.wrong`"],
     ]

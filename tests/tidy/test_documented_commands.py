@@ -27,6 +27,10 @@ LEFT_OUT = {
     "ctl stat": "follows until it is ended",
     "ctl top": "follows, or looks for ten seconds",
     "ctl members": "needs other machines",
+    **{
+        f"ctl config {verb}": "needs a configuration for all; tests/revisions carries it out"
+        for verb in ("get", "push", "history", "diff", "rollback")
+    },
     "ctl model train": "needs old logs",
     "ctl policy train": "needs old logs",
     "ctl model show": "needs a trained model",

@@ -42,6 +42,8 @@ _REMEDIES: Final = {
     "store_no_leader": "start the members that are missing, or see in the log why they do not "
     "reach each other; where a majority is lost for good: docs/guides/store.md",
     "store_starting": "wait: it gets from the leader what it has missed",
+    "config_missing": "wait for the group; `neurocache ctl config history` says what is wrong",
+    "config_behind": "mend what `neurocache ctl config history` names, then reload or push",
     "purges_replaying": "wait: it carries out what was purged while it was down",
     "etcd_unreachable": "start etcd; `neurocache ctl status` names what is wrong with it",
     "store_corrupt": "docs/guides/store.md, `A member is damaged`",
