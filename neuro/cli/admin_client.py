@@ -192,7 +192,7 @@ def _raise_refusal(
 
 
 def _read_answer(connection: socket.socket, deadline_s: float, url: str) -> tuple[int, bytes]:
-    data = b""
+    data = bytearray()
     while True:
         left_s = deadline_s - time.monotonic()
         if left_s <= 0:
@@ -204,7 +204,7 @@ def _read_answer(connection: socket.socket, deadline_s: float, url: str) -> tupl
         data += block
         if len(data) > ANSWER_BYTES_MAX:
             raise AdminError("the answer is larger than a node's", url=url)
-    head, found, body = data.partition(b"\r\n\r\n")
+    head, found, body = bytes(data).partition(b"\r\n\r\n")
     first, *fields = head.split(b"\r\n")
     words = first.split(b" ", 2)
     if not found or len(words) < 2 or not words[0].startswith(b"HTTP/1.") or len(words[1]) != 3:

@@ -90,7 +90,7 @@ class LoadedConfig:
     """What file, environment and flags say."""
     shared: SharedText | None = None
 
-    def with_shared(self, shared: SharedText) -> LoadedConfig:
+    def with_shared(self, shared: SharedText | None) -> LoadedConfig:
         """The node's own settings as they were read, with another revision.
 
         Raises:

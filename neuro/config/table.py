@@ -11,7 +11,7 @@ import difflib
 import functools
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, cast
 
 from neuro.config.former import FORMER, describe_former
 from neuro.config.kinds import Kind, toml_name
@@ -85,7 +85,7 @@ def tables(table_type: type[Any]) -> Any:
 
 def _remember(find: Callable[[type[Any]], T]) -> Callable[[type[Any]], T]:
     """It is asked for each table of thousands of sites."""
-    return functools.cache(find)
+    return cast("Callable[[type[Any]], T]", functools.cache(find))
 
 
 @_remember

@@ -149,7 +149,7 @@ class Reloader:
         old, new = self._loaded, self._load()
         if new.config.cluster.shared_config != old.config.cluster.shared_config:
             raise refuse("cluster.shared_config: says where all sites come from: restart the node")
-        if old.shared is not None and new.shared != old.shared:
+        if new.shared != old.shared:  # only the group changes that
             new = new.with_shared(old.shared)
         return new, tuple(_compare(_describe_beside(old, new), _describe_beside(new, old)))
 

@@ -144,6 +144,8 @@ def kill_the_taster(group: RevisionGroup) -> None:
     wait_until(lambda: group.history(1)["taster"], "a taster")
     taster = group.history(1)["taster"]
     wait_until(lambda: group.get(taster, "/q0") == (200, "/other"), "the new rule")
+    # A reload of its own file leaves it what it tastes.
+    assert not group.ask(taster, "reload", b"")["changes"]
     assert {node for node, _ in find_wrong(group)} == {taster}
     group.kill(taster)
     group.spawn(taster).wait_until_ready()
