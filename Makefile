@@ -25,7 +25,7 @@ TEST_PROCESSES ?= 3
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-applications test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-disk bench-control sim soak soak-sim soak-seeds soak-cache soak-disk soak-parts soak-clients soak-sharing soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-applications test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-misses bench-disk bench-control sim soak soak-sim soak-seeds soak-cache soak-disk soak-parts soak-clients soak-sharing soak-upgrade freeze docs clean
 
 program: freeze ## dist/neurocache: the whole program as one file; what `make` alone does
 	@$(PYTHON) packaging/one_file.py
@@ -122,6 +122,9 @@ bench: tools ## pytest-benchmark suites; bench-macro compares with other servers
 
 bench-macro: tools ## NeuroCache beside nginx, Varnish, Traffic Server and the ceiling (15 minutes)
 	@$(PYTHON) -m bench.macro.run --require-all --judge $(BENCH_ARGS)
+
+bench-misses: tools ## what is no hit, by kind, beside nginx, HAProxy, Varnish and Traffic Server (5 minutes)
+	@$(PYTHON) -m bench.misses.run --require-all $(BENCH_ARGS)
 
 bench-disk: tools ## caches that are larger than their memory: NeuroCache beside the same three (4 minutes); needs root
 	@$(PYTHON) -m bench.disk --require-all --judge $(BENCH_ARGS)

@@ -29,8 +29,7 @@ from statistics import median
 from typing import Final
 
 from bench.figures import PAGES
-from bench.macro.cold import FastOrigin, count_asked
-from bench.macro.load import count_wrong, fetch, run_wrk
+from bench.macro.load import count_nginx, count_wrong, fetch, run_wrk
 from bench.macro.run import Verdict, choose_servers, say
 from bench.macro.servers import CEILING, OURS, SERVERS, Nginx, Server
 from tests.disk.kernel import count_major_faults
@@ -95,14 +94,22 @@ class DiskRun:
         return self.errors == 0 and self.hit_share >= HIT_SHARE_MIN
 
 
-class FileOrigin(FastOrigin):
+class FileOrigin(Nginx):
     """`/SIZE/NUMBER` is the one file of that size."""
 
-    def answer(self) -> str:
-        """Writes the files."""
+    name = "file-origin"
+
+    def sites(self) -> str:
+        """Writes the files; it counts its requests at `/count`."""
         for size in self.sizes:
             (self.folder / str(size)).write_bytes(os.urandom(size))
-        return f"root {self.folder}; sendfile on; rewrite ^(/[0-9]+)/ $1 break;"
+        return f"""
+  server {{
+    listen 127.0.0.1:{self.port} backlog=1024; default_type text/plain;
+    root {self.folder}; sendfile on; add_header Cache-Control "max-age=3600";
+    location = /count {{ stub_status; }}
+    location / {{ rewrite ^(/[0-9]+)/ $1 break; }}
+  }}"""
 
 
 def fill(port: int, workload: Workload) -> None:
@@ -160,14 +167,14 @@ def measure(server: Server, origin_port: int, workload: Workload, seconds: float
     fill(server.port, workload)
     subprocess.run(["sync", "--file-system", server.folder], check=True)
     alone = time_small_hits(server.port, seconds / 10)
-    asked, faults, read_bytes = count_asked(origin_port), count_faults(), count_read_bytes()
+    asked, faults, read_bytes = count_nginx(origin_port)[1], count_faults(), count_read_bytes()
     with ThreadPoolExecutor(1) as pool:
         words = (server.port, f"/{workload.body_bytes}/", CONNECTIONS, seconds, None)
         loading = pool.submit(run_wrk, *words, among=workload.count)
         time.sleep(seconds / 10)
         beside = time_small_hits(server.port, seconds * 8 / 10)
         load = loading.result()
-    asked = count_asked(origin_port) - asked - 1
+    asked = count_nginx(origin_port)[1] - asked - 1
     return DiskRun(
         server=server.name,
         mib_per_s=load.requests_per_s * workload.body_bytes / MIB,

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import re
 import subprocess
 import threading
 import time
@@ -45,12 +46,17 @@ def run_wrk(
     *,
     has_new_urls: bool = False,
     among: int = 0,
+    count_max: int = 0,
+    post_bytes: int = 0,
+    fields: dict[str, str] | None = None,
 ) -> Load:
     """Requests as fast as the server answers, from one thread on `core`, or on any.
 
     Args:
         path: of all requests; with `has_new_urls` each has a number of its own behind it.
         among: each has one of so many numbers behind it, at random.
+        count_max: with `has_new_urls`, it ends before its time when so many are sent.
+        post_bytes: with `has_new_urls`, each is a POST with such a body.
 
     Raises:
         RuntimeError: wrk failed.
@@ -58,7 +64,9 @@ def run_wrk(
     command = [
         *([] if core is None else ["taskset", "-c", str(core)]), "wrk", "-t1", f"-c{connections}",
         f"-d{max(1, round(seconds))}s", "--timeout", "10s", "-s", str(LUA),
-        f"http://127.0.0.1:{port}{path}", *(["--", "new"] if has_new_urls else []),
+        *(f"-H{name}: {value}" for name, value in (fields or {}).items()),
+        f"http://127.0.0.1:{port}{path}",
+        *(["--", "new", str(count_max), str(post_bytes)] if has_new_urls else []),
         *(["--", "among", str(among)] if among else []),
     ]  # fmt: skip
     done = subprocess.run(
@@ -86,7 +94,9 @@ class Answer:
     body_bytes: int
 
 
-def fetch(port: int, path: str, timeout_s: float = 10) -> Answer:
+def fetch(
+    port: int, path: str, timeout_s: float = 10, fields: dict[str, str] | None = None
+) -> Answer:
     """One GET on a connection of its own.
 
     Raises:
@@ -95,24 +105,36 @@ def fetch(port: int, path: str, timeout_s: float = 10) -> Answer:
     """
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)
     try:
-        connection.request("GET", path, headers={"Host": f"127.0.0.1:{port}"})
+        connection.request("GET", path, headers={"Host": f"127.0.0.1:{port}", **(fields or {})})
         response = connection.getresponse()
         head = f"HTTP/1.1 {response.status} {response.reason}\r\n{response.headers}".encode()
-        fields = len(response.headers)
+        lines = len(response.headers)
         # `str(headers)` ends its lines with a bare newline: one byte more for each, and the last.
-        return Answer(response.status, len(head) + fields + 1, len(response.read()))
+        return Answer(response.status, len(head) + lines + 1, len(response.read()))
+    finally:
+        connection.close()
+
+
+def read_text(port: int, path: str) -> str:
+    """The body of one GET."""
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
+    try:
+        connection.request("GET", path)
+        return connection.getresponse().read().decode()
     finally:
         connection.close()
 
 
 def count_origin(port: int) -> int:
     """How many bodies the origin was asked for since it started."""
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
-    try:
-        connection.request("GET", "/count")
-        return int(connection.getresponse().read())
-    finally:
-        connection.close()
+    return int(read_text(port, "/count"))
+
+
+def count_nginx(port: int) -> tuple[int, int]:
+    """Connections and requests that an nginx with `stub_status` at `/count` has had, with this."""
+    found = re.search(r"\n\s*(\d+) \d+ (\d+)", read_text(port, "/count"))
+    assert found is not None, "nginx tells no counters"
+    return int(found[1]), int(found[2])
 
 
 class Misses:

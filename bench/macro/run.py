@@ -26,7 +26,7 @@ from bench.macro.measure import Disturbance, Run, measure_disturbance, measure_h
 from bench.macro.servers import CEILING, OURS, SERVERS, Origin, Server
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Mapping
 
 SIZES = (1024, 16384, 65536, 1048576)
 CONNECTIONS = (1, 64, 512)
@@ -59,13 +59,15 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     return options
 
 
-def choose_servers(options: argparse.Namespace) -> list[type[Server]]:
+def choose_servers(
+    options: argparse.Namespace, known: Mapping[str, type[Server]] = SERVERS
+) -> list[type[Server]]:
     """Those asked for that can run; says which cannot.
 
     Raises:
         SystemExit: one is missing and all are required, or wrk is.
     """
-    missing = {name: text for name in options.servers if (text := SERVERS[name].missing())}
+    missing = {name: text for name in options.servers if (text := known[name].missing())}
     for program in ("wrk", "taskset"):
         if shutil.which(program) is None:
             raise SystemExit(f"`{program}` is not installed")
@@ -73,7 +75,7 @@ def choose_servers(options: argparse.Namespace) -> list[type[Server]]:
         say(f"skipped {name}: {text}")
     if missing and options.require_all:
         raise SystemExit("servers are missing and `--require-all` is given")
-    return [SERVERS[name] for name in options.servers if name not in missing]
+    return [known[name] for name in options.servers if name not in missing]
 
 
 @contextlib.contextmanager

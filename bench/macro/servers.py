@@ -164,24 +164,32 @@ class Nginx(Server):
     program = "nginx"
 
     def command(self) -> list[str]:
-        """One worker, no access log, files opened once.
-
-        Measured in one run: without sendfile it is cheaper up to 64 KiB (10.9 against 15.4 us at
-        1 KiB), with sendfile at 1 MiB (237 against 277 us); each size gets what suits it.
-        """
-        config = self.folder / "nginx.conf"
-        at, size = self.folder, self.disk_bytes or MEMORY_BYTES
+        """One worker, no access log, connections that stay open."""
+        config, at = self.folder / "nginx.conf", self.folder
         user = "user root;" if os.geteuid() == 0 else ""
         config.write_text(f"""
 {user} daemon off; worker_processes 1; pid {self.folder}/nginx.pid;
 error_log {self.folder}/error.log; worker_rlimit_nofile 8192;
 events {{ worker_connections 4096; }}
 http {{
-  access_log off; tcp_nopush off; output_buffers 4 128k;
-  keepalive_requests 1000000000; keepalive_timeout 300s;
-  open_file_cache max=1000 inactive=1h; open_file_cache_valid 1h;
+  access_log off; keepalive_requests 1000000000; keepalive_timeout 300s;
   client_body_temp_path {at}/body; proxy_temp_path {at}/proxy;
   fastcgi_temp_path {at}/fastcgi; uwsgi_temp_path {at}/uwsgi; scgi_temp_path {at}/scgi;
+{self.sites()}
+}}
+""")
+        return ["nginx", "-e", str(self.folder / "error.log"), "-c", str(config)]
+
+    def sites(self) -> str:
+        """What it serves: a cache whose files are opened once.
+
+        Measured in one run: without sendfile it is cheaper up to 64 KiB (10.9 against 15.4 us at
+        1 KiB), with sendfile at 1 MiB (237 against 277 us); each size gets what suits it.
+        """
+        at, size = self.folder, self.disk_bytes or MEMORY_BYTES
+        return f"""
+  tcp_nopush off; output_buffers 4 128k;
+  open_file_cache max=1000 inactive=1h; open_file_cache_valid 1h;
   proxy_cache_path {at}/cache keys_zone=main:16m max_size={size} inactive=1h use_temp_path=off;
   upstream origin {{ server 127.0.0.1:{self.origin_port}; keepalive 16; }}
   server {{
@@ -189,10 +197,7 @@ http {{
     proxy_http_version 1.1; proxy_set_header Connection ""; proxy_cache main; proxy_cache_lock on;
     location ~ "^/[0-9]{{6,}}" {{ sendfile on; proxy_pass http://origin; }}
     location / {{ sendfile off; proxy_pass http://origin; }}
-  }}
-}}
-""")
-        return ["nginx", "-e", str(self.folder / "error.log"), "-c", str(config)]
+  }}"""
 
 
 class Varnish(Server):
@@ -277,8 +282,15 @@ class TrafficServer(Server):
         )
 
 
+@dataclass
 class NeuroCache(Server):
-    """NeuroCache itself, one edge thread."""
+    """NeuroCache itself; `binary` names another build than this tree's."""
+
+    binary: str | None = None
+    threads: int = 1
+    number: int = 1
+    admin_port: int = field(default_factory=reserve_port)
+    raft_port: int = field(default_factory=reserve_port)
 
     name = "neurocache"
     program = "neurocache"
@@ -295,13 +307,13 @@ class NeuroCache(Server):
 
     def command(self) -> list[str]:
         """The very command of the manual, with ports and folder of this run."""
-        program = self._program()
+        program = self.binary or self._program()
         assert program is not None, "asked for missing() first"
         return [
-            program, "serve", "--id", "1", "--threads", "1",
+            program, "serve", "--id", str(self.number), "--threads", str(self.threads),
             "--origin", f"http://127.0.0.1:{self.origin_port}",
-            "--edge", f"127.0.0.1:{self.port}", "--admin", f"127.0.0.1:{reserve_port()}",
-            "--raft-bind", f"127.0.0.1:{reserve_port()}",
+            "--edge", f"127.0.0.1:{self.port}", "--admin", f"127.0.0.1:{self.admin_port}",
+            "--raft-bind", f"127.0.0.1:{self.raft_port}",
             "--client-bind", f"127.0.0.1:{reserve_port()}",
             "--cache-size" if self.disk_bytes else "--memory",
             f"{self.disk_bytes or MEMORY_BYTES}B", "--data", str(self.folder / "data"),

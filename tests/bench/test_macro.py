@@ -113,21 +113,3 @@ def test_tiny_comparison_serves_only_hits_and_leaves_nothing_behind(tmp_path: Pa
         assert f"| 1024 | 8 | {name} |" in told
     assert not list(Path("/dev/shm").glob(f"neurocache-bench-{bench.pid}-*"))
     assert not list(tmp_path.glob("neurocache-bench-*"))
-
-
-@pytest.mark.needs("wrk", "taskset", "nginx")
-def test_each_new_url_is_a_miss_for_every_server() -> None:
-    done = subprocess.run(
-        [
-            *(sys.executable, "-m", "bench.macro.cold", "--rounds=1", "--seconds=1"),
-            *("--require-all", "--servers", "neurocache", "nginx"),
-        ],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        timeout=250,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr + done.stdout
-    assert "| neurocache |" in done.stdout
-    assert "| nginx |" in done.stdout

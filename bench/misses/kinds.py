@@ -1,0 +1,246 @@
+"""Miss by kind: what each kind of request costs that a cache cannot answer by itself.
+
+Owns the columns, their loads, and the proof that a run was what its column says. Never starts
+servers. A figure is CPU time of the server's whole process tree over the answers received.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+import subprocess
+import time
+from dataclasses import dataclass, field
+from statistics import median
+from typing import TYPE_CHECKING, Final
+
+from bench.macro.load import Load, count_nginx, count_wrong, fetch, run_wrk
+from bench.macro.measure import cpu_time_us
+from bench.macro.run import say
+from bench.macro.servers import OURS
+from bench.misses.servers import (
+    BODY_BYTES,
+    POST_BYTES,
+    SECURE_ADDRESS,
+    SECURE_HOST,
+    count_unvalidated,
+)
+
+if TYPE_CHECKING:
+    import argparse
+
+    from bench.macro.servers import Server
+
+CONNECTIONS: Final = 32
+FEW: Final = 150
+"""Requests of a tiny run, and of that which warms a server up."""
+COUNTED_S: Final = 60
+"""Time for a run that ends by its count."""
+STALE_PER_S: Final = 10_000
+"""Objects that are stored for each second of validations; a faster server ends sooner."""
+STALE_AFTER_S: Final = 2.0
+"""`max-age=1`, for servers that count in whole seconds."""
+HTTP2_PER_S: Final = 150_000
+"""h2load takes its URLs from a list: more than any server answers."""
+SAMPLE: Final = 20
+_numbers = itertools.count(1)
+
+
+@dataclass(frozen=True)
+class Column:
+    """One kind; its name begins the path. `without` names servers that cannot do it."""
+
+    name: str
+    title: str
+    without: tuple[str, ...] = ()
+    fields: dict[str, str] = field(default_factory=dict)
+    is_stored: bool = False
+
+
+COLUMNS: Final = {
+    column.name: column
+    for column in (
+        Column("page", "page, no-store"),
+        Column("new", "new URL", ("haproxy",), is_stored=True),
+        Column("vary", "new URL, `Vary`", ("haproxy",), {"Accept-Encoding": "gzip"}, True),
+        Column("304", "304", ("haproxy",)),
+        Column("post", f"POST {POST_BYTES} B"),
+        Column("h2", "h2 page", ("varnish",)),
+        Column("tls-origin", "page, TLS origin", ("varnish",), {"Host": SECURE_HOST}),
+    )
+}
+
+
+@dataclass(frozen=True)
+class Run:
+    """One server and column, once; `asked`, `connections`, `unvalidated` as the origin counts."""
+
+    server: str
+    column: str
+    load: Load
+    cpu_us: int
+    asked: int
+    connections: int
+    unvalidated: int
+    unstored: int
+
+    def find_faults(self) -> list[str]:
+        """Why its figure does not count."""
+        answers = self.load.requests
+        # On their way when this run or the one before ended; and what a cache asks by itself.
+        slack = 2 * CONNECTIONS + answers // 50
+        faults = {
+            "no answers": answers == 0,
+            "errors or wrong bytes": count_wrong(self.load, BODY_BYTES, CONNECTIONS) > 0,
+            f"the origin was asked {self.asked} times for {answers} answers": not (
+                answers <= self.asked <= answers + slack
+            ),
+            f"{self.connections} new connections to the origin": self.connections > slack,
+            f"{self.unvalidated} answers of the origin were no 304": self.unvalidated > slack,
+            f"{self.unstored} of {SAMPLE} were not stored": self.unstored > SAMPLE // 10,
+        }
+        return [text for text, is_so in faults.items() if is_so]
+
+
+def make_path(column: Column) -> str:
+    """The beginning of URLs that nobody has asked for."""
+    return f"/{column.name}/{next(_numbers)}/"
+
+
+def ask(server: Server, column: Column, path: str, seconds: float, count: int, core: int) -> Load:
+    """URLs below `path`, each once, for so long; or until `count`, unless that is 0."""
+    if column.name == "h2":
+        return _ask_http2(server, path, seconds, count, core)
+    return run_wrk(
+        server.port, path, CONNECTIONS, seconds, core, has_new_urls=True, count_max=count,
+        post_bytes=POST_BYTES if column.name == "post" else 0, fields=column.fields,
+    )  # fmt: skip
+
+
+def _ask_http2(server: Server, path: str, seconds: float, count: int, core: int) -> Load:
+    urls = server.folder / "urls.txt"
+    numbers = range(count or int(seconds * HTTP2_PER_S))
+    urls.write_text("".join(f"{path}{number}\n" for number in numbers))
+    host = "127.0.0.1" if server.name == OURS else SECURE_ADDRESS
+    command = [
+        "taskset", "-c", str(core), "h2load", "-c1", f"-m{CONNECTIONS}", "-i", str(urls),
+        f"-n{count}" if count else f"-D{int(seconds * 1_000)}ms",
+        "-B", f"https://{host}:{server.port}",
+    ]  # fmt: skip
+    told = subprocess.run(
+        command, capture_output=True, text=True, timeout=seconds + 60, check=False
+    ).stdout
+    found = re.search(
+        r"protocol: h2\n.* ([\d.]+) req/s, .* (\d+) succeeded, (\d+) failed.*\((\d+)\) data",
+        told,
+        re.DOTALL,
+    )
+    if found is None or found[2] == "0":
+        raise RuntimeError(f"{server.name} gave no answers by HTTP/2: {told[-800:]}")
+    answers, failed, received = map(int, found.groups()[1:])
+    return Load(answers, int(answers * 1e6 / float(found[1])), received, failed, 0, 0)
+
+
+def measure(
+    server: Server, origin: Server, column: Column, path: str, seconds: float, count: int
+) -> Run:
+    """One run, between two looks at the origin's counters, which count themselves."""
+    connections, asked = count_nginx(origin.port)
+    unvalidated, before_us = count_unvalidated(origin), cpu_time_us(server.pid)
+    load = ask(server, column, path, seconds, count, origin.core)
+    cpu_us = cpu_time_us(server.pid) - before_us
+    connections_after, asked_after = count_nginx(origin.port)
+    return Run(
+        server=server.name,
+        column=column.name,
+        load=load,
+        cpu_us=cpu_us,
+        asked=asked_after - asked - 1,
+        connections=connections_after - connections - 1,
+        unvalidated=count_unvalidated(origin) - unvalidated,
+        unstored=_count_unstored(server, column, path, load) if column.is_stored else 0,
+    )
+
+
+def _count_unstored(server: Server, column: Column, path: str, load: Load) -> int:
+    """Of a sample from the last quarter of the run, which no full cache has evicted yet."""
+    last = load.requests - CONNECTIONS
+    _, before = count_nginx(server.origin_port)
+    for step in range(SAMPLE):
+        number = last - step * last // (4 * SAMPLE)
+        fetch(server.port, f"{path}{number}", fields=column.fields)
+    return count_nginx(server.origin_port)[1] - before - 1
+
+
+def compare(
+    options: argparse.Namespace, origin: Server, servers: list[Server], column: Column
+) -> list[Run]:
+    """All rounds of one column; servers take turns, in reversed order every second round."""
+    servers = [server for server in servers if server.name not in column.without]
+    seconds, count = (COUNTED_S, FEW) if options.tiny else (options.seconds, 0)
+    stale_path, stale_at_s = make_path(column), {}
+    if column.name == "304":
+        count = count or int(seconds * STALE_PER_S)
+        for server in servers:
+            ask(server, column, stale_path, COUNTED_S, count + 2 * CONNECTIONS, origin.core)
+            stale_at_s[server.name] = time.monotonic() + STALE_AFTER_S
+    elif not options.tiny:
+        for server in servers:
+            ask(server, column, make_path(column), COUNTED_S, FEW, origin.core)
+    runs = []
+    for number in range(options.rounds):
+        for server in reversed(servers) if number % 2 else servers:
+            time.sleep(max(0, stale_at_s.get(server.name, 0) - time.monotonic()))
+            path = stale_path if stale_at_s else make_path(column)
+            run = measure(server, origin, column, path, seconds, count)
+            if stale_at_s:
+                stale_at_s[server.name] = time.monotonic() + STALE_AFTER_S
+            runs.append(run)
+            say(
+                f"{column.name:<11}{server.name:<14}{run.load.requests_per_s:>9,.0f}/s"
+                f"{find_cpu_us([run]):>8.1f} us  {'; '.join(run.find_faults())}"
+            )
+    return runs
+
+
+def find_cpu_us(runs: list[Run]) -> float:
+    """The median for a request."""
+    return median(run.cpu_us / max(1, run.load.requests) for run in runs)
+
+
+def group(runs: list[Run]) -> dict[tuple[str, str], list[Run]]:
+    """By server and column."""
+    cells: dict[tuple[str, str], list[Run]] = {}
+    for run in runs:
+        cells.setdefault((run.server, run.column), []).append(run)
+    return cells
+
+
+def find_dearer(runs: list[Run]) -> list[str]:
+    """The bar: columns in which NeuroCache does not take less CPU time than nginx."""
+    cpu_us = {key: find_cpu_us(cell) for key, cell in group(runs).items()}
+    return [
+        f"{column}: {ours:.1f} us against {cpu_us['nginx', column]:.1f} us of nginx"
+        for (server, column), ours in cpu_us.items()
+        if server == OURS and ours >= cpu_us.get(("nginx", column), float("inf"))
+    ]
+
+
+def to_markdown(runs: list[Run]) -> str:
+    """A table of CPU time and one of requests a second: medians, a server a line."""
+    cells, lines = group(runs), []
+    columns = list(dict.fromkeys(run.column for run in runs))
+    for title, tell in (
+        ("CPU us a request", lambda cell: f"{find_cpu_us(cell):.1f}"),
+        ("requests/s", lambda cell: f"{median(run.load.requests_per_s for run in cell):,.0f}"),
+    ):
+        lines.append(f"| {title} | {' | '.join(COLUMNS[name].title for name in columns)} |")
+        lines.append("|---|" + "---:|" * len(columns))
+        for server in dict.fromkeys(run.server for run in runs):
+            texts = [
+                tell(cell) + " (wrong)" * any(run.find_faults() for run in cell) if cell else ""
+                for cell in (cells.get((server, name)) for name in columns)
+            ]
+            lines.append(f"| {server} | {' | '.join(texts)} |")
+        lines.append("")
+    return "\n".join(lines)

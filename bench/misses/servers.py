@@ -1,0 +1,223 @@
+"""The servers of the macro comparison, set up for what is no hit, and their fast origin.
+
+Owns the configurations: connections to the origin that are kept, validation, TLS on both sides.
+Never measures. Each proxy sends the host `SECURE_HOST` to the origin by TLS, and all else in clear.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from bench.macro import servers
+from bench.macro.load import read_text
+from bench.macro.servers import MEMORY_BYTES, Server
+from tests.certificates import make_certificate
+from tests.ports import reserve_port
+
+BODY_BYTES: Final = 1_024
+POST_BYTES: Final = 100
+SECURE_HOST: Final = "secure.test"
+SECURE_ADDRESS: Final = "127.0.0.2"
+"""TLS is spoken here, on the port that is clear at 127.0.0.1: one number names a server."""
+
+
+def write_certificate(server: Server) -> Path:
+    """The one file with certificate and key that all servers of a run have."""
+    file = server.folder.parent / "certificate.pem"
+    if not file.exists():
+        certificate = make_certificate(SECURE_HOST)
+        file.write_bytes(certificate.chain_pem + certificate.key_pem)
+    return file
+
+
+def start(stack: contextlib.ExitStack, *together: Server) -> None:
+    """They run until the stack is left."""
+    with ThreadPoolExecutor() as pool:
+        for server in together:
+            stack.callback(server.stop)
+        list(pool.map(Server.start, together))
+
+
+class FastOrigin(servers.Nginx):
+    """One body for every URL; the first part of the path says which kind of answer it is."""
+
+    name = "origin"
+
+    def sites(self) -> str:
+        """What does not come as its kind says is an error, or is written down."""
+        pem, body = write_certificate(self), f'return 200 "{"x" * BODY_BYTES}";'
+        page = f"add_header Cache-Control no-store; {body}"
+        stored = f"add_header Cache-Control max-age=3600; {body}"
+        return f"""
+  default_type text/plain; log_format mark ""; map $status $is_full {{ 304 0; default 1; }}
+  map $request_method$content_length $is_no_post {{ POST{POST_BYTES} 0; default 1; }}
+  server {{
+    listen 127.0.0.1:{self.port} backlog=1024;
+    location = /count {{ stub_status; }}
+    location /page/ {{ {page} }}
+    location /h2/ {{ {page} }}
+    location /post/ {{  # `return` would answer before the upload has come; `mirror` waits for it
+      if ($is_no_post) {{ return 400; }}
+      mirror /none; empty_gif; error_page 405 = @posted;
+    }}
+    location @posted {{ {page} }}
+    location /new/ {{ {stored} }}
+    location /vary/ {{ add_header Vary Accept-Encoding; {stored} }}
+    location /304/ {{
+      access_log {self.folder}/full.log mark if=$is_full;
+      add_header Cache-Control max-age=1; add_header ETag '"1"';
+      if ($http_if_none_match = '"1"') {{ return 304; }}
+      {body}
+    }}
+    location / {{ return 404; }}
+  }}
+  server {{
+    listen {SECURE_ADDRESS}:{self.port} ssl backlog=1024; ssl_protocols TLSv1.3;
+    ssl_certificate {pem}; ssl_certificate_key {pem};
+    location /tls-origin/ {{ {page} }}
+    location / {{ return 404; }}
+  }}"""
+
+
+def count_unvalidated(origin: Server) -> int:
+    """Answers of a `FastOrigin` below `/304/` that were no 304: a byte of its log each."""
+    return (origin.folder / "full.log").stat().st_size
+
+
+@dataclass
+class Node(servers.NeuroCache):
+    """With a core for each thread; `words` and `config` are what a scenario adds."""
+
+    words: tuple[str, ...] = ()
+    config: str = ""
+    content_port: int = field(default_factory=reserve_port)
+
+    def command(self) -> list[str]:
+        """The command of the other comparison, and a file."""
+        if self.threads > 1:
+            cores = sorted(os.sched_getaffinity(0))[: self.threads]
+            self.launcher = ("taskset", "-c", ",".join(map(str, cores)))
+        file = self.folder / "neurocache.toml"
+        file.write_text(self.config)
+        return [
+            *super().command(), "--config", str(file),
+            "--content-bind", f"127.0.0.1:{self.content_port}", *self.words,
+        ]  # fmt: skip
+
+    def read_metrics(self) -> dict[str, float]:
+        """Samples by their names with labels, without `neurocache_`."""
+        lines = read_text(self.admin_port, "/metrics").splitlines()
+        samples = (line.rpartition(" ") for line in lines if line.startswith("neurocache_"))
+        return {name.removeprefix("neurocache_"): float(value) for name, _, value in samples}
+
+
+class NeuroCache(Node):
+    """A node before the `FastOrigin`."""
+
+    def command(self) -> list[str]:
+        """One more site, whose origin speaks TLS."""
+        self.config += f"""
+[[site]]
+hosts = ["{SECURE_HOST}"]
+origins = ["https://{SECURE_ADDRESS}:{self.origin_port}"]
+tls_ca_file = "{write_certificate(self)}"
+tls_server_name = "{SECURE_HOST}"
+"""
+        return super().command()
+
+
+class Nginx(servers.Nginx):
+    """Without the lock and the open files that only help where URLs come again."""
+
+    def sites(self) -> str:
+        """Two sites on one cache."""
+        pem, kept = write_certificate(self), "keepalive 128; keepalive_requests 1000000000;"
+        return f"""
+  proxy_cache_path {self.folder}/cache keys_zone=main:64m max_size={MEMORY_BYTES} inactive=1h
+    use_temp_path=off;
+  proxy_http_version 1.1; proxy_set_header Connection "";
+  proxy_cache main; proxy_cache_revalidate on;
+  ssl_certificate {pem}; ssl_certificate_key {pem};
+  ssl_protocols TLSv1.3; proxy_ssl_protocols TLSv1.3;
+  upstream origin {{ server 127.0.0.1:{self.origin_port}; {kept} }}
+  upstream secure {{ server {SECURE_ADDRESS}:{self.origin_port}; {kept} }}
+  server {{
+    listen 127.0.0.1:{self.port} backlog=1024; listen {SECURE_ADDRESS}:{self.port} ssl http2;
+    location / {{ proxy_pass http://origin; }}
+  }}
+  server {{
+    listen 127.0.0.1:{self.port}; server_name {SECURE_HOST};
+    location / {{ proxy_pass https://secure; }}
+  }}"""
+
+
+class HAProxy(Server):
+    """What a proxy costs that has no cache to ask."""
+
+    name = "haproxy"
+    program = "haproxy"
+
+    def command(self) -> list[str]:
+        """One thread; any client's request may take any connection to the origin."""
+        config = self.folder / "haproxy.cfg"
+        config.write_text(f"""
+global
+  nbthread 1
+  maxconn 400
+defaults
+  mode http
+  http-reuse always
+  timeout connect 5s
+  timeout client 300s
+  timeout server 300s
+frontend edge
+  bind 127.0.0.1:{self.port}
+  bind {SECURE_ADDRESS}:{self.port} ssl crt {write_certificate(self)} alpn h2
+  use_backend secure if {{ hdr(host) {SECURE_HOST} }}
+  default_backend origin
+backend origin
+  server origin 127.0.0.1:{self.origin_port}
+backend secure
+  server origin {SECURE_ADDRESS}:{self.origin_port} ssl verify none
+""")
+        return ["haproxy", "-db", "-f", str(config)]
+
+
+class Varnish(servers.Varnish):
+    """It speaks no TLS, to either side."""
+
+    def command(self) -> list[str]:
+        """What is stale is kept, and validated while its client waits."""
+        return [*super().command(), "-p", "default_grace=0", "-p", "default_keep=3600"]
+
+
+class TrafficServer(servers.TrafficServer):
+    """With a directory and a backlog in which every small object finds room."""
+
+    def command(self) -> list[str]:
+        """Adds to the files of the other comparison; of two records the later counts."""
+        command, etc = super().command(), self.folder / "etc"
+        pem = write_certificate(self)
+        (etc / "ssl_multicert.config").write_text(f"dest_ip=* ssl_cert_name={pem}\n")
+        remap = etc / "remap.config"
+        secure = f"map http://{SECURE_HOST}/ https://{SECURE_ADDRESS}:{self.origin_port}/\n"
+        remap.write_text(secure + remap.read_text())
+        ports = f"{self.port}:ip-in=127.0.0.1 {self.port}:ssl:ip-in={SECURE_ADDRESS}"
+        with (etc / "records.config").open("a") as records:
+            records.write(f"""\
+CONFIG proxy.config.http.server_ports STRING {ports}
+CONFIG proxy.config.ssl.client.verify.server.policy STRING DISABLED
+CONFIG proxy.config.cache.min_average_object_size INT {BODY_BYTES}
+CONFIG proxy.config.cache.agg_write_backlog INT {64 << 20}
+""")
+        return command
+
+
+SERVERS: Final[dict[str, type[Server]]] = {
+    kind.name: kind for kind in (NeuroCache, Nginx, HAProxy, Varnish, TrafficServer)
+}
