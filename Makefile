@@ -25,7 +25,7 @@ TEST_PROCESSES ?= 3
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-applications test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-misses bench-disk bench-control sim soak soak-sim soak-seeds soak-cache soak-disk soak-parts soak-clients soak-sharing soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-applications test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-misses bench-disk bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-parts soak-clients soak-sharing soak-upgrade freeze docs clean
 
 program: freeze ## dist/neurocache: the whole program as one file; what `make` alone does
 	@$(PYTHON) packaging/one_file.py
@@ -147,6 +147,9 @@ soak: tools ## a real cluster under random faults for SOAK_MINUTES (60), every h
 
 soak-cache: tools ## a node before an origin that errs, stalls, truncates and lies, every byte checked
 	@$(PYTHON) -m tests.soak.cache --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
+
+soak-misses: tools ## four threads before an origin that speaks in every way and lies, with HTTP/2 and purges, for SOAK_MINUTES (60)
+	@$(PYTHON) -m bench.misses.run --scenario soak --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
 
 soak-disk: tools ## 20 GiB of cache in 2 GiB of memory, mixed traffic and kills for SOAK_MINUTES (60), every byte checked; needs root
 	@$(PYTHON) -m tests.soak.disk --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)

@@ -2,7 +2,8 @@
 
 Owns bodies of any size: `GET /<size>[?delay=<ms>...]` answers `size` bytes, cacheable for an hour,
 after `delay` milliseconds; `GET /count` tells how many bodies were asked for, which proves that a
-measured run was all hits. Never runs on the measured core.
+measured run was all hits; `GET /events?delay=<ms>` tells the monotonic clock so often, for ever.
+Never runs on the measured core.
 
 usage: python origin.py PORT
 """
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
 from urllib.parse import parse_qs, urlsplit
 
 _state = {"count": 0}
@@ -22,12 +24,14 @@ async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> 
         while True:
             head = await reader.readuntil(b"\r\n\r\n")
             target = urlsplit(head.split(b" ", 2)[1].decode())
+            delay_ms = int(parse_qs(target.query).get("delay", ["0"])[0])
+            if target.path == "/events":
+                await send_events(writer, delay_ms)
             if target.path == "/count":
                 body = str(_state["count"]).encode()
                 fields = "Cache-Control: no-store\r\n"
             else:
                 _state["count"] += 1
-                delay_ms = int(parse_qs(target.query).get("delay", ["0"])[0])
                 if delay_ms:
                     await asyncio.sleep(delay_ms / 1000)
                 body = b"x" * int(target.path.strip("/") or 0)
@@ -44,9 +48,20 @@ async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> 
         writer.close()
 
 
+async def send_events(writer: asyncio.StreamWriter, delay_ms: int) -> None:
+    """Ends only with its connection."""
+    writer.write(
+        b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nCache-Control: no-store\r\n\r\n"
+    )
+    while True:
+        writer.write(b"data: %d\n\n" % time.monotonic_ns())
+        await writer.drain()
+        await asyncio.sleep(delay_ms / 1000)
+
+
 async def main(port: int) -> None:
     """Listen on loopback until killed."""
-    server = await asyncio.start_server(answer, "127.0.0.1", port, backlog=1024)
+    server = await asyncio.start_server(answer, "127.0.0.1", port, backlog=4096)
     await server.serve_forever()
 
 

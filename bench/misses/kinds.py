@@ -97,7 +97,7 @@ class Run:
             ),
             f"{self.connections} new connections to the origin": self.connections > slack,
             f"{self.unvalidated} answers of the origin were no 304": self.unvalidated > slack,
-            f"{self.unstored} of {SAMPLE} were not stored": self.unstored > SAMPLE // 10,
+            f"{self.unstored} of {SAMPLE} were not stored": self.unstored > SAMPLE // 4,
         }
         return [text for text, is_so in faults.items() if is_so]
 

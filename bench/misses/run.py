@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from bench.figures import PAGES
 from bench.macro.run import choose_servers, running, say
-from bench.misses import kinds
+from bench.misses import beside, kinds, soak
 from bench.misses.servers import BODY_BYTES, SERVERS, FastOrigin, Node, start
 
 if TYPE_CHECKING:
@@ -26,8 +26,9 @@ _HEAD: Final = f"""\
 # Misses: what each kind costs
 
 One core for the server, another for the load and the origin (nginx); {BODY_BYTES:,} bytes, each URL
-asked for once, {kinds.CONNECTIONS} connections or streams; medians. Made by
-`make bench-misses BENCH_ARGS=--write`; [what the columns are](../../bench/README.md#misses).
+asked for once, {kinds.CONNECTIONS} connections or streams; medians of {{rounds}} x {{seconds}} s.
+Made by `make bench-misses BENCH_ARGS=--write`;
+[what the columns are](../../bench/README.md#misses).
 
 """
 
@@ -40,7 +41,12 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--columns", nargs="+", choices=tuple(kinds.COLUMNS))
     parser.add_argument("--rounds", "--repeats", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=2, help="of one run")
-    parser.add_argument("--threads", type=int, default=1, help="of the node's engine")
+    parser.add_argument("--threads", type=int, help="of the node's engine: 1, in the soak 4")
+    parser.add_argument("--nodes", type=int, default=3, help="of the flood; one has no elections")
+    parser.add_argument("--clients", type=int, default=5_000, help="that wait, and that listen")
+    parser.add_argument("--delay", type=float, default=10.0, help="seconds that they wait")
+    parser.add_argument("--minutes", type=float, default=60.0, help="of the soak")
+    parser.add_argument("--seed", type=int, default=0, help="of the soak's choices (0: any)")
     parser.add_argument("--program", type=os.path.abspath, help="another build of neurocache")
     parser.add_argument("--tiny", action="store_true", help="a few requests: does it work?")
     parser.add_argument("--require-all", action="store_true", help="a missing server is an error")
@@ -48,6 +54,9 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--judge", action="store_true", help="exit code 1 when the bar is missed")
     options = parser.parse_args(arguments)
     options.core = min(os.sched_getaffinity(0))
+    options.threads = options.threads or (4 if options.scenario == "soak" else 1)
+    if options.scenario == "flood" and "304" in (options.columns or ()):
+        parser.error("a flood is of new URLs: choose another column than `304`")
     if options.tiny:
         options.rounds = 1
     return options
@@ -70,12 +79,17 @@ def compare_kinds(
     tables = kinds.to_markdown(runs)
     print(tables)
     if options.write:
-        (PAGES / "misses.md").write_text(_HEAD + tables)
+        (PAGES / "misses.md").write_text(_HEAD.format_map(vars(options)) + tables)
     faults = [f"{run.server}, {run.column}: {text}" for run in runs for text in run.find_faults()]
     return faults, kinds.find_dearer(runs)
 
 
-SCENARIOS: Final = {"kinds": compare_kinds}
+SCENARIOS: Final = {
+    "kinds": compare_kinds,
+    "flood": beside.flood,
+    "waiting": beside.waiting,
+    "soak": soak.soak,
+}
 
 
 def main(arguments: list[str] | None = None) -> int:

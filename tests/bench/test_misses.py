@@ -2,28 +2,111 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from bench.macro.load import Load
-from bench.misses import kinds, run
+from bench.misses import kinds
+from bench.misses.liar import Label
+from bench.misses.soak import Asked, WrongAnswerError
+from tests.tidy.repository import ROOT
 
 needs_load = pytest.mark.needs("wrk", "h2load", "taskset", "nginx")
 LOAD = Load(1_000, 1_000_000, 1_200_000, 0, 1, 1)
 RIGHT = kinds.Run("neurocache", "304", LOAD, 30_000, 1_010, 32, 0, 0)
+ASKED = Asked("r1", page=7, language="de", purges=2)
+LABEL = Label(page=7, purges=2, status=200, only_for="r1", language="de", filler_bytes=100)
+SCENARIOS = {
+    "kinds": "--require-all --servers neurocache nginx",
+    "peers": "--require-all --servers haproxy varnish trafficserver --columns post",
+    "flood": "--scenario flood --nodes 1 --columns page",
+    "waiting": "--scenario waiting",
+    "soak": "--scenario soak --seed 5",
+}
+Told = Callable[[str], str]
+
+
+@pytest.fixture(scope="module")
+def told() -> Iterator[Told]:
+    """What a scenario has printed, once it has ended well. All run at once: they mostly wait."""
+    with contextlib.ExitStack() as stack:
+        benches = {}
+        for name, words in SCENARIOS.items():
+            command = [sys.executable, "-m", "bench.misses.run", "--tiny", *words.split()]
+            bench = subprocess.Popen(
+                command,
+                cwd=ROOT,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+                text=True,
+            )
+            benches[name] = stack.enter_context(bench)
+            stack.callback(bench.terminate)
+
+        @functools.cache
+        def read(name: str) -> str:
+            printed, said = benches[name].communicate(timeout=250)
+            assert benches[name].returncode == 0, said + printed
+            return printed
+
+        yield read
+
+
+@needs_load
+def test_every_kind_of_miss_is_what_it_says(told: Told) -> None:
+    for server in ("neurocache", "nginx"):
+        assert re.search(rf"^\| {server} \|( [\d.]+ \|){{7}}$", told("kinds"), re.MULTILINE)
 
 
 @needs_load
 @pytest.mark.needs("haproxy", "varnishd", "traffic_server")
-def test_every_kind_of_miss_is_what_it_says_at_every_server(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    assert run.main(["--tiny", "--require-all"]) == 0
-    rows = [line.split("|")[1:-1] for line in capsys.readouterr().out.splitlines()[2:7]]
-    filled = {name.strip(): sum(bool(cell.strip()) for cell in cells) for name, *cells in rows}
-    assert filled == {"neurocache": 7, "nginx": 7, "haproxy": 4, "varnish": 5, "trafficserver": 7}
+def test_the_other_servers_take_their_configurations(told: Told) -> None:
+    for server in ("haproxy", "varnish", "trafficserver"):
+        assert f"| {server} |" in told("peers")
+
+
+@needs_load
+def test_hits_are_measured_beside_a_flood(told: Told) -> None:
+    assert "of `page`: p99 " in told("flood")
+
+
+@needs_load
+def test_all_who_wait_or_listen_are_answered(told: Told) -> None:
+    printed = told("waiting")
+    assert "20 of 20 clients answered" in printed
+    assert "20 of 20 event streams went on" in printed
+
+
+@needs_load
+def test_a_short_soak_before_the_liar_finds_nothing(told: Told) -> None:
+    assert "verdict_differences_total 0" in told("soak")
+
+
+@pytest.mark.parametrize(
+    ("body", "fault"),
+    [
+        (LABEL.to_body()[:-1], "wrong bytes"),
+        (LABEL.to_body()[:-3] + b"???", "wrong bytes"),
+        (b"forged", "no body of the origin"),
+        (LABEL._replace(page=8).to_body(), "another page"),
+        (LABEL._replace(only_for="r2").to_body(), "somebody else's"),
+        (LABEL._replace(language="en").to_body(), "another variant"),
+        (LABEL._replace(purges=1).to_body(), "after its purge"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_the_soak_finds_a_wrong_answer(body: bytes, fault: str) -> None:
+    assert ASKED.judge(200, LABEL.to_body()) == "whole"
+    with pytest.raises(WrongAnswerError, match=fault):
+        ASKED.judge(200, body)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,269 @@
+"""What others feel of misses: hits beside a flood, and a site beside clients who wait for long.
+
+Owns both scenarios and the steady trickle of requests whose latency is their figure. Each gives
+what was wrong, and what missed the bar: latencies at most twice of what they are alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import re
+import resource
+import subprocess
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from bench.macro.load import fetch
+from bench.macro.servers import START_TIMEOUT_S, Origin
+from bench.misses import kinds
+from bench.misses.servers import BODY_BYTES, NeuroCache, Node, start
+from neuro.open_files import ORIGIN_PART
+
+if TYPE_CHECKING:
+    import argparse
+    from collections.abc import Awaitable, Iterable
+
+    from bench.macro.servers import Server
+
+T = TypeVar("T")
+PROBE_CONNECTIONS: Final = 4
+PROBES_PER_S: Final = 100
+"""On each connection: the finest that h2load's timer does."""
+RATIO_MAX: Final = 2.0
+HEARTBEAT_S: Final = 0.1
+"""Of the store, and a bound of the histogram of the event loop's lag."""
+CONNECTING_MAX: Final = 200  # at once, so that no SYN queue overflows
+LATE_S: Final = 120.0
+"""So long after the origin's delay, a client has not been answered."""
+SLOW_HOST: Final = "slow.test"
+_LIMITS: Final = (
+    "--edge-connections-max=65536",
+    "--edge-requests-in-flight-max=16384",
+    "--origin-connections-max=16384",
+)
+
+
+def probe(node: Node, path: str, seconds: float) -> list[int]:
+    """Latencies in microseconds of one URL at a fixed rate, on the last core.
+
+    With real-time priority where that is allowed, or it would measure its wait for that core.
+
+    Raises:
+        RuntimeError: an answer was missing, or no 200.
+    """
+    log, count = node.folder / "probe.log", PROBE_CONNECTIONS * int(PROBES_PER_S * seconds)
+    log.write_text("")
+    command = [
+        "taskset", "-c", str(max(os.sched_getaffinity(0))), "h2load", "--h1", f"-n{count}",
+        f"-c{PROBE_CONNECTIONS}", f"--rps={PROBES_PER_S}", f"-N{LATE_S:.0f}", f"--log-file={log}",
+        f"http://127.0.0.1:{node.port}{path}",
+    ]  # fmt: skip
+    with (
+        subprocess.Popen(command, stdout=subprocess.DEVNULL) as load,
+        contextlib.suppress(PermissionError),
+    ):
+        os.sched_setscheduler(load.pid, os.SCHED_RR, os.sched_param(1))
+    rows = [line.split() for line in log.read_text().splitlines()]
+    latencies = [int(latency) for _, status, latency in rows if status == "200"]
+    if len(latencies) != count:
+        raise RuntimeError(f"{len(latencies)} of {count} requests for {path} were answered")
+    return latencies
+
+
+def compare_latencies(title: str, alone: list[int], beside: list[int]) -> list[str]:
+    """Prints p50 and p99; those that have more than doubled."""
+    missed = []
+    for percent in (50, 99):
+        calm, busy = (sorted(each)[len(each) * percent // 100] for each in (alone, beside))
+        text = f"{title}: p{percent} {busy:,} us, alone {calm:,} us (x{busy / calm:.2f})"
+        print(text)
+        if busy > RATIO_MAX * calm:
+            missed.append(text)
+    return missed
+
+
+def start_group(options: argparse.Namespace, origin: Server, stack: contextlib.ExitStack) -> Node:
+    """The leader of so many nodes, alone on the server's cores; the others share the load's."""
+    nodes = [
+        NeuroCache(
+            origin.folder.parent / f"node-{number}", origin.port, (), options.core,
+            binary=options.program, threads=options.threads, number=number,
+        )
+        for number in range(1, options.nodes + 1)
+    ]  # fmt: skip
+    peers = ",".join(f"{node.number}=127.0.0.1:{node.raft_port}" for node in nodes)
+    for node in nodes:
+        node.words = ("--peers", peers) if len(nodes) > 1 else ()
+    start(stack, *nodes)
+    deadline, leaders = time.monotonic() + START_TIMEOUT_S, list[Node]()
+    while not leaders:
+        if time.monotonic() > deadline:
+            raise RuntimeError("the nodes have elected no leader")
+        time.sleep(0.1)
+        with contextlib.suppress(ConnectionError):  # the admin port opens after the edge
+            metrics = [node.read_metrics() for node in nodes]
+            if all(each.get("store_ready") for each in metrics):
+                leaders = [node for node in nodes if node.number == metrics[0]["store_leader"]]
+    for node in nodes:
+        if node is not leaders[0]:
+            words = ["taskset", "-apc", str(origin.core), str(node.pid)]
+            subprocess.run(words, capture_output=True, check=False)
+    return leaders[0]
+
+
+def count_troubles(node: Node) -> tuple[float, float]:
+    """The store's term, and how often a timer of the event loop was late by a heartbeat."""
+    metrics = node.read_metrics()
+    in_time = metrics[f'event_loop_lag_seconds_bucket{{le="{HEARTBEAT_S}"}}']
+    return metrics["store_term"], metrics["event_loop_lag_seconds_count"] - in_time
+
+
+def flood(
+    options: argparse.Namespace, origin: Server, stack: contextlib.ExitStack
+) -> tuple[list[str], list[str]]:
+    """Hits at a fixed rate, in turns alone and beside as many misses as the node takes."""
+    node = start_group(options, origin, stack)
+    hit, probe_s = "/new/hit", 0.1 if options.tiny else options.seconds
+    faults, missed = [], []
+    for name in options.columns or ("page", "new"):
+        column, alone, beside, runs = kinds.COLUMNS[name], [], [], []
+        kinds.ask(node, column, kinds.make_path(column), kinds.COUNTED_S, kinds.FEW, origin.core)
+        before = count_troubles(node)
+        for _ in range(options.rounds):
+            fetch(node.port, hit)
+            alone += probe(node, hit, probe_s)
+            path = kinds.make_path(column)
+            length = (kinds.COUNTED_S, kinds.FEW) if options.tiny else (options.seconds, 0)
+            with ThreadPoolExecutor() as pool:
+                misses = pool.submit(kinds.measure, node, origin, column, path, *length)
+                beside += probe(node, hit, probe_s)
+            runs.append(misses.result())
+        term, late = count_troubles(node)
+        rate = sum(run.load.requests_per_s for run in runs) / len(runs)
+        title = f"hits beside {rate:,.0f}/s of `{name}`"
+        missed += compare_latencies(title, alone, beside)
+        text = (
+            f"{title}: {term - before[0]:.0f} elections in a group of {options.nodes}, "
+            f"{late - before[1]:.0f} times late by a heartbeat"
+        )
+        print(text)
+        missed += [text] * ((term, late) != before)
+        faults += [f"{name}: {text}" for run in runs for text in run.find_faults()]
+    return faults, missed
+
+
+class Crowd:
+    """Clients of the slow site, each with a connection, an address and a URL of its own."""
+
+    def __init__(self, port: int, delay_s: float) -> None:
+        self._port, self._delay_ms = port, int(delay_s * 1_000)
+        self._gate = asyncio.Semaphore(CONNECTING_MAX)
+        self._writers: list[asyncio.StreamWriter] = []
+
+    async def _ask(self, number: int, path: str, delay_ms: int) -> asyncio.StreamReader:
+        address = (f"127.1.{number // 250}.{number % 250 + 1}", 0)
+        async with self._gate:
+            reader, writer = await asyncio.open_connection(
+                "127.0.0.1", self._port, local_addr=address
+            )
+        self._writers.append(writer)
+        target = f"{path}?delay={delay_ms}&client={number}"
+        writer.write(f"GET {target} HTTP/1.1\r\nHost: {SLOW_HOST}\r\n\r\n".encode())
+        return reader
+
+    async def listen(self, number: int) -> asyncio.StreamReader:
+        """An event stream whose first event has come."""
+        reader = await self._ask(number, "/events", self._delay_ms // 2)
+        await _read_good_head(reader)
+        await hear(reader, 0)
+        return reader
+
+    async def wait(self, number: int) -> float:
+        """Seconds until the whole page was there."""
+        reader = await self._ask(number, f"/{BODY_BYTES}", self._delay_ms)
+        asked_s = time.monotonic()
+        await _read_good_head(reader)
+        if await reader.readexactly(BODY_BYTES) != b"x" * BODY_BYTES:
+            raise ValueError("wrong bytes")
+        return time.monotonic() - asked_s
+
+    def close(self) -> None:
+        """Everybody leaves."""
+        for writer in self._writers:
+            writer.transport.abort()
+
+
+async def _read_good_head(reader: asyncio.StreamReader) -> None:
+    head = await reader.readuntil(b"\r\n\r\n")
+    if not head.startswith(b"HTTP/1.1 200 "):
+        raise ValueError(head.partition(b"\r\n")[0])
+
+
+async def hear(reader: asyncio.StreamReader, after_ns: int) -> None:
+    """Reads until an event that the origin has sent after that moment."""
+    while True:
+        found = re.search(rb"data: (\d+)", await reader.readuntil(b"\n\n"))
+        if found and int(found[1]) > after_ns:
+            return
+
+
+async def _settle(tasks: Iterable[Awaitable[T]], timeout_s: float, faults: list[str]) -> list[T]:
+    """The results of those that end well in time; why others did not is added to `faults`."""
+    timed = (asyncio.wait_for(task, timeout_s) for task in tasks)
+    ends = await asyncio.gather(*timed, return_exceptions=True)
+    errors = Counter(repr(end) for end in ends if isinstance(end, BaseException))
+    faults += [f"{count} clients: {text}" for text, count in errors.items()]
+    return [end for end in ends if not isinstance(end, BaseException)]
+
+
+async def _wait_in_crowd(node: Node, count: int, delay_s: float) -> tuple[list[str], list[str]]:
+    faults: list[str] = []
+    page, timeout_s = "/page/other", delay_s + LATE_S
+    fetch(node.port, page)
+    alone = probe(node, page, delay_s / 2)
+    with contextlib.closing(Crowd(node.port, delay_s)) as crowd:
+        streams = await _settle(map(crowd.listen, range(count)), timeout_s, faults)
+        waits, beside = await asyncio.gather(
+            _settle(map(crowd.wait, range(count, 2 * count)), timeout_s, faults),
+            asyncio.to_thread(probe, node, page, delay_s * 1.2),  # while they come, and leave
+        )
+        now_ns = time.monotonic_ns()
+        alive = await _settle((hear(stream, now_ns) for stream in streams), timeout_s, faults)
+    longest_s = max(waits, default=0)
+    text = (
+        f"{len(waits):,} of {count:,} clients answered, the slowest after {longest_s:.1f} s "
+        f"(the origin takes {delay_s:g} s); {len(alive):,} of {count:,} event streams went on"
+    )
+    print(text)
+    missed = [text] * (longest_s >= RATIO_MAX * delay_s)  # some have waited for a connection
+    return faults, missed + compare_latencies("pages of another site meanwhile", alone, beside)
+
+
+def waiting(
+    options: argparse.Namespace, origin: Server, stack: contextlib.ExitStack
+) -> tuple[list[str], list[str]]:
+    """Clients wait for a slow origin beside as many event streams, and another site is asked.
+
+    Raises:
+        SystemExit: a process may not open files enough.
+    """
+    count, delay_s = (20, 0.2) if options.tiny else (options.clients, options.delay)
+    _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if files < count * ORIGIN_PART:
+        raise SystemExit(
+            f"a node needs {count * ORIGIN_PART} files for {count} connections to an origin\n"
+            f"raise `ulimit -Hn`, or give `--clients {files // ORIGIN_PART}`"
+        )
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
+    slow = Origin(origin.folder.parent / "slow", 0, (), origin.core)
+    node = NeuroCache(
+        origin.folder.parent / "node", origin.port, (), options.core,
+        binary=options.program, threads=options.threads, words=_LIMITS,
+        config=f'[[site]]\nhosts = ["{SLOW_HOST}"]\norigins = ["http://127.0.0.1:{slow.port}"]\n',
+    )  # fmt: skip
+    start(stack, slow, node)
+    return asyncio.run(_wait_in_crowd(node, count, delay_s))

@@ -1,0 +1,196 @@
+"""An origin that speaks in every way and lies about its framing, and whose bodies tell the truth.
+
+Owns what a body says of itself, and the lies. Never judges. No lie is one that a proxy cannot find
+out: a body that ends with its connection is never cut, and a forged answer comes in one packet with
+the true one before it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import random
+import select
+import socketserver
+import time
+from collections import Counter
+from email.utils import formatdate
+from typing import Final, NamedTuple, Self
+
+from tests.soak.cache_origin import chunked
+
+PACKET_BYTES: Final = 8_000
+"""With a head and a forged answer, still one packet on loopback."""
+HABIT: Final = 0.85
+"""So often a page is spoken of as it always is, which is what a node may remember."""
+SHARED: Final = (
+    "", "max-age=0", "max-age=1", "max-age=600", "public, max-age=600", "s-maxage=2, max-age=0",
+    "no-cache", "max-age=1, must-revalidate", "max-age=1, stale-while-revalidate=5",
+    "max-age=1, stale-if-error=60", "max-age=soon", "max-age=600, max-age=1",
+)  # fmt: skip
+SECRET: Final = (
+    "no-store", "private", "private, max-age=600", "max-age=600, No-Store",
+    "public, max-age=600\r\nCache-Control: no-store",
+    "max-age=600\r\nCDN-Cache-Control: no-store",
+)  # fmt: skip
+VARY: Final = ("", "", "", "Accept-Encoding", "Accept-Language", "accept-encoding, ACCEPT-LANGUAGE")
+FRAMINGS: Final = {
+    "length": 50, "chunked": 20, "close": 5, "slow head": 3, "interim": 4, "idle close": 4,
+    "idle bytes": 1, "no answer": 1, "cut": 2, "cut chunks": 2, "bad chunk": 1, "too long": 2,
+    "two lengths": 1, "length and chunks": 1, "forged answer": 3,
+}  # fmt: skip
+_FORGED: Final = b"HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: 6\r\n\r\nforged"
+_INTERIM: Final = (
+    b"HTTP/1.1 100 Continue\r\n\r\n",
+    b"HTTP/1.1 102 Processing\r\n\r\n",
+    b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\nConnection: keep-alive\r\n\r\n",
+)
+
+
+class Label(NamedTuple):
+    """The first line of a body; all other bytes follow from it."""
+
+    page: int
+    purges: int
+    """Of this page, begun before the origin was asked."""
+    status: int
+    only_for: str
+    """The one request that may get it; `-`: any."""
+    language: str
+    """The one that it may answer; `-`: any."""
+    filler_bytes: int
+
+    def to_body(self) -> bytes:
+        """Every byte."""
+        line = f"soak {' '.join(map(str, self))}\n".encode()
+        return line + hashlib.shake_128(line).digest(self.filler_bytes)
+
+    @classmethod
+    def from_body(cls, body: bytes) -> Self | None:
+        """None: it begins with no label."""
+        match body.partition(b"\n")[0].decode("latin-1").split(" "):
+            case ["soak", page, purges, status, only_for, language, size] if b"\n" in body:
+                return cls(int(page), int(purges), int(status), only_for, language, int(size))
+        return None
+
+
+class Liar(socketserver.ThreadingTCPServer):
+    """Serves `/PAGE/`; a request's name is its User-Agent. `faults`: what a node did to it."""
+
+    daemon_threads = True
+    request_queue_size = 1_024
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(("127.0.0.1", 0), _Connection)
+        self.chance = random.Random(seed)
+        self.purges: Counter[int] = Counter()
+        self.told: Counter[str] = Counter()
+        self.posts: set[str] = set()
+        self.faults: list[str] = []
+
+
+class _Connection(socketserver.StreamRequestHandler):
+    server: Liar
+    disable_nagle_algorithm = True
+
+    def handle(self) -> None:
+        with contextlib.suppress(ConnectionError):
+            while (first := self.rfile.readline()) and self._answer(first.decode()):
+                pass
+
+    def _answer(self, first: str) -> bool:
+        """False: the connection ends."""
+        liar, chance, asked = self.server, self.server.chance, {}
+        while line := self.rfile.readline().decode().strip():
+            name, _, value = line.partition(":")
+            asked[name.lower()] = value.strip()
+        method, target, _ = first.split(" ")
+        page, asker = int(target.split("/")[1]), asked.get("user-agent", "nobody").split()[0]
+        if method == "POST":
+            upload = self.rfile.read(int(asked["content-length"])).decode()
+            if not asker.startswith(upload) or asker in liar.posts:
+                liar.faults.append(f"the POST of {asker} came twice, or as {upload!r}")
+            liar.posts.add(asker)
+        speech = random.Random(page) if chance.random() < HABIT else chance
+        lines, vary, is_secret = _speak(speech, asker, "authorization" in asked)
+        language = asked.get("accept-language", "none")
+        etag = asked.get("if-none-match")
+        if etag in ('"-"', f'"{language}"') and chance.random() < 0.8:
+            liar.told["304"] += 1
+            self.wfile.write(f"HTTP/1.1 304 Not Modified\r\n{lines}ETag: {etag}\r\n\r\n".encode())
+            return True
+        (framing,) = chance.choices(tuple(FRAMINGS), tuple(FRAMINGS.values()))
+        liar.told[framing] += 1
+        is_secret |= method == "POST" or vary == "*" or framing == "length and chunks"
+        is_large = framing != "forged answer" and chance.random() < 0.05
+        label = Label(
+            page=page,
+            purges=liar.purges[page],
+            status=chance.choices((200, 404, 500), (94, 4, 2))[0],
+            only_for=asker if is_secret else "-",
+            language=language if "language" in vary.lower() else "-",
+            filler_bytes=chance.randrange(300_000 if is_large else PACKET_BYTES),
+        )
+        lines += f"Vary: {vary}\r\n" * bool(vary)
+        lines += f'ETag: "{label.language}"\r\n' * (speech.random() < 0.8)
+        head = f"HTTP/1.1 {label.status} So\r\nContent-Type: text/plain\r\n{lines}"
+        return self._send(framing, head.encode(), label.to_body())
+
+    def _send(self, framing: str, head: bytes, body: bytes) -> bool:
+        chance, write = self.server.chance, self.wfile.write
+        sized, coded = b"Content-Length: %d\r\n", b"Transfer-Encoding: chunked\r\n\r\n"
+        start = head + sized % len(body) + b"\r\n"
+        part, chunks = body[: chance.randrange(len(body))], chunked(body) + b"0\r\n"
+        last_words = {
+            "close": head + b"Connection: close\r\n\r\n" + body,
+            "no answer": start[: chance.choice((0, 20))],
+            "cut": start + part,
+            "cut chunks": head + coded + chunked(part),
+            "bad chunk": head + coded + chunked(part) + b"zz\r\n0\r\n\r\n",
+            "too long": head + sized % (len(body) + 7) + b"\r\n" + body,
+        }
+        if framing in last_words:
+            write(last_words[framing])
+            return False
+        match framing:
+            case "chunked":
+                write(head + coded + chunks + chance.choice((b"\r\n", b"Trailer-A: b\r\n\r\n")))
+            case "two lengths":
+                write(head + sized % len(part) + sized % len(body) + b"\r\n" + body)
+            case "length and chunks":
+                write(head + sized % len(part) + coded + chunks + b"\r\n")
+            case "forged answer":
+                write(start + body + _FORGED)
+            case "interim":
+                write(b"".join(chance.choices(_INTERIM, k=2)) + start + body)
+            case "slow head":
+                step = chance.randrange(10, 60)
+                for at in range(0, len(start), step):
+                    write(start[at : at + step])
+                    time.sleep(0.002)
+                write(body)
+            case _:
+                write(start + body)
+        if framing.startswith("idle"):  # it ends when the next request comes, or just before
+            if not select.select([self.connection], [], [], chance.random() / 50)[0]:
+                write(b"no HTTP\r\n\r\n" * (framing == "idle bytes"))
+            return False
+        return True
+
+
+def _speak(speech: random.Random, asker: str, is_authorized: bool) -> tuple[str, str, bool]:
+    """Lines about caching, the value of Vary, and whether the lines forbid to share the answer."""
+    control = speech.choice(SECRET if speech.random() < 0.3 else SHARED)
+    now_s = time.time()
+    fields = (
+        ("Cache-Control", control, 1.0 if control else 0.0),
+        ("Date", formatdate(now_s + speech.choice((0, 0, -100, 100)), usegmt=True), 0.8),
+        ("Age", speech.choice(("0", "1", "599", "9999999999", "-1", "old")), 0.2),
+        ("Expires", speech.choice(("0", formatdate(now_s + 2, usegmt=True))), 0.3),
+        ("Last-Modified", "Sun, 06 Nov 1994 08:49:37 GMT", 0.3),
+        ("Set-Cookie", f"session={asker}", 0.1),
+    )
+    lines = "".join(f"{name}: {text}\r\n" for name, text, odds in fields if speech.random() < odds)
+    is_for_all = any(word in control for word in ("public", "s-maxage", "must-revalidate"))
+    is_secret = control in SECRET or "Set-Cookie" in lines or (is_authorized and not is_for_all)
+    return lines, "*" if speech.random() < 0.03 else speech.choice(VARY), is_secret

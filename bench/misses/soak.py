@@ -1,0 +1,203 @@
+"""A node before the liar, with clients of HTTP/1.1 and HTTP/2 and purges, every byte checked.
+
+Owns the clients and their judgement. Errors and cut answers are a node's right before such an
+origin; a wrong byte, somebody else's answer, another variant and what was purged never are.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import random
+import threading
+import time
+from collections import Counter
+from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from bench.macro.run import say
+from bench.misses.liar import Label, Liar
+from bench.misses.servers import Node, start
+from tests.engine.engine_driver import Client
+from tests.engine.protocols.http2_client import Http2Client
+
+if TYPE_CHECKING:
+    import argparse
+    from collections.abc import Callable
+
+    from bench.macro.servers import Server
+
+C = TypeVar("C", bound=Client)
+CLIENTS: Final = 8
+"""Of each protocol."""
+STREAMS: Final = 4
+PAGES: Final = 60
+"""So few that clients and purges meet at one; a fifth of the requests are for new ones."""
+PURGE_PAUSE_S: Final = 0.02
+REQUESTS_MIN: Final = 400
+"""No run ends sooner, however slow the machine is."""
+REFUSALS: Final = (502, 503, 504, -1)
+"""The client of HTTP/2 says -1 for each of them."""
+BUGS: Final = ("verdict_differences_total", "failures_total", "handler_failures_total")
+
+
+class WrongAnswerError(Exception):
+    """What no lie of an origin excuses."""
+
+
+@dataclass(frozen=True)
+class Asked:
+    """One request; `purges` of its page had been answered when it was sent."""
+
+    name: str
+    page: int
+    language: str
+    purges: int
+
+    def judge(self, status: int, body: bytes, *, is_whole: bool = True) -> str:
+        """A word for the answer.
+
+        Raises:
+            WrongAnswerError: it is wrong.
+        """
+        label = Label.from_body(body)
+        if label is None:
+            if status in REFUSALS or (not is_whole and b"\n" not in body):
+                return "refused" if is_whole else "cut"
+            raise WrongAnswerError(f"no body of the origin: {self} got {status}, {body[:80]!r}")
+        right = label.to_body()
+        for text, is_so in {
+            "wrong bytes": body != (right if is_whole else right[: len(body)]),
+            "another page or status": (label.page, label.status) != (self.page, status),
+            "somebody else's answer": label.only_for not in ("-", self.name),
+            "another variant": label.language not in ("-", self.language),
+            "served after its purge": label.purges < self.purges,
+        }.items():
+            if is_so:
+                raise WrongAnswerError(f"{text}: {self} got {status}, {len(body)} bytes, {label}")
+        return "whole" if is_whole else "cut"
+
+
+class Soak:
+    """What the threads of one run have in common."""
+
+    def __init__(self, port: int, liar: Liar) -> None:
+        self._port, self._liar, self._chance = port, liar, liar.chance
+        self._numbers = itertools.count(PAGES)
+        self._purged: Counter[int] = Counter()
+        self.words: Counter[str] = Counter()
+        self.is_over = threading.Event()
+
+    def _invent(self) -> tuple[Asked, dict[str, str]]:
+        chance, number = self._chance, next(self._numbers)
+        page = number if chance.random() < 0.2 else chance.randrange(PAGES)
+        asked = Asked(f"r{number}", page, chance.choice(("de", "en", "fr")), self._purged[page])
+        fields = {"user-agent": asked.name, "accept-language": asked.language}
+        if chance.random() < 0.05:
+            fields["authorization"] = "Bearer a"
+        if chance.random() < 0.05:
+            fields["cookie"] = "session=a"
+        return asked, fields
+
+    def repeat(self, kind: type[C], act: Callable[[C], None]) -> None:
+        """Acts until the end, on a new connection when one has broken."""
+        while not self.is_over.is_set():
+            with contextlib.closing(kind(self._port)) as client:
+                try:
+                    while not self.is_over.is_set():
+                        act(client)
+                except (ConnectionError, AssertionError) as error:
+                    # The clients assert, and only an early end is no fault of the framing.
+                    if isinstance(error, AssertionError) and not str(error).startswith("closed"):
+                        raise
+                    self.words["cut"] += 1
+
+    def ask_http1(self, client: Client) -> None:
+        """One GET, or a POST of its own name."""
+        asked, fields = self._invent()
+        upload = asked.name.encode() * (self._chance.random() < 0.05)
+        if upload:
+            fields["content-length"] = str(len(upload))
+        lines = (f"{name}: {value}" for name, value in fields.items())
+        client.get(f"/{asked.page}/", *lines, method="POST" if upload else "GET")
+        client.send(upload)
+        while (answer := client.read_response()).status < 200:
+            pass
+        for name, value in answer.fields:
+            if name.lower() == b"set-cookie" and value.decode() != f"session={asked.name}":
+                raise WrongAnswerError(f"somebody else's cookie: {asked} got {answer.fields}")
+        self.words[asked.judge(answer.status, answer.body)] += 1
+
+    def ask_http2(self, client: Http2Client) -> None:
+        """Several streams at once."""
+        streams = {}
+        for asked, fields in (self._invent() for _ in range(STREAMS)):
+            streams[client.ask(f"/{asked.page}/", *fields.items())] = asked
+        for stream, asked in streams.items():
+            answer = client.read_answer(stream)
+            self.words[asked.judge(answer.status, answer.body, is_whole=answer.is_whole)] += 1
+            del client.answers[stream], client.credit[stream]
+
+    def purge(self, client: Client) -> None:
+        """One page, by URL or prefix. The origin counts it before, the clients after."""
+        page, way = self._chance.randrange(PAGES), self._chance.choice(("url", "prefix"))
+        self._liar.purges[page] += 1
+        client.get(f"/{page}/", f"NeuroCache-Purge: {way}", method="PURGE")
+        if (answer := client.read_response()).status != 200:
+            raise WrongAnswerError(f"a purge was refused: {answer}")
+        self._purged[page] = self._liar.purges[page]
+        self.words["purges"] += 1
+        self.is_over.wait(PURGE_PAUSE_S)
+
+    def run(self, seconds: float) -> list[str]:
+        """Until the time is over or something is wrong; what is."""
+        with ThreadPoolExecutor(2 * CLIENTS + 1) as pool:
+            tasks = [pool.submit(self.repeat, Client, self.purge)]
+            for _ in range(CLIENTS):
+                tasks.append(pool.submit(self.repeat, Client, self.ask_http1))
+                tasks.append(pool.submit(self.repeat, Http2Client, self.ask_http2))
+            began_s, minutes = time.monotonic(), 0
+            try:
+                while not wait(tasks, 0.1, FIRST_EXCEPTION).done:
+                    past_s, words = time.monotonic() - began_s, self.words.copy()
+                    if past_s >= seconds and words.total() >= REQUESTS_MIN and words["purges"]:
+                        break
+                    if past_s // 60 > minutes:
+                        minutes += 1
+                        say(f"{minutes} min: {dict(words)}")
+            finally:
+                self.is_over.set()
+        return [repr(error) for task in tasks if (error := task.exception())]
+
+
+def soak(
+    options: argparse.Namespace, origin: Server, stack: contextlib.ExitStack
+) -> tuple[list[str], list[str]]:
+    """What was wrong; there is no bar beside that."""
+    seed = options.seed or random.SystemRandom().randrange(1, 1 << 31)
+    liar = stack.enter_context(Liar(seed))
+    threading.Thread(target=liar.serve_forever, args=(0.05,), daemon=True).start()
+    stack.callback(liar.shutdown)
+    node = Node(
+        origin.folder.parent / "node", liar.server_address[1], (), options.core,
+        binary=options.program, threads=options.threads, words=("--purge-from", "127.0.0.1"),
+    )  # fmt: skip
+    start(stack, node)
+    run = Soak(node.port, liar)
+    faults = run.run(0 if options.tiny else 60 * options.minutes) + liar.faults
+    print(f"seed {seed}; clients: {dict(run.words)}\norigin: {dict(liar.told.most_common())}")
+    if run.words["whole"] < run.words["refused"] + run.words["cut"]:
+        faults.append("most requests have failed, and the origin spoils few")
+    try:
+        metrics = node.read_metrics()
+    except OSError as error:
+        faults.append(f"the node does not answer any more: {error}")
+    else:
+        print(
+            ", ".join(f"{name} {metrics.get(name, 0):.0f}" for name in ("native_hits_total", *BUGS))
+        )
+        faults += [f"neurocache_{name} is {metrics[name]}" for name in BUGS if metrics.get(name)]
+    if faults:
+        say((node.folder / "log.txt").read_text(errors="replace")[-4_000:])
+    return faults, []
