@@ -28,6 +28,7 @@ from bench.misses.servers import (
 
 if TYPE_CHECKING:
     import argparse
+    from collections.abc import Callable
 
     from bench.macro.servers import Server
 
@@ -230,10 +231,11 @@ def to_markdown(runs: list[Run]) -> str:
     """A table of CPU time and one of requests a second: medians, a server a line."""
     cells, lines = group(runs), []
     columns = list(dict.fromkeys(run.column for run in runs))
-    for title, tell in (
-        ("CPU us a request", lambda cell: f"{find_cpu_us(cell):.1f}"),
-        ("requests/s", lambda cell: f"{median(run.load.requests_per_s for run in cell):,.0f}"),
-    ):
+    tables: dict[str, Callable[[list[Run]], str]] = {
+        "CPU us a request": lambda cell: f"{find_cpu_us(cell):.1f}",
+        "requests/s": lambda cell: f"{median(run.load.requests_per_s for run in cell):,.0f}",
+    }
+    for title, tell in tables.items():
         lines.append(f"| {title} | {' | '.join(COLUMNS[name].title for name in columns)} |")
         lines.append("|---|" + "---:|" * len(columns))
         for server in dict.fromkeys(run.server for run in runs):
