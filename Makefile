@@ -25,7 +25,7 @@ TEST_PROCESSES ?= 3
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-applications test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-misses bench-disk bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-parts soak-clients soak-sharing soak-join soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-applications test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-misses bench-disk bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-parts soak-clients soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
 
 program: freeze ## dist/neurocache: the whole program as one file; what `make` alone does
 	@$(PYTHON) packaging/one_file.py
@@ -165,6 +165,9 @@ soak-sharing: tools ## five nodes in network namespaces that fail, for SOAK_MINU
 
 soak-join: tools ## `up` and `join` as the guide prints them, on machines that are network namespaces: https on all three within a minute, then the drills; needs root
 	@$(PYTHON) -m tests.soak.joining
+
+soak-dns: tools ## `up --zone` below a root of its own, judged by Zonemaster, unbound, BIND, gdnsd and PowerDNS; a machine is silenced under load (3 minutes); needs root
+	@PATH=$$PATH:/usr/sbin $(PYTHON) -m tests.soak.zone
 
 soak-upgrade: tools ## a rolling upgrade under load, from the version before to this one and back; OLD=its/neurocache names another build
 	@old=$(if $(OLD),$(abspath $(OLD)),$$(packaging/release/version_before.sh)); \

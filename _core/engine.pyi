@@ -101,6 +101,8 @@ class Engine:
         """Whole nc_access_text records with their texts."""
     def set_sites(self, table: bytes) -> None:
         """Puts a table of sites in force; the old one stays when this one is malformed."""
+    def read_site_counts(self, count: int) -> bytes:
+        """So many nc_site_counts, from row 0 on."""
     def are_sites_settled(self) -> bool: ...
     def set_certificates(
         self, certificates: Iterable[_Certificate], clients: _ClientCheck | None = None

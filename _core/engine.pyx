@@ -390,6 +390,12 @@ cdef class Engine:
                           <uint64_t>PyBytes_GET_SIZE(table)),
             "setting the sites")
 
+    def read_site_counts(self, uint32_t count):
+        """So many nc_site_counts, from row 0 on."""
+        cdef bytes rows = PyBytes_FromStringAndSize(NULL, <Py_ssize_t>(count * sizeof(nc_site_counts)))
+        api.read_site_counts(self.pointer, <nc_site_counts *>PyBytes_AS_STRING(rows), count)
+        return rows
+
     def are_sites_settled(self):
         """Whether every thread works with the newest table."""
         return api.sites_settled(self.pointer) == NC_OK

@@ -18,6 +18,7 @@ programs=(
     "etcd|etcd-server|nodes that agree in etcd, and etcd as peer of the comparison of stores"
     "etcdctl|etcd-client|nodes that agree in etcd, and etcd as peer of the comparison of stores"
     "pebble|pebble|certificates from Let's Encrypt's own test server"
+    "dig|bind9-dnsutils|the zone as a client of the world reads it"
     "zsh|zsh|completions in zsh"
     "fish|fish|completions in fish"
     "ip|iproute2|nodes in network namespaces, parted and deaf"

@@ -72,6 +72,9 @@ cdef extern from "neurocache.h" nogil:
         uint64_t other_duration[24]
         uint64_t other_duration_sum_us
 
+    ctypedef struct nc_site_counts:
+        pass
+
     ctypedef struct Api "nc_engine_api":
         nc_status (*create)(
             nc_slab *, const nc_engine_options *, nc_engine **, int32_t *) noexcept nogil
@@ -105,3 +108,4 @@ cdef extern from "neurocache.h" nogil:
                             uint64_t) noexcept nogil
         nc_status (*set_credentials)(nc_engine *, const uint8_t *, uint64_t) noexcept nogil
         nc_status (*listen)(nc_engine *, const char *, uint32_t, int32_t *) noexcept nogil
+        void (*read_site_counts)(nc_engine *, nc_site_counts *, uint32_t) noexcept nogil

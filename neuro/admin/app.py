@@ -18,7 +18,7 @@ from neuro.admin.api.operation import Operation, make_routes
 from neuro.admin.explain import ExplainView, list_explain_operations
 from neuro.admin.live import LiveView, list_live_operations
 from neuro.admin.log import LogView, list_log_operations
-from neuro.admin.look import LookView, list_look_operations
+from neuro.admin.look import LookView, describe_numbers_operation, list_look_operations
 from neuro.admin.members import MembersView, list_members_operations
 from neuro.admin.models import ModelsView, list_model_operations
 from neuro.admin.node import HealthView, list_health_operations, list_node_operations
@@ -91,6 +91,7 @@ def list_operations(view: NodeView, tokens: Tokens) -> list[Operation]:
         *list_log_operations(view),
         *list_explain_operations(view),
         *list_look_operations(view),
+        describe_numbers_operation(view),
         *list_purge_operations(view),
         *list_prediction_operations(view),
         *list_policy_operations(view),

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from starlette.responses import JSONResponse, Response
 
 from neuro.admin.api.operation import Access, Call, Operation, Parameter
-from neuro.admin.documents.figures import Settings, Top
+from neuro.admin.documents.figures import Numbers, Settings, Top
 from neuro.admin.documents.objects import Found, SlabPages
+from neuro.telemetry.site_numbers import SPANS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -35,6 +36,10 @@ class LookView(Protocol):
         """URLs and hosts that are asked for most."""
         ...
 
+    async def describe_numbers(self, span: str, site: str, node: int) -> dict[str, Any]:
+        """What all nodes have answered, or one, for all sites or one."""
+        ...
+
     def describe_settings(self) -> dict[str, Any]:
         """The configuration in force, and where each value comes from."""
         ...
@@ -46,6 +51,28 @@ class LookView(Protocol):
     def describe_slab_pages(self, first: int, count: int) -> dict[str, Any]:
         """Up to `count` pages from `first` on."""
         ...
+
+
+def describe_numbers_operation(view: LookView) -> Operation:
+    """Numbers by site and by node."""
+    spans = ", ".join(f"`{span}`" for span in SPANS)
+
+    async def show(call: Call) -> Response:
+        return JSONResponse(await view.describe_numbers(**call.values))
+
+    return Operation(
+        path="/api/v1/numbers",
+        text="What all nodes of the group have answered, by site, by node and over time",
+        run=show,
+        access=Access.LOOK,
+        code="numbers_invalid",
+        parameters=(
+            Parameter("span", f"the last one of {spans}", "hour", choices=tuple(SPANS)),
+            Parameter("site", "the name of one; empty: all", "", maximum=SEARCH_LENGTH_MAX),
+            Parameter("node", "the id of one; 0: all", 0, maximum=_PAGE_MAX),
+        ),
+        form=Numbers,
+    )
 
 
 def list_look_operations(view: LookView) -> Iterator[Operation]:

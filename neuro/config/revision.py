@@ -24,7 +24,7 @@ from neuro.errors import ConfigError
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-SHARED_SECTIONS: Final = ("site", "https", "origin", "cache", "policy")
+SHARED_SECTIONS: Final = ("site", "https", "zone", "origin", "cache", "policy")
 FILE_KEYS: Final = {
     "site.tls_ca_file": False,
     "site.error_page.file": False,

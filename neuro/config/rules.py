@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 
 _MS_PER_S = 1_000
 _FURTHER_ADDRESSES_MAX = 8  # count_max in zig/src/engine/doors.zig
-_WHOLE_SECONDS = ("cache.default_ttl", "cache.negative_ttl", "cache.stale_when_disconnected")
+_WHOLE_SECONDS = (
+    *("cache.default_ttl", "cache.negative_ttl", "cache.stale_when_disconnected", "zone.ttl"),
+)
 _ETCD_FILES = ("etcd.tls_ca_file", "etcd.tls_certificate_file", "etcd.tls_key_file")
 _PRIVATE_FILES = (
     *("objects.token_file", "cluster.tls_key_file", "etcd.tls_key_file", "etcd.password_file"),

@@ -27,6 +27,7 @@ from neuro.config.kinds import (
 from neuro.config.option import Option, option
 from neuro.config.sections.cache import CacheConfig
 from neuro.config.sections.cluster import ClusterConfig, EtcdConfig, SharingConfig
+from neuro.config.sections.dns import DnsConfig, ZoneConfig
 from neuro.config.sections.https import HOST_NAMES, HttpsConfig
 from neuro.config.sections.log import LogConfig, TracesConfig
 from neuro.config.sections.node import NodeConfig
@@ -317,6 +318,8 @@ class Config:
     node: NodeConfig
     edge: EdgeConfig
     https: HttpsConfig
+    zone: ZoneConfig
+    dns: DnsConfig
     origin: OriginConfig
     cache: CacheConfig
     objects: ObjectsConfig
@@ -336,6 +339,8 @@ SECTIONS: dict[str, type[Any]] = {
     "node": NodeConfig,
     "edge": EdgeConfig,
     "https": HttpsConfig,
+    "zone": ZoneConfig,
+    "dns": DnsConfig,
     "origin": OriginConfig,
     "cache": CacheConfig,
     "objects": ObjectsConfig,

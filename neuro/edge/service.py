@@ -52,9 +52,10 @@ from neuro.edge.site.handler import EdgeHandler
 from neuro.edge.site.profiles import make_policy
 from neuro.edge.site.table import SiteTable
 from neuro.http.caching.cache_status import CacheStatus
+from neuro.telemetry.site_numbers import SiteCounts
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from neuro.clock import Clock
     from neuro.edge.engine.access import AccessSubscription
@@ -148,6 +149,10 @@ class EdgeService:
     def answer_authorities(self, find_proof: Callable[[bytes], bytes | None]) -> None:
         """From now on ACME servers find the proofs that a name is ours."""
         self._handler.find_proof = find_proof
+
+    def tell_readiness(self, find_unready_reasons: Callable[[], Sequence[str]]) -> None:
+        """From now on anybody may ask whether clients should come."""
+        self._handler.find_unready_reasons = find_unready_reasons
 
     def watch_answers(self, listener: Callable[[ClientExchange], None]) -> None:
         """From now on it is told of each request of a site that Python has answered."""
@@ -253,6 +258,11 @@ class EdgeService:
         figures["tunnels_joined"] = self._tunnel_places.taken_count
         figures["tunnels_dropped"] = self._tunnel_places.dropped_count
         return figures
+
+    def read_site_counts(self) -> SiteCounts:
+        """What was answered for each site since the start."""
+        sites = self._handler.sites
+        return SiteCounts(sites.rows, sites.titles, self._engine.read_site_counts(len(sites.rows)))
 
     def upstream_stats(self) -> dict[str, dict[str, Any]]:
         """The counters of each origin and its state, by its URL."""

@@ -23,12 +23,14 @@ from neuro.edge.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.edge.service import EdgeService
 from neuro.edge.site.visits import VisitSettings, VisitWatch
 from neuro.errors import ConfigError, SlabError, StartError
+from neuro.server.dns.service import DnsService
 from neuro.server.edge_settings import SettingsMaker
 from neuro.server.https.service import HttpsService
 from neuro.server.models.keeper import following_models
 from neuro.server.node_token import open_tokens
 from neuro.server.policy import NodePolicy
 from neuro.server.reload import Reloader, warn_of_settings
+from neuro.server.reports.numbers import SiteNumbers
 from neuro.server.reports.room import RoomWatch
 from neuro.server.reports.search import search_objects
 from neuro.server.reports.status import NodeStatus
@@ -52,6 +54,7 @@ from neuro.telemetry.group_metrics import EtcdCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import NodeMetrics
 from neuro.telemetry.prediction_metrics import PolicyCollector
+from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
 from neuro.units import Address, format_size_bytes
 
 if TYPE_CHECKING:
@@ -106,6 +109,7 @@ class Node:
         self.shared: SharedCache | None = None
         self.policy: NodePolicy | None = None
         self.https: HttpsService | None = None
+        self._dns: DnsService | None = None
         self.last_summary: Mapping[str, Any] = {}
         self._maker = SettingsMaker("")
         self.edge_address = config.edge.bind
@@ -165,7 +169,7 @@ class Node:
             stack.push_async_callback(self.control.stop)
             self._share(self.control, edge, store, door)
         status.revisions = await self._follow_revisions(stack, edge, store)
-        await https.start(self.control)
+        await https.start(self.control, self._join_cdn(stack, edge, status))
         status.describe_https, status.describe_failures = https.describe, self._failures.describe
         status.edge_address = str(self.edge_address)
         status.admin_address = str(self.admin_address)
@@ -190,6 +194,22 @@ class Node:
             self.shared.start()
             stack.push_async_callback(self.shared.stop)
         status.is_edge_listening = True
+
+    def _join_cdn(
+        self, stack: contextlib.AsyncExitStack, edge: EdgeService, status: NodeStatus
+    ) -> DnsService:
+        """This node in the zone, and in the numbers of all."""
+        edge.tell_readiness(status.find_unready_reasons)
+        self._dns = dns = DnsService(
+            lambda: self._config, self.control, edge.port, lambda: not status.find_unready_reasons()
+        )
+        dns.start()
+        stack.push_async_callback(dns.close)
+        status.describe_dns = dns.describe
+        status.numbers = SiteNumbers(self._config, edge, self.control, self._clock)
+        status.numbers.start()
+        stack.push_async_callback(status.numbers.stop)
+        return dns
 
     async def _start_store(self, stack: contextlib.AsyncExitStack) -> ObjectStore:
         """The cache, and those who tell how it is."""
@@ -282,6 +302,8 @@ class Node:
         if self.policy is not None:
             self.policy.configure(config)
         self._config, self._admin_names = config, find_admin_names(config)
+        if self._dns is not None:
+            self._dns.note_config(config)
 
     async def _take_back(self) -> None:
         """What a configuration has changed before it failed is as it was."""
@@ -297,11 +319,13 @@ class Node:
         await edge.reload(await asyncio.to_thread(lambda: maker.mark(maker.make(config))))
 
     async def stop(self, timeout_ms: int, *, delay_ms: int = 0) -> bool:
-        """Says so on `/readyz`, goes on for `delay_ms`, finishes requests in flight, stops; whether
-        all were finished."""
+        """Says so on `/readyz`, leaves the zone, goes on for `delay_ms`, finishes requests in
+        flight, stops; whether all were finished."""
         is_complete = True
         if self.status is not None:
             self.status.is_draining = True
+        if self._dns is not None:
+            await self._dns.leave()
         if self._edge is not None:
             await asyncio.sleep(delay_ms / 1_000)
             is_complete = await self._drain(self._edge, timeout_ms)
@@ -389,6 +413,8 @@ class Node:
         )
         metrics.registry.register(EtcdCollector(self._find_etcd_stats))
         metrics.registry.register(PurgeCollector(lambda: self.shared))
+        metrics.registry.register(SiteCollector(edge.read_site_counts))
+        metrics.registry.register(DnsCollector(lambda: self._dns and self._dns.describe()))
         if self.policy is not None:
             metrics.registry.register(PolicyCollector(self.policy.describe))
         if self.https is not None:

@@ -24,7 +24,7 @@ _log = logging.getLogger("neuro.server")
 
 _LIVE_PREFIXES: Final = (
     *("site.", "https.", "origin.", "cache.", "policy.", "edge.trusted_proxies", "log.access"),
-    "admin.purge_from",
+    *("admin.purge_from", "zone."),
 )
 _FIXED_OPTION: Final = "cache.object_bytes_max"  # the slab was opened with it
 
@@ -184,6 +184,7 @@ def _merge(old: Config, new: Config) -> Config:
         edge=edge,
         admin=replace(old.admin, purge_from=new.admin.purge_from),
         https=new.https,
+        zone=new.zone,
         sites=new.sites,
         origin=new.origin,
         cache=cache,

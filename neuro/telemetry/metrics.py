@@ -7,6 +7,7 @@ nothing that a client sends ever becomes one.
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
@@ -21,6 +22,7 @@ from neuro.telemetry.families import counter, gauge, histogram, labelled, power_
 from neuro.telemetry.group_metrics import peer_metrics, store_metrics
 from neuro.telemetry.loop_lag import BUCKETS_S, LoopLag
 from neuro.telemetry.prediction_metrics import pattern_metrics, prediction_metrics
+from neuro.telemetry.site_metrics import OTHER
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -29,6 +31,8 @@ if TYPE_CHECKING:
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _US_PER_S = 1_000_000
+ORIGINS_MAX = 64
+"""The first so many have a label of their own, and 50 lines each; the others are one."""
 
 OUTCOMES = (
     "hit",
@@ -85,7 +89,7 @@ _SLAB_COUNTERS = (
     ("reclaimed_bytes", "cache_reclaimed_bytes", "Memory that the kernel took from the cache"),
 )
 _UPSTREAM_COUNTERS = (
-    ("requests", "origin_requests", "Requests sent to the origin"),
+    ("requests", "origin_requests", "Requests sent to the origin; beyond 64 origins as `(other)`"),
     ("retries", "origin_retries", "Further attempts after a failure"),
     ("retries_refused", "origin_retries_refused", "Further attempts that the budget refused"),
     ("failovers", "origin_failovers", "Requests that came after another origin had failed"),
@@ -347,6 +351,12 @@ def upstream_metrics(origins: Mapping[str, Mapping[str, Any]]) -> Iterator[Metri
     """Families of the pools to the origins; the label is the configured origin."""
     if not origins:
         return
+    if len(origins) > ORIGINS_MAX:
+        rows = list(origins.items())
+        origins = {
+            **dict(rows[:ORIGINS_MAX]),
+            OTHER: _add_origins([s for _, s in rows[ORIGINS_MAX:]]),
+        }
     for key, name, text in _UPSTREAM_COUNTERS:
         yield labelled(name, text, "origin", ((o, stats[key]) for o, stats in origins.items()))
     errors = CounterMetricFamily(
@@ -388,3 +398,16 @@ def upstream_metrics(origins: Mapping[str, Mapping[str, Any]]) -> Iterator[Metri
         durations,
         labels=("origin",),
     )
+
+
+def _add_origins(origins: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """As one, which is up while all are."""
+    sums: dict[str, Any] = {"errors": Counter()}
+    for key, value in origins[0].items():
+        if isinstance(value, int):
+            sums[key] = sum(stats.get(key, 0) for stats in origins)
+        elif isinstance(value, list):
+            sums[key] = list(map(sum, zip(*(stats[key] for stats in origins), strict=True)))
+    for stats in origins:
+        sums["errors"].update(stats["errors"])
+    return sums | {"state": "up" if all(stats["state"] == "up" for stats in origins) else "down"}

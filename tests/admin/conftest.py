@@ -110,6 +110,9 @@ class FakeView:
     def describe_top(self, count: int) -> dict[str, Any]:
         return {"urls": [count]}
 
+    async def describe_numbers(self, span: str, site: str, node: int) -> dict[str, Any]:
+        return {"span": span}
+
     def describe_settings(self) -> dict[str, Any]:
         return {"settings": []}
 

@@ -50,11 +50,12 @@ def running_pebble(
     account_keys: dict[str, str] | None = None,
     host: str = "127.0.0.1",
     target: str = "127.0.0.1",
+    resolver: str = "",
 ) -> Iterator[Pebble]:
     """A server that looks for proofs at these ports; it takes connections when this returns.
 
     With `account_keys`, HMAC keys by their id, it takes accounts that are bound to one of them only.
-    It listens on `host`, and every name leads to `target`.
+    It listens on `host`, and every name leads to `target`, unless there is a `resolver` to ask.
     """
     directory.mkdir(parents=True, exist_ok=True)
     port, management, dns, dns_management = reserve_ports(4)
@@ -75,7 +76,7 @@ def running_pebble(
     names = ["pebble-challtestsrv", "-defaultIPv4", target, "-defaultIPv6", ""]
     names += ["-dns01", f"127.0.0.1:{dns}", "-management", f"127.0.0.1:{dns_management}"]
     names += ["-http01", "", "-https01", "", "-tlsalpn01", ""]
-    server = ["pebble", "-config", str(file), "-dnsserver", f"127.0.0.1:{dns}"]
+    server = ["pebble", "-config", str(file), "-dnsserver", resolver or f"127.0.0.1:{dns}"]
     # No pauses of up to 15 s; some nonces are refused, as by the real one.
     environment = {**os.environ, "PEBBLE_VA_NOSLEEP": "1"}
     log_file = directory / "pebble.log"

@@ -20,6 +20,8 @@ from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
 from neuro.telemetry.prediction_metrics import PolicyCollector
 from neuro.telemetry.reference import render_metrics_reference
+from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
+from neuro.telemetry.site_numbers import SiteCounts
 
 
 def engine_stats(**changes: Any) -> dict[str, Any]:
@@ -195,6 +197,9 @@ def collect_all() -> list[Metric]:
     registry = make_metrics().registry
     registry.register(EtcdCollector(etcd_stats))
     registry.register(CertificateCollector(https_state, GroupFiles))
+    registry.register(SiteCollector(lambda: SiteCounts({"": 0}, {}, bytes(128))))
+    dns = {"is_listening": True, "questions": {"udp": 1}, "nodes": [{"state": "live"}]}
+    registry.register(DnsCollector(lambda: dns))
     registry.register(PurgeCollector(PurgeStats))
     registry.register(PolicyCollector(lambda: Policy(Said(), 0).describe()))
     return list(registry.collect())

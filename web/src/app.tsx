@@ -6,6 +6,7 @@ import { useLive } from "./logic/live.ts";
 import { makeHref, useRoute } from "./logic/route.ts";
 import { useSession } from "./logic/session.ts";
 import { findPages } from "./pages/index.ts";
+import { SiteChoice, keepSite } from "./parts/site_choice.tsx";
 import { ThemeButton } from "./parts/theme.tsx";
 
 export function App() {
@@ -27,19 +28,20 @@ export function App() {
       <a className="skip" href="#main" onClick={focusMain}>To the content</a>
       <header>
         <div className="bar">
-          <a className="name" href={makeHref("overview")}>NeuroCache</a>
+          <a className="name" href={makeHref("")}>NeuroCache</a>
           {status && (
             <span className="muted node">
               node {status.id}
               <span className="wide-only"> · {status.version} · up {age(status.uptime_s)}</span>
             </span>
           )}
+          {(status?.site_count ?? 0) > 1 && <SiteChoice query={query} />}
           <Connection />
           <ThemeButton />
         </div>
         <nav aria-label="Pages">
           {pages.map(({ name, title }) => (
-            <a key={name} href={makeHref(name)} aria-current={name === current.name ? "page" : undefined}>
+            <a key={name} href={makeHref(name, keepSite(query))} aria-current={name === current.name ? "page" : undefined}>
               {title}
             </a>
           ))}
@@ -48,7 +50,7 @@ export function App() {
       <main id="main" tabIndex={-1}>
         {fault && <p className="notice error" role="alert">{fault}</p>}
         {live.event && live.history ? (
-          <current.View live={live.event} history={live.history} query={query} />
+          <current.View key={query.get("site")} live={live.event} history={live.history} query={query} />
         ) : (
           <p className="muted">Asking the node…</p>
         )}

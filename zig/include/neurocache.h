@@ -639,6 +639,17 @@ typedef struct nc_engine_stats {
 
 void nc_engine_read_stats(nc_engine *engine, nc_engine_stats *out);
 
+/* Finished answers of one site. The table of sites says which row is whose; row 0 is of requests without one. */
+typedef struct nc_site_counts {
+    uint64_t requests, body_bytes, hits, lookups;
+    uint64_t status_class[4];         /* [0] 2xx ... [3] 5xx */
+    uint64_t duration_sum_us;
+    uint64_t duration[7];             /* bucket i counts durations below 4^i milliseconds, the last one all others */
+} nc_site_counts;
+
+/* The first rows, each summed over all threads. */
+void nc_engine_read_site_counts(nc_engine *engine, nc_site_counts *out, uint32_t count);
+
 /* The functions above as a table: the one extension that links the archive hands it to the others. */
 typedef struct nc_engine_api {
     nc_status (*create)(nc_slab *, const nc_engine_options *, nc_engine **, int32_t *);
@@ -669,6 +680,7 @@ typedef struct nc_engine_api {
     nc_status (*tunnel)(nc_engine *, nc_request, int32_t, uint32_t, const uint8_t *, uint64_t, uint64_t);
     nc_status (*set_credentials)(nc_engine *, const uint8_t *, uint64_t);
     nc_status (*listen)(nc_engine *, const char *, uint32_t, int32_t *);
+    void (*read_site_counts)(nc_engine *, nc_site_counts *, uint32_t);
 } nc_engine_api;
 
 const nc_engine_api *nc_engine_get_api(void);

@@ -161,6 +161,8 @@ def _describe_parameter(parameter: Parameter) -> dict[str, Any]:
         schema["type"] = "boolean"
     elif isinstance(parameter.default, int):
         schema |= {"type": "integer", "minimum": parameter.minimum, "maximum": parameter.maximum}
+    elif parameter.choices:
+        schema |= {"type": "string", "enum": list(parameter.choices)}
     else:
         schema |= {"type": "string", "maxLength": parameter.maximum}
     return {"name": parameter.name, "in": "query", "description": parameter.text, "schema": schema}

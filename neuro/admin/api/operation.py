@@ -70,6 +70,7 @@ class Parameter:
     minimum: int = 0
     maximum: int = 0
     """Of a number its value, of a text its length."""
+    choices: tuple[str, ...] = ()
 
     def read(self, text: str | None) -> bool | int | str:
         """The value.
@@ -88,7 +89,9 @@ class Parameter:
             if not is_number or not self.minimum <= int(text) <= self.maximum:
                 raise _Unreadable(f"`{self.name}` is {self.minimum} to {self.maximum}")
             return int(text)
-        if len(text) > self.maximum:
+        if self.choices and text not in self.choices:
+            raise _Unreadable(f"`{self.name}` is one of {', '.join(self.choices)}")
+        if not self.choices and len(text) > self.maximum:
             raise _Unreadable(f"`{self.name}` has at most {self.maximum} characters")
         return text
 

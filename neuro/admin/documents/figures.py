@@ -95,6 +95,51 @@ class Top(TypedDict):
     missed: Annotated[list[Missed], "the last misses, the newest first"]
 
 
+class Counted(TypedDict):
+    """Finished answers."""
+
+    requests: int
+    bytes: Annotated[int, "of bodies"]
+    hits: int
+    lookups: Annotated[int, "answers that the cache could have given"]
+    status_2xx: int
+    status_3xx: int
+    status_4xx: int
+    status_5xx: int
+    mean_s: Annotated[float | None, "from the request's head to the last byte"]
+    durations: Annotated[list[int], "answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others"]
+
+
+class CountedSite(Counted):
+    """Those of one site."""
+
+    name: Annotated[str, "empty: of no site in force, or of sites that are too quiet to be kept"]
+    host: Annotated[str, "its first"]
+
+
+class CountedNode(Counted):
+    """Those of one node."""
+
+    node: int
+
+
+class CountedPeriod(Counted):
+    """Those of a minute, an hour, or a day or month of UTC."""
+
+    time: Annotated[int, "its start, in seconds since 1970"]
+
+
+class Numbers(TypedDict):
+    """What the nodes of the group have answered; the others' newest minute is not in it yet."""
+
+    schema_version: int
+    span: str
+    total: Counted
+    sites: Annotated[list[CountedSite], "all of them, the busiest first; of `node` if one is named"]
+    nodes: Annotated[list[CountedNode], "all of them; for `site` if one is named"]
+    points: Annotated[list[CountedPeriod], "the oldest first; the last one is running"]
+
+
 class Setting(TypedDict):
     """A value in force."""
 

@@ -139,6 +139,27 @@ class RevisionRun(TypedDict):
     behind: Annotated[str | None, "why it cannot run the one in force"]
 
 
+class ZoneNode(TypedDict):
+    """A node as the zone has it."""
+
+    node: int
+    name: str
+    addresses: list[str]
+    region: str | None
+    is_server: Annotated[bool, "it is named as a name server of the zone"]
+    state: Annotated[str, "`live`; `silent`: no lease; `unready`; `unreached` by its neighbours"]
+
+
+class Dns(TypedDict):
+    """The zone, and this node's name server."""
+
+    zone: str
+    is_listening: bool
+    fault: str | None
+    nodes: list[ZoneNode]
+    questions: Annotated[dict[str, int], "by `udp`, by `tcp`, and `limited`"]
+
+
 class Status(TypedDict):
     """A node, now. New members may come at any time; `schema_version` changes when one goes."""
 
@@ -152,6 +173,8 @@ class Status(TypedDict):
     failures: NotRequired[Failures | None]
     edge: Edge
     https: NotRequired[Https | None]
+    dns: NotRequired[Annotated[Dns | None, "null without a zone"]]
+    site_count: NotRequired[int]
     certificates: Annotated[list[CertificateFile], "of the group"]
     admin: Admin
     cache: Cache

@@ -94,6 +94,7 @@ _DENIAL: Final = (
     Rule("unknown-host", "docs/decisions/0010", "no site has this host"),
     Rule("loop", "RFC 8586 section 2", "the request has passed this node before"),
     Rule("object-api", "docs/decisions/0021", "the object API below /cache/"),
+    Rule("readiness", "docs/guides/dns.md", "a health check asks whether the node is ready"),
     Rule("acme-challenge", "RFC 8555 section 8.3", "an authority looks whether a name is ours"),
     Rule("purge", "docs/decisions/0059", "a request with the method PURGE"),
     Rule("refused", "RFC 9112", "the request is malformed, too large or too slow"),

@@ -217,6 +217,7 @@ def run_promote(options: argparse.Namespace) -> int:
 
 def run_replace(options: argparse.Namespace) -> int:
     """`members replace`."""
+    inviting.tell_of_glue(options, options.old)
     if options.node is None:
         return inviting.run_invite(options, replaces=options.old)
     if options.raft_address is None:

@@ -32,7 +32,7 @@ _LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104
 
 
 def find_node(options: argparse.Namespace, *, asks_members: bool) -> None:
-    """Fills in `admin`, or `endpoints` and `tls_files`.
+    """Fills in `admin`, or `endpoints`, `tls_files` and `own_admin`, the port of a file's node.
 
     Raises:
         SystemExit: a file that was named is of no use, or certificates are incomplete.
@@ -43,6 +43,7 @@ def find_node(options: argparse.Namespace, *, asks_members: bool) -> None:
         own = _reach(values.get("cluster.client_bind", DEFAULT_ENDPOINT))
         options.endpoints = options.endpoints or [own]
         options.tls_files = _find_tls_files(options, values)
+        options.own_admin = _reach(values["admin.bind"]) if values else None
     else:
         options.admin = options.admin or _reach(values.get("admin.bind", DEFAULT_ADMIN))
 

@@ -5,13 +5,16 @@ Owns their words. The secret is drawn here and goes to standard output alone: no
 
 from __future__ import annotations
 
+import json
 import sys
 import time
 from typing import TYPE_CHECKING
 
 from neuro.cli import exit_codes
+from neuro.cli.admin_client import fetch
 from neuro.cli.ctl.words import duration_ms, open_link
 from neuro.cli.rows import print_one
+from neuro.errors import AdminError
 from neuro.units import parse_address
 
 if TYPE_CHECKING:
@@ -74,6 +77,25 @@ def run_invite(options: argparse.Namespace, replaces: int = 0) -> int:
     )
     print(f"neurocache join {token.to_text()}")
     return exit_codes.OK
+
+
+def tell_of_glue(options: argparse.Namespace, leaving: int) -> None:
+    """What the parent zone must not say any more, if the node of this machine has a zone."""
+    if options.own_admin is None:
+        return
+    try:
+        _, body = fetch(options.own_admin, "/api/v1/status", timeout_ms=options.timeout)
+        nodes = json.loads(body)["dns"]["nodes"]
+    except (AdminError, ValueError, KeyError, TypeError):
+        return
+    for node in nodes:
+        if node["node"] == leaving and node["is_server"]:
+            print(
+                f"at the parent zone, remove the name server {node['name']} before its address "
+                f"{', '.join(node['addresses'])} is given back: whoever gets it could answer for "
+                "the zone. `neurocache doctor` says what to add",
+                file=sys.stderr,
+            )
 
 
 def run_uninvite(options: argparse.Namespace) -> int:

@@ -2,7 +2,7 @@
 
 Owns the figures of a window and the screen. It watches the access log as `ctl log` does: it costs
 the node what one follower costs, and a hit nothing. Every count is bounded: heavy hitters by
-Space-Saving, durations by a reservoir.
+Space-Saving, durations by a reservoir. With `--all` it prints what the whole group has counted.
 """
 
 from __future__ import annotations
@@ -12,13 +12,16 @@ import random
 import shutil
 import time
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import urlencode
 
 from neuro.cli import exit_codes
-from neuro.cli.ctl.asking import add_looking_options
+from neuro.cli.ctl.asking import add_looking_options, look_at_node
 from neuro.cli.ctl.log import add_filter_options, monotonic_deadline_s, read_lines
 from neuro.cli.ctl.words import duration_ms, whole_number
-from neuro.cli.rows import escape
+from neuro.cli.rows import escape, print_rows
+from neuro.cli.words import refuse_words
 from neuro.telemetry.ranking import HeavyHitters
+from neuro.units import format_size_rounded
 
 if TYPE_CHECKING:
     import argparse
@@ -113,11 +116,19 @@ def add_verbs(verbs: Verbs) -> None:
         metavar="N",
         help="rows of a list (default: what fits the terminal, else 10)",
     )
+    verb.add_argument("--all", action="store_true", help="instead: sums of all sites and nodes")
+    spans = ("hour", "day", "month", "year")
+    verb.add_argument("--span", choices=spans, help="with `--all`: of the last; default: hour")
+    verb.add_argument("--site", default="", help="with `--all`: the nodes' sums for this site")
     add_looking_options(verb)
 
 
 def run_top(options: argparse.Namespace) -> int:
     """Shows one window after another."""
+    if options.all:
+        return _run_all(options)
+    if options.span or options.site:
+        refuse_words("`--span` and `--site` are of sums", "neurocache ctl top --all --span day")
     while True:
         started_s, window = time.monotonic(), Window()
         for line in read_lines(options, deadline_s=monotonic_deadline_s(options.interval)):
@@ -136,6 +147,35 @@ def run_top(options: argparse.Namespace) -> int:
             print("\n".join(line[:width] for line in show(document)), flush=True)
         if options.once:
             return exit_codes.OK
+
+
+def _run_all(options: argparse.Namespace) -> int:
+    if options.host or options.status or options.word or options.path:
+        refuse_words("sums are kept by site alone", "neurocache ctl top --all --site NAME")
+    query = urlencode({"span": options.span or "hour", "site": options.site})
+    found = look_at_node(options, f"/api/v1/numbers?{query}")
+    if options.output in ("json", "jsonl"):
+        print(json.dumps(found, indent=2 if options.output == "json" else None))
+        return exit_codes.OK
+    sites = [] if options.site else found["sites"][: options.count]
+    named = [(options.site or "all", found["total"])]
+    named += [(f"site {site['name'] or '(other)'}", site) for site in sites]
+    named += [(f"node {node['node']}", node) for node in found["nodes"]]
+    rows = [
+        {
+            "of": name,
+            "requests": row["requests"],
+            "hit%": f"{100 * row['hits'] / row['lookups']:.1f}" if row["lookups"] else "-",
+            "sent": format_size_rounded(row["bytes"])
+            if options.output == "table"
+            else row["bytes"],
+            **{kind: row[f"status_{kind}"] for kind in ("2xx", "3xx", "4xx", "5xx")},
+            "mean_ms": "-" if row["mean_s"] is None else f"{row['mean_s'] * _MS_PER_S:.1f}",
+        }
+        for name, row in named
+    ]
+    print_rows(options.output, tuple(rows[0]), rows)
+    return exit_codes.OK
 
 
 def show(document: dict[str, Any]) -> Iterator[str]:

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from urllib.parse import urlsplit
 
 from neuro.cli.admin_client import fetch
+from neuro.cli.local.delegation import find_changes
 from neuro.cli.local.words import ANSWER_MS
 from neuro.config import sizes
 from neuro.errors import AdminError, ConfigError, StartError
@@ -70,7 +71,7 @@ def examine(config: Config) -> Iterator[Finding]:
     yield state
     looks: list[Callable[[Config], Iterator[Finding]]] = [
         *(look_at_data, look_at_cache, look_at_files, look_at_disk, look_at_origins),
-        *(look_at_certificates, look_at_https, look_at_members),
+        *(look_at_certificates, look_at_https, look_at_members, look_at_zone),
     ]
     if state.text.startswith("none"):
         looks.insert(0, look_at_ports)
@@ -281,6 +282,33 @@ def look_at_members(config: Config) -> Iterator[Finding]:
         yield Finding("warn", "builds", text, "install there what the other nodes have")
     elif len(versions) > 1:
         yield Finding("ok", "builds", "all members can use the same")
+
+
+def look_at_zone(config: Config) -> Iterator[Finding]:
+    """Whether the node answers for the zone, and the parent zone leads to the group alone."""
+    try:
+        dns = json.loads(fetch(config.admin.bind, "/api/v1/status", timeout_ms=ANSWER_MS)[1])["dns"]
+        zone, nodes = dns["zone"], dns["nodes"]
+    except (AdminError, ValueError, KeyError, TypeError):
+        return
+    if dns["fault"]:
+        yield Finding("fail", "zone", dns["fault"])
+    for node in nodes:
+        if node["state"] == "unreached":
+            text = f"other nodes cannot connect to node {node['node']} at {node['addresses'][0]}"
+            fix = "open its port for clients, or give it the right address in `dns.addresses`"
+            yield Finding("fail", "zone", text, fix)
+    try:
+        changes = find_changes(dns) if nodes else None
+    except OSError as error:
+        yield Finding(
+            "warn", "zone", f"the parent of {zone} is not reached: {error}", f"dig +trace NS {zone}"
+        )
+        return
+    for is_danger, text, fix in changes or ():
+        yield Finding("fail" if is_danger else "warn", "zone", text, f"at the parent zone, {fix}")
+    if changes == []:
+        yield Finding("ok", "zone", f"{zone} is delegated to the nodes of the group")
 
 
 def look_at_https(config: Config) -> Iterator[Finding]:

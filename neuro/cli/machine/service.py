@@ -16,9 +16,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cli.admin_client import fetch
+from neuro.cli.local.delegation import list_records
 from neuro.cli.machine.home import SYSTEM_FILE, write_file
 from neuro.cli.messages import print_warnings
 from neuro.config.load import load_values
+from neuro.config.sections.dns import is_in_zone
 from neuro.errors import AdminError, StartError
 from neuro.testbed.process import ProcessId, program_environment, program_words, spawn
 
@@ -116,6 +118,21 @@ class Service:
             time.sleep(POLL_S)
         return None
 
+    def tell_of_zone(self) -> None:
+        """What the parent zone has to say from now on, where the nodes answer for one."""
+
+        def is_settled(status: Status) -> bool:
+            return not status["dns"] or status["dns"]["is_listening"] or status["dns"]["fault"]
+
+        status = self.wait_for(is_settled, HTTPS_S)
+        if status is None or not (dns := status["dns"]):
+            return
+        print(
+            f"open port 53, UDP and TCP; the zone above {dns['zone']} needs these, and no others:"
+        )
+        print("".join(f"  {line}\n" for line in list_records(dns)), end="")
+        print_warnings([dns["fault"]] if dns["fault"] else [])
+
     def tell_of_https(self, host: str) -> None:
         """For each name of an ACME server's: that it has a certificate, or why not."""
 
@@ -125,9 +142,13 @@ class Service:
         def is_settled(status: Status) -> bool:
             return all(each["has_certificate"] or each["reason"] for each in list_names(status))
 
-        for each in list_names(self.wait_for(is_settled, HTTPS_S) or self.ask()):
+        status = self.wait_for(is_settled, HTTPS_S) or self.ask()
+        zone = status["dns"]["zone"] if status and status["dns"] else None
+        for each in list_names(status):
+            record = f"be a CNAME to {zone}" if zone else f"name {host}"
+            note = "" if is_in_zone(each["name"], zone) else f"; its DNS record may {record}"
             if each["has_certificate"]:
-                print(f"https://{each['name']} is served here; its DNS record may name {host}")
+                print(f"https://{each['name']} is served here{note}")
             else:
                 reason = each["reason"] or "it is ordered"
                 print(f"https://{each['name']} has no certificate yet: {reason}\n{_NEEDED}")

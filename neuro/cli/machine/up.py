@@ -40,6 +40,7 @@ USAGE: Final = Usage(
     ),
     (
         "neurocache up --region eu --site www.example.org=https://origin.example.org",
+        "neurocache up --zone cdn.example.org --site www.example.org=https://origin.example.org",
         "neurocache up --site example.org,www.example.org=http://10.0.0.9 --cache-size 50GiB",
     ),
 )
@@ -81,6 +82,7 @@ def _bring_up(home: Home, host: str, sites: str) -> int:
     status = service.wait_for(lambda status: status["ready"], START_S)
     if status is None:
         raise StartError("the node does not get ready", hint=service.log_hint)
+    service.tell_of_zone()
     service.tell_of_https(homes.find_own_address(service.values).host)
     _print_lines(service, _MEMBERS_WANTED - len(status["store"]["members"]))
     return exit_codes.OK

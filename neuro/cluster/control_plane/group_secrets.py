@@ -45,6 +45,10 @@ class GroupSecrets:
         """The revision of a name and its value; 0 and nothing where there is none."""
         return self._log.machine.secrets.items(name).get(name, (0, b""))
 
+    def find_all(self, prefix: str) -> dict[str, tuple[int, bytes]]:
+        """As `items`, each behind its revision."""
+        return self._log.machine.secrets.items(prefix)
+
     async def swap(self, name: str, value: bytes, revision: int) -> bool:
         """Keeps a value unless somebody has changed it since that revision; whether it is kept."""
         try:

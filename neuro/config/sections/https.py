@@ -211,10 +211,10 @@ def find_https_conflicts(values: Values, sites: Sequence[SiteConfig]) -> Iterato
         _LETS_ENCRYPT_HOSTS
     )
     for name in names:
-        if name.startswith("*."):
+        if name.startswith("*.") and values["zone.name"] is None:
             yield (
-                f"`acme` cannot prove that `{name}` is yours: name the hosts one by one with "
-                "`--tls-names`, or get the certificate with another program and name its files"
+                f"`acme` cannot prove that `{name}` is yours without `--zone`: name the hosts one "
+                "by one with `--tls-names`, or get the certificate with another program"
             )
         elif is_public and ("." not in name or name.endswith(_PRIVATE_ENDS)):
             yield (

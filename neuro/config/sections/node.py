@@ -49,7 +49,7 @@ class NodeConfig:
     )
     region: str | None = option(
         NAME,
-        "Where this machine stands, in a word of your choice; its log names it at the start",
+        "Where this machine stands, in a word of your choice; the zone sends it those who are near",
         flag="--region",
     )
     data_dir: Path = option(

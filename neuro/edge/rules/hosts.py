@@ -19,6 +19,7 @@ T = TypeVar("T")
 
 _FORMAT_VERSION: Final = 4
 ENGINE_SITES_MAX: Final = 4_096  # site_count_max in zig/src/bridge/sites.zig
+ENGINE_ROWS_MAX: Final = 16_384  # row_count in zig/src/bridge/site_counts.zig
 # The bits of Flag in zig/src/bridge/sites.zig.
 ALWAYS_PYTHON: Final = 1
 PYTHON_WITH_COOKIE: Final = 2
@@ -114,6 +115,11 @@ def encode_sites(
     networks = [bytes((item.prefixlen,)) + item.network_address.packed for item in trusted]
     head = struct.pack("<II", _FORMAT_VERSION, text_every) + _encode_list(networks)
     return head + struct.pack("<I", len(blocks)) + b"".join(blocks)
+
+
+def encode_rows(rows: Iterable[tuple[str, int]]) -> bytes:
+    """What may follow the sites in the engine's table: the row in which each host counts."""
+    return _encode_list(struct.pack("<H", row) + host.encode("ascii") for host, row in rows)
 
 
 def _encode_list(texts: Iterable[bytes]) -> bytes:

@@ -35,7 +35,7 @@ from neuro.http.proxying.proxy_status import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from neuro.clock import Clock
     from neuro.edge.engine.exchange import ClientExchange
@@ -49,6 +49,8 @@ _log = logging.getLogger("neuro.edge")
 
 ACME_PATH: Final = b"/.well-known/acme-challenge/"
 """Where an authority looks whether a name is ours (RFC 8555 section 8.3)."""
+READY_PATH: Final = b"/.well-known/neurocache-ready"
+"""`/readyz` for who cannot reach the admin port: the health check of a DNS provider."""
 _ASCII: Final = bytes(range(0x21, 0x7F))
 _METHODS: Final = (b"Allow", b"GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
 
@@ -74,6 +76,7 @@ class EdgeHandler:
         self.objects_https = NO_HTTPS_RULES
         """For who reads objects; who writes them has a token, or is on this machine."""
         self.find_proof: Callable[[bytes], bytes | None] = lambda _token: None
+        self.find_unready_reasons: Callable[[], Sequence[str]] | None = None
         self.note_answered: Callable[[ClientExchange], None] | None = None
 
     async def __call__(self, exchange: ClientExchange) -> None:
@@ -88,6 +91,11 @@ class EdgeHandler:
             await self._handle_object(exchange)
             return
         if request.target.startswith(ACME_PATH) and self._answer_authority(exchange):
+            return
+        if request.target == READY_PATH and self.find_unready_reasons is not None:
+            status, text = (503, "not ready") if self.find_unready_reasons() else (200, "ready")
+            exchange.reason = "readiness"
+            answer_text(exchange, status, text, now_s=self._clock.wall_s(), outcome=Outcome.BYPASS)
             return
         if request.method == PURGE and self._purge_method is not None:
             await self._purge_method.handle(exchange)

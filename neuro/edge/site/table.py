@@ -12,7 +12,13 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from neuro.config.sites.schema import SiteConfig
-from neuro.edge.rules.hosts import ENGINE_SITES_MAX, HostTable, encode_sites
+from neuro.edge.rules.hosts import (
+    ENGINE_ROWS_MAX,
+    ENGINE_SITES_MAX,
+    HostTable,
+    encode_rows,
+    encode_sites,
+)
 from neuro.edge.settings import EdgeSettings
 from neuro.edge.site.profiles import make_rules
 from neuro.errors import ConfigError
@@ -48,6 +54,11 @@ class _Site:
     likeness: _Likeness
     handler: SiteHandler | None = None
 
+    @property
+    def title(self) -> str:
+        config = self.settings.rules
+        return config.title if config else "default" if self.hosts[0] == "*" else self.hosts[0]
+
 
 class SiteTable:
     """Made in any thread; everything else belongs to the event loop."""
@@ -80,6 +91,13 @@ class SiteTable:
                 site = self._make(wanted, is_early=index < OPEN_AT_ONCE)
             self._sites.append(site)
         self._hosts = HostTable((host, site) for site in self._sites for host in site.hosts)
+        self.titles = {site.title: site.hosts[0] for site in self._sites}
+        """The first host of each."""
+        self.rows: dict[str, int] = dict(in_force.rows) if in_force else {"": 0}
+        """Where the engine counts each. No row is given twice: answers outlive their tables."""
+        for title in self.titles:
+            if len(self.rows) < ENGINE_ROWS_MAX:
+                self.rows.setdefault(title, len(self.rows))
         self._own, self._alike = _group(self._sites)
         if (count := len(self._own) + len(self._alike)) > ENGINE_SITES_MAX:
             text = (
@@ -100,7 +118,9 @@ class SiteTable:
 
     def encode(self, text_every: int, trusted: Iterable[Network]) -> bytes:
         """The table for the engine."""
-        return encode_sites(self._own, text_every=text_every, trusted=trusted, alike=self._alike)
+        table = encode_sites(self._own, text_every=text_every, trusted=trusted, alike=self._alike)
+        rows = ((host, self.rows.get(s.title, 0)) for s in self._sites for host in s.hosts)
+        return table + encode_rows(rows)
 
     def _open(self, site: _Site) -> SiteHandler:
         site.handler = self._open_site(site.settings, site.rules or make_rules(site.settings))

@@ -196,6 +196,10 @@ class ControlPlane:
         """Why this node may not know what its group decides; stable words."""
         return [] if self.status is None else self.status.find_faults()
 
+    def list_members(self) -> Sequence[int]:
+        """The nodes of the group, also those that are down."""
+        return () if self._driver is None else self._driver.node.configuration.members()
+
     def describe_door(self) -> str | None:
         """Where other members are heard; None while there are none."""
         return str(self.raft_address) if self.company.is_set() else None
@@ -203,10 +207,8 @@ class ControlPlane:
     @property
     def has_peers(self) -> bool:
         """Whether other nodes may have purged while this one was down."""
-        driver = self._driver
-        members = driver.node.configuration.members() if driver is not None else ()
         config = self._config.cluster
-        return len(members) > 1 or config.join or len(config.peers or ()) > 1
+        return len(self.list_members()) > 1 or config.join or len(config.peers or ()) > 1
 
     async def _start_driver(self, disk: Disk, transport: MemberTransport) -> Driver[Outcome]:
         config = self._config

@@ -152,6 +152,10 @@ class EtcdControl:
         """Those that nodes show each other and etcd, and how long they last."""
         return [row for watch in self._certificates for row in watch.describe()]
 
+    def list_members(self) -> Sequence[int]:
+        """The nodes of the group: nobody is ever removed from it, so those that live."""
+        return [] if self.plane is None else [node.id for node in self.plane.nodes()]
+
     def find_faults(self) -> Sequence[str]:
         """Why this node may not know what its group decides; `describe` has the words for it."""
         return ["etcd_unreachable"] if self._log is None or self._log.fault else []

@@ -25,8 +25,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from neuro.config.sections.dns import is_in_zone
 from neuro.errors import NeuroCacheError
-from neuro.server.https.acme_server import METHODS, AcmeFailed, AcmeServer
+from neuro.server.https.acme_server import DNS_01, METHODS, AcmeFailed, AcmeServer
 from neuro.server.https.pem import make_served
 from neuro.tasks import keep_running
 
@@ -87,9 +88,11 @@ class AcmeKeeper:
         proofs: Proofs,
         deliver: Callable[[Sequence[ServerCertificate]], None],
         former: asyncio.Task[None] | None = None,
+        zone: str | None = None,
     ) -> None:
         """`deliver` is given all certificates whenever one of them is another; `former` is the
-        order that the keeper before this one left under way."""
+        order that the keeper before this one left under way; the nodes answer for `zone`."""
+        self._zone = zone
         self._config = config
         self._vault = vault
         self._proofs = proofs
@@ -111,7 +114,7 @@ class AcmeKeeper:
         for whoever starts a node anew has changed something."""
         failures = self._find_failures()
         for name, state in self._names.items():
-            state.told = failures.get(name, b"")
+            state.told = failures.get(_name_file(name), b"")
         self._leave = self._vault.watch(self._note)
         self._note()
         self._task = keep_running(self._run, "ask for certificates")
@@ -154,8 +157,8 @@ class AcmeKeeper:
         found, failures = self._vault.items(prefix), self._find_failures()
         is_new = False
         for name, state in self._names.items():
-            self._take_failure(failures.get(name, b""), state)
-            pem = found.get(prefix + name)
+            self._take_failure(failures.get(_name_file(name), b""), state)
+            pem = found.get(prefix + _name_file(name))
             if pem is None or pem == state.pem:
                 continue
             try:
@@ -194,7 +197,7 @@ class AcmeKeeper:
         reason = state.reason[:_REASON_LENGTH_MAX]
         state.told = f"{state.failure_count} {until_s} {reason}".encode()
         with contextlib.suppress(OSError, NeuroCacheError):  # then each finds out by itself
-            await self._vault.put(f"failure/{self._place}/{name}", state.told)
+            await self._vault.put(f"failure/{self._place}/{_name_file(name)}", state.told)
 
     def _due_at(self, state: _Name) -> datetime:
         due = datetime.min.replace(tzinfo=UTC) if state.renew_at is None else state.renew_at
@@ -253,7 +256,8 @@ class AcmeKeeper:
             pass
 
     async def _ask(self, name: str, state: _Name) -> None:
-        method = METHODS[state.failure_count % len(METHODS)]
+        methods = (DNS_01, *METHODS) if is_in_zone(name, self._zone) else METHODS
+        method = DNS_01 if name.startswith("*.") else methods[state.failure_count % len(methods)]
         _log.info("a certificate is asked for", extra={"host": name, "method": method})
         try:
             server = await self._find_server()
@@ -264,7 +268,7 @@ class AcmeKeeper:
                 shown.result(_SHOW_S)
 
             chain, key = await _run_aside(partial(server.obtain, name, method, show))
-            await self._keep(f"certificate/{self._place}/{name}", key + chain)
+            await self._keep(f"certificate/{self._place}/{_name_file(name)}", key + chain)
         except Exception as error:  # noqa: BLE001  (whatever it was, the server is left alone then)
             self._note_failure(name, state, error)
             if isinstance(error, AcmeFailed) and error.is_counted:
@@ -350,6 +354,11 @@ class AcmeKeeper:
                 state.renew_at = choose_renewal(
                     served.not_before, served.not_after, wish, self._random
                 )
+
+
+def _name_file(name: str) -> str:
+    """In the vault; no authority signs a name with `_`."""
+    return name.replace("*", "_")
 
 
 def _load(pem: bytes, name: str, directory: str) -> ServerCertificate:

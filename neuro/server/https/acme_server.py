@@ -35,7 +35,9 @@ if TYPE_CHECKING:
 
 HTTP_01: Final = "http-01"
 TLS_ALPN_01: Final = "tls-alpn-01"
+DNS_01: Final = "dns-01"
 METHODS: Final = (HTTP_01, TLS_ALPN_01)
+"""Of a web server."""
 TIMEOUT_S: Final = 30
 """For one request to the server."""
 ORDER_S: Final = 120
@@ -56,12 +58,14 @@ class AcmeFailed(NeuroCacheError):
 
 @dataclass(frozen=True, slots=True)
 class Proof:
-    """What the server looks for at a name: a text at a path, or a certificate in a handshake."""
+    """What the server looks for at a name: a text at a path or in the DNS, or a certificate in a
+    handshake."""
 
     name: str
     token: str
     text: bytes = b""
     certificate: Certificate | None = None
+    is_in_dns: bool = False
 
 
 @challenges.ChallengeResponse.register
@@ -150,7 +154,7 @@ class AcmeServer:
         """A new certificate with its chain, and its key, both in PEM.
 
         Args:
-            method: one of `METHODS`; the other one where the server does not offer it.
+            method: `DNS_01` or one of `METHODS`; one of these where the server does not offer it.
             show: called with what the server will look for; returns when it can be seen.
         """
         key = ec.generate_private_key(ec.SECP256R1())
@@ -186,8 +190,8 @@ class AcmeServer:
             raise AcmeFailed(f"the server takes no proof for `{name}` that a web server can give")
         response, validation = chosen.chall.response_and_validation(self._key)
         token = chosen.chall.encode("token")
-        if chosen.chall.typ == HTTP_01:
-            show(Proof(name, token, validation.encode()))
+        if chosen.chall.typ != TLS_ALPN_01:
+            show(Proof(name, token, validation.encode(), is_in_dns=chosen.chall.typ == DNS_01))
         else:
             show(Proof(name, token, certificate=make_proof_certificate(name, validation)))
         self._client.answer_challenge(chosen, response)
@@ -289,6 +293,12 @@ def _explain_validation(error: errors.ValidationError) -> str:
         for challenge in authorization.body.challenges
         if challenge.error is not None
     ]
+    if any(reason.startswith(DNS_01) for reason in reasons):
+        return (
+            f"the server did not find the proof in the DNS ({'; '.join(reasons)}); the zone must "
+            "be delegated to the nodes (`neurocache doctor`), and `_acme-challenge` of a name "
+            "outside it be a CNAME to `_acme-challenge` of the zone"
+        )
     return (
         f"the server could not reach this node by that name ({'; '.join(reasons)}); it must find "
         "it in the DNS, on port 80 by http or on port 443 by https"

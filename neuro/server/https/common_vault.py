@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
 KEPT: Final = ("account/", "certificate/", "failure/", "tickets")
 """What stays in files; nobody ever forgets any of it. Proofs are good for a minute."""
-_OF_CONFIG: Final = "config/"
-"""Changes every second while a revision is tasted, and is none of our business."""
+_OF_OTHERS: Final = ("config/", "count/", "dns/")
+"""Changes all the time, and is none of our business."""
 _WAIT_S: Final = 5.0
 """For a group to be there, before whoever writes is told that it is not."""
 _CARRY_S: Final = 60
@@ -135,12 +135,15 @@ class CommonVault:
 
     def _note_group(self) -> None:
         """Before this node has joined, its replica still goes through what has long changed."""
-        known = self._group.items("")
-        known = {name: value for name, value in known.items() if not name.startswith(_OF_CONFIG)}
+        known = self._read_ours()
         is_new, self._known = known != self._known, known
         if is_new and self._is_joined.is_set():
             self._has_changed.set()
             self._on_change()
+
+    def _read_ours(self) -> dict[str, bytes]:
+        found = self._group.items("")
+        return {name: value for name, value in found.items() if not name.startswith(_OF_OTHERS)}
 
     async def _run(self) -> None:
         await self._group.wait_current()
@@ -152,7 +155,7 @@ class CommonVault:
             self._has_changed.clear()
             await _insist(self._carry_up)
             if not self._is_joined.is_set():
-                if not self._group.items(""):
+                if not self._read_ours():
                     await asyncio.sleep(_FOUNDING_S)
                 self._is_joined.set()
                 self._on_change()

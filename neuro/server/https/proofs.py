@@ -1,7 +1,8 @@
 """Proofs that a name is ours, while an ACME server looks for them.
 
-Owns their places in the vault, whence every node of a group can give them, and the answer to both
-ways of asking: a path by http, a handshake by https. Never talks to the server.
+Owns their places in the vault, whence every node of a group can give them, and the answer to two
+ways of asking: a path by http, a handshake by https. The third is the zone's. Never talks to the
+server.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from neuro.edge.settings import Certificate
 
 if TYPE_CHECKING:
     from neuro.edge.settings import TlsEngine
+    from neuro.server.dns.service import DnsService
     from neuro.server.https.acme_server import Proof
     from neuro.server.https.vault import Vault
 
@@ -26,7 +28,8 @@ _KEY_MARK: Final = b"-----BEGIN PRIVATE KEY-----"
 class Proofs:
     """What is looked for now; belongs to the event loop."""
 
-    def __init__(self, vault: Vault, engine: TlsEngine) -> None:
+    def __init__(self, vault: Vault, engine: TlsEngine, dns: DnsService | None = None) -> None:
+        self._dns = dns
         self._vault = vault
         self._engine = engine
         self._shown: dict[str, bytes] = {}
@@ -39,6 +42,9 @@ class Proofs:
         Raises:
             OSError: it cannot be kept.
         """
+        if proof.is_in_dns and self._dns is not None:
+            await self._dns.show(proof.text)
+            return
         if proof.certificate is None:
             name, value = _HTTP + proof.token, proof.text
         else:
@@ -51,6 +57,8 @@ class Proofs:
 
     async def clear(self) -> None:
         """Nobody looks any more."""
+        if self._dns is not None:
+            await self._dns.clear()
         for name in self._vault.items(PREFIX):
             await self._vault.put(name, None)
 

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from neuro.cluster.control_plane.group_plane import GroupPlane
     from neuro.config import Config
     from neuro.edge.service import EdgeService
+    from neuro.server.dns.service import DnsService
     from neuro.server.https.acme import AcmeKeeper
     from neuro.server.https.vault import Vault
 
@@ -73,14 +74,16 @@ class HttpsService:
         """
         self._keeper.install(prepared)
         before, self._config = self._config, config
-        if before.https != config.https or _names_of(before) != prepared.names:
+        is_same = (before.https, before.zone.name) == (config.https, config.zone.name)
+        if not is_same or _names_of(before) != prepared.names:
             await self._run_acme()
 
-    async def start(self, control: Control | None) -> None:
+    async def start(self, control: Control | None, dns: DnsService | None = None) -> None:
         """Looks after certificates from now on.
 
         Args:
             control: the node's way to its group, if there is any.
+            dns: shows proofs in the zone.
 
         Raises:
             StartError: the secrets of a node alone cannot be read.
@@ -92,7 +95,7 @@ class HttpsService:
                 f"the secrets of https in `{error.filename}` cannot be read: {error.strerror}",
                 hint="let the node's user read them, or move them away to have new ones made",
             ) from error
-        self._proofs = Proofs(self._vault, self._edge.tls)
+        self._proofs = Proofs(self._vault, self._edge.tls, dns)
         self._edge.answer_authorities(self._proofs.find)
         self._tickets = TicketKeys(self._vault, self._edge.tls)
         self._tickets.start()
@@ -150,7 +153,8 @@ class HttpsService:
         from neuro.server.https.acme import AcmeKeeper  # noqa: PLC0415
 
         names, deliver = _names_of(self._config), self._keeper.take_acme
-        self._acme = AcmeKeeper(https, names, vault, proofs, deliver, self._order)
+        zone = self._config.zone.name
+        self._acme = AcmeKeeper(https, names, vault, proofs, deliver, self._order, zone)
         self._order = None
         self._acme.start()
 

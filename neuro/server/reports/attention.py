@@ -70,6 +70,8 @@ def find_attention(
     if behind := (status.get("revision") or {}).get("behind"):
         text = f"the group's configuration is not in force here: {behind}"
         rows.append(("error", text, "neurocache ctl config history"))
+    if (dns := status.get("dns")) is not None:
+        rows += _judge_dns(dns)
     if status.get("https") is not None:
         rows += _judge_https(status["https"])
     rows += [
@@ -99,6 +101,15 @@ def _judge_https(https: Mapping[str, Any]) -> Iterator[Row]:
         if certificate["ends_soon"]:
             whose = f"the certificate of {', '.join(certificate['names'])}"
             yield _judge_end(whose, certificate["days_left"], "neurocache ctl status -o json")
+
+
+def _judge_dns(dns: Mapping[str, Any]) -> Iterator[Row]:
+    if dns["fault"]:
+        yield "error", f"the name server: {dns['fault']}", "neurocache doctor"
+    for node in dns["nodes"]:
+        if node["state"] == "unreached":
+            text = f"node {node['node']} runs, but others cannot connect where its clients do"
+            yield "error", text, "neurocache doctor"
 
 
 def _judge_end(whose: str, days_left: float, command: str) -> Row:

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from neuro.server.models.keeper import ModelKeeper
     from neuro.server.policy import NodePolicy
     from neuro.server.reload import Reloader
+    from neuro.server.reports.numbers import SiteNumbers
     from neuro.server.reports.room import RoomWatch
     from neuro.server.reports.store_status import StoreStatus
     from neuro.server.reports.watch import NodeWatch
@@ -116,6 +117,8 @@ class NodeStatus:
         self.models: ModelKeeper | None = None
         self.revisions: Orders | None = None
         self.describe_https: Callable[[], Mapping[str, Any] | None] = lambda: None
+        self.numbers: SiteNumbers | None = None
+        self.describe_dns: Callable[[], Mapping[str, Any] | None] = lambda: None
         self.describe_failures: Callable[[], Mapping[str, Any] | None] = lambda: None
         self._started_wall_ms = clock.wall_ms()
         self._started_ms = clock.monotonic_ms()
@@ -319,6 +322,11 @@ class NodeStatus:
         missed = [] if self._costs is None else self._costs.describe_misses(count)
         return {"schema_version": SCHEMA_VERSION, **found, "costly": costly, "missed": missed}
 
+    async def describe_numbers(self, span: str, site: str, node: int) -> dict[str, Any]:
+        """What all nodes have answered, or one, for all sites or one."""
+        assert self.numbers is not None
+        return {"schema_version": SCHEMA_VERSION, **await self.numbers.describe(span, site, node)}
+
     def describe_settings(self) -> dict[str, Any]:
         """What is in force, and where each value comes from."""
         return {"schema_version": SCHEMA_VERSION, "settings": self._reloader.describe_settings()}
@@ -349,6 +357,8 @@ class NodeStatus:
                 **{key: engine[key] for key in _EDGE_KEYS},
             },
             "https": self.describe_https(),
+            "dns": self.describe_dns(),
+            "site_count": len(self._reloader.loaded.config.sites),
             "certificates": [] if control is None else control.describe_certificates(),
             "admin": {"address": self.admin_address},
             "cache": describe_cache(engine, slab),

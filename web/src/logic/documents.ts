@@ -167,6 +167,85 @@ export interface Costly {
   kept: number;
 }
 
+/** Finished answers. */
+export interface Counted {
+  requests: number;
+  /** of bodies */
+  bytes: number;
+  hits: number;
+  /** answers that the cache could have given */
+  lookups: number;
+  status_2xx: number;
+  status_3xx: number;
+  status_4xx: number;
+  status_5xx: number;
+  /** from the request's head to the last byte */
+  mean_s: number | null;
+  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
+  durations: number[];
+}
+
+/** Those of one node. */
+export interface CountedNode {
+  requests: number;
+  /** of bodies */
+  bytes: number;
+  hits: number;
+  /** answers that the cache could have given */
+  lookups: number;
+  status_2xx: number;
+  status_3xx: number;
+  status_4xx: number;
+  status_5xx: number;
+  /** from the request's head to the last byte */
+  mean_s: number | null;
+  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
+  durations: number[];
+  node: number;
+}
+
+/** Those of a minute, an hour, or a day or month of UTC. */
+export interface CountedPeriod {
+  requests: number;
+  /** of bodies */
+  bytes: number;
+  hits: number;
+  /** answers that the cache could have given */
+  lookups: number;
+  status_2xx: number;
+  status_3xx: number;
+  status_4xx: number;
+  status_5xx: number;
+  /** from the request's head to the last byte */
+  mean_s: number | null;
+  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
+  durations: number[];
+  /** its start, in seconds since 1970 */
+  time: number;
+}
+
+/** Those of one site. */
+export interface CountedSite {
+  requests: number;
+  /** of bodies */
+  bytes: number;
+  hits: number;
+  /** answers that the cache could have given */
+  lookups: number;
+  status_2xx: number;
+  status_3xx: number;
+  status_4xx: number;
+  status_5xx: number;
+  /** from the request's head to the last byte */
+  mean_s: number | null;
+  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
+  durations: number[];
+  /** empty: of no site in force, or of sites that are too quiet to be kept */
+  name: string;
+  /** its first */
+  host: string;
+}
+
 /** One that was made about the key. */
 export interface Decision {
   at_ms: number;
@@ -183,6 +262,16 @@ export interface Difference {
   old: number;
   new: number;
   lines: string[];
+}
+
+/** The zone, and this node's name server. */
+export interface Dns {
+  zone: string;
+  is_listening: boolean;
+  fault: string | null;
+  nodes: ZoneNode[];
+  /** by `udp`, by `tcp`, and `limited` */
+  questions: Record<string, number>;
 }
 
 /** Whether this node is out of rotation. */
@@ -569,6 +658,19 @@ export interface Next {
   wasted_bytes: number;
   asked?: number;
   experts?: Expert[];
+}
+
+/** What the nodes of the group have answered; the others' newest minute is not in it yet. */
+export interface Numbers {
+  schema_version: number;
+  span: string;
+  total: Counted;
+  /** all of them, the busiest first; of `node` if one is named */
+  sites: CountedSite[];
+  /** all of them; for `site` if one is named */
+  nodes: CountedNode[];
+  /** the oldest first; the last one is running */
+  points: CountedPeriod[];
 }
 
 /** A session that has begun. */
@@ -1028,6 +1130,9 @@ export interface Status {
   failures?: Failures | null;
   edge: Edge;
   https?: Https | null;
+  /** null without a zone */
+  dns?: Dns | null;
+  site_count?: number;
   /** of the group */
   certificates: CertificateFile[];
   admin: Admin;
@@ -1194,4 +1299,16 @@ export interface Verdict {
   status?: number | null;
   /** what else happens */
   then?: string | null;
+}
+
+/** A node as the zone has it. */
+export interface ZoneNode {
+  node: number;
+  name: string;
+  addresses: string[];
+  region: string | null;
+  /** it is named as a name server of the zone */
+  is_server: boolean;
+  /** `live`; `silent`: no lease; `unready`; `unreached` by its neighbours */
+  state: string;
 }

@@ -66,6 +66,11 @@ export function clock(seconds: number): string {
   return new Date(1000 * seconds).toLocaleTimeString("en-GB");
 }
 
+/** Of UTC, by which days and months are counted. */
+export function day(seconds: number): string {
+  return new Date(1000 * seconds).toLocaleDateString("en-GB", { day: "numeric", month: "short", timeZone: "UTC" });
+}
+
 function digits(value: number): string {
   if (value >= 100) return WHOLE.format(value);
   return value >= 10 ? value.toFixed(1) : value.toFixed(2);

@@ -10,13 +10,13 @@ export interface Route {
 export function parseRoute(hash: string): Route {
   const [path = "", ...query] = hash.replace(/^#\/?/, "").split("?");
   // A URL among the values may have a question mark of its own.
-  return { page: path || "overview", query: new URLSearchParams(query.join("?")) };
+  return { page: path, query: new URLSearchParams(query.join("?")) };
 }
 
 export function makeHref(page: string, query: Record<string, string> = {}): string {
   const given = Object.entries(query).filter(([, value]) => value !== "");
   const text = new URLSearchParams(given).toString();
-  return `#/${page === "overview" ? "" : page}${text ? `?${text}` : ""}`;
+  return `#/${page}${text ? `?${text}` : ""}`;
 }
 
 const subscribe = (listener: () => void) => {

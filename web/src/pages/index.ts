@@ -12,6 +12,7 @@ import { Predictions } from "./predictions.tsx";
 import { Purge } from "./purge.tsx";
 import { Requests } from "./requests.tsx";
 import { Settings } from "./settings.tsx";
+import { Sites } from "./sites.tsx";
 
 export interface PageProps {
   live: LiveEvent;
@@ -46,5 +47,10 @@ const PAGES: Page[] = [
 ];
 
 export function findPages(live: LiveEvent | null): Page[] {
-  return PAGES.filter(({ isThere }) => !isThere || (live !== null && isThere(live)));
+  const pages = PAGES.filter(({ isThere }) => !isThere || (live !== null && isThere(live)));
+  // Who has several sites or nodes sees all of them first.
+  const status = live?.status;
+  const nodes = status?.store?.members.length ?? status?.shared?.nodes.length ?? 1;
+  pages.splice(nodes > 1 || (status?.site_count ?? 0) > 1 ? 0 : 1, 0, { name: "sites", title: "Sites", View: Sites });
+  return pages;
 }

@@ -17,7 +17,7 @@ const WAIT_MS = 300;
 const ROWS = 12;
 
 export function Objects({ live, query }: PageProps) {
-  const text = query.get("contains") ?? "";
+  const text = query.get("contains") ?? query.get("host") ?? "";
   const [found, setFound] = useState<Found | null>(null);
   const [fault, setFault] = useState("");
   useEffect(() => {

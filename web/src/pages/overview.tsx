@@ -25,13 +25,13 @@ export function Overview({ live, history, query }: PageProps) {
       <Figures live={live} history={history} range={range} />
       <Charts history={history} range={range} />
       <div className="columns wide">
-        <MostAsked live={live} />
+        <MostAsked live={live} host={query.get("host") ?? ""} />
       </div>
     </>
   );
 }
 
-function Health({ rows }: { rows: Attention[] }) {
+export function Health({ rows }: { rows: Attention[] }) {
   if (rows.length === 0) {
     return <p className="notice good"><b>Healthy.</b> Nothing needs attention.</p>;
   }
@@ -116,14 +116,15 @@ function Charts({ history, range }: Pick<PageProps, "history"> & { range: Range 
   );
 }
 
-function MostAsked({ live }: { live: LiveEvent }) {
+function MostAsked({ live, host }: { live: LiveEvent; host: string }) {
+  const isShown = ({ name }: { name: string }) => name.includes(host);
   const { data, fault } = usePoll<Top>("top", 5000);
   return (
     <>
       {fault && !data && <p className="notice">{fault}</p>}
       <div className="stack">
-        {data && <Ranking caption="Top cached URLs, last 5 minutes" rows={data.urls} />}
-        {data && <CostlyUrls rows={data.costly} />}
+        {data && <Ranking caption="Top cached URLs, last 5 minutes" rows={data.urls.filter(isShown)} />}
+        {data && <CostlyUrls rows={data.costly.filter(isShown)} />}
       </div>
       <div className="stack">
         {data && <Ranking caption="Top sites, last 5 minutes" rows={data.hosts} />}

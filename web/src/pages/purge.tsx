@@ -27,9 +27,9 @@ export function Purge({ live, query }: PageProps) {
 }
 
 function PurgeForm({ live, query }: Pick<PageProps, "live" | "query">) {
-  const asked = query.get("kind") ?? "";
+  const asked = query.get("kind") ?? (query.has("host") ? "hosts" : "");
   const [kind, setKind] = useState<Kind>(asked in KINDS ? (asked as Kind) : "urls");
-  const [text, setText] = useState(query.get("value") ?? "");
+  const [text, setText] = useState(query.get("value") ?? query.get("host") ?? "");
   const [isSoft, setSoft] = useState(false);
   const [report, setReport] = useState<PurgeReport | null>(null);
   const [fault, setFault] = useState("");

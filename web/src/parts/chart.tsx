@@ -3,7 +3,7 @@
 
 import { useEffect, useRef, useState } from "react";
 import uPlot from "uplot";
-import { clock, tick } from "../logic/format.ts";
+import { clock, day, tick } from "../logic/format.ts";
 import { findLone } from "../logic/series.ts";
 import { useTheme } from "./theme.tsx";
 
@@ -22,13 +22,16 @@ interface Props {
   /** The scale's upper end where it is known, such as 1 for shares. */
   max?: number;
   isLog?: boolean;
+  /** Its points are days or months. */
+  isByDay?: boolean;
 }
 
 const HEIGHT = 170;
 const TABLE_ROWS = 12;
 const DASHES: Record<Series["color"], number[]> = { blue: [], orange: [7, 4], muted: [2, 3] };
 
-export function Chart({ title, times, series, format, max, isLog }: Props) {
+export function Chart({ title, times, series, format, max, isLog, isByDay }: Props) {
+  const moment = isByDay ? day : clock;
   const holder = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
   const [index, setIndex] = useState<number | null>(null);
@@ -74,18 +77,18 @@ export function Chart({ title, times, series, format, max, isLog }: Props) {
             </li>
           ))}
         </ul>
-        <span className="moment">{index === null || !times[at] ? "" : clock(times[at])}</span>
+        <span className="moment">{index === null || !times[at] ? "" : moment(times[at])}</span>
       </figcaption>
       <div ref={holder} className="plot" aria-hidden="true" />
       <details>
         <summary>Table</summary>
-        <ChartTable title={title} times={times} series={series} format={format} />
+        <ChartTable title={title} times={times} series={series} format={format} moment={moment} />
       </details>
     </figure>
   );
 }
 
-function ChartTable({ title, times, series, format }: Pick<Props, "title" | "times" | "series" | "format">) {
+function ChartTable({ title, times, series, format, moment }: Props & { moment: typeof clock }) {
   const step = Math.max(1, Math.floor(times.length / TABLE_ROWS));
   const rows = times.map((_, index) => index).filter((index) => (times.length - 1 - index) % step === 0);
   return (
@@ -100,7 +103,7 @@ function ChartTable({ title, times, series, format }: Pick<Props, "title" | "tim
         <tbody>
           {rows.reverse().map((index) => (
             <tr key={times[index]}>
-              <th scope="row">{clock(times[index]!)}</th>
+              <th scope="row">{moment(times[index]!)}</th>
               {series.map((each) => {
                 const value = each.values[index];
                 return <td key={each.label}>{value == null ? "–" : format(value)}</td>;
@@ -173,6 +176,7 @@ function findDecades(_: uPlot, __: number, low: number, high: number): number[] 
 
 function tellTimes(_: uPlot, values: number[]): string[] {
   const step = (values[1] ?? 0) - (values[0] ?? 0);
+  if (step >= 86_400) return values.map((value) => day(value - 60 * new Date(1000 * value).getTimezoneOffset()));
   return values.map((value) => (step > 0 && step < 60 ? clock(value) : clock(value).slice(0, 5)));
 }
 

@@ -25,6 +25,7 @@ pub fn recordBatch(turn: *Turn) void {
 /// An answer that has outlived its batch is over.
 pub fn recordEnd(turn: *Turn, exchange: *Exchange, body_bytes: u64) void {
     exchange.account.access.body_bytes = body_bytes;
+    exchange.account.row = exchange.takeRow();
     turn.readSteadyClock();
     record(turn, &exchange.account);
 }
@@ -37,6 +38,7 @@ fn record(turn: *Turn, account: *Account) void {
     access.time_us = turn.wallUs();
     types.bump(&stats.outcomes[access.outcome], 1);
     types.bump(&stats.status_class[access.status / 100], 1);
+    turn.site_rows[account.row].count(access, account.timed_as != .nothing);
     const bucket = @min(64 - @as(usize, @clz(duration_us)), types.duration_buckets - 1);
     switch (account.timed_as) {
         .hit => {

@@ -47,6 +47,8 @@ pub const Exchange = struct {
     /// Who asks: the peer, or whom a trusted proxy names for this request. See client.zig.
     client: peer_of.Client = .{},
     is_relayed: bool = false,
+    /// Where its request counts: bridge/site_counts.zig.
+    row: u16 = 0,
     decoder: body.Decoder = .{},
     credit: u64 = 0,
     source: Source = .{},
@@ -83,6 +85,12 @@ pub const Exchange = struct {
             self.link.is_broken = true;
             return;
         };
+    }
+
+    /// At the end of an answer: the next request may be refused before its site is known.
+    pub fn takeRow(self: *Exchange) u16 {
+        defer self.row = 0;
+        return self.row;
     }
 
     pub fn isOpen(self: *const Exchange) bool {

@@ -48,7 +48,9 @@ pub fn answerRequest(turn: *Turn, exchange: *Exchange, request: *Request) void {
     exchange.sequel = sequelOf(turn, request);
     exchange.decoder = .{};
     client_of.identify(turn.sites.trusted, turn.slab, exchange, request);
-    const site = turn.sites.find(request.authority.slice());
+    const host = turn.sites.findHost(request.authority.slice());
+    const site = host.site;
+    exchange.row = if (request.is_object_api) 0 else host.row;
     request.has_own_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
     const serial = account.noteTexts(turn, exchange, request);
     const key_length = site.writeKey(request, &turn.key) orelse return refuse(turn, exchange, 414);
@@ -273,7 +275,7 @@ fn sendHitBody(turn: *Turn, exchange: *Exchange, object: *Object, access: *types
             at += count;
         }
         access.body_bytes = end - first;
-        return turn.addToBatch(access, .hit);
+        return turn.addToBatch(access, .hit, exchange.takeRow());
     }
     exchange.account = .{ .access = access.*, .started_us = turn.now_us, .timed_as = .hit };
     exchange.move(.answer);
@@ -305,7 +307,7 @@ pub fn refuse(turn: *Turn, exchange: *Exchange, status: u16) void {
         .status = status,
         .serial = serial,
     };
-    turn.addToBatch(&access, .nothing);
+    turn.addToBatch(&access, .nothing, exchange.takeRow());
 }
 
 fn countRefusal(stats: *types.Stats, status: u16) void {
@@ -359,7 +361,7 @@ fn shed(turn: *Turn, exchange: *Exchange, request: *const Request, hash: Hash, s
         .flags = if (exchange.is_head_method) types.AccessFlag.head else 0,
         .serial = serial,
     };
-    turn.addToBatch(&access, .nothing);
+    turn.addToBatch(&access, .nothing, exchange.takeRow());
 }
 
 // ---------------------------------------------------------------- hand-over

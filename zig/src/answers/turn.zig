@@ -9,6 +9,7 @@ const steady = @import("../steady.zig");
 const date = @import("../http/date.zig");
 const types = @import("../bridge/types.zig");
 const queue_of = @import("../bridge/queue.zig");
+const site_counts = @import("../bridge/site_counts.zig");
 const sites_of = @import("../bridge/sites.zig");
 const text_log = @import("../bridge/text_log.zig");
 const Link = @import("../net/link.zig").Link;
@@ -24,6 +25,8 @@ pub const Account = struct {
     access: types.Access = .{},
     started_us: u64 = 0,
     timed_as: Timed = .nothing,
+    /// Of its site; set when the answer is over.
+    row: u16 = 0,
 };
 
 /// Among which durations an answer counts; refusals and tunnels among none.
@@ -35,6 +38,7 @@ pub const Turn = struct {
     /// Of the thread.
     number: u32,
     stats: types.Stats align(128) = .{},
+    site_rows: []site_counts.Row = &.{},
     access_ring: queue_of.Ring(types.Access) = .{},
     text_ring: text_log.Ring = .{},
     /// Requests so far, and until the next one that the text log shows.
@@ -122,9 +126,9 @@ pub const Turn = struct {
         self.out_length = 0;
     }
 
-    /// An answer that is whole in the output.
-    pub fn addToBatch(self: *Turn, access: *const types.Access, timed_as: Timed) void {
-        self.batch[self.batch_count] = .{ .access = access.*, .started_us = self.now_us, .timed_as = timed_as };
+    /// An answer that is whole in the output; `row` is that of `Exchange.takeRow`.
+    pub fn addToBatch(self: *Turn, access: *const types.Access, timed_as: Timed, row: u16) void {
+        self.batch[self.batch_count] = .{ .access = access.*, .started_us = self.now_us, .timed_as = timed_as, .row = row };
         self.batch_count += 1;
     }
 
@@ -138,6 +142,7 @@ pub const Turn = struct {
     /// gets an error calls `freeRings`.
     pub fn makeRings(self: *Turn) error{NoMemory}!void {
         const options = &self.shared.options;
+        self.site_rows = try site_counts.create();
         if (options.access_text_bytes > 0) {
             const count = shareOf(options.access_text_bytes, options);
             const bytes = sys.malloc(count) orelse return error.NoMemory;
@@ -154,6 +159,7 @@ pub const Turn = struct {
     }
 
     pub fn freeRings(self: *Turn) void {
+        if (self.site_rows.len > 0) sys.free(self.site_rows.ptr);
         if (self.access_ring.slots.len > 0) sys.free(self.access_ring.slots.ptr);
         if (self.text_ring.bytes.len > 0) sys.free(self.text_ring.bytes.ptr);
     }

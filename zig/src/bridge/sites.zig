@@ -17,8 +17,10 @@ const Network = @import("../net/peer.zig").Network;
 const Request = @import("../http/request.zig").Request;
 const Harmless = @import("cookies.zig").Harmless;
 const Reader = @import("packed.zig").Reader;
+const row_count = @import("site_counts.zig").row_count;
 
 /// What Python writes: version, sampling of the text log, trusted networks, count of sites, then the sites.
+/// A list of hosts may follow, each behind the 16 bits of the row in which it counts.
 pub const format_version = 4;
 /// More parameters than this are left as they came: sorting stays cheap.
 const parameter_count_max = 128;
@@ -169,13 +171,14 @@ pub fn isMatch(pattern: []const u8, text: []const u8) bool {
     return p == pattern.len;
 }
 
-const Host = struct { name: []const u8, site: *const Site };
+const Host = struct { name: []const u8 = "", site: *const Site, row: u16 = 0 };
 
 pub const Table = struct {
     arena: std.heap.ArenaAllocator,
     /// By name; a wildcard without its star, so that it begins with a dot, as no host does.
-    hosts: []const Host = &.{},
+    hosts: []Host = &.{},
     default: ?*const Site = &plain,
+    default_row: u16 = 0,
     /// One request of so many gets a line in the text log; 0: none.
     text_every: u32 = 0,
     /// Where proxies are whose word on their clients counts.
@@ -203,24 +206,29 @@ pub const Table = struct {
 
     /// The site of a normal authority.
     pub fn find(self: *const Table, authority: []const u8) *const Site {
-        if (self.hosts.len > 0) {
-            const host = hostOf(authority);
-            if (self.lookUp(host)) |site| return site;
-            var at: usize = 0;
-            while (std.mem.indexOfScalarPos(u8, host, at, '.')) |dot| : (at = dot + 1) {
-                if (self.lookUp(host[dot..])) |site| return site;
-            }
-        }
-        return self.default orelse &unknown;
+        return self.findHost(authority).site;
     }
 
-    fn lookUp(self: *const Table, name: []const u8) ?*const Site {
+    /// With its row: sites that are alike are one `Site`.
+    pub fn findHost(self: *const Table, authority: []const u8) Host {
+        if (self.hosts.len > 0) {
+            const host = hostOf(authority);
+            if (self.lookUp(host)) |entry| return entry.*;
+            var at: usize = 0;
+            while (std.mem.indexOfScalarPos(u8, host, at, '.')) |dot| : (at = dot + 1) {
+                if (self.lookUp(host[dot..])) |entry| return entry.*;
+            }
+        }
+        return .{ .site = self.default orelse &unknown, .row = self.default_row };
+    }
+
+    fn lookUp(self: *const Table, name: []const u8) ?*Host {
         var low: usize = 0;
         var high = self.hosts.len;
         while (low < high) {
             const middle = low + (high - low) / 2;
             switch (std.mem.order(u8, self.hosts[middle].name, name)) {
-                .eq => return self.hosts[middle].site,
+                .eq => return &self.hosts[middle],
                 .lt => low = middle + 1,
                 .gt => high = middle,
             }
@@ -260,13 +268,22 @@ pub const Table = struct {
             site.codings = try reader.texts(memory);
             site.cookies = try .init(memory, try reader.texts(memory));
         }
-        if (!reader.isAtEnd()) return error.Invalid;
         std.mem.sort(Host, hosts.items, {}, isBefore);
         for (hosts.items, 0..) |host, index| {
             if (host.name.len == 0) return error.Invalid;
             if (index > 0 and std.mem.eql(u8, hosts.items[index - 1].name, host.name)) return error.Invalid;
         }
         self.hosts = hosts.items;
+        if (!reader.isAtEnd()) for (try reader.texts(memory)) |text| try self.readRow(text);
+        if (!reader.isAtEnd()) return error.Invalid;
+    }
+
+    fn readRow(self: *Table, text: []const u8) error{Invalid}!void {
+        if (text.len < 3) return error.Invalid;
+        const row = std.mem.readInt(u16, text[0..2], .little);
+        if (row >= row_count) return error.Invalid;
+        const name = text[if (text[2] == '*') 3 else 2..];
+        if (name.len == 0) self.default_row = row else (self.lookUp(name) orelse return error.Invalid).row = row;
     }
 
     fn isBefore(_: void, left: Host, right: Host) bool {

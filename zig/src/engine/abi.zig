@@ -4,6 +4,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
+const site_counts = @import("../bridge/site_counts.zig");
 const types = @import("../bridge/types.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 const Engine = @import("core.zig").Engine;
@@ -160,6 +161,14 @@ export fn nc_engine_read_stats(engine: *Engine, out: *types.Stats) void {
     engine.readStats(out);
 }
 
+export fn nc_engine_read_site_counts(engine: *Engine, out: [*]site_counts.Row, count: u32) void {
+    @memset(out[0..count], std.mem.zeroes(site_counts.Row));
+    const known = @min(count, site_counts.row_count);
+    for (engine.threads) |thread| {
+        for (out[0..known], thread.worker.turn.site_rows[0..known]) |*sum, *row| sum.add(row);
+    }
+}
+
 export fn nc_engine_poll_access_text(engine: *Engine, out: [*]u8, capacity: u64) u64 {
     return engine.pollAccessText(out[0..@intCast(capacity)]);
 }
@@ -213,6 +222,7 @@ const Api = extern struct {
     tunnel: *const @TypeOf(nc_request_tunnel) = nc_request_tunnel,
     set_credentials: *const @TypeOf(nc_engine_set_credentials) = nc_engine_set_credentials,
     listen: *const @TypeOf(nc_engine_listen) = nc_engine_listen,
+    read_site_counts: *const @TypeOf(nc_engine_read_site_counts) = nc_engine_read_site_counts,
 };
 
 const api = Api{};

@@ -1,0 +1,87 @@
+"""What the parent zone says of ours, beside what the group would have it say.
+
+Owns the questions, to this machine's resolver and then to a server of the parent: a resolver would
+give the zone's own word, and it is the registrar's that lasts for days.
+"""
+
+from __future__ import annotations
+
+import secrets
+import socket
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.dns import messages
+from neuro.dns.messages import AAAA, NS, A, Record
+from neuro.dns.roster import compare_glue
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+PORT: Final = 53
+ANSWER_S: Final = 3.0
+SERVERS_MAX: Final = 3
+"""Of the resolvers, and of the parent's, that are tried."""
+_RESOLVERS_FILE: Final = Path("/etc/resolv.conf")
+
+
+def list_records(dns: Mapping[str, Any]) -> list[str]:
+    """The lines that the parent zone should have, by the part `dns` of a node's status."""
+    lines = []
+    for name, addresses in _find_wanted(dns).items():
+        lines.append(f"{dns['zone']}. NS {name}.")
+        lines += [f"{name}. {'AAAA' if ':' in each else 'A'} {each}" for each in addresses]
+    return lines
+
+
+def find_changes(dns: Mapping[str, Any]) -> list[tuple[bool, str, str]]:
+    """See `compare_glue`.
+
+    Raises:
+        OSError: no server of the parent answers.
+    """
+    zone = dns["zone"]
+    records = _ask_first(_find_parent_servers(zone), zone, recurses=False)
+    found = {
+        name: [each.value for each in records if each.name == name and each.kind in (A, AAAA)]
+        for name in _list_servers(records, zone)
+    }
+    members = {address for node in dns["nodes"] for address in node["addresses"]}
+    return compare_glue(_find_wanted(dns), members, found)
+
+
+def _find_wanted(dns: Mapping[str, Any]) -> dict[str, list[str]]:
+    return {node["name"]: node["addresses"] for node in dns["nodes"] if node["is_server"]}
+
+
+def _find_parent_servers(zone: str) -> list[str]:
+    lines = map(str.split, _RESOLVERS_FILE.read_text(errors="replace").splitlines())
+    resolvers = [words[1] for words in lines if words[1:] and words[0] == "nameserver"]
+    while zone := zone.partition(".")[2]:
+        if servers := _list_servers(_ask_first(resolvers, zone, recurses=True), zone):
+            return servers
+    raise OSError("no zone above it has name servers")
+
+
+def _list_servers(records: Sequence[Record], zone: str) -> list[str]:
+    return [each.value for each in records if (each.name, each.kind) == (zone, NS)]
+
+
+def _ask_first(servers: Sequence[str], zone: str, *, recurses: bool) -> list[Record]:
+    """For the name servers of a zone; by TCP, where no glue is left out for want of room."""
+    failure = "none is named"
+    question = messages.pack_question(secrets.randbits(16), zone, NS, recurses=recurses)
+    for server in servers[:SERVERS_MAX]:
+        try:
+            with socket.create_connection((server, PORT), ANSWER_S) as stream:
+                stream.sendall(len(question).to_bytes(2) + question)
+                with stream.makefile("rb") as reader:
+                    answer = reader.read(int.from_bytes(reader.read(2)))
+            records = messages.read_records(answer)
+        except (OSError, ValueError) as error:
+            failure = f"{server}: {error}"
+        else:
+            if answer[3] & 15 not in (messages.SERVFAIL, messages.REFUSED):
+                return records
+            failure = f"{server} gives no answer"
+    raise OSError(failure)

@@ -1,0 +1,147 @@
+"""Messages of the DNS, as far as one zone needs them: numbers, names, EDNS, and a parent's answer.
+
+Owns the bytes. Packed by hand, because a library takes 25 to 70 times as long for an answer.
+
+Source: RFC 1035; RFC 6891 (EDNS); RFC 7871 (client subnet).
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import struct
+from typing import Final, NamedTuple
+
+A, NS, SOA, HINFO, TXT, AAAA, OPT, IXFR, AXFR, ANY = 1, 2, 6, 13, 16, 28, 41, 251, 252, 255
+NOERROR, FORMERR, SERVFAIL, NOTIMP, REFUSED, BADVERS = 0, 1, 2, 4, 5, 16
+INTERNET: Final = 1
+RESPONSE, OPCODE, AUTHORITATIVE, TRUNCATED, RECURSE = 0x8000, 0x7800, 0x0400, 0x0200, 0x0100
+CLIENT_SUBNET: Final = 8
+HEAD: Final = struct.Struct("!6H")
+TYPE_AND_CLASS: Final = struct.Struct("!HH")
+RECORD: Final = struct.Struct("!HHIH")
+"""Behind its name: type, class, TTL, length of the data."""
+PLAIN_BYTES_MAX: Final = 512
+NAME_BYTES_MAX: Final = 255
+LABEL_BYTES_MAX: Final = 63
+POINTER: Final = 0xC000
+_DNSSEC_OK: Final = 0x8000
+_SUBNET: Final = struct.Struct("!HBB")
+_ADDRESS_BYTES: Final = {1: 4, 2: 16}
+
+
+class Edns(NamedTuple):
+    """What a query's OPT record says; `subnet` is that option as it came, empty without one."""
+
+    room_bytes: int
+    version: int
+    flags: int
+    subnet: bytes
+
+
+class Record(NamedTuple):
+    """Of another server's answer; `value` is a name, an address, or empty for other types."""
+
+    name: str
+    kind: int
+    value: str
+
+
+def pack_name(name: str) -> bytes:
+    """Without compression."""
+    labels = (label.encode("ascii") for label in name.split(".") if label)
+    return b"".join(bytes((len(label),)) + label for label in labels) + b"\0"
+
+
+def read_edns(query: bytes, at: int, count: int) -> Edns | None:
+    """Of so many additional records, which begin here.
+
+    Raises:
+        ValueError, IndexError, struct.error: they are malformed.
+    """
+    found = None
+    for _ in range(count):
+        start = at
+        while 0 < query[at] <= LABEL_BYTES_MAX:
+            at += query[at] + 1
+        at += 2 if query[at] else 1
+        kind, room_bytes, ttl, length = RECORD.unpack_from(query, at)
+        at += RECORD.size + length
+        if at > len(query):
+            raise ValueError("a record is cut")
+        if kind == OPT:
+            if found is not None or query[start]:
+                raise ValueError("one OPT, of the root")
+            version = ttl >> 16 & 0xFF
+            subnet = _find_subnet(query[at - length : at]) if length and not version else b""
+            found = Edns(max(room_bytes, PLAIN_BYTES_MAX), version, ttl & _DNSSEC_OK, subnet)
+    return found
+
+
+def _find_subnet(options: bytes) -> bytes:
+    subnet = b""
+    while options:
+        code, length = TYPE_AND_CLASS.unpack_from(options)
+        data, options = options[4 : 4 + length], options[4 + length :]
+        if len(data) < length:
+            raise ValueError("an option is cut")
+        if code == CLIENT_SUBNET:
+            family, bits, scope = _SUBNET.unpack_from(data)
+            is_whole = bits <= 8 * _ADDRESS_BYTES.get(family, -1) and length == 4 + (bits + 7) // 8
+            if subnet or scope or not is_whole or (bits % 8 and data[-1] & 0xFF >> bits % 8):
+                raise ValueError("no client subnet")
+            subnet = data
+    return subnet
+
+
+def fill_subnet(subnet: bytes) -> bytes:
+    """The first address of a client subnet, packed."""
+    return subnet[4:].ljust(_ADDRESS_BYTES[subnet[1]], b"\0")
+
+
+# -- Asking, for `doctor`: what the parent zone says of ours.
+
+
+def pack_question(number: int, name: str, kind: int, *, recurses: bool) -> bytes:
+    """A query without EDNS."""
+    head = HEAD.pack(number, RECURSE if recurses else 0, 1, 0, 0, 0)
+    return head + pack_name(name) + TYPE_AND_CLASS.pack(kind, INTERNET)
+
+
+def read_records(answer: bytes) -> list[Record]:
+    """Those of all three sections.
+
+    Raises:
+        ValueError: it is malformed.
+    """
+    try:
+        _, _, questions, *counts = HEAD.unpack_from(answer)
+        at, records = HEAD.size, []
+        for _ in range(questions):
+            at = _read_name(answer, at)[1] + TYPE_AND_CLASS.size
+        for _ in range(sum(counts)):
+            name, at = _read_name(answer, at)
+            kind, _, _, length = RECORD.unpack_from(answer, at)
+            at += RECORD.size
+            value = _read_name(answer, at)[0] if kind == NS else ""
+            if kind in (A, AAAA):
+                value = str(ipaddress.ip_address(answer[at : at + length]))
+            records.append(Record(name, kind, value))
+            at += length
+    except (IndexError, struct.error) as error:
+        raise ValueError("an answer is cut") from error
+    return records
+
+
+def _read_name(message: bytes, at: int) -> tuple[str, int]:
+    """In lower case and printable, and where it ends."""
+    labels, end = list[str](), 0
+    for _ in range(NAME_BYTES_MAX):
+        length = message[at]
+        if not length:
+            return ".".join(labels), end or at + 1
+        if length > LABEL_BYTES_MAX:
+            end, at = end or at + 2, int.from_bytes(message[at : at + 2]) & ~POINTER
+        else:
+            labels.append(repr(message[at + 1 : at + 1 + length].lower())[2:-1])
+            at += length + 1
+    raise ValueError("a name goes round in a circle")

@@ -1,0 +1,308 @@
+"""A node's part in the zone: it says how it is, watches its neighbours, and answers questions.
+
+Owns its report and its proofs among the group's secrets, and when it listens. It is
+level-triggered: each turn looks at configuration and replica, and does what is missing. Answers
+never wait for the group: without a majority they go on by what this node sees itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from dataclasses import astuple, replace
+from typing import TYPE_CHECKING, Any, Final
+
+import msgpack
+
+from neuro.dns import roster
+from neuro.dns.answers import Answers, Zone
+from neuro.dns.nearness import Geography, Nearness
+from neuro.dns.roster import LIVE, Host, Report
+from neuro.errors import NeuroCacheError
+from neuro.server.dns.listener import NameServer
+from neuro.server.dns.neighbours import LOOK_S, Neighbours, find_binds, find_public_hosts
+from neuro.server.resources import describe_bind_error
+from neuro.tasks import keep_running
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.config import Config
+    from neuro.config.sections.dns import ZoneConfig
+    from neuro.server.cluster.group import Control
+
+TURN_S: Final = 0.25
+SHOW_S: Final = 25.0
+"""For all nodes to have a proof: a dead one is waited for until its lease has ended."""
+_REPORTS: Final = "dns/node/"
+_PROOFS: Final = "dns/proof/"
+_log = logging.getLogger("neuro.server")
+
+
+class DnsService:
+    """`start`, at last `leave` and `close`. Does nothing while there is no zone."""
+
+    def __init__(
+        self,
+        find_config: Callable[[], Config],
+        control: Control | None,
+        edge_port: int,
+        is_ready: Callable[[], bool],
+    ) -> None:
+        self._find_config = find_config
+        self._control = control
+        self._plane = None if control is None else control.plane
+        self._is_ready = is_ready
+        config = find_config()
+        self._node, self._port = config.node.id, config.edge.alt_svc_port or edge_port
+        self._host: Host | None = None
+        self._neighbours = Neighbours()
+        self._reports: dict[int, Report] = {}
+        self._verdicts: dict[int, str] = {}
+        self._own_proof = b""
+        self._server: NameServer | None = None
+        self._near: tuple[tuple[ZoneConfig, float], Nearness] | None = None
+        self._faults = {"listen": "", "geo": ""}
+        self._now_s = asyncio.get_running_loop().time
+        self._named_s: float | None = None  # when it was last in answers
+        self._has_zone = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def start(self) -> None:
+        """Begins; a witness has no part in it."""
+        if not self._find_config().cluster.witness:
+            self.note_config(self._find_config())
+            work = (self._answer, self._report, self._watch)
+            self._tasks = [keep_running(run, f"dns {run.__name__}") for run in work]
+
+    def note_config(self, config: Config) -> None:
+        """Another configuration comes into force."""
+        if config.zone.name is not None:
+            self._has_zone.set()
+
+    async def leave(self) -> None:
+        """Of a node that is not ready any more: returns when resolvers have forgotten it, or
+        could send their clients to nobody else."""
+        has_said = False
+        while self._server is not None and self._named_s is not None:
+            left_s = self._named_s + 2 * self._server.answers.zone.ttl_s - self._now_s()
+            others = (verdict for node, verdict in self._verdicts.items() if node != self._node)
+            if left_s <= 0 or not self._hears_group() or LIVE not in others:
+                return
+            if not has_said:
+                has_said = True
+                _log.info("the node leaves the zone, and serves on", extra={"for_s": round(left_s)})
+            await asyncio.sleep(TURN_S)
+
+    async def close(self) -> None:
+        """Ends. Idempotent."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        self._stop_listening()
+
+    def describe(self) -> dict[str, Any] | None:
+        """For the status document; None without a zone."""
+        zone = self._find_config().zone
+        if zone.name is None:
+            return None
+        nodes = [
+            {
+                "node": node,
+                "name": f"{report.host.label}.{zone.name}",
+                "addresses": list(report.host.addresses),
+                "region": report.host.region or None,
+                "is_server": index < zone.servers,
+                "state": self._verdicts[node],
+            }
+            for index, (node, report) in enumerate(self._reports.items())
+        ]
+        return {
+            "zone": zone.name,
+            "is_listening": self._server is not None,
+            "fault": "; ".join(filter(None, self._faults.values())) or None,
+            "nodes": nodes,
+            "questions": {} if self._server is None else dict(self._server.counts),
+        }
+
+    # ------------------------------------------------------------- proofs for an ACME server
+
+    async def show(self, text: bytes) -> None:
+        """Returns when the name server of every node that lives gives it.
+
+        Raises:
+            OSError, NeuroCacheError: some do not.
+        """
+        self._own_proof, revision = text, 0
+        if self._plane is not None:
+            await self._plane.secrets.put(f"{_PROOFS}{self._node}", text)
+            revision = self._plane.secrets.find(f"{_PROOFS}{self._node}")[0]
+        deadline_s = self._now_s() + SHOW_S
+        while late := self._find_late(text, revision):
+            if self._now_s() > deadline_s:
+                nodes = ", ".join(map(str, late))
+                raise TimeoutError(f"node {nodes} gives no proof by DNS: `neurocache doctor` there")
+            await asyncio.sleep(TURN_S / 5)
+
+    async def clear(self) -> None:
+        """Nobody looks any more, also for that of a node which has died meanwhile."""
+        self._own_proof = b""
+        if self._plane is not None:
+            kept = {f"{_PROOFS}{node}" for node in self._find_leased() - {self._node}}
+            for name in self._plane.secrets.items(_PROOFS).keys() - kept:
+                await self._plane.secrets.put(name, None)
+
+    def _find_late(self, text: bytes, revision: int) -> list[int]:
+        if self._server is None or text not in self._server.answers.zone.proofs:
+            return [self._node]
+        there = self._find_leased() - {self._node}
+        return [n for n, r in self._reports.items() if n in there and r.proofs_revision < revision]
+
+    # ------------------------------------------------------------- answering
+
+    async def _answer(self) -> None:
+        while True:
+            config = self._find_config()
+            if config.zone.name is None:
+                self._stop_listening()
+                self._reports, self._verdicts = {}, {}
+                self._has_zone.clear()
+                await self._has_zone.wait()
+            # Before, it would name itself alone, and resolvers do better with another server.
+            elif self._server is not None or self._hears_group() or self._is_ready():
+                try:
+                    await self._turn(config, config.zone.name)
+                except OSError as error:
+                    text = f"this machine's address is not known ({error}): set `dns.addresses`"
+                    self._note_fault("listen", text)
+            await asyncio.sleep(TURN_S)
+
+    async def _turn(self, config: Config, name: str) -> None:
+        if self._host is None:
+            self._host = Host(self._node, config.node.region or "", await find_public_hosts(config))
+        nearness = await self._find_nearness(config)
+        proofs_revision, proofs = self._read(_PROOFS)
+        serial, reports = self._read_reports()
+        own = Report(self._host, self._port, self._is_ready(), *self._neighbours.list_reached())
+        reports[self._node] = replace(own, proofs_revision=proofs_revision)
+        reports, is_current = dict(sorted(reports.items())), self._hears_group()
+        self._reports = reports
+        if is_current:
+            self._verdicts = roster.judge(reports, self._find_leased())
+        else:
+            self._verdicts = roster.judge_alone(reports, self._node)
+        named = roster.choose_named(self._verdicts)
+        if self._node in named:
+            self._named_s = self._now_s()
+        zone = Zone(
+            name=name,
+            ttl_s=config.zone.ttl_ms // 1_000,
+            address_count=config.zone.addresses,
+            serial=serial or 1,
+            servers=tuple(report.host for report in reports.values()),
+            server_count=config.zone.servers,
+            named=tuple(reports[node].host for node in named),
+            own=self._host,
+            proofs=tuple(sorted({*proofs.values(), self._own_proof} - {b""})),
+            is_current=is_current,
+        )
+        self._serve(config, zone, nearness)
+
+    def _serve(self, config: Config, zone: Zone, nearness: Nearness) -> None:
+        if (server := self._server) is not None:
+            before = server.answers
+            if before.zone.named != zone.named:
+                _log.info("the zone names other nodes", extra={"nodes": self._verdicts})
+            if (before.zone, before.find_region) != (zone, nearness.find_region):
+                server.answers = Answers(zone, nearness.find_region)
+            return
+        server = NameServer(Answers(zone, nearness.find_region), config.dns.answers_per_s)
+        for address in find_binds(config, zone.own.addresses):
+            try:
+                server.listen(address)
+            except OSError as error:
+                server.close()
+                if not self._faults["listen"]:  # who has the port takes long to find
+                    told = describe_bind_error(error, address, "--dns-bind")
+                    self._note_fault("listen", f"{told.message}; {told.hint}")
+                return
+        self._server, self._faults["listen"] = server, ""
+        _log.info("the node answers for the zone", extra={"zone": zone.name})
+
+    def _stop_listening(self) -> None:
+        if self._server is not None:
+            self._server.close()
+            self._server = None
+
+    async def _find_nearness(self, config: Config) -> Nearness:
+        file, zone, changed_s = config.dns.geo_file, config.zone, 0.0
+        with contextlib.suppress(OSError):  # told below
+            changed_s = file.stat().st_mtime if file is not None else 0.0
+        if self._near is None or self._near[0] != (zone, changed_s):
+            geography, fault = None, ""
+            try:
+                if file is not None:
+                    geography = Geography(await asyncio.to_thread(file.read_bytes))
+                elif zone.countries or zone.continents:
+                    fault = "countries and continents are not known here: set `dns.geo_file`"
+            except OSError as error:
+                fault = f"`{file}` cannot be read: {error.strerror}"
+            except ValueError:
+                fault = f"`{file}` is no MaxMind DB: name an unpacked `.mmdb` as `dns.geo_file`"
+            self._note_fault("geo", fault)
+            places = dict(zone.countries), dict(zone.continents)
+            self._near = (zone, changed_s), Nearness(zone.networks, *places, geography)
+        return self._near[1]
+
+    def _note_fault(self, kind: str, text: str) -> None:
+        if text and text != self._faults[kind]:
+            _log.error("the name server has a fault", extra={"reason": text})
+        self._faults[kind] = text
+
+    # ------------------------------------------------------------- the group
+
+    def _hears_group(self) -> bool:
+        control = self._control
+        return control is None or not (control.find_faults() or control.ended.done())
+
+    def _find_leased(self) -> set[int]:
+        """A node alone has no lease, and needs none."""
+        return {self._node, *(node.id for node in (self._plane.nodes() if self._plane else ()))}
+
+    def _read(self, prefix: str) -> tuple[int, dict[str, bytes]]:
+        """The values under a prefix, behind the revision of the newest."""
+        found = {} if self._plane is None else self._plane.secrets.find_all(prefix)
+        newest = max((revision for revision, _ in found.values()), default=0)
+        return newest, {name: value for name, (_, value) in found.items()}
+
+    def _read_reports(self) -> tuple[int, dict[int, Report]]:
+        """Of members; the log index of the newest is the same on all nodes, and so the serial."""
+        serial, values = self._read(_REPORTS)
+        members = () if self._control is None else self._control.list_members()
+        reports = {}
+        for value in values.values():
+            host, *facts = msgpack.unpackb(value, use_list=False)[:6]  # later builds may say more
+            if host[0] in members:
+                reports[host[0]] = Report(Host(*host), *facts)
+        return serial, reports
+
+    async def _report(self) -> None:
+        name = f"{_REPORTS}{self._node}"
+        while self._plane is not None:
+            await self._has_zone.wait()
+            if (own := self._reports.get(self._node)) is not None and self._hears_group():
+                value = msgpack.packb(astuple(own))
+                if self._plane.secrets.find(name)[1] != value:
+                    with contextlib.suppress(NeuroCacheError):  # the next turn tries again
+                        await self._plane.secrets.put(name, value)
+            await asyncio.sleep(TURN_S)
+
+    async def _watch(self) -> None:
+        while self._plane is not None:
+            await self._has_zone.wait()
+            reports = self._reports
+            there = reports.keys() & self._find_leased()
+            watched = roster.choose_watched(self._node, there) if self._hears_group() else reports
+            others = [reports[node] for node in watched if node != self._node]
+            await asyncio.gather(self._neighbours.look(others), asyncio.sleep(LOOK_S))

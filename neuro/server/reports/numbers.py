@@ -1,0 +1,198 @@
+"""Numbers of the whole CDN: this node writes its minutes into the group's log, and reads all.
+
+Owns when the engine's counters are read, and how much room the books may take beside certificates
+and configuration. Never what a book is (neuro.telemetry.site_numbers). Without a majority the
+engine counts on, and all of it belongs to the minute in which the group is back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
+from neuro.errors import NeuroCacheError, StartError
+from neuro.server.https.vault import FileVault
+from neuro.tasks import keep_running
+from neuro.telemetry import site_numbers as numbers
+from neuro.telemetry.site_numbers import MINUTE_S, SPANS, Book, add_counts, describe_counts
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from neuro.clock import Clock
+    from neuro.cluster.control_plane.group_secrets import GroupSecrets
+    from neuro.config import Config
+    from neuro.edge.service import EdgeService
+    from neuro.server.cluster.group import Control
+    from neuro.telemetry.site_numbers import Counts, Sites
+
+PREFIX: Final = "count/"
+NAMES_MAX: Final = 2_048
+"""Half of the group's: all minutes of 32 nodes. More nodes have fewer and longer ones."""
+VALUES_BYTES: Final = 1 << 20
+"""Shared out among the nodes. A book is five such values at most, so all are 5 MiB."""
+SITES_SHOWN_MAX: Final = 1_000
+_LAST_WORD_S: Final = 3.0
+_log = logging.getLogger("neuro.server")
+
+
+class SiteNumbers:
+    """`start`, then `stop`.
+
+    Raises:
+        StartError: the numbers of a node without a group cannot be read.
+    """
+
+    def __init__(
+        self, config: Config, edge: EdgeService, control: Control | None, clock: Clock
+    ) -> None:
+        self._node, self._edge, self._control, self._clock = config.node.id, edge, control, clock
+        self._plane = None if control is None else control.plane
+        self._values: GroupSecrets | FileVault
+        try:
+            own = config.node.data_dir, "numbers"
+            self._values = FileVault(*own) if self._plane is None else self._plane.secrets
+        except OSError as error:
+            text = f"the numbers in `{error.filename}` cannot be read: {error.strerror}"
+            raise StartError(text, hint="let the node's user read them, or move them") from error
+        self._told = b""  # the engine's counters, as far as the book has them
+        self._telling: tuple[str, bytes, bytes] | None = None  # name, value, and those counters
+        self._turn = asyncio.Lock()
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Writes at the end of each minute in which something was answered."""
+        self._task = keep_running(self._run, "count by site")
+
+    async def stop(self) -> None:
+        """Writes the running minute, if the group listens."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+        with contextlib.suppress(OSError, NeuroCacheError):
+            async with asyncio.timeout(_LAST_WORD_S):
+                await self._write(self._clock.wall_s())
+
+    async def describe(self, span: str, site: str, node: int) -> dict[str, Any]:
+        """The document of `/api/v1/numbers`; this node's are of now, the others' a minute old."""
+        async with self._turn:  # however many look, one thread works for them
+            counts, books = self._edge.read_site_counts(), self._open_books()
+            is_in_book = self._telling is not None and self._has_landed(*self._telling[:2])
+            told = self._telling[2] if self._telling is not None and is_in_book else self._told
+            view = _View(span, self._clock.wall_s(), counts.hosts, site, node)
+            return await asyncio.to_thread(
+                lambda: view.describe(books, self._node, counts.since(told))
+            )
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(MINUTE_S - self._clock.wall_ms() / 1_000 % MINUTE_S + 0.1)
+            now_s = self._clock.wall_s()
+            try:
+                await self._write(now_s - MINUTE_S // 2)
+                await self._tidy(now_s)
+            except (OSError, NeuroCacheError) as error:
+                _log.debug("numbers by site wait: %s", error)
+
+    async def _write(self, time_s: int) -> None:
+        if self._control is not None and self._control.find_faults():
+            return  # its own book may have more than this replica knows
+        await self._finish_telling()
+        counts = self._edge.read_site_counts()
+        if not (sites := counts.since(self._told)):
+            return
+        await self._close_periods(self._node, time_s)
+        name, value = await asyncio.to_thread(self._open(self._node).add_minute, time_s, sites)
+        name, names = f"{PREFIX}{self._node}/{name}", self._values.items(PREFIX)
+        if name in names or len(names) < NAMES_MAX:
+            self._telling = name, value, counts.data
+            await self._finish_telling()
+
+    async def _finish_telling(self) -> None:
+        """The same value until it is known to be there: so nothing counts twice."""
+        if self._telling is not None:
+            name, value, counters = self._telling
+            await self._values.put(name, value)
+            self._told, self._telling = counters, None
+
+    async def _close_periods(self, node: int, time_s: int) -> None:
+        due = await asyncio.to_thread(self._open(node).close_periods, time_s)
+        for name, value in due.items():
+            await self._values.put(f"{PREFIX}{node}/{name}", value)
+
+    async def _tidy(self, now_s: int) -> None:
+        """Once an hour the first node gives back the room of books whose nodes are gone."""
+        there = {self._node, *(node.id for node in (self._plane.nodes() if self._plane else ()))}
+        is_heard = self._control is None or not self._control.find_faults()
+        if now_s // MINUTE_S % 60 == 1 and is_heard and self._node == min(there):
+            for node in self._open_books().keys() - there:
+                await self._close_periods(node, now_s - numbers.HOUR_S)
+                for name in await asyncio.to_thread(self._open(node).list_stale, now_s):
+                    await self._values.put(f"{PREFIX}{node}/{name}", None)
+
+    def _has_landed(self, name: str, value: bytes) -> bool:
+        return self._values.items(name).get(name) == value
+
+    def _open(self, node: int) -> Book:
+        return self._open_books().get(node) or Book({}, SECRET_BYTES_MAX)
+
+    def _open_books(self) -> dict[int, Book]:
+        values: dict[int, dict[str, bytes]] = {self._node: {}}
+        for path, value in self._values.items(PREFIX).items():
+            _, node, name = path.split("/", 2)
+            values.setdefault(int(node), {})[name] = value
+        bytes_max = min(SECRET_BYTES_MAX, VALUES_BYTES // len(values))
+        return {node: Book(found, bytes_max) for node, found in sorted(values.items())}
+
+
+class _View:
+    """Sums of one span. Sites are narrowed by the node, nodes by the site, the rest by both."""
+
+    def __init__(
+        self, span: str, now_s: int, hosts: Mapping[str, str], site: str, node: int
+    ) -> None:
+        self._span, self._hosts, self._node = span, hosts, node
+        self._tier = list(SPANS).index(span)
+        self._starts = numbers.list_starts(self._tier, now_s)
+        self._site = numbers.number_site(site) if site else None
+
+    def describe(self, books: Mapping[int, Book], own: int, untold: Sites) -> dict[str, Any]:
+        by_site: Sites = {}
+        by_node: dict[int, list[Counts]] = {node: [] for node in books}
+        by_time: dict[int, list[Counts]] = {start_s: [] for start_s in self._starts}
+        for node, book in books.items():
+            periods = [
+                *book.read(self._tier).items(),
+                (self._starts[-1], untold if node == own else {}),
+            ]
+            for start_s, sites in periods:
+                if start_s < self._starts[0]:
+                    continue
+                rows = [row for site, row in sites.items() if self._site in (None, site)]
+                by_node[node] += rows
+                if self._node in (0, node):
+                    by_time[min(start_s, self._starts[-1])] += rows  # a clock may be ahead
+                    numbers.add_sites(by_site, sites)
+        points = {start_s: add_counts(rows) for start_s, rows in by_time.items()}
+        return {
+            "span": self._span,
+            "total": describe_counts(add_counts(points.values())),
+            "sites": self._name_sites(by_site),
+            "nodes": [{"node": n, **describe_counts(add_counts(r))} for n, r in by_node.items()],
+            "points": [{"time": time_s, **describe_counts(row)} for time_s, row in points.items()],
+        }
+
+    def _name_sites(self, counts: Sites) -> list[dict[str, Any]]:
+        """The busiest first; at last all that is of no site in force."""
+        numbered = {numbers.number_site(title): title for title in self._hosts}
+        ranked = sorted(numbered, key=lambda site: -counts.get(site, numbers.NOTHING)[0])
+        rows = [
+            {"name": numbered[site], "host": self._hosts[numbered[site]]}
+            | describe_counts(counts.pop(site, numbers.NOTHING))
+            for site in ranked[:SITES_SHOWN_MAX]
+        ]
+        others = {"name": "", "host": "", **describe_counts(add_counts(counts.values()))}
+        return [*rows, others] if counts else rows

@@ -1,0 +1,90 @@
+"""Metrics by site, and of the zone.
+
+Owns their names, and the bound on sites: each label costs every scrape, and the event loop, its
+lines. Never counts.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Final
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.registry import Collector
+
+from neuro.telemetry import site_numbers as numbers
+from neuro.telemetry.families import gauge, histogram, labelled
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+
+    from prometheus_client.metrics_core import Metric
+
+SITES_MAX: Final = 100
+"""The first so many have a label of their own."""
+OTHER: Final = "(other)"
+_COUNTERS: Final = (
+    (numbers.REQUESTS, "site_requests", "Finished responses; beyond 100 sites as `(other)`"),
+    (numbers.BYTES, "site_body_bytes", "Bytes of their bodies"),
+    (numbers.LOOKUPS, "site_lookups", "Responses that the cache could have given"),
+    (numbers.HITS, "site_hits", "Responses that it gave without waiting for an origin"),
+)
+
+
+class SiteCollector(Collector):
+    """What this node has answered for each site."""
+
+    def __init__(self, read: Callable[[], numbers.SiteCounts]) -> None:
+        self._read = read
+
+    def collect(self) -> Iterator[Metric]:
+        """From one reading."""
+        found = self._read()
+        named = {title: row for title, row in found.rows.items() if 0 < row <= SITES_MAX}
+        sites = {title: found.read(row) for title, row in named.items() if title in found.hosts}
+        others = (0, *range(SITES_MAX + 1, len(found.rows)))
+        sites[OTHER] = numbers.add_counts(map(found.read, others))
+        for at, name, text in _COUNTERS:
+            yield labelled(name, text, "site", ((site, row[at]) for site, row in sites.items()))
+        responses = CounterMetricFamily(
+            "neurocache_site_responses", "By status class", labels=["site", "status_class"]
+        )
+        for site, row in sites.items():
+            for index in range(4):
+                responses.add_metric([site, f"{2 + index}xx"], row[numbers.STATUS_2XX + index])
+        yield responses
+        yield histogram(
+            "site_duration_seconds",
+            "From the complete head to the last byte handed to the kernel",
+            [
+                (
+                    (site,),
+                    numbers.TIME_BOUNDS_S,
+                    row[numbers.TIMES :],
+                    row[numbers.TIME_SUM_US] / 1e6,
+                )
+                for site, row in sites.items()
+            ],
+            labels=("site",),
+        )
+
+
+class DnsCollector(Collector):
+    """The name server, where there is a zone."""
+
+    def __init__(self, describe: Callable[[], Mapping[str, Any] | None]) -> None:
+        self._describe = describe
+
+    def collect(self) -> Iterator[Metric]:
+        """From the part `dns` of the status document."""
+        if (dns := self._describe()) is None:
+            return
+        yield gauge("dns_listening", "Whether the node answers for the zone", dns["is_listening"])
+        text = "Questions by `udp`, by `tcp`, and `limited` ones"
+        yield labelled("dns_questions", text, "way", dns["questions"].items())
+        nodes = GaugeMetricFamily(
+            "neurocache_dns_nodes", "Nodes of the zone; answers name the `live`", labels=["state"]
+        )
+        for state, count in Counter(node["state"] for node in dns["nodes"]).items():
+            nodes.add_metric([state], count)
+        yield nodes

@@ -1,0 +1,56 @@
+"""Questions as a resolver packs them, and what is in an answer."""
+
+from __future__ import annotations
+
+import ipaddress
+import socket
+import struct
+
+from neuro.dns import messages
+
+ZONE = "cdn.test"
+WWW = f"www.{ZONE}"
+
+
+def pack_query(
+    name: str = WWW,
+    kind: int = messages.A,
+    *,
+    subnet: str = "",
+    options: bytes | None = None,
+    ttl: int = 0,
+) -> bytes:
+    """With EDNS where there is a subnet or `options`; `ttl` has its version and flags."""
+    query = messages.pack_question(7, name, kind, recurses=False)
+    if subnet:
+        network = ipaddress.ip_network(subnet)
+        data = struct.pack("!HBB", network.version // 2 - 1, network.prefixlen, 0)
+        data += network.network_address.packed[: (network.prefixlen + 7) // 8]
+        options = struct.pack("!HH", 8, len(data)) + data
+    if options is None:
+        return query
+    return (
+        query[:11]
+        + b"\1"
+        + query[12:]
+        + struct.pack("!BHHIH", 0, 41, 1_232, ttl, len(options))
+        + options
+    )
+
+
+def read_values(answer: bytes | None) -> list[str]:
+    """Its addresses and name servers."""
+    assert answer is not None
+    return [record.value for record in messages.read_records(answer) if record.value]
+
+
+def ask(server: tuple[str, int], query: bytes, timeout_s: float = 1.0) -> bytes | None:
+    """By UDP; None without an answer."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
+        client.settimeout(timeout_s)
+        try:
+            client.connect(server)
+            client.send(query)
+            return client.recv(4_096)
+        except OSError:
+            return None

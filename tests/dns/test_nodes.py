@@ -1,0 +1,172 @@
+"""Real nodes as the name servers of a zone; node N is at 127.0.0.N."""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+import socket
+import socketserver
+import subprocess
+import threading
+from functools import partial
+from typing import TYPE_CHECKING
+
+import pytest
+
+from neuro.cli.main import main
+from neuro.dns import messages
+from neuro.server.dns.listener import STREAMS_MAX
+from tests.certificate_files import write
+from tests.dns.asking import WWW, ZONE, ask, pack_query, read_values
+from tests.https.test_node import get
+from tests.nodes.pebble import PROGRAMS, running_pebble
+from tests.nodes.serving import DEADLINE_S, ServedNode, served, wait_until
+from tests.ports import reserve_port, reserve_ports
+from tests.revisions.revision_group import revision_group
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+READY = "/.well-known/neurocache-ready"
+
+
+def wait_for_named(port: int, servers: tuple[int, ...], named: tuple[int, ...]) -> None:
+    def find() -> list[list[str]]:
+        answers = (ask((f"127.0.0.{node}", port), pack_query()) for node in servers)
+        return [sorted(read_values(answer)) if answer else [] for answer in answers]
+
+    wanted = [[f"127.0.0.{node}" for node in named]] * len(servers)
+    wait_until(lambda: find() == wanted, f"that {servers} name {named}")
+
+
+def read_states(node: ServedNode) -> list[str]:
+    return [each["state"] for each in node.get_json("/api/v1/status")[1]["dns"]["nodes"]]
+
+
+@contextlib.contextmanager
+def asking_all(port: int, proofs: list[bytes]) -> Iterator[str]:
+    """A resolver that asks each node, and notes what they say of proofs."""
+
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            query, sock = self.request
+            answers = [ask((f"127.0.0.{node}", port), query, 10) for node in (1, 2, 3)]
+            if b"_acme-challenge" in query:
+                proofs.extend(answer for answer in answers if answer)
+            sock.sendto(next(filter(None, answers)), self.client_address)
+
+    with socketserver.UDPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.02,)).start()
+        try:
+            yield f"127.0.0.1:{server.server_address[1]}"
+        finally:
+            server.shutdown()
+
+
+@pytest.mark.needs(*PROGRAMS)
+def test_a_group_names_who_serves_and_proves_a_wildcard_at_all_of_them(tmp_path: Path) -> None:
+    port, nobody = reserve_ports(2)
+    proofs: list[bytes] = []
+    with (
+        asking_all(port, proofs) as resolver,
+        running_pebble(tmp_path / "ca", http_port=nobody, tls_port=nobody, resolver=resolver) as ca,
+        revision_group(tmp_path, 3) as group,
+    ):
+
+        def spawn(node: int, edge: int) -> ServedNode:
+            own = 'first_config = "../first.toml"\n' if node == 1 else ""
+            own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
+            return group.spawn(node, own + "answers_per_s = 0", "--edge", f"127.0.0.{edge}:0")
+
+        text = f'[zone]\nname = "{ZONE}"\naddresses = 3\nttl = "1s"\n'
+        text += group.origin.site(host=f"*.{ZONE}")
+        write(tmp_path / "first.toml", text.encode())
+        nodes = [spawn(1, 1), spawn(2, 2), spawn(3, 9)]  # nobody reaches 3 where it says it is
+        for node in nodes:
+            node.wait_until_ready()
+        wait_until(lambda: read_states(nodes[2]) == ["live", "live", "unreached"], "a closed port")
+        wait_for_named(port, (1, 2, 3), (1, 2))
+        soa = pack_query(ZONE, messages.SOA)
+        wait_until(
+            lambda: len({ask((f"127.0.0.{n}", port), soa) for n in (1, 2, 3)}) == 1, "serial"
+        )
+
+        text += f'[https]\ncertificates = "acme"\nacme_directory = "{ca.directory_url}"\n'
+        assert group.push(1, text + f'acme_ca_file = "{ca.ca_file}"\n', "--taste", "0s") == 0
+        pages = partial(map, lambda node: node.get("/api/v1/status", admin=True)[2], nodes)
+        wait_until(lambda: all(b'"has_certificate":true' in page for page in pages()), "acme")
+        assert (
+            get(nodes[1].edge, f"any.{ZONE}", write(tmp_path / "root", ca.read_root()), "/")[0]
+            == 200
+        )
+        assert len(proofs) >= 3 and all(answer[7] == 1 for answer in proofs)
+
+        assert nodes[1].get(READY)[0] == 200
+        assert (
+            main(
+                [
+                    "ctl",
+                    "drain",
+                    "--admin",
+                    str(nodes[1].admin),
+                    "--token-file",
+                    str(tmp_path / "2/data/token"),
+                ]
+            )
+            == 0
+        )
+        assert nodes[1].get(READY)[0] == 503
+        wait_for_named(port, (1, 2, 3), (1,))
+
+        group.kill(2)
+        spawn(2, 2).wait_until_ready()
+        wait_for_named(port, (1, 2, 3), (1, 2))
+        nodes[0].signal(signal.SIGTERM)
+        wait_for_named(port, (2, 3), (2,))
+        assert nodes[0].wait() == 0
+        assert nodes[0].find("the node leaves the zone, and serves on")
+
+        group.kill(3)
+        wait_until(
+            lambda: "store_no_leader" in group.nodes[2].get_json("/readyz")[1].get("warnings", ()),
+            "no majority",
+        )
+        wait_for_named(port, (2,), (2,))
+
+
+@pytest.mark.needs("dig")
+def test_a_node_alone_answers_once_it_has_a_zone_and_its_port(tmp_path: Path) -> None:
+    server = ("127.0.0.1", reserve_port())
+    file = write(tmp_path / "neurocache.toml", b"")
+    words = ("--no-cluster", "--dns-bind", f"127.0.0.1:{server[1]}", "--dns-answers-per-s", "1")
+    with served(tmp_path, *words) as node, contextlib.ExitStack() as stack:
+
+        def describe() -> dict[str, object]:
+            return node.get_json("/api/v1/status")[1]["dns"] or {}
+
+        with socket.create_server(server):  # without a zone the port is free
+            file.write_text(f'[zone]\nname = "{ZONE}"\n')
+            node.signal(signal.SIGHUP)
+            wait_until(lambda: "is in use" in str(describe().get("fault")), "the fault")
+        wait_until(lambda: describe()["is_listening"], "the port")
+
+        for _ in range(STREAMS_MAX + 1):  # silent ones keep nobody out
+            stack.enter_context(socket.create_connection(server, DEADLINE_S))
+        dig = ["dig", "@127.0.0.1", "-p", str(server[1]), "+short", "+tcp", "+keepopen", "+time=60"]
+        said = subprocess.check_output([*dig, WWW, "A", ZONE, "NS", ZONE, "SOA"], text=True)
+        assert said.split()[:4] == [
+            "127.0.0.1",
+            f"ns1.{ZONE}.",
+            f"ns1.{ZONE}.",
+            f"hostmaster.{ZONE}.",
+        ]
+
+        def is_sent_to_tcp() -> bool:
+            answer = ask(server, pack_query(), 0.05)
+            return answer is not None and bool(answer[2] & 2) and not read_values(answer)
+
+        wait_until(is_sent_to_tcp, "the limit")
+        file.write_text("")
+        node.signal(signal.SIGHUP)
+        wait_until(lambda: not describe() and ask(server, pack_query()) is None, "silence")

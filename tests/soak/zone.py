@@ -1,0 +1,224 @@
+"""A CDN that is found by name: `python -m tests.soak.zone`, as root; `make soak-dns`.
+
+Three machines, a root with the parent zone (Knot), two resolvers at their strictest (unbound,
+BIND) and the name servers to compare with are network namespaces; the authority is pebble. After
+`up --zone`, `join`, `join` others judge the zone, a browser opens the site, the leader is silenced
+under load, and replaced.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import hashlib
+import json
+import re
+import shutil
+import socket
+import ssl
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from http.server import ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
+from typing import Any
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from neuro.dns import messages
+from neuro.testbed.process import find_strays
+from tests.dns.asking import WWW, ZONE, ask, pack_query, read_values
+from tests.dns.test_rfc_answers import break_queries
+from tests.nodes.pebble import running_pebble
+from tests.nodes.serving import wait_until
+from tests.soak.joining import Machines, Site, find_lines
+from tests.soak.networks import NamespaceNetwork
+from tests.soak.zone_servers import BIND, PACKAGES, PEERS, UNBOUND, World
+
+NAMED_S_MAX = 10.0
+SUCCESS_MIN = 0.99
+LOAD_S = 60.0
+QUESTIONS = (  # those of ISC's tests of EDNS (RFC 8906), and some more
+    *(f"{words} soa {ZONE}" for words in (
+        "+noedns", "+edns=0", "+edns=1 +noednsneg", "+ignore +bufsize=512", "+ednsopt=100",
+        "+edns=1 +noednsneg +ednsopt=100", "+dnssec", "+ednsflags=0x80", "+tcp", "+zflag",
+        "+subnet=0.0.0.0/0 +expire", "+opcode=15", "+adflag +recurse",
+    )),
+    f"+subnet=192.0.2.0/24 a {WWW}", f"+subnet=2001:db8::/56 a {WWW.upper()}", f"mx {WWW}",
+    f"any {ZONE}", "a example.net", f"-t TYPE666 {ZONE}",
+)  # fmt: skip
+EXCUSED = re.compile("PRIVATE|ONE_ASN|EMPTY_ASN|ERROR_ASN|ONE_PREFIX")
+"""What comes of one private network."""
+
+
+def begin(machines: Machines, origin: str, authority: dict[str, str]) -> None:
+    up = f"neurocache up --zone {ZONE} --region eu --site {WWW},*.shop.{ZONE}={origin}"
+    second, third = find_lines(machines.type(1, f"{up} --zone-networks 9.0.0.0/8=us", **authority))
+    machines.type(2, f"{second} --region us")
+    machines.type(3, f"{third} --region asia --dns-answers-per-s 0")
+
+
+def visit(world: World, trusted: ssl.SSLContext, name: str = WWW) -> bytes | None:
+    """As a client that tries each address of the name; the certificate that it got."""
+    question = messages.pack_question(1, name, messages.A, recurses=True)
+    answer = next(filter(None, (ask(world.dns(UNBOUND), question, 2) for _ in range(3))), None)
+    for address in read_values(answer) if answer else ():
+        with (
+            contextlib.suppress(OSError),
+            socket.create_connection((address, 443), 2) as plain,
+            trusted.wrap_socket(plain, server_hostname=name) as tls,
+        ):
+            tls.sendall(f"GET / HTTP/1.0\r\nHost: {name}\r\n\r\n".encode())
+            if b" 200 " in tls.recv(15):
+                return tls.getpeercert(binary_form=True)
+    return None
+
+
+def browse(world: World, certificate: bytes) -> None:
+    """Chromium trusts the key that a client with the authority's root was shown."""
+    key = x509.load_der_x509_certificate(certificate).public_key()
+    digest = hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
+    words = [
+        "--headless",
+        "--no-sandbox",
+        "--disable-gpu",
+        f"--user-data-dir={world.place}/browser",
+    ]
+    words.append(
+        f"--ignore-certificate-errors-spki-list={base64.b64encode(digest.digest()).decode()}"
+    )
+    page = world.run(
+        PEERS, "chromium", *words, "--no-proxy-server", "--dump-dom", f"https://{WWW}/"
+    )
+    assert re.search(r">\d{9,}<", page), page[:2_000]
+
+
+def judge(world: World) -> dict[str, Any]:
+    """What other programs say of the zone."""
+    for resolver in (UNBOUND, BIND):
+        for name in (WWW, ZONE, f"deep.below.shop.{ZONE}"):
+            said = world.run(PEERS, "dig", "+short", f"@{world.address(resolver)}", name)
+            assert len(set(said.split()) & {world.address(n) for n in (1, 2, 3)}) == 2, said
+
+    def describe(server: str, question: str) -> list[str]:
+        said = world.run(PEERS, "dig", "+norec", "+nocookie", f"@{server}", *question.split())
+        told = r"status: \w+|flags:[ a-z]*;|ANSWER: [01]|version: \d+|MBZ|OPT=|SUBNET: [^/]+/\d+"
+        return re.findall(told, said)
+
+    for question in QUESTIONS:
+        ours, theirs = (describe(world.address(n), question) for n in (3, PEERS))
+        assert ours and ours == theirs, (question, ours, theirs)
+    words = ("--hints", f"{world.place}/hints", "--no-ipv6", "--raw", "--level", "WARNING", ZONE)
+    said = world.run(PEERS, "zonemaster-cli", *words)
+    print(said)
+    assert "PRIVATE" in said
+    errors = [x for x in said.splitlines() if re.search("ERROR|CRIT", x) and not EXCUSED.search(x)]
+    assert not errors, errors
+    for at, query in enumerate(break_queries(40_000)):
+        world.send(3, query)
+        assert at % 100 or ask(world.dns(3), pack_query(), 10)
+    return {"questions_as_gdnsd": len(QUESTIONS)}
+
+
+def measure(world: World, pid: int, server: tuple[str, int]) -> float:
+    """Microseconds of CPU for an answer with a client subnet."""
+
+    def read_ticks() -> int:
+        return sum(
+            map(int, Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13])
+        )
+
+    before = read_ticks()
+    words = f"-s {server[0]} -p {server[1]} -d {world.place}/queries -l 4 -c 8 -q 100 -e -E 8:00011800097b2d"
+    found = re.search(r"NOERROR (\d+)", world.run(PEERS, "dnsperf", *words.split()))
+    assert found is not None
+    return round((read_ticks() - before) * 10_000 / int(found[1]), 1)
+
+
+def silence(world: World, trusted: ssl.SSLContext) -> dict[str, Any]:
+    """The first machine, which leads, while ten clients a second come by name."""
+    visits, named_s = [], 0.0
+    with ThreadPoolExecutor(64) as clients:
+        world.silence(1)
+        began_s = time.monotonic()
+        while (now_s := time.monotonic() - began_s) < LOAD_S:
+            visits.append(clients.submit(visit, world, trusted))
+            answers = [ask(world.dns(node), pack_query(), 10) for node in (2, 3, 2, 3)]
+            if any(world.address(1) in read_values(answer) for answer in answers):
+                named_s = now_s
+            time.sleep(0.1)
+    success = sum(each.result() is not None for each in visits) / len(visits)
+    return {"named_s": round(named_s, 1), "visits": len(visits), "success": round(success, 4)}
+
+
+def replace(world: World, machines: Machines) -> None:
+    said = machines.type(2, "neurocache ctl members replace 1 --timeout 30s")
+    assert f"remove the name server ns1.{ZONE}" in said
+    said = machines.type(4, *find_lines(said))
+    assert f"ns4.{ZONE}. A {world.address(4)}" in said and f"ns1.{ZONE}" not in said
+    said = machines.type(2, "sh -c 'neurocache doctor | grep -A1 zone'")
+    assert re.search(f"fail +zone +ns1.{ZONE} leads to {world.address(1)}", said)
+    assert f"add the name server ns4.{ZONE} at {world.address(4)}" in said
+
+
+def drill(world: World, machines: Machines, trusted: ssl.SSLContext) -> dict[str, Any]:
+    wait_until(lambda: visit(world, trusted) and visit(world, trusted, f"a.shop.{ZONE}"), "https")
+    figures: dict[str, Any] = {"https_s": round(time.monotonic() - machines.began_s, 1)}
+    assert "is delegated to the nodes" in machines.type(3, "neurocache doctor")
+    browse(world, visit(world, trusted) or b"")
+    figures |= judge(world)
+    (node,) = find_strays(world.place / "3", "serve")
+    figures["cpu_us"] = measure(world, node.pid, world.dns(3))
+    figures["powerdns_cpu_us"] = measure(world, world.powerdns_pid, (world.address(PEERS), 54))
+    status = json.loads(machines.type(3, "neurocache ctl status -o jsonl"))
+    assert not status["failures"], status["failures"]
+    print(figures)
+    figures |= silence(world, trusted)
+    print(figures)
+    replace(world, machines)
+    print(machines.type(4, "neurocache ctl top --all -o table"))
+    return figures
+
+
+def main() -> int:
+    if missing := [package for program, package in PACKAGES.items() if not shutil.which(program)]:
+        print(f"programs are missing: apt-get install {' '.join(missing)}", file=sys.stderr)
+        return 2
+    with contextlib.ExitStack() as stack:
+        place = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        network = NamespaceNetwork()
+        asyncio.run(network.start(tuple(range(1, PEERS + 1)), is_udp=False))
+        stack.callback(lambda: asyncio.run(network.close()))
+        world, outside = World(place, network, stack), network.clients_address
+        site = stack.enter_context(ThreadingHTTPServer((outside, 0), Site))
+        Thread(target=site.serve_forever, daemon=True).start()
+        stack.callback(site.shutdown)
+        resolver = f"{world.address(UNBOUND)}:53"
+        pebble = stack.enter_context(
+            running_pebble(
+                place / "ca", http_port=80, tls_port=443, host=outside, resolver=resolver
+            )
+        )
+        machines = Machines(place, network, pebble.read_root())
+        stack.callback(machines.kill)
+        authority = {"NEUROCACHE_ACME_DIRECTORY": pebble.directory_url}
+        authority["NEUROCACHE_ACME_CA"] = str(pebble.ca_file)
+        try:
+            begin(machines, f"http://{outside}:{site.server_port}", authority)
+            trusted = ssl.create_default_context(cadata=pebble.read_root().decode())
+            figures = drill(world, machines, trusted)
+        except AssertionError:
+            for log in sorted((*place.glob("*.log"), *place.rglob("node.log"))):
+                print(f"\n{log}:\n{log.read_text()[-2_000:]}")
+            raise
+    print(f"\n{json.dumps(figures)}")
+    is_quick = figures["named_s"] <= NAMED_S_MAX and figures["cpu_us"] < figures["powerdns_cpu_us"]
+    return 0 if is_quick and figures["success"] >= SUCCESS_MIN else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
