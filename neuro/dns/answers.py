@@ -12,6 +12,7 @@ from __future__ import annotations
 import ipaddress
 import struct
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import cycle
 from typing import TYPE_CHECKING, Final
 
@@ -33,11 +34,20 @@ GAIN_MAX: Final = 2.4
 HEADERS_BYTES: Final = 28
 """Of IPv4 and UDP, in both packets."""
 SERVERS_TTL_S: Final = 3_600
+SERVERS_ENOUGH: Final = 3
+"""Fewer are a group that grows: a resolver that kept their list would know of no other server
+for an hour, and fail with the first machine."""
+KEPT_COUNT: Final = 4_096
+"""Names, and EDNS records, that are not read again: both repeat, and are most of the work."""
+_ECHOED: Final = m.OPCODE | m.RECURSE
+_TRANSFERS: Final = (m.AXFR, m.IXFR)
 _PROOF_LABEL: Final = b"\x0f_acme-challenge"
 _AT_QUESTION: Final = (m.POINTER | HEAD.size).to_bytes(2)
 _OPT: Final = struct.Struct("!BHHBBHH")
 _SOA_TIMES: Final = (14_400, 3_600, 1_209_600)  # nobody transfers the zone; checkers like these
 _Records = tuple[int, bytes]
+_Extras = tuple[int, int, str | None, bytes, bytes]
+"""Version, room, the region of a client subnet, our OPT, and that of an answer by region."""
 _NONE: Final[_Records] = (0, b"")
 
 
@@ -68,11 +78,13 @@ class Answers:
         self.find_region = find_region
         self._apex = m.pack_name(zone.name)
         self._servers = {m.pack_name(f"{h.label}.{zone.name}"): h for h in zone.servers}
+        regions = {zone.own.region, *(host.region for host in zone.named)}
         self._near = {
-            (kind, region): cycle(self._pack_choices(kind, region))
+            kind: {region: cycle(self._pack_choices(kind, region)) for region in regions}
             for kind in (m.A, m.AAAA)
-            for region in {zone.own.region, *(host.region for host in zone.named)}
         }
+        self._find_apex = lru_cache(KEPT_COUNT)(self._find_apex_anew)
+        self._read_extras = lru_cache(KEPT_COUNT)(self._read_extras_anew)
 
     def answer(
         self, query: bytes, source: bytes, *, is_stream: bool = False, is_limited: bool = False
@@ -83,67 +95,74 @@ class Answers:
         number, flags, questions, answers, authorities, extras = HEAD.unpack_from(query)
         if flags & m.RESPONSE:
             return None  # two servers must never talk to each other
-        flags = m.RESPONSE | flags & (m.OPCODE | m.RECURSE)
+        flags = m.RESPONSE | flags & _ECHOED
         try:
             if questions != 1 or answers or authorities:
                 raise ValueError("no query")
-            end, apex_at = self._read_name(query)
-            kind, klass = TYPE_AND_CLASS.unpack_from(query, end)
-            edns = m.read_edns(query, end + 4, extras) if extras else None
+            end = HEAD.size
+            while length := query[end]:
+                end += length + 1
+            name = query[HEAD.size : end + 1].lower()
+            apex_at = self._find_apex(name)
+            kind, klass = TYPE_AND_CLASS.unpack_from(query, end + 1)
+            end += 5
+            version, room_bytes, region, opt, opt_near = self._read_extras(query[end:], extras)
         except (ValueError, IndexError, struct.error):
-            return HEAD.pack(
-                number, flags | (m.NOTIMP if flags & m.OPCODE else m.FORMERR), *[0] * 4
-            )
-        subnet = b"" if edns is None else edns.subnet
-        status, (count, body), scope, is_empty = m.NOERROR, _NONE, 0, False
-        if edns is not None and edns.version:
-            status = m.BADVERS
+            status = m.NOTIMP if flags & m.OPCODE else m.FORMERR
+            return HEAD.pack(number, flags | status, 0, 0, 0, 0)
+        count, body, is_empty = 0, b"", False
+        if version:
+            pass  # `opt` says so
         elif flags & m.OPCODE:
-            status = m.NOTIMP
-        elif not apex_at or klass != m.INTERNET or kind in (m.AXFR, m.IXFR):
-            status = m.REFUSED
+            flags |= m.NOTIMP
+        elif not apex_at or klass != m.INTERNET or kind in _TRANSFERS:
+            flags |= m.REFUSED
         elif kind == m.TXT and not self.zone.is_current:
-            status = m.SERVFAIL  # "there is no proof" would be believed; now another one is asked
+            flags |= m.SERVFAIL  # "there is no proof" would be believed; now another one is asked
         else:
             flags |= m.AUTHORITATIVE
-            name = query[HEAD.size : end].lower()
-            if kind in (m.A, m.AAAA) and name not in self._servers:
-                (count, body), scope = self._find_near(kind, source, subnet)
+            if (near := self._near.get(kind)) and name not in self._servers:
+                region = self.find_region(source)[0] if region is None else region
+                # Resolvers ask the quickest name server most, so its own region is a fair guess.
+                count, body = next((region and near.get(region)) or near[self.zone.own.region])
+                opt = opt_near
             else:
                 count, body = self._find_fixed(name, kind)
             if is_empty := not count:
                 body = self._pack_soa((m.POINTER | apex_at).to_bytes(2), self.zone.ttl_s)
-        question, opt = query[HEAD.size : end + 4], b""
-        room = min(GAIN_MAX * (len(query) + HEADERS_BYTES) - HEADERS_BYTES, EDNS_BYTES_MAX)
-        if edns is not None:
-            if subnet:  # as it came, with how much of it has mattered
-                subnet = b"\0\x08\0%c%b%c%b" % (len(subnet), subnet[:3], scope, subnet[4:])
-            opt = _OPT.pack(0, m.OPT, EDNS_BYTES_MAX, status >> 4, 0, edns.flags, len(subnet))
-            opt += subnet
-        room = min(room, m.PLAIN_BYTES_MAX if edns is None else edns.room_bytes)
-        if is_limited or (not is_stream and end + 4 + len(body) + len(opt) > room):
+        size = end + len(body) + len(opt)
+        is_long = size > room_bytes or size + HEADERS_BYTES > GAIN_MAX * (
+            len(query) + HEADERS_BYTES
+        )
+        if is_limited or (is_long and not is_stream):
             flags, count, body, is_empty = flags | m.TRUNCATED, 0, b"", False
-        head = HEAD.pack(number, flags | status & 15, 1, count, is_empty, edns is not None)
-        return b"".join((head, question, body, opt))
+        head = HEAD.pack(number, flags, 1, count, is_empty, opt != b"")
+        return head + query[HEAD.size : end] + body + opt
 
-    def _read_name(self, query: bytes) -> tuple[int, int]:
-        """Where the question's name ends, and where the zone's begins in it; 0: it is not ours."""
-        at, starts = HEAD.size, []
-        while length := query[at]:
-            if length > m.LABEL_BYTES_MAX or at + length > HEAD.size + m.NAME_BYTES_MAX - 2:
+    def _find_apex_anew(self, name: bytes) -> int:
+        """Where the zone's name begins in a query for this one; 0: it is not ours."""
+        at = found = 0
+        while length := name[at]:
+            if length > m.LABEL_BYTES_MAX or len(name) > m.NAME_BYTES_MAX:
                 raise ValueError("no name")  # and a pointer has nothing to point to here
-            starts.append(at)
+            if name[at:] == self._apex:
+                found = HEAD.size + at
             at += length + 1
-        start = at + 1 - len(self._apex)
-        is_ours = start in starts and query[start : at + 1].lower() == self._apex
-        return at + 1, start if is_ours else 0
+        return found
 
-    def _find_near(self, kind: int, source: bytes, subnet: bytes) -> tuple[_Records, int]:
-        bits = subnet[2] if subnet else 0
-        region, scope = self.find_region(m.fill_subnet(subnet) if bits else source)
-        # Resolvers ask the quickest name server most, so its own region is a fair guess.
-        choices = self._near.get((kind, region)) if region else None
-        return next(choices or self._near[kind, self.zone.own.region]), min(scope, bits)
+    def _read_extras_anew(self, extras: bytes, count: int) -> _Extras:
+        if (edns := m.read_edns(extras, count)) is None:
+            return 0, m.PLAIN_BYTES_MAX, None, b"", b""
+        room_bytes, version, flags, subnet = edns
+        status = m.BADVERS >> 4 if version else 0
+        opt = _OPT.pack(0, m.OPT, EDNS_BYTES_MAX, status, 0, flags, len(subnet) + 4 * bool(subnet))
+        region, near = None, opt
+        if subnet:  # as it came, with how much of it has mattered
+            near = opt = opt + TYPE_AND_CLASS.pack(m.CLIENT_SUBNET, len(subnet)) + subnet
+            if bits := subnet[2]:
+                region, scope = self.find_region(m.fill_subnet(subnet))
+                near = b"%b%c%b" % (opt[: _OPT.size + 7], min(scope, bits), subnet[4:])
+        return version, min(room_bytes, EDNS_BYTES_MAX), region, opt, near
 
     def _find_fixed(self, name: bytes, kind: int) -> _Records:
         zone = self.zone
@@ -156,8 +175,9 @@ class Answers:
         if kind == m.SOA and name == self._apex:
             return 1, self._pack_soa(_AT_QUESTION, SERVERS_TTL_S)
         if kind == m.NS and name == self._apex:
-            labels = (host.label for host in zone.servers[: zone.server_count])
-            return _pack_all(kind, SERVERS_TTL_S, [_pack_below(x, _AT_QUESTION) for x in labels])
+            labels = [host.label for host in zone.servers[: zone.server_count]]
+            ttl_s = SERVERS_TTL_S if len(labels) >= SERVERS_ENOUGH else zone.ttl_s
+            return _pack_all(kind, ttl_s, [_pack_below(x, _AT_QUESTION) for x in labels])
         return _NONE
 
     def _pack_soa(self, apex: bytes, ttl_s: int) -> bytes:

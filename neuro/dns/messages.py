@@ -52,27 +52,27 @@ def pack_name(name: str) -> bytes:
     return b"".join(bytes((len(label),)) + label for label in labels) + b"\0"
 
 
-def read_edns(query: bytes, at: int, count: int) -> Edns | None:
-    """Of so many additional records, which begin here.
+def read_edns(extras: bytes, count: int) -> Edns | None:
+    """Of so many additional records.
 
     Raises:
         ValueError, IndexError, struct.error: they are malformed.
     """
-    found = None
+    found, at = None, 0
     for _ in range(count):
         start = at
-        while 0 < query[at] <= LABEL_BYTES_MAX:
-            at += query[at] + 1
-        at += 2 if query[at] else 1
-        kind, room_bytes, ttl, length = RECORD.unpack_from(query, at)
+        while 0 < extras[at] <= LABEL_BYTES_MAX:
+            at += extras[at] + 1
+        at += 2 if extras[at] else 1
+        kind, room_bytes, ttl, length = RECORD.unpack_from(extras, at)
         at += RECORD.size + length
-        if at > len(query):
+        if at > len(extras):
             raise ValueError("a record is cut")
         if kind == OPT:
-            if found is not None or query[start]:
+            if found is not None or extras[start]:
                 raise ValueError("one OPT, of the root")
             version = ttl >> 16 & 0xFF
-            subnet = _find_subnet(query[at - length : at]) if length and not version else b""
+            subnet = _find_subnet(extras[at - length : at]) if length and not version else b""
             found = Edns(max(room_bytes, PLAIN_BYTES_MAX), version, ttl & _DNSSEC_OK, subnet)
     return found
 

@@ -72,6 +72,12 @@ def test_name_servers_stay_while_their_nodes_are_down() -> None:
     assert read_values(found) == [f"ns1.{ZONE}", f"ns2.{ZONE}"]
 
 
+@pytest.mark.parametrize(("count", "ttl_s"), [(1, 30), (2, 30), (3, 3_600)])
+def test_resolvers_do_not_keep_the_servers_of_a_group_that_grows(count: int, ttl_s: int) -> None:
+    query = pack_query(ZONE, m.NS)
+    assert m.RECORD.unpack_from(answer(query, servers=HOSTS[:count]), len(query) + 2)[2] == ttl_s
+
+
 def test_rfc6891_unknown_things_are_not_sent_back_and_other_versions_refused() -> None:
     found = answer(pack_query(options=b"\0\x64\0\1x", ttl=0x8080))
     assert found.endswith(b"\0\0\x29\x04\xd0\0\0\x80\0\0\0")  # DO alone: RFC 3225 section 3

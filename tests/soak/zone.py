@@ -176,11 +176,9 @@ def drill(world: World, machines: Machines, trusted: ssl.SSLContext) -> dict[str
     figures["powerdns_cpu_us"] = measure(world, world.powerdns_pid, (world.address(PEERS), 54))
     status = json.loads(machines.type(3, "neurocache ctl status -o jsonl"))
     assert not status["failures"], status["failures"]
-    print(figures)
     figures |= silence(world, trusted)
-    print(figures)
     replace(world, machines)
-    print(machines.type(4, "neurocache ctl top --all -o table"))
+    machines.type(4, "neurocache ctl top --all -o table")
     return figures
 
 

@@ -61,6 +61,7 @@ server:
   chroot: ""
   pidfile: ""
   use-syslog: no
+  log-servfail: yes
   do-ip6: no
   module-config: "iterator"
   root-hints: {place}/hints

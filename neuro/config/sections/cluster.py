@@ -83,8 +83,8 @@ class ClusterConfig:
     )
     shared_config: bool = option(
         BOOLEAN,
-        "Take sites, `[https]`, `[origin]`, `[cache]` and `[policy]` from the group, where "
-        "`neurocache ctl config push` changes them for all nodes",
+        "Take sites, `[https]`, `[zone]`, `[origin]`, `[cache]` and `[policy]` from the group, "
+        "where `neurocache ctl config push` changes them for all nodes",
         reason="a node's own file says all, until somebody decides otherwise",
         default=False,
         flag="--shared-config",
