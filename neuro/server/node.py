@@ -414,7 +414,7 @@ class Node:
         metrics.registry.register(EtcdCollector(self._find_etcd_stats))
         metrics.registry.register(PurgeCollector(lambda: self.shared))
         metrics.registry.register(SiteCollector(edge.read_site_counts))
-        metrics.registry.register(DnsCollector(lambda: self._dns and self._dns.describe()))
+        metrics.registry.register(DnsCollector(lambda: self._dns.describe() if self._dns else None))
         if self.policy is not None:
             metrics.registry.register(PolicyCollector(self.policy.describe))
         if self.https is not None:

@@ -109,12 +109,14 @@ class ZoneConfig:
         _regions_by("NETWORK", NETWORK.parse),
         "The `node.region` that is near a client's or a resolver's network, like "
         "`203.0.113.0/24=eu`; the longest prefix counts",
+        reason="only you know your networks",
         default=(),
         default_text="none",
     )
     countries: tuple[tuple[str, str], ...] = option(
         BY_CODE,
         "The same for other addresses, by their country in `dns.geo_file`, like `TR=eu`",
+        reason="regions are words of your own",
         default=(),
         default_text="none",
     )
@@ -122,6 +124,7 @@ class ZoneConfig:
         BY_CODE,
         "The same for other countries, like `EU=eu,NA=us`. Whoever is left gets the region of the "
         "node that was asked",
+        reason="most resolvers ask the quickest name server",
         default=(),
         default_text="none",
     )
@@ -134,6 +137,7 @@ class DnsConfig:
     addresses: tuple[str, ...] = option(
         HOSTS,
         "Addresses at which the world reaches this node, of IPv4 and IPv6",
+        reason="most rented machines have one address",
         default=(),
         default_text="where other nodes reach it; of a node alone, that of `edge.bind`",
     )
