@@ -43,6 +43,9 @@ class RequestEvent:
     peer_port: int
     received_ms: int
     serial: int
+    is_report: bool
+    fetch: int
+    note: bytes
 
 @final
 class BodyEvent:
@@ -61,7 +64,46 @@ class ClosedEvent:
     request: int
     is_complete: bool
 
-Event = RequestEvent | BodyEvent | WritableEvent | ClosedEvent
+@final
+class NewsEvent:
+    """What has become of a fetch, or what else a thread has to say: NC_NEWS_* in neurocache.h."""
+
+    news: int
+    fetch: int
+    number: int
+    length: int | None
+    minor_version: int
+    note: bytes
+    data: bytes
+    is_last: bool
+    has_socket: bool
+    has_extra_bytes: bool
+
+Event = RequestEvent | BodyEvent | WritableEvent | ClosedEvent | NewsEvent
+
+@final
+class Origin:
+    """One origin or other node; `options` are those of nc_origin_options."""
+
+    def __init__(self, engine: Engine, **options: int) -> None: ...
+    @property
+    def number(self) -> int: ...
+    def secure(
+        self, authorities: bytes | None, certificate: bytes | None, key: bytes | None
+    ) -> bool: ...
+    def allow(self, count: int, is_scarce: bool) -> int: ...
+    def close(self) -> None: ...
+    def stats(self) -> dict[str, Any]: ...
+
+@final
+class Connection:
+    """Takes a connected socket over, until it is given to the engine or closed."""
+
+    def __init__(
+        self, origin: Origin, descriptor: int, is_tls: bool, name: bytes | None
+    ) -> None: ...
+    def shake(self) -> tuple[int, bytes]: ...
+    def close(self) -> None: ...
 
 class _Certificate(Protocol):
     """A certificate with its chain and key, both PEM, and the names it is for."""
@@ -134,6 +176,17 @@ class Engine:
         self, request: int, descriptor: int, fields: bytes, rest: bytes, *, idle_ms: int
     ) -> bool:
         """Answers 101 and joins the client to its origin's socket, which the engine then owns."""
+    def command(
+        self,
+        fetch: int,
+        verb: int,
+        number: int = 0,
+        data: bytes = b"",
+        about: Origin | Connection | None = None,
+    ) -> bool: ...
+    def say(self, word: int, key: bytes = b"", number: int = 0) -> int: ...
+    @property
+    def thread_count(self) -> int: ...
     def notify_fill(self, handle: int) -> None: ...
     def set_joinable(self, handle: int, is_open: bool) -> None: ...
     def defer_wakes(self, schedule: Callable[[Callable[[], None]], object] | None) -> None: ...

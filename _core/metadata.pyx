@@ -35,6 +35,7 @@ cdef enum:
     COUNTED = 20  # key, count
     SHARDS = 1024
     INDEX_MIN = 8
+    HOLDING_PLACES = 4194304  # NC_HOLDING_COUNT
 
 SHARD_COUNT = SHARDS
 HOLDING_BYTES = HOLDING
@@ -59,6 +60,19 @@ cdef struct Shard:
     uint32_t count
     uint32_t capacity
     uint32_t mask
+
+
+# How many entries of all tables of this process meet in each place: the engine's threads, which
+# cannot look into a table, learn from a 0 that nobody holds a key (zig/src/misses/departure.zig).
+cdef uint8_t holdings[HOLDING_PLACES]
+HOLDINGS_ADDRESS = <size_t> holdings
+
+
+cdef inline void count_holding(const uint8_t *key, int change) noexcept nogil:
+    cdef uint32_t place
+    memcpy(&place, key + 4, 4)
+    if holdings[place % HOLDING_PLACES] != 255:  # a count that was lost stays
+        holdings[place % HOLDING_PLACES] += change
 
 
 cdef inline uint32_t shard_of(const uint8_t *key) noexcept nogil:
@@ -116,6 +130,7 @@ cdef void remove_at(Shard *shard, uint32_t position) noexcept nogil:
     cdef uint32_t hole = place_of(shard, shard.entries[position].key)
     cdef uint32_t at = hole
     cdef uint32_t home, last
+    count_holding(shard.entries[position].key, -1)
     while True:
         at = (at + 1) & mask
         if shard.index[at] == 0:
@@ -195,9 +210,12 @@ cdef class MetadataTable:
 
     def __dealloc__(self):
         cdef Py_ssize_t number
+        cdef uint32_t position
         if self.shards is NULL:
             return
         for number in range(SHARDS):
+            for position in range(self.shards[number].count):
+                count_holding(self.shards[number].entries[position].key, -1)
             free(self.shards[number].entries)
             free(self.shards[number].index)
         free(self.shards)
@@ -259,6 +277,7 @@ cdef class MetadataTable:
                 entry = &shard.entries[shard.count]
                 memset(entry, 0, sizeof(Entry))
                 memcpy(entry.key, at, KEY + HASH)
+                count_holding(at, 1)
                 shard.index[place_of(shard, at)] = shard.count + 1
                 shard.count += 1
                 self.count += 1
@@ -386,6 +405,7 @@ cdef class MetadataTable:
                 raise ValueError("a key of another shard, or twice")
             make_room(shard)
             shard.entries[shard.count] = given[i]
+            count_holding(given[i].key, 1)
             shard.index[place_of(shard, given[i].key)] = shard.count + 1
             shard.count += 1
             self.count += 1

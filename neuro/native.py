@@ -33,8 +33,11 @@ if TYPE_CHECKING:
         AskedTable,
         BodyEvent,
         ClosedEvent,
+        Connection,
         Engine,
         Event,
+        NewsEvent,
+        Origin,
         RequestEvent,
         WritableEvent,
         count_visits,
@@ -73,7 +76,7 @@ if TYPE_CHECKING:
         split_puts,
         tell_puts,
     )
-    from neuro._core.metadata import ENTRY_BYTES, MetadataTable
+    from neuro._core.metadata import ENTRY_BYTES, HOLDINGS_ADDRESS, MetadataTable
     from neuro._core.predict import EXPERTS, INPUT_COUNT, WEIGHT_COUNT, VisitModel, run_weights
     from neuro._core.rows import GroupRows, KeyRows, read_groups, read_keys
     from neuro._core.slab import (
@@ -104,7 +107,7 @@ if TYPE_CHECKING:
         watch_changes,
     )
 
-ABI_VERSION = 9
+ABI_VERSION = 10
 """The NC_ABI_VERSION of zig/include/neurocache.h that this package is written for."""
 
 _LINKED_MODULE = "neuro._core.slab"
@@ -134,7 +137,7 @@ _MODULE_OF_NAME = {
         "ACCESS_RECORD_BYTES OUTCOME_BYPASS OUTCOME_COLLAPSED OUTCOME_ERROR OUTCOME_HIT "
         "OUTCOME_MISS OUTCOME_OBJECT_API OUTCOME_PREFETCHED OUTCOME_REVALIDATED OUTCOME_STALE "
         "WRITE_HIGH_BYTES AskedTable BodyEvent ClosedEvent Engine RequestEvent WritableEvent "
-        "count_visits pick_visits"
+        "Connection NewsEvent Origin count_visits pick_visits"
     ),
     "neuro._core.entries": "encode_entries pack_entries read_entries",
     "neuro._core.fields": "Fields is_field_value is_token split_list",
@@ -147,7 +150,7 @@ _MODULE_OF_NAME = {
         "PutRequest PutResults admit_puts apply_put apply_puts collect_payloads link_state "
         "make_put split_puts tell_puts"
     ),
-    "neuro._core.metadata": "ENTRY_BYTES MetadataTable",
+    "neuro._core.metadata": "ENTRY_BYTES HOLDINGS_ADDRESS MetadataTable",
     "neuro._core.predict": "EXPERTS INPUT_COUNT WEIGHT_COUNT VisitModel run_weights",
     "neuro._core.rows": "GroupRows KeyRows read_groups read_keys",
 }

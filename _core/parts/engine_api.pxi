@@ -4,6 +4,7 @@
 cdef extern from "neurocache.h" nogil:
     enum:
         NC_EVENT_REQUEST, NC_EVENT_BODY, NC_EVENT_WRITABLE, NC_EVENT_CLOSED
+        NC_EVENT_NEWS, NC_EVENT_REPORT, NC_EVENT_EXTRA_BYTES
         NC_EVENT_LAST, NC_EVENT_OBJECT_API, NC_EVENT_HAS_BODY, NC_EVENT_EXPECTS_100
         NC_EVENT_STALE_HIT, NC_EVENT_PEER_LOOPBACK, NC_EVENT_UPGRADE, NC_EVENT_RELAYED
         NC_SCHEME_HTTPS
@@ -42,6 +43,8 @@ cdef extern from "neurocache.h" nogil:
         uint16_t peer_port
         uint8_t scheme, client_family
         uint8_t client_address[16]
+        uint64_t fetch, note_length
+        const uint8_t *note
 
     ctypedef struct nc_answer:
         const uint8_t *fields
@@ -71,6 +74,23 @@ cdef extern from "neurocache.h" nogil:
         uint64_t hit_duration_sum_us
         uint64_t other_duration[24]
         uint64_t other_duration_sum_us
+
+    ctypedef struct nc_origin:
+        pass
+    ctypedef struct nc_connection:
+        pass
+    ctypedef uint64_t nc_fetch
+
+    ctypedef struct nc_origin_options:
+        uint32_t connections_max, idle_max, retries_max, head_bytes_max, field_count_max
+        uint32_t first_byte_ms, between_bytes_ms, idle_ms, total_ms, life_ms, fresh_ms, is_lenient
+
+    ctypedef struct nc_origin_stats:
+        uint64_t connections_open, connections_idle, connects, reused, retries, unsolicited
+        uint64_t taken_from_clients, bytes_sent, bytes_received, alone, alone_sum_us
+        uint64_t first_byte_sum_us
+        uint64_t status_class[6]
+        uint64_t first_byte[27]
 
     ctypedef struct Api "nc_engine_api":
         nc_status (*create)(
@@ -105,3 +125,17 @@ cdef extern from "neurocache.h" nogil:
                             uint64_t) noexcept nogil
         nc_status (*set_credentials)(nc_engine *, const uint8_t *, uint64_t) noexcept nogil
         nc_status (*listen)(nc_engine *, const char *, uint32_t, int32_t *) noexcept nogil
+        nc_origin *(*origin_create)(nc_engine *, const nc_origin_options *) noexcept nogil
+        nc_status (*origin_secure)(
+            nc_origin *, const char *, const char *, const char *) noexcept nogil
+        uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t) noexcept nogil
+        void (*origin_close)(nc_engine *, nc_origin *) noexcept nogil
+        void (*origin_read_stats)(const nc_origin *, nc_origin_stats *) noexcept nogil
+        nc_connection *(*connection_create)(
+            nc_engine *, nc_origin *, int32_t, uint8_t, const char *) noexcept nogil
+        int32_t (*connection_shake)(nc_connection *, uint8_t *, uint32_t *) noexcept nogil
+        void (*connection_destroy)(nc_engine *, nc_connection *) noexcept nogil
+        nc_status (*fetch_command)(
+            nc_engine *, nc_fetch, uint32_t, uint64_t, void *, const uint8_t *, uint64_t) noexcept nogil
+        int64_t (*flights_say)(
+            nc_engine *, uint32_t, uint64_t, const uint8_t *, uint64_t) noexcept nogil

@@ -14,7 +14,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 9u
+#define NC_ABI_VERSION 10u
 
 uint32_t nc_abi_version(void);
 
@@ -459,6 +459,8 @@ enum { /* nc_event.kind */
     NC_EVENT_BODY = 2,      /* body bytes that nc_request_read asked for; flag NC_EVENT_LAST with the last */
     NC_EVENT_WRITABLE = 3,  /* the queue of nc_request_write fell to NC_WRITE_LOW_BYTES or less */
     NC_EVENT_CLOSED = 4,    /* the request is over: finished (status 0), or the client left or timed out (-1) */
+    NC_EVENT_NEWS = 5,      /* of no request; status is an NC_NEWS_* */
+    NC_EVENT_REPORT = 6,    /* as REQUEST, of one that the engine has fetched and answered itself: misses/report.zig */
 };
 enum { /* nc_event.flags */
     NC_EVENT_LAST = 1u << 0,
@@ -469,6 +471,7 @@ enum { /* nc_event.flags */
     NC_EVENT_PEER_LOOPBACK = 1u << 5, /* the peer's address is 127.0.0.0/8 or ::1 */
     NC_EVENT_UPGRADE = 1u << 6,       /* GET that asks for WebSocket; its connection carries no further request */
     NC_EVENT_RELAYED = 1u << 7,       /* the peer is a proxy that the operator trusts */
+    NC_EVENT_EXTRA_BYTES = 1u << 8,   /* NEWS: the origin has sent more than it announced */
 };
 enum { NC_SCHEME_HTTP = 0, NC_SCHEME_HTTPS = 1 }; /* nc_event.scheme */
 #define NC_WRITE_HIGH_BYTES 262144u
@@ -503,6 +506,9 @@ typedef struct nc_event {
     uint8_t scheme;              /* NC_SCHEME_*: by which the client asked */
     uint8_t client_family;       /* who asks: the peer, or whom a trusted proxy names (zig/src/answers/client.zig) */
     uint8_t client_address[16];
+    uint64_t fetch;              /* NEWS: its nc_fetch; REQUEST: the one that the engine has begun for it, or 0 */
+    const uint8_t *note;         /* REQUEST with a fetch: misses/errand.zig, `attach`; REPORT; NEWS */
+    uint64_t note_length;
 } nc_event;
 
 /* Takes up to count events; each must be given back with nc_event_free. One consumer thread. Clears the
@@ -639,6 +645,98 @@ typedef struct nc_engine_stats {
 
 void nc_engine_read_stats(nc_engine *engine, nc_engine_stats *out);
 
+/* ---------------------------------------------------------------- origins; calls from the event loop's thread */
+
+typedef struct nc_origin nc_origin;         /* or another node; lasts as long as its engine */
+typedef struct nc_connection nc_connection; /* one that no thread has yet */
+/* One request to an origin. Its thread's number, shifted by 56, and any number below 2^48 that was never used. */
+typedef uint64_t nc_fetch;
+
+typedef struct nc_origin_options {
+    uint32_t connections_max, idle_max;
+    uint32_t retries_max;                     /* on kept connections that had died */
+    uint32_t head_bytes_max, field_count_max; /* of a response */
+    uint32_t first_byte_ms, between_bytes_ms, idle_ms;
+    uint32_t total_ms, life_ms;               /* of an exchange, and of a connection; 0: any */
+    uint32_t fresh_ms;                        /* idle at most, for a request that cannot be repeated */
+    uint32_t is_lenient;                      /* see http/response.zig */
+} nc_origin_options;
+
+typedef struct nc_origin_stats {
+    uint64_t connections_open, connections_idle, connects, reused, retries;
+    uint64_t unsolicited;        /* idle connections on which the origin spoke */
+    uint64_t taken_from_clients; /* that slow clients held while others waited */
+    uint64_t bytes_sent, bytes_received;
+    uint64_t alone, alone_sum_us; /* responses that Python had no part in, and the time to their heads */
+    uint64_t first_byte_sum_us, status_class[6], first_byte[27]; /* bucket i: below 2^i microseconds */
+} nc_origin_stats;
+
+nc_origin *nc_origin_create(nc_engine *engine, const nc_origin_options *options); /* NULL: no memory */
+/* PEM files for handshakes from now on; NULL: the system's authorities, no certificate. NC_INVALID: one is no good. */
+nc_status nc_origin_secure(nc_origin *origin, const char *authorities, const char *certificate, const char *key);
+/* How many fetches the engine may have by itself at once; gives how many it has. is_scarce: others wait. */
+uint32_t nc_origin_allow(nc_origin *origin, uint32_t count, uint8_t is_scarce);
+/* Closes idle connections, and keeps none from now on. */
+void nc_origin_close(nc_engine *engine, nc_origin *origin);
+void nc_origin_read_stats(const nc_origin *origin, nc_origin_stats *out);
+
+/* Takes over a connected socket, unless it gives NULL. name: what the certificate must be for; NULL: anything. */
+nc_connection *nc_connection_create(nc_engine *engine, nc_origin *origin, int32_t descriptor, uint8_t is_tls, const char *name);
+enum { NC_SHAKE_DONE, NC_SHAKE_WANTS_BYTES, NC_SHAKE_WANTS_ROOM, NC_SHAKE_FAILED, NC_SHAKE_UNTRUSTED };
+/* A step of TLS. out, of *length bytes, gets the other end's certificate in DER, or why it has failed. */
+int32_t nc_connection_shake(nc_connection *connection, uint8_t *out, uint32_t *length);
+void nc_connection_destroy(nc_engine *engine, nc_connection *connection);
+
+enum { /* what is done with a fetch; one that is over ignores it */
+    NC_VERB_BEGIN,      /* pointer: the origin; data: the request; number: NC_MANNER_* */
+    NC_VERB_CONNECTED,  /* pointer: the connection that DIAL asked for, which is the engine's if this gives NC_OK */
+    NC_VERB_UNREACHED,  /* there is none */
+    NC_VERB_WRITE,      /* data: more of the request; number 1: SENT is wanted */
+    NC_VERB_END,        /* of the request; number 1: it is cut short */
+    NC_VERB_READ,       /* number: bytes of the body that were taken, each event counting 64 at least */
+    NC_VERB_BE_PATIENT, /* number: milliseconds that may pass between two bytes of the body */
+    NC_VERB_CLOSE,
+    NC_VERB_TEACH,      /* data: a QUESTION, of `number` bytes, and its answer */
+};
+enum {
+    NC_MANNER_HEAD = 1, NC_MANNER_REPEATABLE = 2, NC_MANNER_UPGRADE = 4, NC_MANNER_LOGS_IN = 8, NC_MANNER_BODY = 16,
+    NC_MANNER_CONTENT = 32, NC_MANNER_GOES_ON = 64, /* see origin/fetch.zig */
+};
+nc_status nc_fetch_command(nc_engine *engine, nc_fetch fetch, uint32_t verb, uint64_t number, void *pointer, const uint8_t *data, uint64_t length);
+
+enum { /* nc_event.status of NEWS; its number stands in nc_event.serial */
+    NC_NEWS_DIAL,     /* number: the origin, to which a connection is needed */
+    NC_NEWS_INTERIM,  /* number: the status; note: the field lines */
+    NC_NEWS_HEAD,     /* the same, with minor_version, content_length, and as BODY. With NC_EVENT_UPGRADE, after a 101 in
+                         clear, content_length is the socket, which the reader owns */
+    NC_NEWS_BODY,     /* data; NC_EVENT_LAST: the fetch is over */
+    NC_NEWS_SENT,     /* all that was written has left */
+    NC_NEWS_FAILED,   /* the fetch is over. number: NC_FAILURE_*; note: what was malformed; content_length: bytes received */
+    NC_NEWS_QUESTION, /* note: misses/route.zig or verdict.zig */
+    NC_NEWS_LANDED,   /* note: the key of a flight that is followed; number 0: look again, 1: each fetches for itself */
+    NC_NEWS_FREED,    /* number: a scarce origin, with which the engine has one fetch less */
+};
+enum {
+    NC_FAILURE_UNREACHED, NC_FAILURE_CLOSED, NC_FAILURE_PROTOCOL, NC_FAILURE_SLOW_SEND, NC_FAILURE_SLOW_HEAD,
+    NC_FAILURE_SLOW_BODY, NC_FAILURE_SLOW_TOTAL,
+};
+
+#define NC_HOLDING_COUNT 4194304u
+enum { /* what threads that fetch by themselves and Python tell each other: bridge/flights.zig */
+    NC_WORD_GO_ALONE,  /* number: they do, and one of so many is reported for a check; 0: they do not */
+    NC_WORD_BEGIN_ERA, /* all answers to questions are void; gives the new era's number */
+    NC_WORD_MARK,      /* number: of the newest purge */
+    NC_WORD_HOLDINGS,  /* number: the address of NC_HOLDING_COUNT bytes that last, see bridge/shared.zig */
+    /* Of the key of a flight: */
+    NC_WORD_HOLD, NC_WORD_LET_GO, /* its page, which no thread fetches in between */
+    NC_WORD_FOLLOW,               /* gives the mark of the thread that leads it, and LANDED follows; -1: none does */
+    NC_WORD_TAKE_OVER,            /* the lead that came with a REQUEST */
+    NC_WORD_IS_FLYING,            /* gives 1 where a thread may lead any flight of its page */
+    NC_WORD_REMEMBER_UNCACHEABLE, NC_WORD_FORGET_UNCACHEABLE, NC_WORD_UNCACHEABLE_FOR, /* gives milliseconds */
+};
+/* -1 also: the engine has stopped. */
+int64_t nc_flights_say(nc_engine *engine, uint32_t word, uint64_t number, const uint8_t *key, uint64_t length);
+
 /* The functions above as a table: the one extension that links the archive hands it to the others. */
 typedef struct nc_engine_api {
     nc_status (*create)(nc_slab *, const nc_engine_options *, nc_engine **, int32_t *);
@@ -669,6 +767,16 @@ typedef struct nc_engine_api {
     nc_status (*tunnel)(nc_engine *, nc_request, int32_t, uint32_t, const uint8_t *, uint64_t, uint64_t);
     nc_status (*set_credentials)(nc_engine *, const uint8_t *, uint64_t);
     nc_status (*listen)(nc_engine *, const char *, uint32_t, int32_t *);
+    nc_origin *(*origin_create)(nc_engine *, const nc_origin_options *);
+    nc_status (*origin_secure)(nc_origin *, const char *, const char *, const char *);
+    uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t);
+    void (*origin_close)(nc_engine *, nc_origin *);
+    void (*origin_read_stats)(const nc_origin *, nc_origin_stats *);
+    nc_connection *(*connection_create)(nc_engine *, nc_origin *, int32_t, uint8_t, const char *);
+    int32_t (*connection_shake)(nc_connection *, uint8_t *, uint32_t *);
+    void (*connection_destroy)(nc_engine *, nc_connection *);
+    nc_status (*fetch_command)(nc_engine *, nc_fetch, uint32_t, uint64_t, void *, const uint8_t *, uint64_t);
+    int64_t (*flights_say)(nc_engine *, uint32_t, uint64_t, const uint8_t *, uint64_t);
 } nc_engine_api;
 
 const nc_engine_api *nc_engine_get_api(void);

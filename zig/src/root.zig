@@ -5,7 +5,7 @@
 const builtin = @import("builtin");
 
 pub const panic = @import("panic.zig").panic;
-pub const abi_version: u32 = 9;
+pub const abi_version: u32 = 10;
 
 export fn nc_abi_version() u32 {
     return abi_version;

@@ -13,6 +13,7 @@ pub const EPOLLOUT: u32 = 4;
 pub const EPOLLERR: u32 = 8;
 pub const EPOLLHUP: u32 = 16;
 pub const EPOLLRDHUP: u32 = 0x2000;
+pub const EPOLLET: u32 = 1 << 31;
 const EPOLL_CTL_ADD = 1;
 const EPOLL_CTL_DEL = 2;
 const EPOLL_CTL_MOD = 3;
@@ -45,6 +46,7 @@ extern "c" fn accept4(fd: c_int, address: ?*anyopaque, length: ?*u32, flags: c_i
 extern "c" fn getsockname(fd: c_int, address: *anyopaque, length: *u32) c_int;
 extern "c" fn setsockopt(fd: c_int, level: c_int, name: c_int, value: *const c_int, length: u32) c_int;
 extern "c" fn inet_pton(family: c_int, text: [*:0]const u8, out: *anyopaque) c_int;
+extern "c" fn inet_ntop(family: c_int, address: *const anyopaque, out: [*]u8, size: u32) [*:0]const u8;
 extern "c" fn poll(fds: *PollFd, count: c_ulong, timeout: c_int) c_int;
 extern "c" fn getrandom(to: [*]u8, count: usize, flags: c_uint) isize;
 extern "c" fn clock_gettime(clock: c_int, out: *Timespec) c_int;
@@ -228,6 +230,14 @@ pub const Address = extern struct {
         return 6;
     }
 };
+
+pub const address_text_bytes = 46;
+
+/// `family` is 4 or 6. Of the first libc makes a call of sprintf.
+pub fn writeAddress(family: u8, address: *const [16]u8, out: *[address_text_bytes]u8) []const u8 {
+    if (family == 6) return std.mem.span(inet_ntop(Address.family_inet6, address, out, out.len));
+    return std.fmt.bufPrint(out, "{d}.{d}.{d}.{d}", .{ address[0], address[1], address[2], address[3] }) catch unreachable;
+}
 
 pub fn isLoopback(family: u8, address: *const [16]u8) bool {
     if (family == 4) return address[0] == 127;

@@ -7,7 +7,7 @@
 
 static_assert(sizeof(nc_engine_options) == 72, "nc_engine_options");
 static_assert(sizeof(nc_field) == 16, "nc_field");
-static_assert(sizeof(nc_event) == 152, "nc_event");
+static_assert(sizeof(nc_event) == 176, "nc_event");
 static_assert(offsetof(nc_event, hash) == 56, "nc_event.hash");
 static_assert(offsetof(nc_event, field_count) == 72, "nc_event.field_count");
 static_assert(offsetof(nc_event, kind) == 108, "nc_event.kind");
@@ -21,4 +21,6 @@ static_assert(offsetof(nc_access, status) == 52, "nc_access.status");
 static_assert(sizeof(nc_access_text) == 48, "nc_access_text");
 static_assert(sizeof(nc_engine_stats) == 89 * 8, "nc_engine_stats");
 static_assert(offsetof(nc_engine_stats, outcomes) == 24 * 8, "nc_engine_stats.outcomes");
-static_assert(sizeof(nc_engine_api) == 28 * sizeof(void *), "nc_engine_api");
+static_assert(sizeof(nc_origin_options) == 48, "nc_origin_options");
+static_assert(sizeof(nc_origin_stats) == 45 * 8, "nc_origin_stats");
+static_assert(sizeof(nc_engine_api) == 38 * sizeof(void *), "nc_engine_api");

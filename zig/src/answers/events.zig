@@ -1,4 +1,4 @@
-//! Events for Python: requests, body bytes, room to write, ends.
+//! Events for Python, or for the errands of the thread: requests, body bytes, room to write, ends; news of fetches.
 //!
 //! Owns: building and freeing event blobs, and the rule that each REQUEST is followed by exactly one
 //! CLOSED as its last event. Never: touches Python. A request keeps its place until Python has given
@@ -9,7 +9,8 @@ const sys = @import("../sys.zig");
 const types = @import("../bridge/types.zig");
 const Node = @import("../bridge/queue.zig").Node;
 const Field = @import("../http/head.zig").Field;
-const Request = @import("../http/request.zig").Request;
+const request_of = @import("../http/request.zig");
+const Request = request_of.Request;
 const Hash = @import("../slab/slab.zig").Hash;
 const Turn = @import("turn.zig").Turn;
 const Exchange = @import("exchange.zig").Exchange;
@@ -18,14 +19,30 @@ const Place = @import("../bridge/places.zig").Place;
 pub const Blob = struct {
     node: Node = .{},
     event: types.Event,
-    exchange: *Exchange,
+    /// Null: it is of no request, or no longer counts for its exchange.
+    exchange: ?*Exchange,
+    in_own: std.DoublyLinkedList.Node = .{},
     /// CLOSED: of the request.
     place: Place = .{},
+    errand: ?*anyopaque = null,
+    owns_note: bool = false,
 
-    fn create(kind: u16, exchange: *Exchange, extra: usize) ?*Blob {
+    pub fn destroy(self: *Blob) void {
+        if (self.owns_note) sys.free(@constCast(self.event.note));
+        sys.free(self);
+    }
+
+    /// `note` is of malloc.
+    pub fn ownNote(self: *Blob, note: []const u8) void {
+        self.event.note = note.ptr;
+        self.event.note_length = note.len;
+        self.owns_note = true;
+    }
+
+    fn create(kind: u16, exchange: ?*Exchange, extra: usize) ?*Blob {
         const raw = sys.malloc(@sizeOf(Blob) + extra) orelse return null;
         const self: *Blob = @ptrCast(@alignCast(raw));
-        self.* = .{ .event = .{ .kind = kind, .request = exchange.request }, .exchange = exchange };
+        self.* = .{ .event = .{ .kind = kind, .request = if (exchange) |one| one.request else 0 }, .exchange = exchange };
         return self;
     }
 
@@ -106,8 +123,25 @@ pub fn pushRequest(
         .client_address = exchange.client.address.bytes,
     };
     exchange.seen.current.store(name, .release);
-    turn.shared.events.push(&blob.node);
+    send(turn, exchange, blob);
     return true;
+}
+
+/// The request of an event, as far as it can be told from that.
+pub fn readRequest(event: *const types.Event, request: *Request) void {
+    const data = event.data.?;
+    request.head = .{
+        .bytes = data[0..event.key_offset],
+        .method = data[0..event.method_length],
+        .target = data[event.target_offset..][0..event.target_length],
+        .is_encoded = true,
+        .minor_version = event.minor_version,
+        .fields = @constCast(event.fields.?[0..event.field_count]),
+    };
+    _ = request_of.interpret(request);
+    request.scheme = @fromBackingInt(event.scheme);
+    request.authority.length = event.authority_length;
+    @memcpy(request.authority.bytes[0..event.authority_length], data[event.authority_offset..][0..event.authority_length]);
 }
 
 fn flagsOf(exchange: *const Exchange, request: *const Request, is_known: bool) u16 {
@@ -147,15 +181,15 @@ pub const BodyBuilder = struct {
         self.blob.event.data = self.room.ptr;
         self.blob.event.data_length = self.length;
         if (is_last) self.blob.event.flags |= types.EventFlag.last;
-        _ = self.blob.exchange.seen.bodies_out.fetchAdd(1, .seq_cst);
-        turn.shared.events.push(&self.blob.node);
+        _ = self.blob.exchange.?.seen.bodies_out.fetchAdd(1, .seq_cst);
+        send(turn, self.blob.exchange.?, self.blob);
     }
 };
 
 /// False: out of memory.
 pub fn pushWritable(turn: *Turn, exchange: *Exchange) bool {
     const blob = Blob.create(types.EventKind.writable, exchange, 0) orelse return false;
-    turn.shared.events.push(&blob.node);
+    send(turn, exchange, blob);
     return true;
 }
 
@@ -167,8 +201,70 @@ pub fn endRequest(turn: *Turn, exchange: *Exchange, status: i16) void {
         @panic("out of memory for a closing event");
     blob.event.status = status;
     blob.place = exchange.place;
+    blob.errand = exchange.errand;
     exchange.place = .{};
+    exchange.errand = null;
     exchange.seen.current.store(0, .release);
     exchange.request = 0;
+    send(turn, exchange, blob);
+}
+
+// ---------------------------------------------------------------- who gets them
+
+fn send(turn: *Turn, exchange: *const Exchange, blob: *Blob) void {
+    if (exchange.is_own) turn.own_events.append(&blob.in_own) else passOn(turn, blob);
+}
+
+pub fn takeOwn(turn: *Turn) ?*Blob {
+    return @fieldParentPtr("in_own", turn.own_events.popFirst() orelse return null);
+}
+
+/// To Python.
+pub fn passOn(turn: *Turn, blob: *Blob) void {
+    if (blob.event.kind == types.EventKind.request) types.bump(&turn.stats.handed_over, 1);
     turn.shared.events.push(&blob.node);
+}
+
+/// What the thread has taken of a request's body before Python got the request.
+pub fn passOnBody(turn: *Turn, request: u64, bytes: []const u8, is_last: bool) void {
+    const blob = Blob.create(types.EventKind.body, null, bytes.len) orelse @panic("out of memory for a request's body");
+    @memcpy(blob.tail(bytes.len), bytes);
+    blob.event.request = request;
+    blob.event.data = blob.tail(0).ptr;
+    blob.event.data_length = bytes.len;
+    if (is_last) blob.event.flags = types.EventFlag.last;
+    passOn(turn, blob);
+}
+
+/// An event that is of no request; neurocache.h says what each kind has.
+pub const News = struct {
+    news: types.News,
+    fetch: u64 = 0,
+    number: u64 = 0,
+    length: u64 = 0,
+    flags: u16 = 0,
+    minor_version: u8 = 1,
+    note: []const u8 = "",
+    data: []const u8 = "",
+};
+
+pub fn pushNews(turn: *Turn, news: News) error{OutOfMemory}!void {
+    const blob = Blob.create(types.EventKind.news, null, news.note.len + news.data.len) orelse return error.OutOfMemory;
+    const tail = blob.tail(news.note.len + news.data.len);
+    @memcpy(tail[0..news.note.len], news.note);
+    @memcpy(tail[news.note.len..], news.data);
+    blob.event = .{
+        .kind = types.EventKind.news,
+        .status = @backingInt(news.news),
+        .fetch = news.fetch,
+        .serial = news.number,
+        .content_length = news.length,
+        .flags = news.flags,
+        .minor_version = news.minor_version,
+        .note = tail.ptr,
+        .note_length = news.note.len,
+        .data = tail.ptr + news.note.len,
+        .data_length = news.data.len,
+    };
+    passOn(turn, blob);
 }

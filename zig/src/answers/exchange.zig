@@ -54,6 +54,9 @@ pub const Exchange = struct {
     tunnel: ?*Pipe = null,
     /// Its name while Python has it; else 0.
     request: u64 = 0,
+    /// Its events stay on its thread, where `errand` takes them; without one they go on to Python from there.
+    is_own: bool = false,
+    errand: ?*anyopaque = null,
     place: Place = .{},
     account: Account = .{},
     /// Free list of the table, or the follower list of a filling object.

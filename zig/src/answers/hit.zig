@@ -238,7 +238,7 @@ fn writeHitHead(
     }
     const start = writer.length;
     if (decision == .partial) writer.fieldsOfPart(fields) else writer.text(fields);
-    if (object.bodyLength() > copied_body_bytes_max) {
+    if (object.bodyLength() > moment.moved_body_bytes) {
         moment.move(writer.buffer[start..writer.length], object.born(), turn.wall_s);
     }
     writer.text("Age: ");
@@ -380,7 +380,8 @@ fn handOver(
         body.Decoder.initChunked()
     else
         body.Decoder.initLength(request.content_length);
-    exchange.credit = 0;
+    exchange.is_own = mayFetchAlone(turn, site, request);
+    exchange.credit = if (exchange.is_own) request.content_length else 0;
     exchange.upload = if (request.expects_continue) .expecting else .flowing;
     const access = types.Access{
         .hash = .{ hash.lo, hash.hi },
@@ -394,5 +395,13 @@ fn handOver(
         exchange.place.giveBack();
         return refuse(turn, exchange, 503);
     }
-    types.bump(&turn.stats.handed_over, 1);
+}
+
+/// Whether its events go to this thread's errands first (misses/steps.zig).
+fn mayFetchAlone(turn: *const Turn, site: *const Site, request: *const Request) bool {
+    if (turn.shared.check_every.load(.monotonic) == 0 or request.is_object_api or request.is_upgrade) return false;
+    if (request.content_length > types.body_chunk_bytes_max or request.expects_continue or !request.head.is_encoded) return false;
+    // Below `/.` are the paths that the node answers itself.
+    if (request.target[0] != '/' or std.mem.startsWith(u8, request.target, "/.") or request.authority.length == 0) return false;
+    return !isPythons(turn, site, request);
 }

@@ -8,6 +8,9 @@ const std = @import("std");
 const scan = @import("../http/scan.zig");
 const date = @import("../http/date.zig");
 
+/// Only heads of longer bodies are moved; shorter ones are copied behind their head.
+pub const moved_body_bytes = 16384;
+
 /// `head` is a copy of stored field lines, each with its CRLF.
 pub fn move(head: []u8, born: u64, now_s: u64) void {
     const at = find(head, "date:") orelse return;

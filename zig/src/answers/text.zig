@@ -65,6 +65,58 @@ pub fn reason(status: u16) []const u8 {
     };
 }
 
+/// What the engine cannot be sure to do as Python would, or has no room for, is left to Python.
+pub const Unsure = error{Unsure};
+
+/// Appends to a buffer that may be too small.
+pub const Text = struct {
+    out: []u8,
+    at: usize = 0,
+
+    pub fn put(self: *Text, bytes: []const u8) Unsure!void {
+        if (self.out.len - self.at < bytes.len) return error.Unsure;
+        @memcpy(self.out[self.at..][0..bytes.len], bytes);
+        self.at += bytes.len;
+    }
+
+    pub fn putAll(self: *Text, parts: []const []const u8) Unsure!void {
+        for (parts) |part| try self.put(part);
+    }
+
+    pub fn putLine(self: *Text, name: []const u8, value: []const u8) Unsure!void {
+        try self.putAll(&.{ name, ": ", value, "\r\n" });
+    }
+
+    pub fn putNumber(self: *Text, number: u64) Unsure!void {
+        var digits: [20]u8 = undefined;
+        try self.put(digits[0..scan.writeDecimal(&digits, number)]);
+    }
+
+    /// As parts of a variant's key are written.
+    pub fn putSized(self: *Text, bytes: []const u8) Unsure!void {
+        try self.putNumber(bytes.len);
+        try self.putAll(&.{ ":", bytes });
+    }
+
+    pub fn putMember(self: *Text, bytes: []const u8) Unsure!void {
+        if (self.at > 0) try self.put(",");
+        try self.put(bytes);
+    }
+
+    /// For Python, in the form of bridge/packed.zig; as `putText`.
+    pub fn putWide(self: *Text, number: u64) Unsure!void {
+        try self.put(&std.mem.toBytes(std.mem.nativeToLittle(u64, number)));
+    }
+
+    pub fn putText(self: *Text, bytes: []const u8) Unsure!void {
+        try self.putAll(&.{ &std.mem.toBytes(std.mem.nativeToLittle(u32, @intCast(bytes.len))), bytes });
+    }
+
+    pub fn written(self: *const Text) []const u8 {
+        return self.out[0..self.at];
+    }
+};
+
 /// Appends to a buffer that is known to be large enough.
 pub const Writer = struct {
     buffer: []u8,

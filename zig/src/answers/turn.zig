@@ -41,6 +41,11 @@ pub const Turn = struct {
     serial: u64 = 0,
     text_countdown: u32 = 0,
 
+    /// Events of its own requests, the oldest first.
+    own_events: std.DoublyLinkedList = .{},
+
+    /// The generation of the sites; see bridge/published.zig.
+    sites_seen: std.atomic.Value(u64) = .init(0),
     /// In force for this turn.
     sites: *const sites_of.Table = undefined,
     /// Clients of TLS have to show a certificate.

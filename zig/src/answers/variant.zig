@@ -15,11 +15,16 @@ const Site = @import("../bridge/sites.zig").Site;
 const Request = @import("../http/request.zig").Request;
 const Slab = @import("../slab/slab.zig").Slab;
 const Object = object_of.Object;
+const Text = @import("text.zig").Text;
+const Unsure = @import("text.zig").Unsure;
 
 /// What a marker's body begins with; then the nonce, a blank, and the names joined by commas.
 const marker_prefix = "1 ";
 const marker_bytes_max = 1024;
-const value_bytes_max = 1024;
+const key_prefix = "vary:";
+pub const value_bytes_max = 1024;
+/// Of the names and values in a key; they stand in the marker's meta, too.
+pub const suffix_bytes_max = 2048;
 const member_count_max = 32;
 const encoding_name = "accept-encoding";
 /// Under which value of that field the copy in a coding is kept for all who accept it.
@@ -28,8 +33,6 @@ const shared_copies = [_]struct { coding: []const u8, value: []const u8 }{
     .{ .coding = "br", .value = "br,gzip" },
     .{ .coding = "gzip", .value = "gzip" },
 };
-
-const Unsure = error{Unsure};
 
 /// The LIVE object of the variant that the request selects, or null where Python has to look.
 pub fn find(slab: *Slab, request: *const Request, site: *const Site, marker: *Object, primary: []const u8, out: []u8) ?*Object {
@@ -88,54 +91,88 @@ fn hidesFields(request: *const Request) bool {
     return false;
 }
 
-const Text = struct {
-    out: []u8,
-    at: usize = 0,
-
-    fn put(self: *Text, bytes: []const u8) Unsure!void {
-        if (self.out.len - self.at < bytes.len) return error.Unsure;
-        @memcpy(self.out[self.at..][0..bytes.len], bytes);
-        self.at += bytes.len;
-    }
-
-    fn putSized(self: *Text, bytes: []const u8) Unsure!void {
-        var digits: [20]u8 = undefined;
-        try self.put(digits[0..scan.writeDecimal(&digits, bytes.len)]);
-        try self.put(":");
-        try self.put(bytes);
-    }
-
-    fn putMember(self: *Text, bytes: []const u8) Unsure!void {
-        if (self.at > 0) try self.put(",");
-        try self.put(bytes);
-    }
-
-    fn written(self: *const Text) []const u8 {
-        return self.out[0..self.at];
-    }
-};
-
 fn writeKey(request: *const Request, encoding: ?[]const u8, recipe: []const u8, primary: []const u8, out: []u8) Unsure![]const u8 {
     if (!std.mem.startsWith(u8, recipe, marker_prefix)) return error.Unsure;
     const rest = recipe[marker_prefix.len..];
     const blank = std.mem.indexOfScalar(u8, rest, ' ') orelse return error.Unsure;
     var key = Text{ .out = out };
-    try key.put("vary:");
-    try key.put(rest[0..blank]);
-    try key.put(":");
-    var names = std.mem.splitScalar(u8, rest[blank + 1 ..], ',');
+    try key.putAll(&.{ key_prefix, rest[0..blank], ":" });
+    try putSuffix(&key, request, rest[blank + 1 ..], encoding);
+    try key.putSized(primary);
+    return key.written();
+}
+
+/// Each of the names, which are joined by commas, with its selecting value; `encoding` is that of Accept-Encoding.
+pub fn putSuffix(key: *Text, request: *const Request, joined: []const u8, encoding: ?[]const u8) Unsure!void {
+    var names = std.mem.splitScalar(u8, joined, ',');
     var scratch: [value_bytes_max]u8 = undefined;
     while (names.next()) |name| {
         try key.putSized(name);
         const selecting = if (std.mem.eql(u8, name, encoding_name)) encoding else try normalValue(request, &.{}, name, &scratch);
         if (selecting) |value| try key.putSized(value) else try key.put("-");
     }
+}
+
+/// The key under which a response in this content coding is kept; gives its suffix. The twin of `kept_values`.
+pub fn putKeptKey(key: *Text, request: *const Request, site: *const Site, names: []const u8, coding: []const u8, nonce: u64, primary: []const u8) Unsure![]const u8 {
+    var scratch: [value_bytes_max]u8 = undefined;
+    var encoding = try normalValue(request, site.codings, encoding_name, &scratch);
+    if (encoding) |own| if (sharesCopies(own)) for (shared_copies) |copy| {
+        if (std.mem.eql(u8, copy.coding, coding) and std.mem.indexOf(u8, own, coding) != null) encoding = copy.value;
+    };
+    try key.put(key_prefix);
+    try key.putNumber(nonce);
+    try key.put(":");
+    const start = key.at;
+    try putSuffix(key, request, names, encoding);
+    const suffix = key.written()[start..];
     try key.putSized(primary);
-    return key.written();
+    return suffix;
+}
+
+/// The body of a marker.
+pub fn putRecipe(out: *Text, nonce: u64, names: []const u8) Unsure!void {
+    try out.put(marker_prefix);
+    try out.putNumber(nonce);
+    try out.putAll(&.{ " ", names });
+}
+
+/// Walks the names and values of a suffix.
+pub const Selecting = struct {
+    rest: []const u8,
+
+    pub fn next(self: *Selecting) ?struct { name: []const u8, value: ?[]const u8 } {
+        const name = self.takeSized() orelse return null;
+        if (!std.mem.startsWith(u8, self.rest, "-")) return .{ .name = name, .value = self.takeSized() orelse return null };
+        self.rest = self.rest[1..];
+        return .{ .name = name, .value = null };
+    }
+
+    fn takeSized(self: *Selecting) ?[]const u8 {
+        const colon = std.mem.indexOfScalar(u8, self.rest, ':') orelse return null;
+        const length = scan.parseDecimal(self.rest[0..colon]) orelse return null;
+        if (length > self.rest.len - colon - 1) return null;
+        defer self.rest = self.rest[colon + 1 + length ..];
+        return self.rest[colon + 1 ..][0..length];
+    }
+};
+
+/// Null: it is no variant's key.
+pub fn nonceOf(key: []const u8) ?u64 {
+    if (!std.mem.startsWith(u8, key, key_prefix)) return null;
+    return std.fmt.parseInt(u64, std.mem.sliceTo(key[key_prefix.len..], ':'), 10) catch null;
+}
+
+/// The value of Accept-Encoding under which a variant is kept, if by any.
+pub fn codingsOf(key: []const u8) ?[]const u8 {
+    _ = nonceOf(key) orelse return null;
+    var pairs = Selecting{ .rest = key[(std.mem.indexOfScalarPos(u8, key, key_prefix.len, ':') orelse return null) + 1 ..] };
+    while (pairs.next()) |pair| if (std.mem.eql(u8, pair.name, encoding_name)) return pair.value;
+    return null;
 }
 
 /// The selecting value of one field; null where the request has no such field.
-fn normalValue(request: *const Request, codings: []const []const u8, name: []const u8, out: []u8) Unsure!?[]const u8 {
+pub fn normalValue(request: *const Request, codings: []const []const u8, name: []const u8, out: []u8) Unsure!?[]const u8 {
     var plain: [value_bytes_max]u8 = undefined;
     const joined = try joinValues(request, name, &plain);
     const is_encoding = std.mem.eql(u8, name, encoding_name);
@@ -164,7 +201,7 @@ fn normalValue(request: *const Request, codings: []const []const u8, name: []con
 }
 
 /// All members of all lines of a name, trimmed and joined by commas; null where there is no such line.
-fn joinValues(request: *const Request, name: []const u8, out: []u8) Unsure!?[]const u8 {
+pub fn joinValues(request: *const Request, name: []const u8, out: []u8) Unsure!?[]const u8 {
     const bytes = request.head.bytes;
     var text = Text{ .out = out };
     var is_present = false;

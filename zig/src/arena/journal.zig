@@ -79,7 +79,46 @@ const Head = extern struct {
 /// What the journal says of a hash.
 pub const Verdict = union(enum) { nothing, remove, keep: struct { ref: u32, generation: u32, is_stale: bool } };
 
+/// Hashes of objects that have left the index since the arena was last synced, and some more: their headers on the disk
+/// may still be whole. Written under the slab's lock, and read without it.
+pub const Departed = struct {
+    const word_count = 1 << 12;
+    /// Since the last checkpoint began, and before that, until it has ended.
+    newer: [word_count]Atomic(u64) = @splat(.init(0)),
+    older: [word_count]Atomic(u64) = @splat(.init(0)),
+
+    pub fn note(self: *Departed, hash: u64) void {
+        const word = &self.newer[hash % word_count];
+        word.store(word.raw | bitOf(hash), .release);
+    }
+
+    pub fn mayHave(self: *const Departed, hash: u64) bool {
+        return (self.newer[hash % word_count].load(.acquire) | self.older[hash % word_count].load(.acquire)) & bitOf(hash) != 0;
+    }
+
+    /// A process that was killed has left changes that nobody knows.
+    pub fn noteAll(self: *Departed) void {
+        self.older = @splat(.init(std.math.maxInt(u64)));
+    }
+
+    pub fn beginCheckpoint(self: *Departed) void {
+        for (&self.newer, &self.older) |*newer, *older| {
+            older.store(older.raw | newer.raw, .release);
+            newer.store(0, .release);
+        }
+    }
+
+    pub fn finishCheckpoint(self: *Departed) void {
+        for (&self.older) |*word| word.store(0, .release);
+    }
+
+    fn bitOf(hash: u64) u64 {
+        return @as(u64, 1) << @truncate(hash >> 58);
+    }
+};
+
 pub const Journal = struct {
+    departed: Departed = .{},
     /// Empty: memory without a file, nothing to be kept.
     area: []align(memory.os_page_bytes) u8 = &.{},
     /// Number of the newest record of a hash, plus 1; linear probing.

@@ -152,6 +152,7 @@ fn recover(slab: *Slab) void {
 fn checkpoint(slab: *Slab) void {
     slab.lock();
     const appended = slab.journal.appended.load(.monotonic);
+    slab.journal.departed.beginCheckpoint();
     slab.unlock();
     slab.arena.sync() catch {
         _ = slab.keeper.sync_failures.fetchAdd(1, .monotonic);
@@ -162,6 +163,7 @@ fn checkpoint(slab: *Slab) void {
     slab.counters.checkpoints.add(1);
     slab.lock();
     slab.journal.finishCheckpoint(appended);
+    slab.journal.departed.finishCheckpoint();
     slab.unlock();
 }
 

@@ -21,6 +21,8 @@ pub const Kind = enum(u8) {
     resume_body,
     /// Followers of fills look again; which ones is in the thread's own word.
     wake,
+    /// For a fetch, which `request` names; `verb` says what.
+    fetch,
 };
 
 /// Longest chunk header: 16 digits and CRLF; 2 more bytes for the CRLF behind the data.
@@ -36,6 +38,9 @@ pub const Command = struct {
     /// tunnel: the origin's socket.
     descriptor: i32 = -1,
     status: u16 = 0,
+    verb: types.Verb = .close,
+    /// write: the body ends with it.
+    is_last: bool = false,
     answer: types.Answer = undefined,
     /// answer, and a write of stored bytes: pinned by the caller's thread.
     object: ?*Object = null,

@@ -9,7 +9,7 @@ pub const Reader = struct {
     bytes: []const u8,
     at: usize = 0,
 
-    fn take(self: *Reader, count: usize) error{Invalid}![]const u8 {
+    pub fn take(self: *Reader, count: usize) error{Invalid}![]const u8 {
         if (self.bytes.len - self.at < count) return error.Invalid;
         defer self.at += count;
         return self.bytes[self.at..][0..count];
@@ -17,6 +17,14 @@ pub const Reader = struct {
 
     pub fn word(self: *Reader) error{Invalid}!u32 {
         return std.mem.readInt(u32, (try self.take(4))[0..4], .little);
+    }
+
+    pub fn wide(self: *Reader) error{Invalid}!u64 {
+        return std.mem.readInt(u64, (try self.take(8))[0..8], .little);
+    }
+
+    pub fn member(self: *Reader, comptime Enum: type) error{Invalid}!Enum {
+        return std.enums.fromInt(Enum, try self.word()) orelse error.Invalid;
     }
 
     pub fn text(self: *Reader) error{Invalid}![]const u8 {

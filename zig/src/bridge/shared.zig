@@ -5,6 +5,8 @@
 
 const std = @import("std");
 const types = @import("types.zig");
+const Atomic = std.atomic.Value;
+const Flights = @import("flights.zig").Flights;
 const Joins = @import("joins.zig").Joins;
 const Leases = @import("lease.zig").Leases;
 const Places = @import("places.zig").Places;
@@ -15,7 +17,16 @@ pub const Shared = struct {
     events: Queue,
     leases: Leases = .{},
     joins: Joins = .{},
-    connection_count: std.atomic.Value(u32) align(64) = .init(0),
+    flights: Flights = .{},
+    /// For misses that threads fetch by themselves. One of so many is judged again by Python; 0: they fetch none.
+    check_every: Atomic(u64) align(64) = .init(0),
+    /// Python's answers are of one era.
+    era: Atomic(u32) = .init(0),
+    /// By the digest of a key: 0 where no node of the group holds it (_core/metadata.pyx).
+    holdings: Atomic(?*const [types.holding_count]u8) = .init(null),
+    long_count: Atomic(u32) align(64) = .init(0),
+    report_count: Atomic(u32) = .init(0),
+    connection_count: Atomic(u32) align(64) = .init(0),
     /// For requests that wait for an answer, and for those whose answer has begun.
     waiting: Places,
     answered: Places,

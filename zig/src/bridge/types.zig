@@ -25,6 +25,7 @@ pub const answer_fields_bytes_max = 65535;
 
 pub const write_low_bytes = 65536;
 pub const body_chunk_bytes_max = 65536;
+pub const holding_count = 1 << 22;
 
 pub const Options = extern struct {
     host: ?[*:0]const u8,
@@ -51,6 +52,30 @@ pub const EventKind = struct {
     pub const body: u16 = 2;
     pub const writable: u16 = 3;
     pub const closed: u16 = 4;
+    pub const news: u16 = 5;
+    pub const report: u16 = 6;
+};
+
+/// NC_NEWS_*.
+pub const News = enum(i16) { dial, interim, head, body, sent, failed, question, landed, freed };
+
+/// NC_VERB_*.
+pub const Verb = enum(u32) { begin, connected, unreached, write, end, read, be_patient, close, teach };
+
+/// NC_WORD_*.
+pub const Word = enum(u32) {
+    go_alone,
+    begin_era,
+    mark,
+    holdings,
+    hold,
+    let_go,
+    follow,
+    take_over,
+    is_flying,
+    remember_uncacheable,
+    forget_uncacheable,
+    uncacheable_for,
 };
 
 pub const EventFlag = struct {
@@ -62,6 +87,7 @@ pub const EventFlag = struct {
     pub const peer_loopback: u16 = 1 << 5;
     pub const upgrade: u16 = 1 << 6;
     pub const relayed: u16 = 1 << 7;
+    pub const extra_bytes: u16 = 1 << 8;
 };
 
 pub const Event = extern struct {
@@ -92,10 +118,15 @@ pub const Event = extern struct {
     scheme: u8 = 0,
     client_family: u8 = 0,
     client_address: [16]u8 = @splat(0),
+    fetch: u64 = 0,
+    note: ?[*]const u8 = null,
+    note_length: u64 = 0,
 };
 
 pub const Outcome = struct {
     pub const hit: u8 = 0;
+    pub const miss: u8 = 1;
+    pub const revalidated: u8 = 2;
     pub const stale: u8 = 3;
     pub const collapsed: u8 = 4;
     pub const bypass: u8 = 5;
@@ -180,16 +211,14 @@ pub const Stats = extern struct {
     hit_duration_sum_us: u64 = 0,
     other_duration: [duration_buckets]u64 = @splat(0),
     other_duration_sum_us: u64 = 0,
-
-    pub const word_count = @sizeOf(Stats) / 8;
-
-    /// Adds the words of `other`, which its thread may be writing.
-    pub fn add(self: *Stats, other: *const Stats) void {
-        const to: *[word_count]u64 = @ptrCast(self);
-        const from: *const [word_count]u64 = @ptrCast(other);
-        for (to, from) |*word, *theirs| word.* +%= @atomicLoad(u64, theirs, .monotonic);
-    }
 };
+
+/// Adds the words of `other`, which its thread may be writing.
+pub fn addCounters(comptime Counters: type, sum: *Counters, other: *const Counters) void {
+    const to: *[@sizeOf(Counters) / 8]u64 = @ptrCast(sum);
+    const from: *const [to.len]u64 = @ptrCast(other);
+    for (to, from) |*word, *theirs| word.* +%= @atomicLoad(u64, theirs, .monotonic);
+}
 
 /// Adds to a counter that one thread writes and others read: a plain store, no locked instruction.
 pub fn bump(counter: *u64, amount: u64) void {
@@ -200,7 +229,7 @@ pub fn bump(counter: *u64, amount: u64) void {
 comptime {
     std.debug.assert(@sizeOf(Options) == 72);
     std.debug.assert(@sizeOf(Field) == 16);
-    std.debug.assert(@sizeOf(Event) == 152);
+    std.debug.assert(@sizeOf(Event) == 176);
     std.debug.assert(@offsetOf(Event, "hash") == 56);
     std.debug.assert(@offsetOf(Event, "field_count") == 72);
     std.debug.assert(@offsetOf(Event, "kind") == 108);

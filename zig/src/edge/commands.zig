@@ -1,4 +1,4 @@
-//! Python's answers, carried out on the exchange's thread.
+//! Answers of Python and of errands, carried out on the exchange's thread.
 //!
 //! Owns: framing of answers (Content-Length, Transfer-Encoding, Connection), and what each command does.
 //! Never: runs on Python's thread; that half is engine/core.zig. A command for a request that is over
@@ -43,7 +43,7 @@ pub fn execute(worker: *Worker, command: *Command) void {
         .finish => finish(worker, exchange),
         .abort => ending.close(worker, exchange.link),
         .tunnel => beginTunnel(worker, exchange, command),
-        .resume_body, .wake => unreachable,
+        .resume_body, .wake, .fetch => unreachable,
     }
     command.destroy();
 }
@@ -186,6 +186,7 @@ fn write(worker: *Worker, exchange: *Exchange, command: *Command) void {
     }
     // More than promised: the client must not take the rest for the next response.
     if (!exchange.source.enqueue(command)) return ending.close(worker, exchange.link);
+    if (command.is_last) return finish(worker, exchange);
     if (exchange.link.is_blocked) return;
     proceed(worker, exchange);
 }

@@ -141,6 +141,7 @@ pub fn proceed(worker: *Worker, socket: *Socket) void {
                     break;
                 }
                 if (!pipeline.takeRequests(worker, socket)) break;
+                if (!socket.isOpen()) return;
             },
         }
     }

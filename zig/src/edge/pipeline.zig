@@ -6,6 +6,7 @@
 const head_of = @import("../http/head.zig");
 const request_of = @import("../http/request.zig");
 const hit = @import("../answers/hit.zig");
+const body = @import("body.zig");
 const Socket = @import("socket.zig").Socket;
 const Worker = @import("worker.zig").Worker;
 
@@ -32,6 +33,8 @@ pub fn takeRequests(worker: *Worker, socket: *Socket) bool {
                 const status = request_of.interpret(request);
                 link.input.skip(length);
                 if (status != 0) hit.refuse(turn, exchange, status) else hit.answerRequest(turn, exchange, request);
+                // A short body is wanted at once, and mostly came with its head.
+                if (exchange.isBodyWanted()) body.deliver(worker, exchange);
             },
         }
         is_taken = true;

@@ -7,6 +7,7 @@ const sys = @import("../sys.zig");
 const types = @import("../bridge/types.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 const Engine = @import("core.zig").Engine;
+const origins = @import("origins_abi.zig");
 const tables = @import("tables.zig");
 
 const Status = types.Status;
@@ -213,6 +214,16 @@ const Api = extern struct {
     tunnel: *const @TypeOf(nc_request_tunnel) = nc_request_tunnel,
     set_credentials: *const @TypeOf(nc_engine_set_credentials) = nc_engine_set_credentials,
     listen: *const @TypeOf(nc_engine_listen) = nc_engine_listen,
+    origin_create: *const @TypeOf(origins.nc_origin_create) = origins.nc_origin_create,
+    origin_secure: *const @TypeOf(origins.nc_origin_secure) = origins.nc_origin_secure,
+    origin_allow: *const @TypeOf(origins.nc_origin_allow) = origins.nc_origin_allow,
+    origin_close: *const @TypeOf(origins.nc_origin_close) = origins.nc_origin_close,
+    origin_read_stats: *const @TypeOf(origins.nc_origin_read_stats) = origins.nc_origin_read_stats,
+    connection_create: *const @TypeOf(origins.nc_connection_create) = origins.nc_connection_create,
+    connection_shake: *const @TypeOf(origins.nc_connection_shake) = origins.nc_connection_shake,
+    connection_destroy: *const @TypeOf(origins.nc_connection_destroy) = origins.nc_connection_destroy,
+    fetch_command: *const @TypeOf(origins.nc_fetch_command) = origins.nc_fetch_command,
+    flights_say: *const @TypeOf(origins.nc_flights_say) = origins.nc_flights_say,
 };
 
 const api = Api{};

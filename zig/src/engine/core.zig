@@ -21,6 +21,7 @@ const credentials_of = @import("../tls/credentials.zig");
 const channel_of = @import("../tls/channel.zig");
 const http2_callbacks = @import("../http2/callbacks.zig");
 const Listener = @import("../disk/loaders.zig").Listener;
+const Pools = @import("../origin/pool.zig").Pools;
 const Published = @import("../bridge/published.zig").Published;
 const Command = @import("../bridge/command.zig").Command;
 const CommandKind = @import("../bridge/command.zig").Kind;
@@ -41,6 +42,7 @@ pub const Engine = struct {
     threads: []*Thread = &.{},
     sites: Published(sites_of.Table),
     credentials: Published(credentials_of.Table),
+    pools: Pools = .{},
     loads: Listener = .{ .tell = notifyLoad },
     is_stopping: Atomic(bool) align(64) = .init(false),
     is_draining: Atomic(bool) = .init(false),
@@ -176,7 +178,8 @@ pub const Engine = struct {
             thread.deinit();
             std.heap.c_allocator.destroy(thread);
         }
-        while (self.shared.events.pop()) |node| sys.free(@as(*events.Blob, @fieldParentPtr("node", node)));
+        while (self.shared.events.pop()) |node| @as(*events.Blob, @fieldParentPtr("node", node)).destroy();
+        self.pools.deinit();
         self.shared.events.deinit();
         self.sites.deinit();
         self.credentials.deinit();
@@ -205,13 +208,14 @@ pub const Engine = struct {
         const blob: *events.Blob = @fieldParentPtr("event", event);
         switch (event.kind) {
             types.EventKind.closed => blob.place.giveBack(),
-            types.EventKind.body => {
-                const before = blob.exchange.seen.bodies_out.fetchSub(1, .seq_cst);
+            types.EventKind.report => _ = self.shared.report_count.fetchSub(1, .monotonic),
+            types.EventKind.body => if (blob.exchange) |exchange| {
+                const before = exchange.seen.bodies_out.fetchSub(1, .seq_cst);
                 if (before == exchange_of.bodies_out_max) self.resumeBody(event.request);
             },
             else => {},
         }
-        sys.free(blob);
+        blob.destroy();
     }
 
     fn resumeBody(self: *Engine, request: u64) void {
@@ -223,7 +227,7 @@ pub const Engine = struct {
 
     // ------------------------------------------------------------ commands
 
-    fn threadOf(self: *const Engine, request: u64) ?*Thread {
+    pub fn threadOf(self: *const Engine, request: u64) ?*Thread {
         const number = request >> 56;
         return if (number < self.threads.len) self.threads[@intCast(number)] else null;
     }
@@ -235,7 +239,7 @@ pub const Engine = struct {
         return if (exchange.seen.current.load(.acquire) == request) exchange else null;
     }
 
-    fn post(self: *Engine, thread: *Thread, node: *queue_of.Node) void {
+    pub fn post(self: *Engine, thread: *Thread, node: *queue_of.Node) void {
         if (self.defers_wakes) {
             thread.commands.pushQuietly(node);
             thread.owes_wake = true;
@@ -397,7 +401,7 @@ pub const Engine = struct {
 
     pub fn readStats(self: *const Engine, out: *types.Stats) void {
         out.* = .{};
-        for (self.threads) |thread| out.add(&thread.worker.turn.stats);
+        for (self.threads) |thread| types.addCounters(types.Stats, out, &thread.worker.turn.stats);
         out.requests_in_flight = self.shared.waiting.taken.load(.monotonic);
     }
 };

@@ -16,12 +16,18 @@ const input = @import("../edge/input.zig");
 const output = @import("../edge/output.zig");
 const session_of = @import("../edge/session.zig");
 const tunnel = @import("../edge/tunnel.zig");
+const steps = @import("../misses/steps.zig");
+const connection_of = @import("../origin/connection.zig");
+const python = @import("../origin/python.zig");
 const deadlines = @import("deadlines.zig");
 const doors = @import("doors.zig");
 const greeting = @import("greeting.zig");
 const Acceptor = @import("accept.zig").Acceptor;
+const Command = @import("../bridge/command.zig").Command;
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
 const Engine = @import("core.zig").Engine;
+const Errands = @import("../misses/errand.zig").Errands;
+const Fetches = @import("../origin/fetch.zig").Fetches;
 const Holding = @import("holding.zig").Holding;
 const Session = @import("../http2/session.zig").Session;
 const Socket = @import("../edge/socket.zig").Socket;
@@ -42,7 +48,6 @@ pub const Thread = struct {
     commands: queue_of.Queue,
     /// Commands were queued without a wake-up; belongs to the thread that queues them.
     owes_wake: bool = false,
-    sites_seen: std.atomic.Value(u64) align(128) = .init(0),
     /// HTTP/3, from the first certificate on; written by Python's thread.
     quic: std.atomic.Value(?*Endpoint) = .init(null),
     next_scan_ms: u64 = 0,
@@ -50,6 +55,8 @@ pub const Thread = struct {
     acceptor: Acceptor = .{},
     holding: Holding = .{},
     worker: Worker,
+    fetches: Fetches,
+    errands: Errands,
 
     pub fn run(self: *Thread) void {
         threads.begin("nc-edge");
@@ -62,6 +69,9 @@ pub const Thread = struct {
             self.takeTables();
             turn.slab.enter(self.reader);
             for (ready[0..@intCast(@max(count, 0))]) |event| self.serve(event.events, event.data.u64);
+            // Clients first, whose hits wait for nobody; then a few steps of what waits for an origin anyway.
+            steps.takeEvents(&self.errands);
+            self.fetches.work();
             // Last: a socket that was closed above may still be named by an event of this turn, which
             // must not hit the client that takes the record next.
             if (self.acceptor.is_due) self.acceptor.takeClients(worker);
@@ -74,6 +84,10 @@ pub const Thread = struct {
             self.holding.look(worker, self.engine.threads);
             if (!turn.is_draining and self.engine.is_draining.load(.acquire)) self.beginDrain();
             session_of.flushAll(worker);
+            while (turn.own_events.first != null) {
+                steps.takeEvents(&self.errands);
+                session_of.flushAll(worker);
+            }
             turn.slab.leave(self.reader);
         }
         turn.slab.enter(self.reader);
@@ -84,7 +98,7 @@ pub const Thread = struct {
     fn takeTables(self: *Thread) void {
         const turn = &self.worker.turn;
         const tls = &self.worker.tls;
-        turn.sites = self.engine.sites.take(&self.sites_seen);
+        turn.sites = self.engine.sites.take(&turn.sites_seen);
         tls.credentials = self.engine.credentials.take(&tls.credentials_seen);
         turn.requires_certificate = tls.credentials.clients.wish == .required;
         if (self.quic.load(.acquire)) |endpoint| if (!endpoint.is_watched) {
@@ -94,9 +108,11 @@ pub const Thread = struct {
     }
 
     fn timeoutMs(self: *Thread) c_int {
-        if (self.acceptor.resumes_ms != 0) return scan_interval_ms_min;
-        if (self.worker.turn.stats.connections_open == 0) return -1;
-        return @intCast(self.scan_interval_ms);
+        const own: ?u64 = if (self.acceptor.resumes_ms != 0)
+            scan_interval_ms_min
+        else if (self.worker.turn.stats.connections_open == 0) null else self.scan_interval_ms;
+        const theirs = self.fetches.sleepMs() orelse return if (own) |sleep_ms| @intCast(sleep_ms) else -1;
+        return @intCast(@min(theirs, own orelse std.math.maxInt(c_int)));
     }
 
     fn serve(self: *Thread, ready: u32, tag: u64) void {
@@ -107,6 +123,8 @@ pub const Thread = struct {
             tag_alarm => self.quic.raw.?.expire(),
             else => if (tag & tunnel.origin_mark != 0) {
                 tunnel.serve(&self.worker, @ptrFromInt(tag & ~tunnel.origin_mark), ready, .origin);
+            } else if (tag & connection_of.mark != 0) {
+                self.fetches.note(tag, ready);
             } else serveSocket(&self.worker, @ptrFromInt(tag), ready),
         }
     }
@@ -116,7 +134,15 @@ pub const Thread = struct {
         // Again: a table that was published between the turn's begin and this line found the queue
         // still signalled, so nothing else would wake an idle thread for it.
         self.takeTables();
-        while (self.commands.pop()) |node| commands.execute(&self.worker, @fieldParentPtr("node", node));
+        while (self.commands.pop()) |node| {
+            const command: *Command = @fieldParentPtr("node", node);
+            if (command.kind != .fetch) {
+                commands.execute(&self.worker, command);
+                continue;
+            }
+            if (command.verb == .teach) steps.learn(&self.errands, command) else python.execute(&self.fetches, command);
+            command.destroy();
+        }
     }
 
     // ------------------------------------------------------------ the end
@@ -147,7 +173,14 @@ pub const Thread = struct {
             const socket = worker.sockets.at(index);
             if (socket.isOpen()) ending.closeSocket(worker, socket);
         }
-        while (self.commands.pop()) |node| commands.discard(worker, @fieldParentPtr("node", node));
+        steps.takeEvents(&self.errands);
+        self.errands.memory.deinit();
+        self.fetches.closeAll();
+        while (self.commands.pop()) |node| {
+            const command: *Command = @fieldParentPtr("node", node);
+            python.discard(&self.fetches, command);
+            commands.discard(worker, command);
+        }
         self.acceptor.doors.close();
     }
 
@@ -162,12 +195,20 @@ pub const Thread = struct {
             .reader = reader,
             .commands = undefined,
             .worker = undefined,
+            .fetches = undefined,
+            .errands = undefined,
             .scan_interval_ms = std.math.clamp(shortest / 4, scan_interval_ms_min, scan_interval_ms_max),
         };
         try self.commands.init();
         errdefer self.commands.deinit();
         try self.worker.init(engine.slab, &engine.shared, number);
         errdefer self.worker.deinit();
+        self.fetches = .{ .turn = &self.worker.turn, .pool = .{ .all = &engine.pools, .number = @intCast(number), .epoll = self.worker.epoll } };
+        engine.pools.each[number] = &self.fetches.pool;
+        var chance: [2]u64 = undefined;
+        if (!sys.fillRandom(std.mem.asBytes(&chance))) return error.System;
+        // No two starts, and no two threads, come near each other.
+        self.errands = .{ .worker = &self.worker, .fetches = &self.fetches, .nonce = chance[0] >> 2, .memory = .{ .hashing = .{ .seed = chance[1] } } };
         if (!sys.watch(self.worker.epoll, self.commands.event_fd, sys.EPOLLIN, tag_commands)) return error.System;
         try self.acceptor.doors.open(self.worker.epoll, address);
     }

@@ -1,4 +1,4 @@
-//! Strict sans-IO decoder of request bodies: by length and chunked (RFC 9112 sections 6.3 and 7.1).
+//! Strict sans-IO decoder of bodies: by length and chunked (RFC 9112 sections 6.3 and 7.1).
 //!
 //! Owns: where a body ends, to the byte. Never: copies, buffers, sockets. Trailer fields are checked
 //! and dropped. Why strict: a chunk size that two parsers read differently is a smuggled request.
@@ -28,6 +28,7 @@ const State = enum(u8) {
     length,
     size_first,
     size,
+    size_blank,
     extension,
     size_lf,
     data,
@@ -42,6 +43,8 @@ const State = enum(u8) {
 
 pub const Decoder = struct {
     state: State = .done,
+    /// Behind the size of a chunk, as old servers write it; no client does.
+    allows_blanks: bool = false,
     digit_count: u8 = 0,
     trailer_line_count: u8 = 0,
     line_bytes: u16 = 0,
@@ -100,6 +103,12 @@ pub const Decoder = struct {
     fn takeFraming(self: *Decoder, byte: u8) error{Malformed}!void {
         switch (self.state) {
             .size_first, .size => try self.takeSize(byte),
+            .size_blank => if (byte == '\r') {
+                self.state = .size_lf;
+            } else if (byte == ' ' or byte == '\t') {
+                self.line_bytes += 1;
+                if (self.line_bytes > size_digits_max) return error.Malformed;
+            } else return error.Malformed,
             .extension => {
                 if (byte == '\r') {
                     self.state = .size_lf;
@@ -152,6 +161,11 @@ pub const Decoder = struct {
             '\r', ';' => {
                 if (self.state == .size_first) return error.Malformed;
                 self.state = if (byte == ';') .extension else .size_lf;
+                return;
+            },
+            ' ', '\t' => {
+                if (self.state == .size_first or !self.allows_blanks) return error.Malformed;
+                self.state = .size_blank;
                 return;
             },
             else => return error.Malformed,

@@ -81,6 +81,7 @@ fn take(slab: *Slab, object: *Object, is_eviction: bool) void {
 fn leave(slab: *Slab, object: *Object, is_eviction: bool) void {
     _ = object.marks.fetchAnd(~object_module.mark_indexed, .monotonic);
     seal.spoil(object);
+    slab.journal.departed.note(object.hash);
     slab.eviction.remove(slab, object, queueClass(slab, object), is_eviction);
     stats.account(slab, object, .out);
     changes.note(slab, object, .removed);
@@ -111,6 +112,17 @@ pub fn delete(slab: *Slab, key: []const u8) error{NotFound}!void {
     unlink(slab, slab.pages.object(found.ref));
     slab.counters.deletes.add(1);
     _ = space.reclaim(slab, 64);
+}
+
+/// Whether `delete` and a flush would change nothing: the key has no object, and none can come back with a crash.
+pub fn isGoneForGood(slab: *Slab, hash: Hash, key: []const u8) bool {
+    if (slab.findMatch(hash, key) != null) return false;
+    if (!slab.arena.isFile()) return true;
+    if (!slab.attach.is_done.load(.acquire)) return false;
+    if (!slab.journal.departed.mayHave(hash.lo)) return true;
+    slab.lock();
+    defer slab.unlock();
+    return slab.journal.find(hash.lo) == .remove and !slab.journal.hasUnsynced();
 }
 
 /// Locked. The object itself, or the copy that has taken its place between the moment in which it was found
@@ -195,6 +207,30 @@ fn tryPinIndexed(slab: *Slab, object: *Object) ?*Object {
 pub fn refresh(slab: *Slab, pinned: *Object, born: u32, expires: u32, swr_s: u32, sie_s: u32) void {
     slab.lock();
     defer slab.unlock();
+    setTimes(slab, pinned, born, expires, swr_s, sie_s);
+}
+
+/// A word that must still be what it was. It is read under the slab's lock: whoever changes it and then takes that lock
+/// finds the write done, or never done.
+pub const Guard = struct {
+    word: *const std.atomic.Value(u64),
+    expected: u64,
+
+    pub fn holds(self: Guard) bool {
+        return self.word.load(.seq_cst) == self.expected;
+    }
+};
+
+/// As `refresh`. False: the guard has moved, and nothing was done.
+pub fn refreshUnless(slab: *Slab, pinned: *Object, guard: Guard, born: u32, expires: u32, swr_s: u32, sie_s: u32) bool {
+    slab.lock();
+    defer slab.unlock();
+    if (!guard.holds()) return false;
+    setTimes(slab, pinned, born, expires, swr_s, sie_s);
+    return true;
+}
+
+fn setTimes(slab: *Slab, pinned: *Object, born: u32, expires: u32, swr_s: u32, sie_s: u32) void {
     const object = current(slab, pinned);
     const is_shorter = expires < object.expires();
     object.setBorn(born);

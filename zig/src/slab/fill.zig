@@ -316,18 +316,34 @@ pub fn publish(slab: *Slab, fill: *Object, copy: ?*Object) EndError!*Object {
     seal.seal(slab, stored);
     slab.lock();
     defer slab.unlock();
-    stored.state_word.store(@backingInt(object_module.State.live), .release);
-    catalog.insert(slab, stored);
+    enter(slab, stored);
     if (stored != fill) {
         fill.state_word.store(@backingInt(object_module.State.live), .release);
         space.retire(slab, fill);
         slab.unpin(fill);
         close(slab);
     }
+    return stored;
+}
+
+/// As `publish`, for a body of known length that is whole. False: the guard has moved, and the fill is aborted.
+pub fn publishUnless(slab: *Slab, fill: *Object, guard: catalog.Guard) bool {
+    seal.seal(slab, fill);
+    slab.lock();
+    const holds = guard.holds();
+    if (holds) enter(slab, fill);
+    slab.unlock();
+    if (!holds) abort(slab, fill) catch unreachable;
+    return holds;
+}
+
+/// Locked.
+fn enter(slab: *Slab, stored: *Object) void {
+    stored.state_word.store(@backingInt(object_module.State.live), .release);
+    catalog.insert(slab, stored);
     close(slab);
     slab.counters.fills.add(1);
     _ = space.reclaim(slab, 64);
-    return stored;
 }
 
 /// Complete for its followers, never in the index. The filler's pin remains.
@@ -410,7 +426,8 @@ pub fn compact(slab: *Slab, fill: *Object, patience: Patience) error{ WouldWait,
     return copy;
 }
 
-fn copyBody(slab: *Slab, fill: *Object, copy: *Object, patience: Patience) (BufferError || error{Corrupt})!void {
+/// All of the body of `fill`, which may be a stored object too; it is read from the disk where it has to be.
+pub fn copyBody(slab: *Slab, fill: *Object, copy: *Object, patience: Patience) (BufferError || error{Corrupt})!void {
     if (!bodies.load(slab, fill, 0, fill.filled())) return error.Corrupt;
     while (copy.filled() < fill.filled()) {
         var chunk = slab.chunkAt(fill, copy.filled());

@@ -150,6 +150,7 @@ pub const Slab = struct {
 
     fn begin(self: *Slab, options: Options, errno: *i32) OpenError!void {
         if (options.path) |path| try self.arena.manageMemory(&self.failpoint, path, options.memory_bytes, errno);
+        if (self.arena.previous.isKept() and self.arena.previous != .clean) self.journal.departed.noteAll();
         if (self.arena.previous.isKept()) try attach.prepare(self, &self.failpoint);
         keeper.start(self) catch return error.NoMemory;
     }

@@ -88,15 +88,9 @@ pub const Channel = struct {
     }
 
     fn shakeHands(self: *Channel) bool {
-        forgetErrors();
+        library.forgetErrors();
         const result = library.SSL_do_handshake(self.ssl);
         return result == 1 or self.isWaitingForMore(result);
-    }
-
-    /// What is left of earlier calls of this thread would be taken for an error of the next one. Looking first costs a
-    /// fraction of emptying a queue that is empty.
-    fn forgetErrors() void {
-        if (library.ERR_peek_error() != 0) library.ERR_clear_error();
     }
 
     fn isWaitingForMore(self: *Channel, result: c_int) bool {
@@ -123,7 +117,7 @@ pub const Channel = struct {
     /// Tells the client that nothing follows, so that it can tell an end from a cut.
     pub fn end(self: *Channel) void {
         if (self.is_failed or !self.is_established) return;
-        forgetErrors();
+        library.forgetErrors();
         _ = library.SSL_shutdown(self.ssl);
         _ = self.push();
     }
@@ -138,7 +132,7 @@ pub const Channel = struct {
         var is_drained = false;
         const state: Received = while (count < room.len) {
             self.may_receive = !is_drained and room.len - count >= receive_bytes;
-            forgetErrors();
+            library.forgetErrors();
             const result = library.SSL_read(self.ssl, room[count..].ptr, @intCast(room.len - count));
             if (result > 0) {
                 count += @intCast(result);
@@ -231,7 +225,7 @@ pub const Channel = struct {
 
     fn write(self: *Channel, plain: []const u8) bool {
         if (self.is_failed) return false;
-        forgetErrors();
+        library.forgetErrors();
         if (library.SSL_write(self.ssl, plain.ptr, @intCast(plain.len)) == plain.len) return true;
         self.is_failed = true;
         return false;

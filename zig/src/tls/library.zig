@@ -104,6 +104,7 @@ pub extern fn ERR_clear_error() void;
 pub extern fn ERR_peek_error() c_ulong;
 
 pub const error_want_read = 2;
+pub const error_want_write = 3;
 pub const error_zero_return = 6;
 pub const client_hello_success = 1;
 pub const client_hello_error = 0;
@@ -135,6 +136,7 @@ const ctrl_chain_certificate = 89;
 const ctrl_set_verify_store = 106;
 const ctrl_get_chain = 115;
 const ctrl_set_min_version = 123;
+const mode_enable_partial_write = 0x01;
 const mode_accept_moving_write_buffer = 0x02;
 const mode_release_buffers = 0x10;
 const version_tls12 = 0x0303;
@@ -154,6 +156,17 @@ pub fn harden(context: *SSL_CTX) bool {
     _ = SSL_CTX_ctrl(context, ctrl_set_read_ahead, 1, null);
     return SSL_CTX_ctrl(context, ctrl_set_min_version, version_tls12, null) == 1 and
         SSL_CTX_set_cipher_list(context, "ECDHE+AESGCM:ECDHE+CHACHA20") == 1;
+}
+
+/// SSL_write says how much the socket has taken, instead of all or nothing.
+pub fn writeInParts(context: *SSL_CTX) void {
+    _ = SSL_CTX_ctrl(context, ctrl_mode, mode_enable_partial_write, null);
+}
+
+/// What is left of earlier calls of this thread would be taken for an error of the next one. Looking first costs a
+/// fraction of emptying a queue that is empty.
+pub fn forgetErrors() void {
+    if (ERR_peek_error() != 0) ERR_clear_error();
 }
 
 /// The context takes over the certificate.

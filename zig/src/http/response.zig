@@ -1,0 +1,234 @@
+//! Sans-IO parser of HTTP/1.1 response heads (RFC 9112 sections 4 to 6).
+//!
+//! Owns: from an origin's bytes to a status and field lines in one form, and how its body is framed. Never: sockets,
+//! allocation, what a field means to a cache. It forgives what old servers write and no two readers take differently:
+//! lines that end with LF alone, folded lines, the same length twice. What has two readings is refused.
+
+const std = @import("std");
+const scan = @import("scan.zig");
+
+pub const Limits = struct {
+    field_count_max: u32,
+    /// Reads a body in a coding that was not asked for as it is.
+    is_lenient: bool = false,
+};
+
+pub const Head = struct {
+    status: u16 = 0,
+    minor_version: u8 = 1,
+    /// Each as `name: value` and CRLF. A Transfer-Encoding other than chunked is left out: such a body ends with its
+    /// connection (section 6.3, rule 4).
+    lines: []const u8 = "",
+    content_length: ?u64 = null,
+    is_chunked: bool = false,
+    says_close: bool = false,
+    says_websocket: bool = false,
+};
+
+pub const Fault = error{
+    NoHttp,
+    StatusLine,
+    FieldLine,
+    FieldCount,
+    HeadLength,
+    Length,
+    LengthAndCoding,
+    Coding,
+    Chunk,
+    Interims,
+    Switch,
+};
+
+pub fn describe(fault: Fault) []const u8 {
+    return switch (fault) {
+        error.NoHttp => "no HTTP answer",
+        error.StatusLine => "no status line of HTTP/1.0 or HTTP/1.1",
+        error.FieldLine => "a malformed field line",
+        error.FieldCount => "too many field lines",
+        error.HeadLength => "a head that is too long",
+        error.Length => "a Content-Length that is not one number",
+        error.LengthAndCoding => "both Content-Length and Transfer-Encoding",
+        error.Coding => "a Transfer-Encoding that cannot be read",
+        error.Chunk => "a malformed chunk",
+        error.Interims => "too many 1xx answers",
+        error.Switch => "101 for a protocol that was not asked for",
+    };
+}
+
+/// Their bytes, read as they are, would be something else than the content.
+const known_codings = [_][]const u8{ "chunked", "gzip", "deflate", "compress", "br", "zstd" };
+
+/// The length of the head that `bytes` begins with; null: it is not whole. None ended before `from`.
+pub fn findEnd(bytes: []const u8, from: usize) Fault!?usize {
+    if (!std.mem.startsWith(u8, "HTTP/", bytes[0..@min(bytes.len, 5)])) return error.NoHttp;
+    var at = from -| 2;
+    while (std.mem.indexOfScalarPos(u8, bytes, at, '\n')) |end| : (at = end + 1) {
+        if (std.mem.startsWith(u8, bytes[end..], "\n\r\n")) return end + 3;
+        if (std.mem.startsWith(u8, bytes[end..], "\n\n")) return end + 2;
+    }
+    return null;
+}
+
+/// `bytes` is a whole head. Its lines are written to `out`, which is twice as long.
+pub fn parse(bytes: []const u8, limits: Limits, out: []u8) Fault!Head {
+    var reader = Reader{ .rest = bytes };
+    var head = try parseStatusLine(try reader.line());
+    var codings = Codings{};
+    var at: usize = 0;
+    var count: u32 = 0;
+    while (true) {
+        const line = try reader.line();
+        if (line.len == 0) break;
+        count += 1;
+        if (count > limits.field_count_max) return error.FieldCount;
+        const colon = scan.tokenEnd(line, 0);
+        if (colon == 0 or colon == line.len or line[colon] != ':') return error.FieldLine;
+        const name = line[0..colon];
+        const start = at + put(out[at..], &.{ name, ": " });
+        var end = start + put(out[start..], &.{scan.trim(line[colon + 1 ..])});
+        // Section 5.2: a fold is a blank.
+        while (reader.rest[0] == ' ' or reader.rest[0] == '\t') {
+            const more = scan.trim(try reader.line());
+            if (more.len > 0) end += put(out[end..], &.{ if (end > start) " " else "", more });
+        }
+        const kept = try note(&head, &codings, name, out[start..end]) orelse continue;
+        at = start + kept + put(out[start + kept ..], &.{"\r\n"});
+    }
+    head.lines = out[0..at];
+    if (codings.is_odd) {
+        if (head.content_length != null) return error.LengthAndCoding;
+        if (head.is_chunked or (codings.is_known and !limits.is_lenient)) return error.Coding;
+    }
+    return head;
+}
+
+const Codings = struct { is_odd: bool = false, is_known: bool = false };
+
+/// Notes what a line says of the framing. How much of its value is kept; null: not the line.
+fn note(head: *Head, codings: *Codings, name: []const u8, value: []const u8) Fault!?usize {
+    if (scan.equalsIgnoringCase(name, "content-length")) {
+        const is_first = head.content_length == null;
+        var members = std.mem.splitScalar(u8, value, ',');
+        const first = scan.trim(members.first());
+        const length = scan.parseDecimal(first) orelse return error.Length;
+        while (members.next()) |member| if (!std.mem.eql(u8, scan.trim(member), first)) return error.Length;
+        if (length != head.content_length orelse length) return error.Length;
+        head.content_length = length;
+        return if (is_first) first.len else null;
+    }
+    if (scan.equalsIgnoringCase(name, "transfer-encoding")) {
+        if (!head.is_chunked and scan.equalsIgnoringCase(value, "chunked")) {
+            head.is_chunked = true;
+            return value.len;
+        }
+        codings.is_odd = true;
+        for (known_codings) |known| codings.is_known = codings.is_known or hasWord(value, known);
+        return null;
+    }
+    if (scan.equalsIgnoringCase(name, "connection")) {
+        var options = scan.TokenList{ .rest = value };
+        while (options.next()) |option| head.says_close = head.says_close or scan.equalsIgnoringCase(option, "close");
+    }
+    if (scan.equalsIgnoringCase(name, "upgrade")) head.says_websocket = scan.equalsIgnoringCase(value, "websocket");
+    return value.len;
+}
+
+fn hasWord(text: []const u8, word: []const u8) bool {
+    var words = std.mem.tokenizeAny(u8, text, ",;- \t\"");
+    while (words.next()) |one| if (scan.equalsIgnoringCase(one, word)) return true;
+    return false;
+}
+
+fn parseStatusLine(line: []const u8) Fault!Head {
+    if (line.len < 12 or !std.mem.startsWith(u8, line, "HTTP/1.") or line[8] != ' ') return error.StatusLine;
+    if ((line[7] != '0' and line[7] != '1') or (line.len > 12 and line[12] != ' ')) return error.StatusLine;
+    const status = scan.parseDecimal(line[9..12]) orelse return error.StatusLine;
+    if (status < 100 or status > 599) return error.StatusLine;
+    return .{ .status = @intCast(status), .minor_version = line[7] - '0' };
+}
+
+fn put(out: []u8, parts: []const []const u8) usize {
+    var at: usize = 0;
+    for (parts) |part| {
+        @memcpy(out[at..][0..part.len], part);
+        at += part.len;
+    }
+    return at;
+}
+
+/// Of bytes that end with a blank line.
+const Reader = struct {
+    rest: []const u8,
+
+    fn line(self: *Reader) Fault![]const u8 {
+        const end = scan.valueEnd(self.rest, 0);
+        const last = end + @intFromBool(self.rest[end] == '\r');
+        if (self.rest[last] != '\n') return error.FieldLine;
+        defer self.rest = self.rest[last + 1 ..];
+        return self.rest[0..end];
+    }
+};
+
+pub const Line = struct {
+    name: []const u8,
+    value: []const u8,
+    /// With its CRLF.
+    whole: []const u8,
+
+    pub fn is(self: Line, name: []const u8) bool {
+        return scan.equalsIgnoringCase(self.name, name);
+    }
+};
+
+/// Walks lines in the form that `parse` writes, which is that of stored ones too.
+pub const Lines = struct {
+    rest: []const u8,
+
+    pub fn next(self: *Lines) ?Line {
+        const end = scan.valueEnd(self.rest, 0);
+        const colon = scan.tokenEnd(self.rest, 0);
+        if (end + 2 > self.rest.len or colon + 2 > end) return null;
+        defer self.rest = self.rest[end + 2 ..];
+        return .{ .name = self.rest[0..colon], .value = self.rest[colon + 2 .. end], .whole = self.rest[0 .. end + 2] };
+    }
+
+    /// The first one of a name, which is given in lower case.
+    pub fn find(lines: []const u8, name: []const u8) ?Line {
+        var walk = Lines{ .rest = lines };
+        while (walk.next()) |line| if (line.is(name)) return line;
+        return null;
+    }
+};
+
+const testing = std.testing;
+
+test "what old servers write is brought to one form" {
+    const text = "HTTP/1.0 200\nA:1\r\nB: x \n\t y\nContent-Length: 3, 3\nContent-Length: 3\nC:\n\nabc";
+    var out: [2 * text.len]u8 = undefined;
+    const end = (try findEnd(text, 0)).?;
+    for (0..end) |cut| try testing.expectEqual(null, try findEnd(text[0..cut], 0));
+    try testing.expectEqual(end, try findEnd(text, end - 1));
+    const head = try parse(text[0..end], .{ .field_count_max = 5 }, &out);
+    try testing.expectEqualStrings("A: 1\r\nB: x y\r\nContent-Length: 3\r\nC: \r\n", head.lines);
+    try testing.expectEqual(3, head.content_length);
+    try testing.expectEqualStrings("", Lines.find(head.lines, "c").?.value);
+    try testing.expectError(error.FieldCount, parse(text[0..end], .{ .field_count_max = 4 }, &out));
+}
+
+test "no changed byte brings the parser out of its bounds, nor a second length through" {
+    const text = "HTTP/1.1 200 OK\r\nA:\n b\r\nContent-Length: 10\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
+    var random = std.Random.DefaultPrng.init(9112);
+    const alphabet = "\r\n\r\n \t:,0a\x00\xff";
+    for (0..50_000) |_| {
+        var bytes = text.*;
+        for (0..3) |_| bytes[random.random().uintLessThan(usize, bytes.len)] = alphabet[random.random().uintLessThan(usize, alphabet.len)];
+        const end = findEnd(&bytes, 0) catch continue orelse continue;
+        var out: [2 * text.len]u8 = undefined;
+        const head = parse(bytes[0..end], .{ .field_count_max = 9 }, out[0 .. 2 * end]) catch continue;
+        var lines = Lines{ .rest = head.lines };
+        var lengths: usize = 0;
+        while (lines.next()) |line| lengths += @intFromBool(line.is("content-length"));
+        try testing.expectEqual(0, lines.rest.len);
+        try testing.expectEqual(@intFromBool(head.content_length != null), lengths);
+    }
+}

@@ -1,0 +1,104 @@
+//! A response that is not stored, on its way to one client.
+//!
+//! Owns: the way between the two sockets, of which the slower one sets the pace; and that a request which changes
+//! something is answered here only where the cache has nothing that it spoils (RFC 9111 section 4.4).
+
+const std = @import("std");
+const types = @import("../bridge/types.zig");
+const asking = @import("../http/asking.zig");
+const catalog = @import("../slab/catalog.zig");
+const fetch_of = @import("../origin/fetch.zig");
+const errand_of = @import("errand.zig");
+const reply = @import("reply.zig");
+const report = @import("report.zig");
+const verdict_of = @import("verdict.zig");
+const Cloud = errand_of.Cloud;
+const Errand = errand_of.Errand;
+const FlightKey = @import("../bridge/flights.zig").Key;
+const Request = @import("../http/request.zig").Request;
+const Text = @import("../answers/text.zig").Text;
+
+/// A client that keeps an origin waiting for longer has its connection only while nobody else needs one.
+const dawdle_ms = 2000;
+const look_interval_ms = 500;
+
+pub fn begin(errand: *Errand, request: *const Request, verdict: *const verdict_of.Verdict, case: verdict_of.Case, moments: *const verdict_of.Moments) Cloud!void {
+    const turn = errand.turn();
+    const fetch = errand.fetch.?;
+    const head = &fetch.reading.head;
+    // The origin was not told what the client has.
+    if (errand.is_leader and request.has(.if_none_match)) return error.Unsure;
+    if (case.kind == .pass_invalidating and !try isUnknown(errand)) return error.Unsure;
+    if (fetch.phase != .done) try errand.countAsLong();
+    var lines = Text{ .out = &errand.errands.shown };
+    try verdict.putLines(&lines, head.lines, .{ .is_passed = true }, turn.dateText());
+    const answer = if (errand.forward == .method)
+        try reply.makeAnswer(errand, &lines, head.status, .BYPASS, &.{})
+    else
+        try reply.makeAnswer(errand, &lines, head.status, .MISS, &.{ "; detail=", case.reason });
+    const is_bodiless = head.status == 204 or head.status == 304;
+    if (!is_bodiless) answer.answer.length = head.content_length orelse types.length_unknown;
+    if (fetch.reading.body.items.len > 0) answer.answer.flags = types.AnswerFlag.more;
+    if (case.kind == .pass_uncacheable) turn.shared.flights.rememberUncacheable(errand.key, turn.now_ms);
+    errand.land(.fetch_alone);
+    report.tell(errand, answer, moments, case.reason);
+    errand.stage = .passing;
+    fetch.window = fetch_of.window_bytes;
+    fetch.alarm_ms = fetch_of.never;
+    errand.give(answer);
+    goOn(errand);
+    if (errand.fetch) |going| going.wake();
+}
+
+/// More of the body has come, or its end, or the client has had its time.
+pub fn goOn(errand: *Errand) void {
+    const fetch = errand.fetch.?;
+    const body = &fetch.reading.body;
+    const is_done = fetch.phase == .done;
+    if (body.items.len > 0 or is_done) {
+        const command = errand.command(if (body.items.len > 0) .write else .finish, body.items) catch return cut(errand);
+        command.is_last = is_done;
+        fetch.lent += body.items.len;
+        body.clearAndFree(std.heap.c_allocator);
+        if (is_done) errand.retire();
+        errand.give(command);
+        if (is_done) return;
+    }
+    if (fetch.phase == .failed) return cut(errand);
+    if (!fetch.isHeld() or fetch.hasAlarm()) return;
+    const is_needed = errand.origin.is_scarce.load(.monotonic) and errand.turn().now_ms - fetch.moved_ms > dawdle_ms;
+    if (!is_needed) return fetch.setAlarm(look_interval_ms);
+    types.bump(&fetch.stats().taken_from_clients, 1);
+    cut(errand);
+}
+
+/// The client has taken most of what was waiting for it.
+pub fn makeRoom(errand: *Errand) void {
+    const fetch = errand.fetch orelse return;
+    fetch.lent = 0;
+    fetch.wake();
+}
+
+/// The client must not take what it got for the whole.
+fn cut(errand: *Errand) void {
+    errand.retire();
+    errand.give(errand.command(.abort, "") catch @panic("out of memory for cutting an answer"));
+}
+
+/// Whether nothing is stored for the URL or on its way, by either scheme and however it is asked for: the twin of
+/// `all_keys` in neuro/cache/key.py. Flights first: what one stores is there before it lands.
+fn isUnknown(errand: *const Errand) Cloud!bool {
+    const turn = errand.turn();
+    const own = errand.primaryKey();
+    const rest = own[std.mem.indexOf(u8, own, "://").?..];
+    for ([_][]const u8{ "http", "https" }) |scheme| for ([_][]const u8{ "", asking.mark }) |mark| {
+        var key = Text{ .out = &errand.errands.key };
+        try key.putAll(&.{ scheme, rest, mark });
+        const hash = turn.slab.hashKey(key.written());
+        const flights = &turn.shared.flights;
+        const page = FlightKey{ .flight = hash.lo, .page = hash.lo };
+        if (flights.isFlying(page) or flights.isHeld(page)) return false;
+        if (!catalog.isGoneForGood(turn.slab, hash, key.written())) return false;
+    };
+    return true;
+}

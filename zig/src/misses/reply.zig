@@ -1,0 +1,61 @@
+//! The head that the client of an errand gets.
+//!
+//! Owns: the lines that say what the cache did (RFC 9211), and the command that begins the answer. The twin of
+//! neuro/edge/site/answerer.py, for what the engine fetches by itself. Never: framing.
+
+const types = @import("../bridge/types.zig");
+const errand_of = @import("errand.zig");
+const report = @import("report.zig");
+const Cloud = errand_of.Cloud;
+const Command = @import("../bridge/command.zig").Command;
+const Errand = errand_of.Errand;
+const Moments = @import("verdict.zig").Moments;
+const Object = @import("../slab/object.zig").Object;
+const SiteFlag = @import("../bridge/sites.zig").Flag;
+const Text = @import("../answers/text.zig").Text;
+
+pub const Outcome = enum(u8) {
+    MISS = types.Outcome.miss,
+    REVALIDATED = types.Outcome.revalidated,
+    BYPASS = types.Outcome.bypass,
+};
+
+/// `lines` has those of the response; `last` is what Cache-Status ends with.
+pub fn makeAnswer(errand: *const Errand, lines: *Text, status: u16, outcome: Outcome, last: []const []const u8) Cloud!*Command {
+    try lines.putAll(&.{ "Cache-Status: NeuroCache; fwd=", @tagName(errand.forward), "; fwd-status=" });
+    try lines.putNumber(errand.fetch.?.reading.head.status);
+    try lines.putAll(last);
+    try lines.put("\r\n");
+    if (errand.site.flags & SiteFlag.x_cache != 0) try lines.putLine("X-Cache", @tagName(outcome));
+    const command = try errand.command(.answer, lines.written());
+    command.answer = .{
+        .fields = null,
+        .fields_length = 0,
+        .object = 0,
+        .offset = 0,
+        .length = types.length_unknown,
+        .status = status,
+        .outcome = @backingInt(outcome),
+        .flags = 0,
+    };
+    return command;
+}
+
+/// The answer from a response that is about to be stored, whose lines are written.
+pub fn makeStored(errand: *const Errand, lines: *Text, status: u16, outcome: Outcome, age_s: u64) Cloud!*Command {
+    try lines.put("Age: ");
+    try lines.putNumber(age_s);
+    try lines.put("\r\n");
+    return makeAnswer(errand, lines, status, outcome, &.{"; stored"});
+}
+
+/// It is stored, and pinned for the answer.
+pub fn giveStored(errand: *Errand, answer: *Command, object: *Object, moments: *const Moments, reason: []const u8) void {
+    errand.land(if (object.expires() > moments.response_time_s) .look_again else .fetch_alone);
+    answer.object = object;
+    answer.answer.object = errand.turn().slab.handleOf(object);
+    if (answer.answer.status == 304) answer.answer.length = 0;
+    report.tell(errand, answer, moments, reason);
+    errand.retire();
+    errand.give(answer);
+}
