@@ -36,6 +36,7 @@ _REASONS: Final = {
         "purges of the group are being caught up with; older objects are not served until then",
         "neurocache ctl health",
     ),
+    "warming": ("what is asked for most is being copied from other nodes", "neurocache ctl health"),
     "config_missing": (
         "the group's configuration has not arrived, so the node knows no site",
         "neurocache ctl config history",
