@@ -1,13 +1,12 @@
 """Request collapsing: one request to the origin for many that ask for the same key.
 
 Owns who leads, who waits, and for how long, as a table without I/O: it is told what happens and
-says whom to wake. Keys whose responses turned out uncacheable are remembered for a while
-(hit-for-miss), so that their requests never queue behind each other.
+says whom to wake. The engine's threads lead flights too, and nobody waits there: who does, waits
+here (neuro.edge.fetch.flights).
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from dataclasses import dataclass, field
 from enum import Enum
 from itertools import islice
@@ -22,8 +21,6 @@ if TYPE_CHECKING:
 
 WAITERS_PER_KEY_MAX: Final = 10_000
 WAITERS_TOTAL_MAX: Final = 65_536
-UNCACHEABLE_KEYS_MAX: Final = 16_384
-UNCACHEABLE_TTL_MS: Final = 120_000
 WAIT_TIMEOUT_MS: Final = 10_000
 
 COLD_WAIT_MS: Final = 3_000
@@ -81,28 +78,21 @@ class CollapseTable:
         *,
         waiters_per_key_max: int = WAITERS_PER_KEY_MAX,
         waiters_total_max: int = WAITERS_TOTAL_MAX,
-        uncacheable_keys_max: int = UNCACHEABLE_KEYS_MAX,
-        uncacheable_ttl_ms: int = UNCACHEABLE_TTL_MS,
         wait_timeout_ms: int = WAIT_TIMEOUT_MS,
     ) -> None:
         self._waiters_per_key_max = waiters_per_key_max
         self._waiters_total_max = waiters_total_max
-        self._uncacheable_keys_max = uncacheable_keys_max
-        self._uncacheable_ttl_ms = uncacheable_ttl_ms
         self._wait_timeout_ms = wait_timeout_ms
         self._flights: dict[bytes, _Flight] = {}
         self._kin: dict[bytes, set[bytes]] = {}  # flights of a page that have keys of their own
-        self._uncacheable: OrderedDict[bytes, int] = OrderedDict()
         self._waiter_count = 0
 
     def join(self, key: bytes, request: int, now_ms: int, *, is_cold: bool = False) -> Role:
         """Enters a request: first of its key leads, later ones wait until told by a Wake.
 
         With `is_cold` nothing says that the answer will be one for all: see COLD_WAIT_MS.
-        ALONE: the key is remembered as uncacheable, or a bound on waiters is reached.
+        ALONE: a bound on waiters is reached.
         """
-        if self.is_uncacheable(key, now_ms):
-            return Role.ALONE
         flight = self._flights.get(key)
         if flight is None:
             flight = self._flights[key] = _Flight(request)
@@ -138,10 +128,8 @@ class CollapseTable:
         keys = [*self._kin.get(primary, ()), *([primary] if primary in self._flights else [])]
         return self._land_all(keys) if keys else None
 
-    def release(self, key: bytes, leader: int, now_ms: int, *, is_uncacheable: bool) -> list[Wake]:
+    def release(self, key: bytes, leader: int) -> list[Wake]:
         """The leader's response is of no use to others: all fetch for themselves, in parallel."""
-        if is_uncacheable:
-            self.remember_uncacheable(key, now_ms)
         return self._land(key, leader, Verdict.FETCH)
 
     def leave(self, key: bytes, waiter: int) -> bool:
@@ -178,6 +166,15 @@ class CollapseTable:
         flight.deputize_count *= 2
         return [Wake(waiter, Verdict.LEAD) for waiter in chosen]
 
+    def leads(self, key: bytes, request: int) -> bool:
+        """Whether it is the first leader of the key's flight."""
+        flight = self._flights.get(key)
+        return flight is not None and flight.leader == request
+
+    def pass_lead(self, key: bytes, successor: int) -> None:
+        """Another request goes on with what the leader has begun."""
+        self._flights[key].leader = successor
+
     def try_step_down(self, key: bytes, leader: int) -> bool:
         """One of several leaders has failed; False: it was the only one."""
         flight = self._flights.get(key)
@@ -197,32 +194,6 @@ class CollapseTable:
             if flight.waiters
         )
         return min(deadlines, default=None)
-
-    def remember_uncacheable(self, key: bytes, now_ms: int) -> None:
-        """Requests for this key stop waiting for each other for a while."""
-        self._uncacheable.pop(key, None)
-        self._uncacheable[key] = now_ms + self._uncacheable_ttl_ms
-        if len(self._uncacheable) > self._uncacheable_keys_max:
-            self._uncacheable.popitem(last=False)
-
-    def forget_uncacheable(self, key: bytes) -> None:
-        """A response for this key was stored after all."""
-        self._uncacheable.pop(key, None)
-
-    def is_uncacheable(self, key: bytes, now_ms: int) -> bool:
-        """Whether the key is remembered as uncacheable."""
-        until_ms = self._uncacheable.get(key)
-        if until_ms is None:
-            return False
-        if until_ms <= now_ms:
-            del self._uncacheable[key]
-            return False
-        self._uncacheable.move_to_end(key)
-        return True
-
-    def uncacheable_for_ms(self, key: bytes, now_ms: int) -> int:
-        """For how long the key stays remembered as uncacheable; asking changes nothing."""
-        return max(0, self._uncacheable.get(key, now_ms) - now_ms)
 
     def waiting(self, key: bytes) -> int | None:
         """How many wait for the flight of this key; None: nobody fetches it."""

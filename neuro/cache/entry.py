@@ -7,7 +7,7 @@ an object of another version, or a damaged one, is a miss and not a guess.
 from __future__ import annotations
 
 from dataclasses import field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -17,6 +17,7 @@ from neuro.records import record
 META_VERSION: Final = 4
 META_BYTES_MAX: Final = 65_536
 _ITEMS_MAX: Final = 1024
+_SOURCE_AT, _NONCE_AT, _VARIANTS_AT = 3, 8, 11
 _PACKER: Final = msgpack.Packer(use_bin_type=True)
 
 
@@ -24,6 +25,14 @@ class EntryMalformed(NeuroCacheError):
     """Meta bytes that are not a known EntryMeta; treat the object as absent."""
 
     code = "entry_malformed"
+
+
+class Template(NamedTuple):
+    """A meta without its times, and without what says which variant it is, or which there are."""
+
+    start: bytes
+    middle: bytes
+    end: bytes
 
 
 @record(frozen=True, slots=True)
@@ -68,35 +77,43 @@ class EntryMeta:
         Raises:
             EntryMalformed: it would exceed META_BYTES_MAX.
         """
-        packed: bytes = _PACKER.pack(
-            [
-                META_VERSION,
-                self.request_time_s,
-                self.response_time_s,
-                self.freshness_source,
-                self.is_explicit,
-                self.may_serve_stale,
-                self.must_validate,
-                self.is_marker,
-                self.nonce,
-                list(self.vary_names),
-                list(self.vary_values),
-                list(self.variants),
-                self.content_hash,
-                self.surrogate_control,
-                self.part_offset,
-                self.complete_length,
-                self.slice_bytes,
-                self.slice_nonce,
-                list(self.groups),
-                # Left out where there is none, which is also what earlier builds can read.
-                *([self.rules_digest] if self.rules_digest else []),
-                _pack_tags(self.tags),  # the last bytes of the meta
-            ]
-        )
+        packed: bytes = _PACKER.pack(self._to_list())
         if len(packed) > META_BYTES_MAX:
             raise EntryMalformed(f"meta of {len(packed)} bytes exceeds {META_BYTES_MAX}")
         return packed
+
+    def to_template(self) -> Template:
+        """For the engine, which fills it in: zig/src/misses/meta.zig."""
+        items = [_PACKER.pack(item) for item in self._to_list()]
+        end = items[_VARIANTS_AT + self.is_marker :]
+        start = _PACKER.pack_array_header(len(items)) + items[0]
+        return Template(start, b"".join(items[_SOURCE_AT:_NONCE_AT]), b"".join(end))
+
+    def _to_list(self) -> list[Any]:
+        return [
+            META_VERSION,
+            self.request_time_s,
+            self.response_time_s,
+            self.freshness_source,
+            self.is_explicit,
+            self.may_serve_stale,
+            self.must_validate,
+            self.is_marker,
+            self.nonce,
+            list(self.vary_names),
+            list(self.vary_values),
+            list(self.variants),
+            self.content_hash,
+            self.surrogate_control,
+            self.part_offset,
+            self.complete_length,
+            self.slice_bytes,
+            self.slice_nonce,
+            list(self.groups),
+            # Left out where there is none, which is also what earlier builds can read.
+            *([self.rules_digest] if self.rules_digest else []),
+            _pack_tags(self.tags),  # the last bytes of the meta
+        ]
 
     @classmethod
     def from_bytes(cls, data: bytes) -> EntryMeta:

@@ -24,7 +24,7 @@ from neuro.http.caching.vary import fitting_values, is_language_match, is_match
 from neuro.http.fields import FieldLine, Fields
 from neuro.http.semantics import CACHEABLE_METHODS, GATEWAY_STATUSES, SERVER_ERROR_STATUSES
 
-_CLIENT_CONDITIONALS: Final = frozenset(
+CLIENT_CONDITIONALS: Final = frozenset(
     (
         *(b"if-none-match", b"if-modified-since", b"if-match", b"if-unmodified-since"),
         *(b"range", b"if-range"),
@@ -230,7 +230,7 @@ def _revalidate(
 ) -> Plan:
     if not validators:
         return _fetch(request, stored, forward, is_uncacheable, reason)
-    fields = request.fields.without_set(_CLIENT_CONDITIONALS).extend(validators)
+    fields = request.fields.without_set(CLIENT_CONDITIONALS).extend(validators)
     may_collapse = _may_collapse(request, is_uncacheable)
     method = _method(request, is_whole=may_collapse)
     return Revalidate(stored, method, fields, forward, reason, may_collapse)
@@ -248,7 +248,7 @@ def _background(
     request: CacheRequest, stored: StoredResponse, now_s: int, policy: SharedCachePolicy
 ) -> Revalidate:
     # Always a GET for the whole response: it renews what is stored, whoever noticed the need.
-    fields = request.for_all(stored.meta.vary_names).fields.without_set(_CLIENT_CONDITIONALS)
+    fields = request.for_all(stored.meta.vary_names).fields.without_set(CLIENT_CONDITIONALS)
     fields = fields.extend(_validators(stored, now_s, policy))
     plan = Revalidate(stored, b"GET", fields, b"stale", "stale-while-revalidate", True)
     return slices.with_slice(plan, 0) if slices.is_manifest(stored) else plan
@@ -284,7 +284,7 @@ def _fetch(
     fields: Fields = request.fields
     if may_collapse:
         # Others wait for this answer and it is to be stored: ask for the whole response.
-        fields = fields.without_set(_CLIENT_CONDITIONALS)
+        fields = fields.without_set(CLIENT_CONDITIONALS)
     reason = reason or forward.decode("ascii")
     # A part is asked for in slices or as it is (slices.as_sliced); all of it may become slices.
     may_slice = may_slice and b"range" not in request.fields

@@ -25,9 +25,12 @@ from neuro.http.caching.freshness import (
     HEURISTIC,
     WINDOWS,
     Freshness,
-    compute_freshness,
+    Terms,
+    apply_terms,
+    describe_terms,
     guess_by_requests,
     parse_age_s,
+    read_moments,
     with_date,
 )
 from neuro.http.caching.invalidation import parse_groups
@@ -49,6 +52,34 @@ _OURS_ALONE: Final = frozenset((SURROGATE_CONTROL, RULE_FIELD, GRACE_FIELD, *TAG
 _NEVER_STORED: Final = _WRITTEN_ANEW | _OURS_ALONE
 
 
+def measure_terms(
+    request: CacheRequest,
+    status: int,
+    fields: Fields,
+    now_s: int,
+    policy: SharedCachePolicy,
+    *,
+    is_public: bool = False,
+) -> Terms:
+    """On which terms it is fresh; `is_public`: strangers have it already."""
+    guesses = is_public or may_guess(request, fields)
+    return describe_terms(
+        status,
+        fields,
+        now_s,
+        default_ttl_s=policy.negative_ttl_s if status >= 400 else policy.default_ttl_s,
+        heuristic=policy.heuristic if guesses else None,
+        targets=policy.targets,
+        s_maxage_forbids_stale=policy.s_maxage_forbids_stale and not any(_find_grace(fields)),
+    )
+
+
+def _find_grace(fields: Fields) -> tuple[int | None, ...]:
+    """The two windows that an operator gives; empty: he gives none."""
+    grace = parse_targeted(fields, GRACE_FIELD) if GRACE_FIELD in fields else None
+    return () if grace is None else tuple(map(grace.seconds, WINDOWS))
+
+
 def measure_freshness(
     request: CacheRequest,
     status: int,
@@ -58,22 +89,10 @@ def measure_freshness(
     *,
     is_public: bool = False,
 ) -> Freshness:
-    """Lifetime and birth; `is_public`: strangers have it already."""
-    guesses = is_public or may_guess(request, fields)
-    default_ttl_s = policy.negative_ttl_s if status >= 400 else policy.default_ttl_s
-    grace = parse_targeted(fields, GRACE_FIELD) if GRACE_FIELD in fields else None
-    windows = (None, None) if grace is None else tuple(map(grace.seconds, WINDOWS))
-    freshness = compute_freshness(
-        status,
-        fields,
-        request_time_s=times[0],
-        response_time_s=times[1],
-        default_ttl_s=default_ttl_s,
-        heuristic=policy.heuristic if guesses else None,
-        targets=policy.targets,
-        s_maxage_forbids_stale=policy.s_maxage_forbids_stale and not any(windows),
-    )
-    if grace is not None and freshness.may_serve_stale:
+    """Lifetime and birth, on those terms."""
+    terms = measure_terms(request, status, fields, times[1], policy, is_public=is_public)
+    freshness = apply_terms(terms, read_moments(fields, *times))
+    if freshness.may_serve_stale and (windows := _find_grace(fields)):
         freshness = _with_grace(freshness, request, *windows)
     if freshness.source == HEURISTIC and policy.heuristic and policy.find_rate is not None:
         rate = policy.find_rate(request.key)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,11 +19,13 @@ from neuro.cache.purging.purge import Kind, Selector
 from neuro.edge.ahead.fetcher import AheadFetcher
 from neuro.edge.ahead.hints import SiteHints
 from neuro.edge.ahead.prediction import Prediction
+from neuro.edge.alone.errands import Errands
 from neuro.edge.engine.access import AccessFeed
 from neuro.edge.engine.background import Background
-from neuro.edge.engine.bridge import EngineBridge
+from neuro.edge.engine.bridge import POLL_COUNT_MAX, EngineBridge
 from neuro.edge.engine.places import Places
 from neuro.edge.engine.tunnels import Tunnels
+from neuro.edge.engine.words import Word
 from neuro.edge.fetch.costs import Costs
 from neuro.edge.fetch.fetch import OriginFetcher
 from neuro.edge.fetch.flights import Flights
@@ -34,6 +37,7 @@ from neuro.edge.fetch.slice_source import SliceSource
 from neuro.edge.fetch.slice_store import SliceStore
 from neuro.edge.objects.api import ObjectApi
 from neuro.edge.objects.files import GroupFiles
+from neuro.edge.origin.exchange import Exchanges
 from neuro.edge.origin.figures import collect_figures
 from neuro.edge.origin.forward import Forwarder
 from neuro.edge.origin.origins import Origins
@@ -104,9 +108,10 @@ class EdgeService:
         self._background = Background()
         self.costs = Costs(clock)
         self._shelf = Shelf(store, Decisions(clock), self.costs)
-        self._flights = Flights(
-            CollapseTable(wait_timeout_ms=settings.limits.collapse_wait_ms), clock
-        )
+        self._shelf.purges.on_mark = partial(self._engine.say, Word.MARK, b"")
+        table = CollapseTable(wait_timeout_ms=settings.limits.collapse_wait_ms)
+        self._flights = Flights(table, self._engine, self._shelf.purges, clock)
+        self._exchanges = Exchanges(self._engine)
         self._pools: dict[OriginSettings, OriginPool] = {}
         self._origins: dict[OriginsSettings, Origins] = {}
         self.purger: Purger | None = None
@@ -122,6 +127,14 @@ class EdgeService:
             cdn_id=settings.loop_token.encode("ascii"),
             clock=clock,
             purge_method=self._purge_method,
+        )
+        self._errands = Errands(
+            self._exchanges,
+            self._flights,
+            self._handler,
+            costs=self.costs,
+            background=self._background,
+            check_every=settings.limits.check_every,
         )
         self._notices = FillNotices(self._engine.notify_fill)
         self.peers: PeerContent | None = None
@@ -162,7 +175,9 @@ class EdgeService:
             handler=self._handler,
             clock=self._clock,
             flights=self._flights,
+            exchanges=self._exchanges,
         )
+        self._errands.find_nodes = self.peers.sources.find_nodes
         self.explainer.find_peers = self.peers.sources.find_holders
         if self.purger is not None:
             self._handler.object_api.group = PeerObjects(
@@ -184,9 +199,11 @@ class EdgeService:
         self._bridge = EngineBridge(
             self._engine,
             self._handler,
+            self._errands,
             error_fields=error_fields.without(b"date"),
             notes=self._notes if self._text_every else None,
         )
+        self._errands.start()
         self._bridge.start()
         if self.prediction is not None:
             self.prediction.start()
@@ -228,6 +245,7 @@ class EdgeService:
                 await self.peers.stop()
             return
         self.access.stop()
+        self._errands.stop()
         if self.prediction is not None:
             await self.prediction.stop()
         if self.peers is not None:
@@ -248,6 +266,10 @@ class EdgeService:
         """The engine's counters, and what Python counts beside them."""
         figures: dict[str, Any] = dict(self._engine.stats())
         figures["handler_failures"] = 0 if self._bridge is None else self._bridge.failures
+        figures["fetched_alone"] = self._errands.count_answered()
+        figures["questions"] = self._errands.question_count
+        figures["verdicts_checked"] = self._errands.check_count
+        figures["verdict_differences"] = self._errands.difference_count
         figures["background_tasks"] = self._background.count
         figures["tunnels_open"] = len(self._tunnel_places)
         figures["tunnels_joined"] = self._tunnel_places.taken_count
@@ -279,6 +301,10 @@ class EdgeService:
         """Records, texts and reasons since the last call; see neuro.telemetry.access_log."""
         records = self.poll_access(_LOG_RECORDS_MAX)
         texts = b"".join(islice(iter(self._engine.poll_access_text, b""), _LOG_TEXT_POLLS_MAX))
+        # The reason for what the engine has fetched by itself was told before its record.
+        for _ in range(_LOG_TEXT_POLLS_MAX):
+            if self._bridge is None or self._bridge.take_events() < POLL_COUNT_MAX:
+                break
         notes = dict(self._notes)
         self._notes.clear()
         return records, texts, notes
@@ -330,6 +356,7 @@ class EdgeService:
         # The engine first: what it does not answer yet, Python answers by either set of rules.
         self._engine.set_sites(table.encode(self._text_every, settings.trusted_proxies))
         self._handler.sites, self._settings, self._checked = table, settings, table
+        self._errands.begin_era()
         used = {id(handler.origins) for handler in table.open()}
         for gone in [each for each in self._origins.values() if id(each) not in used]:
             self._origins.pop(gone.settings).stop_probes()
@@ -347,7 +374,7 @@ class EdgeService:
         if (origins := self._origins.get(group)) is None:
             for member in group.members:
                 if member.origin not in self._pools:
-                    self._pools[member.origin] = OriginPool(member.origin)
+                    self._pools[member.origin] = OriginPool(member.origin, self._exchanges)
             pools = [self._pools[member.origin] for member in group.members]
             origins = self._origins[group] = Origins(group, pools, clock=self._clock)
             origins.start_probes(self._background.spawn)
@@ -399,6 +426,7 @@ class EdgeService:
             slices=slices,
             tunnels=tunnels,
             hints=hints,
+            is_plain=rules.treats_all_alike and not site.tasted_as,
             renewals=Renewals(
                 fetcher, self._flights, self._background, self._settings.limits.background_max
             ),

@@ -54,7 +54,7 @@ class OriginSettings:
     retries_max: int = 2  # hides a restart of the origin; more would multiply its load
     response_head_bytes_max: int = 49_152  # the engine sends 65,535 with what is added
     response_field_count_max: int = 200
-    tolerates_loose_framing: bool = False  # see OriginCodec
+    tolerates_loose_framing: bool = False  # see zig/src/origin/reading.zig
     timeouts: UpstreamTimeouts = field(default_factory=UpstreamTimeouts)
 
     def __post_init__(self) -> None:
@@ -233,6 +233,7 @@ class EdgeLimits:
     fills_max: int = 512
     collapse_wait_ms: int = 60_000  # as long as an origin may take to answer
     background_max: int = 64
+    check_every: int = 1_000  # of the engine's own misses one is judged again; 0: it has none
     tunnels_max: int = 4_096
     tunnel_idle_ms: int = 600_000
 

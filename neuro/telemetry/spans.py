@@ -100,6 +100,11 @@ def tracing(recorder: Recorder) -> Iterator[None]:
         _recorders.remove(recorder)
 
 
+def is_tracing() -> bool:
+    """Whether any request may be traced."""
+    return bool(_recorders)
+
+
 def begin_request(name: str, lines: Iterable[Line]) -> Span | None:
     """The span of a request with these field lines; None: it is not traced.
 

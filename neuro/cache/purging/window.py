@@ -11,6 +11,8 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from neuro.cache.purging.purge import Selector
 
 SELECTORS_MAX: Final = 16_384
@@ -25,10 +27,13 @@ class PurgeWindow:
         self._selectors_max = selectors_max
         self._selector_count = 0
         self.mark = 0
+        self.on_mark: Callable[[int], object] = lambda _mark: None
+        """Is told of each new one, before anything is done about its purge."""
 
     def add(self, selectors: tuple[Selector, ...]) -> None:
         """A purge comes into force."""
         self.mark += 1
+        self.on_mark(self.mark)
         self._purges.append(selectors)
         self._selector_count += len(selectors)
         while self._selector_count > self._selectors_max and self._purges:

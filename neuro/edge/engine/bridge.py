@@ -11,6 +11,7 @@ import asyncio
 import logging
 import math
 from collections import OrderedDict
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
@@ -20,6 +21,7 @@ from neuro.edge.engine.running import run_handler
 from neuro.errors import EngineError
 
 if TYPE_CHECKING:
+    from neuro.edge.alone.errands import Errands
     from neuro.edge.engine.running import Handler
     from neuro.http.fields import Fields
     from neuro.native import Engine, Event
@@ -45,15 +47,18 @@ class EngineBridge:
         self,
         engine: Engine,
         handler: Handler,
+        errands: Errands,
         *,
         error_fields: Fields,
         notes: dict[int, str] | None = None,
     ) -> None:
         self._engine = engine
         self._handler = handler
+        self._errands = errands
         self._error_fields = error_fields
         self.notes = notes  # reasons for the access log, by the serial of their request
         self._request_type = native.RequestEvent
+        self._news_type = native.NewsEvent
         self._body_type = native.BodyEvent
         self._closed_type = native.ClosedEvent
         self._exchanges: dict[int, ClientExchange | None] = {}  # None: the rest is the engine's
@@ -71,7 +76,7 @@ class EngineBridge:
     def start(self) -> None:
         """Starts the engine's threads and listens to its events."""
         loop = asyncio.get_running_loop()
-        loop.add_reader(self._engine.event_fd, self._on_events)
+        loop.add_reader(self._engine.event_fd, self.take_events)
         # The answers of one turn of the loop leave together: one wake-up for all.
         self._engine.defer_wakes(loop.call_soon)
         self._is_reading = True
@@ -114,21 +119,33 @@ class EngineBridge:
 
     # ------------------------------------------------------------- events
 
-    def _on_events(self) -> None:
+    def take_events(self) -> int:
+        """Some of those that wait; how many."""
+        if not self._is_reading:
+            return 0
         try:
             events = self._engine.poll(POLL_COUNT_MAX)
         except EngineError:
             _log.exception("the engine gives no events any more")
             asyncio.get_running_loop().remove_reader(self._engine.event_fd)
-            return
+            return 0
         for event in events:
             self._dispatch(event)
         if not self._is_turn_due:
             self._begin_next()
+        return len(events)
 
     def _dispatch(self, event: Event) -> None:
+        if isinstance(event, self._news_type):
+            self._errands.take_news(event)
+            return
         if isinstance(event, self._request_type):
-            self._line_up(ClientExchange(self._engine, event))
+            if not event.is_report:
+                self._line_up(ClientExchange(self._engine, event))
+                return
+            reason = self._errands.take_report(event)
+            if self.notes is not None:
+                self.notes[event.serial] = reason
             return
         if isinstance(event, self._closed_type):
             self._end(event.request, event.is_complete)
@@ -145,6 +162,8 @@ class EngineBridge:
         exchange.notes = self.notes
         self._exchanges[exchange.request.request] = exchange
         self._turns.add(exchange)
+        if exchange.request.fetch:
+            self._errands.take_over(exchange)
 
     def _begin_next(self) -> None:
         taken = self._turns.take(monotonic())
@@ -156,19 +175,27 @@ class EngineBridge:
         loop.call_soon(lambda: self._turns.begin(monotonic()))
         for exchange in taken:
             exchange.task = loop.create_task(self._run(exchange))
+            if exchange.request.fetch:
+                exchange.task.add_done_callback(partial(self._let_go, exchange))
+            if exchange.is_gone:
+                exchange.let_go()
         loop.call_soon(self._begin_next)
 
     def _end(self, request: int, is_complete: bool) -> None:
         exchange = self._exchanges.pop(request, None)
         if exchange is not None:
-            if exchange.task is None:
+            if exchange.task is None and exchange.keep is None:
                 self._turns.drop(exchange)
+                self._let_go(exchange)
             was_answered = exchange.is_answered
             exchange.on_closed(is_complete)
             if not was_answered:
                 exchange.let_go()
         if not self._exchanges and self._emptied is not None and not self._emptied.done():
             self._emptied.set_result(None)
+
+    def _let_go(self, exchange: ClientExchange, _task: object = None) -> None:
+        self._errands.let_go(exchange.request)
 
     async def _run(self, exchange: ClientExchange) -> None:
         if not await run_handler(self._handler, exchange, self._error_fields):

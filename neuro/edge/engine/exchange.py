@@ -71,7 +71,7 @@ class BodyWithheld(NeuroCacheError):
     code = "body_withheld"
 
 
-class _Signal:
+class Signal:
     """Wakes the one task that waits for it."""
 
     __slots__ = ("_future",)
@@ -80,6 +80,7 @@ class _Signal:
         self._future: asyncio.Future[None] | None = None
 
     async def wait(self) -> None:
+        """Until the next `give`."""
         self._future = asyncio.get_running_loop().create_future()
         try:
             await self._future
@@ -87,6 +88,7 @@ class _Signal:
             self._future = None
 
     def give(self) -> None:
+        """Does nothing where nobody waits."""
         if self._future is not None and not self._future.done():
             self._future.set_result(None)
 
@@ -137,8 +139,8 @@ class ClientExchange:
         self._granted_bytes = 0
         self._queued_bytes = 0
         self._is_withheld = request.expects_continue  # until the body is asked for
-        self._body_arrival = _Signal()
-        self._room = _Signal()
+        self._body_arrival = Signal()
+        self._room = Signal()
         self.request = request
         self.fields = Fields(request.fields)
         self.task: asyncio.Task[None] | None = None

@@ -30,6 +30,8 @@ class RequestFacts:
     scheme: bytes = b"http"
     is_relayed: bool = False
     minor_version: int = 1
+    fetch: int = 0
+    """That the engine has begun for it; 0: none."""
     asker: int = 0
     """The node that asks here for a client, or made us ask; 0: none."""
 

@@ -1,15 +1,12 @@
 """WebSocket: clients that leave HTTP for a protocol that their origin agrees to.
 
-Owns the socket through which the engine reaches the origin. Never: the bytes of a tunnel
-(zig/src/edge/tunnel.zig carries them), what they mean, or who gets a place (places.py). Only those
-of an origin behind TLS pass the event loop on their way, because the engine speaks no TLS.
+Owns the step in which the two are joined. Never: the bytes of a tunnel (zig/src/edge/tunnel.zig
+carries them), what they mean, or who gets a place (places.py). Only those of an origin behind TLS
+pass the event loop on their way, because a tunnel speaks no TLS.
 """
 
 from __future__ import annotations
 
-import asyncio
-import os
-import socket
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -44,8 +41,7 @@ class Tunnels:
         False: there is no place for it, and the client has no answer yet.
 
         Raises:
-            UpstreamClosed: the origin left at once.
-            ClientGone: the client did.
+            ClientGone: the client has left.
         """
         facts = exchange.request
         if not self._places.try_take(facts.request, facts.client_address, self._site):
@@ -60,8 +56,7 @@ class Tunnels:
     async def _join(
         self, exchange: ClientExchange, response: UpstreamResponse, fields: Fields
     ) -> None:
-        transport, rest = response.detach()
-        descriptor = await _open_descriptor(transport)
+        descriptor, rest = response.detach()
         lines = fields.to_bytes()
 
         def begin(request: int) -> bool:
@@ -75,48 +70,3 @@ class Tunnels:
             await exchange.leave_http(begin)
         finally:
             descriptor.close()
-
-
-async def _open_descriptor(transport: asyncio.Transport) -> socket.socket:
-    """A socket that leads to the other end of the transport, for whoever knows no transports."""
-    if transport.get_extra_info("ssl_object") is None:
-        own = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
-        transport.abort()
-        return own
-    near, far = socket.socketpair()
-    near.setblocking(False)
-    far.setblocking(False)
-    loop = asyncio.get_running_loop()
-    try:
-        relayed, _ = await loop.create_unix_connection(lambda: _Relay(transport), sock=near)
-    except BaseException:
-        transport.abort()
-        near.close()
-        far.close()
-        raise
-    transport.set_protocol(_Relay(relayed))
-    transport.resume_reading()
-    return far
-
-
-class _Relay(asyncio.Protocol):
-    """Writes what one transport receives to another one, no faster than that takes it.
-
-    TLS in asyncio knows no half-closed connections: the end of one side is the end of both.
-    """
-
-    def __init__(self, other: asyncio.Transport) -> None:
-        self._other = other
-
-    def data_received(self, data: bytes) -> None:
-        self._other.write(data)
-
-    def pause_writing(self) -> None:
-        self._other.pause_reading()
-
-    def resume_writing(self) -> None:
-        if not self._other.is_closing():
-            self._other.resume_reading()
-
-    def connection_lost(self, _error: Exception | None) -> None:
-        self._other.close()

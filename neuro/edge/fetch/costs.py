@@ -9,12 +9,10 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cache import StreamOnly
 from neuro.cache.key import primary_of, url_of
 from neuro.telemetry.ranking import WINDOW_S, WINDOWS, Ranking
 
 if TYPE_CHECKING:
-    from neuro.cache import ResponsePlan
     from neuro.clock import Clock
 
 URL_LENGTH_MAX: Final = 2_048
@@ -31,17 +29,15 @@ class Costs:
         self._ranking = Ranking()
         self._misses: deque[tuple[int, bytes, int, bool]] = deque(maxlen=MISSES_MAX)
 
-    def note(self, key: bytes, plan: ResponsePlan, sent_ms: int) -> None:
-        """An origin answered what was asked at `sent_ms`, of the monotonic clock."""
-        now_ms = self._clock.monotonic_ms()
+    def note(self, key: bytes, taken_ms: int, *, is_kept: bool, count: int = 1) -> None:
+        """An origin has answered after so long; it stands for `count` such answers."""
         # Without the query: what cannot be kept often has another one for each visitor.
         url = url_of(primary_of(key)).partition(b"?")[0][:URL_LENGTH_MAX].decode("latin-1")
-        is_kept = not isinstance(plan, StreamOnly)
-        self._ranking.add(now_ms / _MS_PER_S, url, max(1, now_ms - sent_ms), 1, int(is_kept))
+        now_s = self._clock.monotonic_ms() / _MS_PER_S
+        self._ranking.add(now_s, url, count * max(1, taken_ms), count, count * is_kept)
 
-    def note_miss(self, key: bytes, plan: ResponsePlan, status: int) -> None:
+    def note_miss(self, key: bytes, status: int, *, is_kept: bool) -> None:
         """A client has waited for that answer."""
-        is_kept = not isinstance(plan, StreamOnly)
         self._misses.append((self._clock.monotonic_ms(), key, status, is_kept))
 
     def describe_misses(self, count: int) -> list[dict[str, Any]]:

@@ -20,7 +20,6 @@ from neuro.cache import (
     SlicePlan,
     StorePlan,
     StreamOnly,
-    plan_response,
 )
 from neuro.cache.slicing.plan import ask_instead, refuses_slices
 from neuro.edge.engine.facts import is_for_everybody
@@ -41,7 +40,6 @@ from neuro.edge.peer.fetch import Copying, Relaying
 from neuro.edge.peer.request import is_lookup
 from neuro.edge.peer.sources import PeerPlain, may_ask_peers
 from neuro.errors import ObjectTooLarge, SlabFull, UpstreamError
-from neuro.http.caching.surrogate import SURROGATE_CONTROL, TAG_FIELDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -56,8 +54,10 @@ if TYPE_CHECKING:
     from neuro.edge.fetch.slice_store import SliceStore
     from neuro.edge.origin.forward import Forwarder
     from neuro.edge.origin.origins import Origins
+    from neuro.edge.origin.request import UpstreamRequest
+    from neuro.edge.origin.response import UpstreamResponse
     from neuro.edge.peer.fetch import PeerFetcher
-    from neuro.edge.rules.rulebook import SiteRules
+    from neuro.edge.rules.rulebook import Shaped, SiteRules
     from neuro.edge.rules.shape import BodySource
     from neuro.edge.settings import EdgeLimits
     from neuro.http.fields import FieldLine, Fields
@@ -66,7 +66,6 @@ if TYPE_CHECKING:
 QUESTIONS_MAX: Final = 2
 """How often the origin is asked: again once, when it sent a part that fits nothing."""
 _MS_PER_S: Final = 1_000
-_FOR_US: Final = frozenset((SURROGATE_CONTROL, *TAG_FIELDS))
 _ALONE: Final = 0  # in place of a leader's number: no exchange has it
 
 
@@ -151,9 +150,9 @@ class OriginFetcher:
                 upstream.avoids = self._slices.source.find_others(asked.stored)
             if leader != _ALONE:
                 upstream.is_left = lambda: self._flights.is_left(request.flight_key, leader)
-            sent_ms, mark = self._clock.monotonic_ms(), self._shelf.purges.mark
+            response: BodySource
             try:
-                response: BodySource = await self._origins.fetch(upstream)
+                response, sent_ms, mark = await self.ask(upstream, found)
             except UpstreamError as error:
                 self._shelf.decisions.note_failure(request.key, error, self._origins.url)
                 return Failed(error)
@@ -204,7 +203,9 @@ class OriginFetcher:
         leader: int,
     ) -> FetchResult | None:
         peers, mark = self._peers, self._shelf.purges.mark
-        if peers is None or peers.is_alone or not may_ask_peers(facts, request, plan):
+        if peers is None or peers.is_alone or facts.fetch:
+            return None
+        if not may_ask_peers(facts, request, plan):
             return None
         if (answer := await peers.fetch(facts, request, found)) is None:
             return None
@@ -224,6 +225,43 @@ class OriginFetcher:
             return Relayed(answer.stored, answer.body, answer.node)
         return Streaming(answer.response, answer.fields, f"peer-{answer.node}")
 
+    async def ask(
+        self, upstream: UpstreamRequest, found: Found | None
+    ) -> tuple[UpstreamResponse, int, int]:
+        """The origin's response; when it was asked, by the monotonic clock; the newest purge then.
+
+        Raises:
+            UpstreamError: there is none.
+        """
+        sent_ms, mark = self._clock.monotonic_ms(), self._shelf.purges.mark
+        response = await self._origins.fetch(upstream)
+        if (begun := response.begun) is not None:
+            sent_ms, mark = sent_ms - begun.elapsed_ms, begun.mark
+            if found is not None:
+                found.mark = min(found.mark, mark)
+        return response, sent_ms, mark
+
+    def shape(
+        self,
+        facts: RequestEvent,
+        request: CacheRequest,
+        response: BodySource,
+        asked: Fetch | Revalidate | PassThrough,
+        now_s: int,
+    ) -> Shaped:
+        """A response as the site's rules leave it; nothing is noted or changed."""
+        stored = None if isinstance(asked, PassThrough) else asked.stored
+        return self._rules.shape(
+            facts,
+            request.fields,
+            response,
+            self._forwarder.response_fields(facts, response, now_s),
+            now_s,
+            method=asked.method,
+            stored_status=0 if stored is None else stored.status,
+            stored=None if stored is None else stored.fields,
+        )
+
     def judge(
         self,
         facts: RequestEvent,
@@ -237,34 +275,16 @@ class OriginFetcher:
         now_s = self._clock.wall_s()
         # Whole seconds that passed: two readings of a clock of seconds would add one at each tick.
         elapsed_s = (self._clock.monotonic_ms() - sent_ms) // _MS_PER_S
-        stored = None if isinstance(asked, PassThrough) else asked.stored
-        shaped = self._rules.shape(
-            facts,
-            request.fields,
-            response,
-            self._forwarder.response_fields(facts, response, now_s),
-            now_s,
-            method=asked.method,
-            stored_status=0 if stored is None else stored.status,
-            stored=None if stored is None else stored.fields,
-        )
-        after = plan_response(
-            request,
-            OriginResponse(shaped.response.head.status, shaped.judged, shaped.length),
-            asked,
-            now_s - elapsed_s,
-            now_s,
-            self._policy,
-            marker=None if found is None else found.marker,
-            nonce=next(self._nonces),
-        )
-        self._shelf.decisions.note_response(
-            request.key, after, response.head.status, response.origin
-        )
-        self._shelf.costs.note(request.key, after, sent_ms)
+        shaped = self.shape(facts, request, response, asked, now_s)
+        times, marker = (now_s - elapsed_s, now_s), None if found is None else found.marker
+        nonce = next(self._nonces)
+        after = shaped.plan(request, asked, times, self._policy, marker=marker, nonce=nonce)
+        status, is_kept = response.head.status, not isinstance(after, StreamOnly)
+        self._shelf.decisions.note_response(request.key, after, status, response.origin)
+        self._shelf.costs.note(request.key, self._clock.monotonic_ms() - sent_ms, is_kept=is_kept)
         if not is_for_everybody(facts):
-            self._shelf.costs.note_miss(request.key, after, response.head.status)
-        fields = shaped.fields.without_set(_FOR_US)
+            self._shelf.costs.note_miss(request.key, status, is_kept=is_kept)
+        fields = shaped.shown
         if isinstance(after, StorePlan) and (lines := self._hints.find_lines(after)):
             after, fields = replace(after, fields=after.fields.extend(lines)), fields.extend(lines)
         return after, shaped.response, fields
@@ -368,6 +388,7 @@ class OriginFetcher:
             self._shelf.end()
             self._shelf.remove_run(request.key, run, is_stored=is_stored)
             self._shelf.end_marker(marker, is_stored=is_stored)
+            self._flights.let_go(request.key)
 
         is_refresh = found is not None and found.pinned is not None
         run = FillRun(
@@ -387,6 +408,7 @@ class OriginFetcher:
         )
         if plan.join is not None and found is not None:
             mark = min(mark, found.mark)  # its bytes are as old as what was found
+        self._flights.hold(request.key)  # who comes meanwhile may join it
         self._shelf.add_run(request.key, run, mark)
         if not run.try_finish() and plan.may_share and plan.key == request.key:
             run.open_door(self._set_joinable)

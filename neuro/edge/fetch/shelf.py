@@ -107,11 +107,9 @@ class Shelf:
             for run in self._runs.pop(key, ()):
                 run.spoil()
 
-    def invalidate(self, keys: Iterable[bytes], groups: Iterable[Group]) -> list[bytes]:
-        """Drops these keys and all that is in these cache groups; which that were."""
-        dropped = [*keys, *self._groups.take(groups)]
-        self.delete(dropped)
-        return dropped
+    def take_members(self, groups: Iterable[Group]) -> list[bytes]:
+        """The keys in these cache groups, which the caller drops."""
+        return list(self._groups.take(groups))
 
     def note_groups(self, primary_key: bytes, names: Iterable[bytes]) -> None:
         """A response at this key, stored or on its way, is in these groups of its origin."""

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from neuro.cache import StorePlan
-    from neuro.edge.origin.codec import ResponseHead
+    from neuro.edge.origin.response import ResponseHead
     from neuro.edge.rules.shape import BodySource
     from neuro.http.content.ranges import Span
 

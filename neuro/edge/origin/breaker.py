@@ -48,6 +48,11 @@ class Breaker:
             return BreakerState.CLOSED
         return BreakerState.OPEN if now_ms < self._until_ms else BreakerState.HALF_OPEN
 
+    @property
+    def is_calm(self) -> bool:
+        """Whether it need not hear of a success."""
+        return self._until_ms is None and not (self._failures and self._failures_max)
+
     def may_ask(self, now_ms: int) -> bool:
         """Whether a request may be sent now."""
         if self._until_ms is None:
@@ -126,9 +131,9 @@ class RetryBudget:
         self._tokens = self._tokens_max
         self._at_ms = now_ms
 
-    def note_request(self, now_ms: int) -> None:
-        """A request came; it pays for its share of a retry."""
-        earned = self._share + (now_ms - self._at_ms) / 1_000 * RESERVE_PER_S
+    def note_request(self, now_ms: int, count: int = 1) -> None:
+        """Requests came; each pays for its share of a retry."""
+        earned = count * self._share + (now_ms - self._at_ms) / 1_000 * RESERVE_PER_S
         self._at_ms = now_ms
         self._tokens = min(self._tokens_max, self._tokens + earned)
 

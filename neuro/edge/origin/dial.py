@@ -1,8 +1,8 @@
 """The way to a host that may have several addresses, of which some may be silent.
 
 Owns: names looked up for each new connection, addresses raced, and which ones answered last; the
-way to a unix socket; how the time for either is counted. Never: how long that is, TLS settings,
-what is said once a connection stands.
+way to a unix socket; the handshake of TLS; how the time for all that is counted. Never: how long
+that is, whom to trust, what is said once a connection stands.
 
 Source: RFC 8305 (Happy Eyeballs), also among addresses of one family.
 """
@@ -11,14 +11,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import ipaddress
+import os
 import socket
 from typing import TYPE_CHECKING, Final
+
+from neuro import native
+from neuro.edge.engine.words import Shake
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
-    from neuro.edge.origin.connection import OriginConnection
+    from neuro.native import Connection, Origin
 
 ATTEMPT_DELAY_S: Final = 0.25
 """A head start for each address before the next one is tried; RFC 8305 section 5."""
@@ -71,6 +76,74 @@ async def dial_socket(path: str, line: asyncio.Lock) -> socket.socket:
                 await asyncio.sleep(QUEUE_PAUSE_S)
 
 
+async def dial_address(address: str, port: int) -> socket.socket:
+    """A TCP connection to a numeric address.
+
+    Raises:
+        OSError: it takes none.
+    """
+    with contextlib.ExitStack() as undo:
+        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        own = undo.enter_context(socket.socket(family))
+        own.setblocking(False)
+        own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        # Only a zone of IPv6 needs this; nobody is asked.
+        flags, kind = socket.AI_NUMERICHOST, socket.SOCK_STREAM
+        code = own.connect_ex(socket.getaddrinfo(address, port, family, kind, flags=flags)[0][4])
+        if code == errno.EINPROGRESS:
+            await _wait_until_ready(own.fileno(), is_reading=False)
+            code = own.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        if code:
+            raise OSError(code, os.strerror(code))
+        undo.pop_all()
+        return own
+
+
+async def greet(
+    own: socket.socket, origin: Origin, *, is_tls: bool, name: str | None
+) -> tuple[Connection, bytes]:
+    """The socket as a connection for the engine, and the certificate at its other end, in DER.
+
+    Args:
+        name: what that must be for; None: the caller looks at it.
+
+    Raises:
+        OSError: the handshake has failed.
+    """
+    with own:
+        wanted = None if name is None else name.encode("idna")
+        connection = native.Connection(origin, own.fileno(), is_tls, wanted)
+        descriptor = own.detach()
+    try:
+        shaken, said = connection.shake()
+        while shaken in (Shake.WANTS_BYTES, Shake.WANTS_ROOM):
+            await _wait_until_ready(descriptor, is_reading=shaken == Shake.WANTS_BYTES)
+            shaken, said = connection.shake()
+        if shaken != Shake.DONE:
+            raise OSError(_explain(said.decode("ascii"), is_untrusted=shaken == Shake.UNTRUSTED))
+    except BaseException:
+        connection.close()
+        raise
+    return connection, said
+
+
+def _explain(reason: str, *, is_untrusted: bool) -> str:
+    if not is_untrusted:
+        return f"TLS has failed: {reason}"
+    advice = ". Set `tls_server_name` to the name that its certificate has"
+    return f"certificate verify failed: {reason}{advice if 'mismatch' in reason else ''}"
+
+
+async def _wait_until_ready(descriptor: int, *, is_reading: bool) -> None:
+    loop = asyncio.get_running_loop()
+    ready = asyncio.Event()
+    (loop.add_reader if is_reading else loop.add_writer)(descriptor, ready.set)
+    try:
+        await ready.wait()
+    finally:
+        (loop.remove_reader if is_reading else loop.remove_writer)(descriptor)
+
+
 class Dialer:
     """Connects to one host and port."""
 
@@ -84,7 +157,7 @@ class Dialer:
         except ValueError:
             self.is_named = True
 
-    async def dial(self, connect: Callable[[str], Awaitable[OriginConnection]]) -> OriginConnection:
+    async def dial(self, connect: Callable[[str], Awaitable[Connection]]) -> Connection:
         """The first connection that stands; `connect` is given a numeric address.
 
         Raises:
@@ -114,13 +187,13 @@ class Dialer:
         return sorted(mixed, key=self._silent.__contains__)[:ADDRESSES_MAX]
 
     async def _race(
-        self, addresses: Sequence[str], connect: Callable[[str], Awaitable[OriginConnection]]
-    ) -> OriginConnection:
-        attempts: dict[asyncio.Task[OriginConnection], str] = {}
-        running: set[asyncio.Task[OriginConnection]] = set()
+        self, addresses: Sequence[str], connect: Callable[[str], Awaitable[Connection]]
+    ) -> Connection:
+        attempts: dict[asyncio.Task[Connection], str] = {}
+        running: set[asyncio.Task[Connection]] = set()
         failure: OSError | None = None
         left = list(addresses)
-        winner: OriginConnection | None = None
+        winner: Connection | None = None
         try:
             while winner is None and (left or running):
                 if left:
@@ -153,7 +226,7 @@ class Dialer:
                 task.add_done_callback(lambda task: _drop(task, winner))
 
 
-def _drop(task: asyncio.Task[OriginConnection], winner: OriginConnection | None) -> None:
+def _drop(task: asyncio.Task[Connection], winner: Connection | None) -> None:
     """Closes a connection that came too late."""
     if not task.cancelled() and task.exception() is None and task.result() is not winner:
         task.result().close()

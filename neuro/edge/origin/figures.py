@@ -23,7 +23,7 @@ def collect_figures(
     """Counters by the origin's URL, with `state` and `weight`."""
     figures: dict[str, dict[str, Any]] = {}
     for pool in pools:
-        stats: dict[str, Any] = pool.stats.snapshot()
+        stats = pool.read_stats()
         known = figures.get(pool.settings.url)
         figures[pool.settings.url] = stats if known is None else _add(known, stats)
     for site in sites:

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cache import CacheRequest
 from neuro.cache.key import is_otherwise
 from neuro.edge.engine.facts import STRANGER
-from neuro.edge.origin.codec import METHODS_WITH_CONTENT, UPGRADE
-from neuro.edge.origin.request import UpstreamRequest
+from neuro.edge.origin.request import METHODS_WITH_CONTENT, UPGRADE, UpstreamRequest
 from neuro.http.caching.surrogate import capability_line
 from neuro.http.caching.vary import selecting_values
 from neuro.http.dates import format_date
@@ -52,14 +51,14 @@ class Forwarder:
     def __init__(
         self, cdn_id: bytes, rules: SiteRules, trusted_proxies: tuple[Network, ...]
     ) -> None:
-        self._cdn_id = cdn_id
+        self.cdn_id = cdn_id
         self._rules = rules
         self._is_behind_proxies = bool(trusted_proxies)
 
     def ask(self, facts: AnyRequest, fields: Fields, *, has_body: bool = False) -> CacheRequest:
         """A client's request as the cache looks it up: with the fields that the origin will see."""
         hop = Hop(
-            cdn_id=self._cdn_id,
+            cdn_id=self.cdn_id,
             client_address=facts.client_address.encode("ascii"),
             scheme=facts.scheme,
             authority=facts.authority,
@@ -126,11 +125,12 @@ class Forwarder:
             body=body,
             expects_continue=body is not None and facts.expects_continue,
             balance_key=facts.key,
-            has_passed_nodes=fields.get(_CDN_LOOP) != self._cdn_id,
+            has_passed_nodes=fields.get(_CDN_LOOP) != self.cdn_id,
             client=client,
             logs_in=_logs_in(final),
             is_upgrade=facts.is_upgrade,
             in_flight=self._rules.limits.find(facts.request),
+            fetch=facts.fetch,
         )
 
     def response_fields(self, facts: RequestEvent, response: BodySource, now_s: int) -> Fields:
@@ -141,7 +141,7 @@ class Forwarder:
         Source: RFC 9110 sections 6.6.1 (a recipient adds a missing Date) and 7.6.3.
         """
         head = response.head
-        fields = client_response_fields(head.fields, self._cdn_id, head.minor_version)
+        fields = client_response_fields(head.fields, self.cdn_id, head.minor_version)
         if facts.authority:
             client_side = facts.scheme + b"://" + facts.authority
             own_name = self._rules.config.origin_host

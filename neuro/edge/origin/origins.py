@@ -1,7 +1,7 @@
 """The origins of one site as one: choice, failover, retries with a budget, breakers, health.
 
-Owns which origin gets a request and what happens when it fails. Never: connections (upstream_pool),
-the arithmetic of the choice (origins_choice) and of the breaker (breaker), caching.
+Owns which origin gets a request and what happens when it fails. Never: connections (pool.py), the
+arithmetic of the choice (choice.py) and of the breaker (breaker.py), caching.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from neuro.edge.origin.pool import OriginPool
     from neuro.edge.origin.response import UpstreamResponse
     from neuro.edge.settings import HealthSettings, OriginMember, OriginsSettings
+    from neuro.http.fields import Fields
 
 _log = logging.getLogger("neuro.edge")
 
@@ -55,7 +56,12 @@ class Member:
     @property
     def busy(self) -> int:
         """Exchanges in flight."""
-        return self.pool.stats.connections_open - self.pool.stats.connections_idle
+        return self.pool.busy_count
+
+    def note_change(self, *, is_used: bool = True) -> None:
+        """The engine asks it by itself only while nothing speaks against it."""
+        is_well = self.breaker.is_calm and self.probes.is_up
+        self.pool.note_cloud(self, is_there=is_used and not is_well)
 
     def adapt(self, request: UpstreamRequest) -> UpstreamRequest:
         """The request with the Host field that this origin expects."""
@@ -114,6 +120,18 @@ class Origins:
     def url(self) -> str:
         """The first origin, for messages."""
         return self.settings.members[0].origin.url
+
+    def find_plain(self) -> Member | None:
+        """The origin that gets every request while it is well; None: there is a choice."""
+        tier = min(member.settings.tier for member in self.members)
+        first, *others = (member for member in self.members if member.settings.tier == tier)
+        return None if others or first.settings.is_shield else first
+
+    def note_alone(self, fields: Fields, count: int) -> None:
+        """The engine has got so many answers of that one by itself, the last with these fields."""
+        self._budget.note_request(self._clock.monotonic_ms(), count)
+        if (member := self.find_plain()) is not None:
+            member.clock.note_response(fields, self._clock.wall_s())
 
     async def fetch(self, request: UpstreamRequest) -> UpstreamResponse:
         """An origin's answer, its body still unread.
@@ -186,6 +204,8 @@ class Origins:
         """Probes no more."""
         while self._probing:
             self._probing.pop().cancel()
+        for member in self.members:
+            member.note_change(is_used=False)
 
     def states(self) -> list[tuple[str, str, int]]:
         """URL, state and weight of each origin."""
@@ -197,6 +217,8 @@ class Origins:
     def _choose(self, request: UpstreamRequest, tried: Sequence[int]) -> int | None:
         """The best origin not tried yet, or once all were, any that may be asked."""
         now_ms = self._clock.monotonic_ms()
+        if request.fetch and not tried and (asked := self.find_plain()) is not None:
+            return self.members.index(asked)
         if len(self.members) == 1 and not tried and not self.members[0].settings.is_shield:
             return 0 if self.members[0].breaker.may_ask(now_ms) else None
         usable = [i for i, member in enumerate(self.members) if member.breaker.may_ask(now_ms)]
@@ -252,6 +274,7 @@ class Origins:
         finally:
             if not is_told:
                 breaker.withdraw(is_trial=is_trial)
+            member.note_change()
 
     def _note_failure(self, member: Member, *, is_trial: bool) -> None:
         count = member.breaker.open_count
@@ -269,6 +292,7 @@ class Origins:
                 member.pool.stats.probes += 1
                 member.pool.stats.probe_failures += not is_ok
                 if member.probes.note(is_ok=is_ok):
+                    member.note_change()
                     word = "up" if is_ok else "down"
                     _log.warning("origin %s is %s", member.settings.origin.url, word)
             await asyncio.sleep(health.interval_ms / 1_000)

@@ -1,20 +1,19 @@
-"""Connections to one origin, and the retries over them.
+"""One origin: who may ask it, and the way to it.
 
-Owns: the keep-alive pool, its bounds, connecting (TCP and TLS), the rule of when a request may be
-sent again. Never: redirects (the client gets them), choosing an origin, caching. The address comes
-from the configuration only, never from a request (RFC 9110 section 7.7 leaves no room for more).
+Owns: the bounds on its connections and who gets one of them, how many the engine may use by itself,
+and dialing. Never: the connections once they stand, which the engine keeps and uses again
+(zig/src/origin); redirects, choosing an origin, caching. The address comes from the configuration
+only, never from a request (RFC 9110 section 7.7 leaves no room for more).
 """
 
 from __future__ import annotations
 
 import asyncio
-import functools
-import ssl
-from collections import deque
-from typing import TYPE_CHECKING
+import os
+from typing import TYPE_CHECKING, Any
 
-from neuro.edge.origin.connection import OriginConnection
-from neuro.edge.origin.dial import Dialer, dial_socket, limit_dialing
+from neuro import native
+from neuro.edge.origin.dial import Dialer, dial_address, dial_socket, greet, limit_dialing
 from neuro.edge.origin.shares import Party, Shares
 from neuro.edge.origin.stats import UpstreamStats
 from neuro.edge.origin.traced import trace_fetch
@@ -23,9 +22,11 @@ from neuro.errors import UpstreamBusy, UpstreamConnectError, UpstreamError, Upst
 from neuro.telemetry.spans import CURRENT
 
 if TYPE_CHECKING:
+    from neuro.edge.origin.exchange import Begun, Exchange, Exchanges
     from neuro.edge.origin.request import UpstreamRequest
     from neuro.edge.origin.response import UpstreamResponse
     from neuro.edge.settings import OriginSettings
+    from neuro.native import Connection
 
 WAITERS_MAX = 8_192
 """Requests that may wait for a free connection; as many as the engine hands over at once."""
@@ -43,9 +44,6 @@ chance that the origin is closing it at this very moment is then small."""
 NAMED_S_MAX = 60.0
 """How long connections to a name are used again: then it is looked up anew."""
 
-_OTHER_NAME = (62, 64)  # OpenSSL: the certificate is for another host, for another address
-
-SWEEP_INTERVAL_S = 1.0
 RELIEF_INTERVAL_S = 0.5
 """How often connections are looked for that slow clients hold, while others wait for one."""
 
@@ -53,20 +51,39 @@ RELIEF_INTERVAL_S = 0.5
 class OriginPool:
     """All connections to one origin."""
 
-    def __init__(self, settings: OriginSettings) -> None:
+    def __init__(self, settings: OriginSettings, exchanges: Exchanges) -> None:
         self.settings = settings
         self.stats = UpstreamStats()
-        self._idle: deque[OriginConnection] = deque()  # newest last
-        self._busy: set[OriginConnection] = set()
+        self.dial_failure = UpstreamError("no connection", origin=settings.url)  # the last one
+        self._exchanges = exchanges
+        self._busy: dict[Exchange, list[Shares]] = {}  # and among which each is counted
         self._dialer = Dialer(settings.host, settings.port)
+        self._dialing: set[asyncio.Task[None]] = set()
         self._socket_line = asyncio.Lock()
         self._shares = Shares(settings.connections_max, WAITERS_MAX)
         self._bodies = Shares(BODIES_MAX, BODY_WAITERS_MAX)  # those of them that cost memory
         self._streams = Shares(settings.connections_max)  # live ones, which may last for ever
-        self._open_count = 0  # connecting ones included
-        self._sweeper: asyncio.TimerHandle | None = None
+        self._clouds: set[object] = set()
         self._relief: asyncio.Handle | None = None
-        self._is_closed = False
+        self._is_secured = self._is_closed = False
+        timeouts = settings.timeouts
+        self.origin = native.Origin(
+            exchanges.engine,
+            connections_max=settings.connections_max,
+            idle_max=settings.idle_connections_max,
+            retries_max=settings.retries_max,
+            head_bytes_max=settings.response_head_bytes_max,
+            field_count_max=settings.response_field_count_max,
+            first_byte_ms=timeouts.first_byte_ms,
+            between_bytes_ms=timeouts.between_bytes_ms,
+            idle_ms=timeouts.idle_ms,
+            total_ms=timeouts.total_ms,
+            life_ms=max(1, int(NAMED_S_MAX * 1_000)) if self._dialer.is_named else 0,
+            fresh_ms=int(FRESH_IDLE_S * 1_000),
+            is_lenient=settings.tolerates_loose_framing,
+        )
+        exchanges.pools[self.origin.number] = self
+        self._share_with_engine()
 
     async def fetch(self, request: UpstreamRequest) -> UpstreamResponse:
         """The origin's answer, its body still unread.
@@ -88,118 +105,147 @@ class OriginPool:
         """Who is asked, for people."""
         return f"origin {self.settings.authority.decode('latin-1')}"
 
-    async def _fetch(self, request: UpstreamRequest) -> UpstreamResponse:
-        self.stats.requests += 1
-        started_s = asyncio.get_running_loop().time()
-        attempts_left = self.settings.retries_max
-        while True:
-            is_reused = False
-            try:
-                connection = await self._acquire(request)
-                is_reused = connection.is_reused
-                self.stats.reused += is_reused
-                response = await connection.exchange(request)
-                elapsed_s = asyncio.get_running_loop().time() - started_s
-                if connection.has_long_body:
-                    await self._count_body(connection)
-            except UpstreamError as error:
-                self.stats.count_error(error.code)
-                may_repeat = is_reused and error.is_retryable and request.is_retryable
-                if not may_repeat or attempts_left == 0 or self._is_closed:
-                    raise
-                attempts_left -= 1
-                self.stats.retries += 1
-                continue
-            self.stats.record_first_byte(int(elapsed_s * 1_000_000))
-            self.stats.status_class[min(response.head.status // 100, 5)] += 1
-            return response
-
     @property
     def is_closed(self) -> bool:
         """Whether it takes no new work."""
         return self._is_closed
 
+    @property
+    def busy_count(self) -> int:
+        """Exchanges in flight."""
+        return len(self._busy) + self.settings.connections_max - self._shares.limit
+
+    def read_stats(self) -> dict[str, Any]:
+        """All counters, for the metrics page."""
+        return self.stats.add_to(self.origin.stats())
+
+    def note_cloud(self, reason: object, *, is_there: bool) -> None:
+        """While there is any reason to look at each request, the engine sends none by itself."""
+        if is_there is not (reason in self._clouds):
+            self._clouds ^= {reason}
+            self._share_with_engine()
+
+    def note_freed(self) -> None:
+        """The engine has one connection less in use."""
+        self._share_with_engine()
+
+    def dial(self, fetch: int, timeout_ms: int | None) -> asyncio.Task[None]:
+        """Begins to get a fetch its connection, or to tell it that there is none."""
+        connect_ms = timeout_ms or self.settings.timeouts.connect_ms
+        task = asyncio.get_running_loop().create_task(self._connect(fetch, connect_ms))
+        self._dialing.add(task)
+        task.add_done_callback(self._dialing.discard)
+        return task
+
     def close(self) -> None:
         """Closes idle connections and refuses new ones; exchanges in flight end by themselves."""
-        self._is_closed = True
-        if self._sweeper is not None:
-            self._sweeper.cancel()
-        while self._idle:
-            self._idle.pop().close()
+        self.retire()
+        for task in self._dialing:
+            task.cancel()
         for shares in (self._shares, self._bodies):
             shares.dismiss(UpstreamBusy("shutting down", origin=self.settings.url))
 
     def retire(self) -> None:
         """No longer in the configuration: what is in flight or waits still gets its answer."""
-        self._is_closed = True
-        if self._sweeper is not None:
-            self._sweeper.cancel()
-        while self._idle:
-            self._idle.pop().close()
+        self._is_closed, self._is_secured = True, False
+        self.note_cloud(self, is_there=True)
+        self.origin.close()
 
-    # ------------------------------------------------------------- helpers
+    # ----------------------------------------------------------- exchanges
 
-    async def _acquire(self, request: UpstreamRequest) -> OriginConnection:
-        """A connection in the name of the request's client, who is given back with it."""
+    async def _fetch(self, request: UpstreamRequest) -> UpstreamResponse:
+        self.stats.requests += 1
         is_upload = request.body is not None
         party = Party(request.client, is_upload, request.in_flight, request.is_left)
+        try:
+            head = request.write_head()
+            begun = self._take_begun(request, head)
+            if begun is None:
+                places = await self._take_places(request, party)
+                exchange = self._exchanges.create(self)
+                exchange.begin(request, head)
+            else:
+                places = [self._shares] if self._shares.try_take(party) else []
+                exchange = begun.exchange
+            self._busy[exchange] = places
+            exchange.on_end = lambda: self._give_back(self._busy.pop(exchange), party)
+            self._share_with_engine()
+            response = await exchange.wait_for_head(request)
+            if exchange.has_long_body:
+                await self._count_body(exchange, party)
+        except UpstreamError as error:
+            self.stats.count_error(error.code)
+            raise
+        response.begun = begun
+        return response
+
+    def _take_begun(self, request: UpstreamRequest, head: bytes) -> Begun | None:
+        """What the engine has sent for this request, if it is what Python would send now, or what
+        may not be sent again."""
+        begun = self._exchanges.take_begun(request.fetch)
+        if begun is None or request.method != b"GET":
+            return begun
+        if begun.head == head and begun.exchange.pool is self:
+            return begun
+        begun.exchange.close()
+        return None
+
+    async def _take_places(self, request: UpstreamRequest, party: Party) -> list[Shares]:
+        """The right to a connection, in the name of the request's client."""
         needed = (self._bodies, self._shares) if has_long_upload(request) else (self._shares,)
         places: list[Shares] = []
-        connection: OriginConnection | None = None
         try:
             for shares in needed:
+                self._share_with_engine()
                 if not shares.try_take(party):
                     await self._wait_for_room(shares, party)
                 places.append(shares)
             if request.is_left is not None and request.is_left():
                 raise self._nobody_waits()
-            connection = self._take_idle(is_repeatable=request.is_retryable)
-            if connection is None:
-                connection = await self._connect(
-                    request.limit_connect_ms(self.settings.timeouts.connect_ms)
-                )
-            connection.party, connection.places = party, places
-            connection.has_login = request.logs_in
-            self._busy.add(connection)
-            return connection
-        finally:
-            if connection is None:
-                for shares in places:
-                    shares.give_back(party)
+        except BaseException:
+            self._give_back(places, party)
+            raise
+        return places
 
-    async def _count_body(self, connection: OriginConnection) -> None:
-        """Finds the long body of a response its place; without one the connection is closed."""
-        party = connection.party
-        if party is None:
+    def _give_back(self, places: list[Shares], party: Party) -> None:
+        while places:
+            places.pop().give_back(party)
+        self._share_with_engine()
+
+    def _share_with_engine(self) -> None:
+        """The engine asks by itself while more than half of the connections are free and nobody
+        waits for one; what it has in use, nobody else can have."""
+        limit, is_scarce = self.settings.connections_max, self._shares.waiting_count > 0
+        allowed = 0 if self._clouds or is_scarce else max(0, limit // 2 - self._shares.count)
+        self._shares.resize(limit - self.origin.allow(allowed, is_scarce))
+
+    async def _count_body(self, exchange: Exchange, party: Party) -> None:
+        """Finds the long body of a response its place; without one the exchange is closed."""
+        places = self._busy.get(exchange)
+        if places is None:
             return
         try:
-            if connection.is_live:
-                self._set_apart(connection, party)
-            elif self._bodies not in connection.places:
+            if exchange.is_live:
+                self._set_apart(places, party)
+            elif self._bodies not in places:
                 if not self._bodies.try_take(party):
                     await self._wait_for_room(self._bodies, party)
-                if connection.party is None:  # it has ended meanwhile
+                if exchange in self._busy:
+                    places.append(self._bodies)
+                else:  # it has ended meanwhile
                     self._bodies.give_back(party)
-                else:
-                    connection.places.append(self._bodies)
         except BaseException:
-            connection.close()
+            exchange.close()
             raise
 
-    def _take_idle(self, *, is_repeatable: bool) -> OriginConnection | None:
-        now_s = asyncio.get_running_loop().time()
-        while self._idle:
-            connection = self._idle[-1]
-            if not connection.is_usable:
-                self._idle.pop()
-            elif not is_repeatable and now_s - connection.idle_since_s > FRESH_IDLE_S:
-                return None
-            else:
-                self._idle.pop()
-                self.stats.connections_idle = len(self._idle)
-                return connection
-        self.stats.connections_idle = 0
-        return None
+    def _set_apart(self, places: list[Shares], party: Party) -> None:
+        """Counts a live stream by itself: its listeners keep nobody from the pages of the site."""
+        if not self._streams.try_take(party):
+            raise self._all_in_use(self._streams)
+        self._give_back(places, party)
+        places.append(self._streams)
+        if self._streams.count > BODIES_MAX:
+            self._begin_relief()
 
     async def _wait_for_room(self, shares: Shares, party: Party) -> None:
         if shares.waiting_count >= shares.waiting_max:
@@ -214,8 +260,9 @@ class OriginPool:
     def _all_in_use(self, shares: Shares) -> UpstreamBusy:
         url = self.settings.url
         use = {self._bodies: " for long bodies", self._streams: " for live streams"}.get(shares, "")
-        text = f"all {shares.limit} connections to {url}{use} are in use"
-        return UpstreamBusy(text, origin=url, limit=shares.limit)
+        limit = shares.limit if use else self.settings.connections_max
+        text = f"all {limit} connections to {url}{use} are in use"
+        return UpstreamBusy(text, origin=url, limit=limit)
 
     def _nobody_waits(self) -> UpstreamBusy:
         """Why a request is not begun whose client has left while it waited for a connection."""
@@ -229,148 +276,56 @@ class OriginPool:
         """Takes connections from the slowest clients: one for each request that waits, and the live
         streams that pile up beyond as many as there may be long bodies."""
         self._relief = None
+        self._share_with_engine()
         is_scarce = self._streams.count > BODIES_MAX
         slow = self._find_slow(self._streams)[:-BODIES_MAX] if is_scarce else []
         for shares in (self._shares, self._bodies):
             if count := shares.dismiss_left(self._nobody_waits()):
                 is_scarce = True
                 slow += self._find_slow(shares)[:count]
-        for connection in set(slow):
+        for exchange in set(slow):
             self.stats.taken_from_clients += 1
-            connection.take_from_client()
+            exchange.take_from_client()
         if is_scarce:
             self._relief = asyncio.get_running_loop().call_later(RELIEF_INTERVAL_S, self._relieve)
 
-    def _find_slow(self, shares: Shares) -> list[OriginConnection]:
+    def _find_slow(self, shares: Shares) -> list[Exchange]:
         """Those among them that a client holds up, the slowest first."""
-        slow = [each for each in self._busy if shares in each.places and each.held_s()]
-        return sorted(slow, key=OriginConnection.held_s, reverse=True)
+        slow = [each for each, places in self._busy.items() if shares in places and each.held_s()]
+        return sorted(slow, key=lambda each: each.held_s(), reverse=True)
 
-    async def _connect(self, timeout_ms: int) -> OriginConnection:
-        settings = self.settings
-        if self._idle and self._open_count >= settings.connections_max:
-            self._drop(self._idle.popleft())  # only too old for this request
-        self._open_count += 1
-        self.stats.connections_open = self._open_count
-        connection: OriginConnection | None = None
+    # ------------------------------------------------------------- dialing
+
+    async def _connect(self, fetch: int, timeout_ms: int) -> None:
+        url, connection = self.settings.url, None
         try:
             async with limit_dialing(timeout_ms / 1_000):
                 connection = await self._open()
         except TimeoutError:
-            raise UpstreamTimeout(
-                f"no connection to {settings.url} within {timeout_ms} ms",
-                origin=settings.url,
-                phase="connect",
-                timeout_ms=timeout_ms,
-            ) from None
-        except OSError as error:  # refused, unreachable, unknown name, TLS refused
-            text = f"cannot connect to {settings.url}: {error}"
-            if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _OTHER_NAME:
-                text += " Set `tls_server_name` to the name that its certificate has"
-            raise UpstreamConnectError(text, origin=settings.url) from error
+            text = f"no connection to {url} within {timeout_ms} ms"
+            self.dial_failure = UpstreamTimeout(
+                text, origin=url, phase="connect", timeout_ms=timeout_ms
+            )
+        except (OSError, UnicodeError) as error:  # refused, unreachable, unknown name, TLS refused
+            text = f"cannot connect to {url}: {error}"
+            self.dial_failure = UpstreamConnectError(text, origin=url)
         finally:
-            if connection is None:
-                self._count_lost()
-        connection.is_counted = True
-        if connection.is_lost:
-            self._on_lost(connection)
-        self.stats.connects += 1
-        return connection
+            self._exchanges.connect(fetch, connection)
 
-    async def _open(self) -> OriginConnection:
+    async def _open(self) -> Connection:
         path = self.settings.socket_path
         if path is None:
             return await self._dialer.dial(self._connect_to)
-        loop, own = asyncio.get_running_loop(), await dial_socket(path, self._socket_line)
-        return (await loop.create_unix_connection(self._make_connection, sock=own))[1]
+        own = await dial_socket(path, self._socket_line)
+        return (await greet(own, self.origin, is_tls=False, name=None))[0]
 
-    async def _connect_to(self, address: str) -> OriginConnection:
-        _, connection = await asyncio.get_running_loop().create_connection(
-            self._make_connection,
-            address,
-            self.settings.port,
-            ssl=self._ssl_context,
-            server_hostname=self._server_name,
-        )
-        return connection
-
-    def _make_connection(self) -> OriginConnection:
-        return OriginConnection(self.settings, self.stats, self._on_idle, self._on_lost)
-
-    @functools.cached_property
-    def _ssl_context(self) -> ssl.SSLContext | None:
-        if not self.settings.is_tls:
-            return None
-        context = ssl.create_default_context(cafile=self.settings.tls_ca_file)
-        context.minimum_version = ssl.TLSVersion.TLSv1_2
-        context.set_alpn_protocols(["http/1.1"])
-        return context
-
-    @property
-    def _server_name(self) -> str | None:
-        return self.settings.server_name if self.settings.is_tls else None
-
-    def _on_idle(self, connection: OriginConnection) -> None:
-        self._end_use(connection)
-        now_s = asyncio.get_running_loop().time()
-        if self._dialer.is_named and now_s - connection.made_s > NAMED_S_MAX:
-            connection.close()  # the name may mean another address by now
-            return
-        is_full = len(self._idle) >= self.settings.idle_connections_max
-        # Who came next by a connection with a login would get what its client may see.
-        if self._is_closed or is_full or connection.has_login:
-            connection.close()
-            return
-        self._idle.append(connection)
-        self.stats.connections_idle = len(self._idle)
-        if self._sweeper is None:
-            loop = asyncio.get_running_loop()
-            self._sweeper = loop.call_later(SWEEP_INTERVAL_S, self._sweep)
-
-    def _on_lost(self, connection: OriginConnection) -> None:
-        if connection in self._idle:
-            self._idle.remove(connection)
-            self.stats.connections_idle = len(self._idle)
-        if connection.is_counted:
-            connection.is_counted = False
-            self._count_lost()
-        self._end_use(connection)
-
-    def _end_use(self, connection: OriginConnection) -> None:
-        """Gives it back in the name of its client. Idempotent."""
-        party, connection.party = connection.party, None
-        if party is not None:
-            self._busy.discard(connection)
-            while connection.places:
-                connection.places.pop().give_back(party)
-
-    def _set_apart(self, connection: OriginConnection, party: Party) -> None:
-        """Counts a live stream by itself: its listeners keep nobody from the pages of the site."""
-        if not self._streams.try_take(party):
-            raise self._all_in_use(self._streams)
-        while connection.places:
-            connection.places.pop().give_back(party)
-        connection.places.append(self._streams)
-        if self._streams.count > BODIES_MAX:
-            self._begin_relief()
-
-    def _drop(self, connection: OriginConnection) -> None:
-        """Closes an idle connection, which counts no more from now on."""
-        connection.is_counted = False
-        connection.close()
-        self._count_lost()
-
-    def _count_lost(self) -> None:
-        self._open_count -= 1
-        self.stats.connections_open = self._open_count
-
-    def _sweep(self) -> None:
-        """Closes what was idle for too long, oldest first."""
-        self._sweeper = None
-        loop = asyncio.get_running_loop()
-        oldest_s = loop.time() - self.settings.timeouts.idle_ms / 1_000
-        while self._idle and self._idle[0].idle_since_s <= oldest_s:
-            self._idle.popleft().close()
-        self.stats.connections_idle = len(self._idle)
-        if self._idle:
-            self._sweeper = loop.call_later(SWEEP_INTERVAL_S, self._sweep)
+    async def _connect_to(self, address: str) -> Connection:
+        settings = self.settings
+        own = await dial_address(address, settings.port)
+        if settings.is_tls and not self._is_secured:
+            authorities = os.fsencode(settings.tls_ca_file) if settings.tls_ca_file else None
+            self._is_secured = self.origin.secure(authorities, None, None)
+            if not self._is_secured:
+                own.close()
+                raise OSError(f"`{settings.tls_ca_file}` holds no certificates in PEM")
+        return (await greet(own, self.origin, is_tls=settings.is_tls, name=settings.server_name))[0]

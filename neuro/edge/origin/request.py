@@ -1,18 +1,29 @@
 """A request as it goes to an origin or another node.
 
-Owns the type, and which requests may be sent twice. Never sends.
+Owns the type, its head as bytes, and which requests may be sent twice. Never sends.
 """
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
+
+from neuro.errors import InvalidFieldError, UpstreamProtocolError
+from neuro.http.fields import Fields
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
-    from neuro.edge.origin.codec import FieldLines
     from neuro.edge.rules.limits import InFlight
+
+FieldLines = list[tuple[bytes, bytes]]  # names as received or sent, values trimmed
+
+UPGRADE: Final = ((b"Connection", b"Upgrade"), (b"Upgrade", b"websocket"))
+"""How the one protocol is asked for that clients may leave HTTP for."""
+METHODS_WITH_CONTENT: Final = frozenset((b"POST", b"PUT", b"PATCH"))
+"""An origin may take the body of any other request for the next one."""
+_REQUEST_LINE: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9A-Za-z]+ [\x21-\x7e]+ HTTP/1\.1\r\n")
 
 CONNECT_MS_MIN: Final = 2_000
 """Enough for an origin that is well, TLS and one lost packet included."""
@@ -38,6 +49,7 @@ class UpstreamRequest:
     logs_in: bool = False  # the origin may take who comes next by this connection for its client
     in_flight: InFlight | None = None  # the client's request, which counts until this is over
     waited_ms: int = 0  # for other nodes, before
+    fetch: int = 0  # by which the engine has sent it already; 0: it has not
 
     def with_fields(self, fields: FieldLines) -> UpstreamRequest:
         """The same request under other field lines."""
@@ -57,7 +69,28 @@ class UpstreamRequest:
             self.logs_in,
             self.in_flight,
             self.waited_ms,
+            self.fetch,
         )
+
+    def write_head(self) -> bytes:
+        """The head as it is sent.
+
+        Raises:
+            UpstreamProtocolError: a part of it would be read as another line.
+        """
+        line = b"%b %b HTTP/1.1\r\n" % (self.method, self.target)
+        if _REQUEST_LINE.fullmatch(line) is None:
+            raise UpstreamProtocolError("request cannot be framed: its method or its target")
+        try:
+            return line + Fields.checked(self.fields).to_bytes() + b"\r\n"
+        except InvalidFieldError as error:
+            raise UpstreamProtocolError(f"request cannot be framed: {error}") from error
+
+    @property
+    def body_length(self) -> int | None:
+        """What its head says; None: the body is sent in chunks."""
+        lengths = (int(value) for name, value in self.fields if name.lower() == b"content-length")
+        return next(lengths, None)
 
     def limit_connect_ms(self, timeout_ms: int) -> int:
         """How long connecting may take: what other nodes have left of the time for it."""

@@ -1,45 +1,46 @@
 """An origin's answer as whoever asked for it reads it.
 
-Owns: the end of an exchange, by reading everything or by giving up. Never: sockets, deadlines
-(edge/origin/connection.py).
+Owns: the end of an exchange, by reading everything or by giving up. Never: how bytes come
+(edge/origin/exchange.py).
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final
 
 from neuro.checks import check
+from neuro.records import record
 
 if TYPE_CHECKING:
-    import asyncio
+    import socket
 
-    from neuro.edge.origin.codec import ResponseHead
+    from neuro.edge.origin.exchange import Begun, Exchange
+    from neuro.http.fields import Fields
+
+SWITCHING_PROTOCOLS: Final = 101
 
 
-class BodyConnection(Protocol):
-    """A connection on which a response's head has arrived."""
+@record(frozen=True, slots=True)
+class ResponseHead:
+    """Status and field lines as the origin sent them, framing still included."""
 
-    @property
-    def origin(self) -> str: ...
-    @property
-    def has_extra_bytes(self) -> bool: ...
-    async def read_body(self) -> bytes: ...
-    def take_rest(self) -> bytes | None: ...
-    def detach(self) -> tuple[asyncio.Transport, bytes]: ...
-    def end_exchange(self) -> None: ...
-    def close(self) -> None: ...
+    status: int
+    minor_version: int
+    fields: Fields
+    content_length: int | None
 
 
 class UpstreamResponse:
     """A response whose head has arrived. Read it to the end or close it, or it leaks."""
 
-    __slots__ = ("_connection", "head", "is_clean", "origin")
+    __slots__ = ("_exchange", "begun", "head", "is_clean", "origin")
 
-    def __init__(self, connection: BodyConnection, head: ResponseHead) -> None:
-        self._connection: BodyConnection | None = connection
+    def __init__(self, exchange: Exchange, head: ResponseHead) -> None:
+        self._exchange: Exchange | None = exchange
         self.head = head
-        self.origin = connection.origin
+        self.origin = exchange.origin
         self.is_clean = True  # False once the origin sent more than it announced
+        self.begun: Begun | None = None  # where the engine had asked for it before Python did
 
     async def read(self) -> bytes:
         """The next body bytes, b"" at the end.
@@ -47,40 +48,49 @@ class UpstreamResponse:
         Raises:
             UpstreamTimeout, UpstreamClosed, UpstreamProtocolError: the body is not complete.
         """
-        connection = self._connection
-        if connection is None:
-            return b""
-        data = await connection.read_body()
+        data = b"" if self._exchange is None else await self._exchange.read_body()
         if not data:
-            self._end(connection)
+            self.close()
         return data
 
     def take_whole(self) -> bytes | None:
         """All of the body if it came with the head, as small ones do; None: read it."""
-        connection = self._connection
-        data = None if connection is None else connection.take_rest()
-        if connection is not None and data is not None:
-            self._end(connection)
+        data = None if self._exchange is None else self._exchange.take_rest()
+        if data is not None:
+            self.close()
         return data
 
-    def _end(self, connection: BodyConnection) -> None:
-        self.is_clean = not connection.has_extra_bytes
-        self._connection = None
-        connection.end_exchange()
-
-    def detach(self) -> tuple[asyncio.Transport, bytes]:
-        """After a 101: the transport, its reading paused, and the bytes behind the head.
-
-        Raises:
-            UpstreamClosed: the origin has left.
-        """
-        connection, self._connection = self._connection, None
-        check(connection is not None, "a connection is detached once")
-        assert connection is not None
-        return connection.detach()
+    def detach(self) -> tuple[socket.socket, bytes]:
+        """After a 101: a socket that leads to the origin, and the bytes behind the head."""
+        exchange, self._exchange = self._exchange, None
+        check(exchange is not None, "a connection is detached once")
+        assert exchange is not None
+        return exchange.detach()
 
     def close(self) -> None:
-        """Gives up what has not been read; the connection is not used again. Idempotent."""
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            connection.close()
+        """Gives up what has not been read, and the connection with it. Idempotent."""
+        exchange, self._exchange = self._exchange, None
+        if exchange is not None:
+            self.is_clean = not exchange.has_extra_bytes
+            exchange.close()
+
+
+class HeadAlone:
+    """A response that is only judged: nobody reads its body."""
+
+    is_clean = True
+
+    def __init__(self, head: ResponseHead, origin: str) -> None:
+        self.head = head
+        self.origin = origin
+
+    async def read(self) -> bytes:
+        """Nothing."""
+        return b""
+
+    def take_whole(self) -> bytes | None:
+        """Nothing."""
+        return b""
+
+    def close(self) -> None:
+        """Nothing is to be given up."""

@@ -78,6 +78,12 @@ class Shares:
             party.in_flight.hold()
         return True
 
+    def resize(self, limit: int) -> None:
+        """So many there are from now on; those that are given out stay."""
+        has_grown, self.limit = limit > self.limit, limit
+        if has_grown:
+            self._serve_next()
+
     def give_back(self, party: Party) -> None:
         """One is free again; whoever waits longest and may have it gets it."""
         self.count -= 1

@@ -26,8 +26,8 @@ def has_long_upload(request: UpstreamRequest) -> bool:
     """Whether its body may be more than is gathered."""
     if request.body is None:
         return False
-    lengths = (int(value) for name, value in request.fields if name.lower() == b"content-length")
-    return next(lengths, GATHERED_BYTES + 1) > GATHERED_BYTES
+    length = request.body_length
+    return length is None or length > GATHERED_BYTES
 
 
 async def gather_upload(request: UpstreamRequest) -> AsyncIterator[bytes] | None:
@@ -42,8 +42,7 @@ async def gather_upload(request: UpstreamRequest) -> AsyncIterator[bytes] | None
     body = request.body
     if body is None or request.expects_continue:
         return body
-    is_counted = any(name.lower() == b"content-length" for name, _ in request.fields)
-    enough_bytes = GATHERED_BYTES if is_counted else 1
+    enough_bytes = 1 if request.body_length is None else GATHERED_BYTES
     loop = asyncio.get_running_loop()
     until_s = loop.time() + GATHERING_S
     pieces: list[bytes] = []

@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING, Final
 
-from neuro.edge.origin.codec import ResponseHead
+from neuro.edge.origin.response import ResponseHead
 from neuro.edge.peer.wire import HEAD_BYTES_MAX, PREFIX_BYTES, Entry, PeerFormError, unpack_entry
 from neuro.errors import UpstreamError, UpstreamProtocolError
 
@@ -73,7 +73,7 @@ class PeerBody:
         self._on_broken = on_broken
         self.is_wrong = False
         self.origin = "a peer"
-        self.head = ResponseHead(stored.status, 1, stored.fields, stored.body_length, False)
+        self.head = ResponseHead(stored.status, 1, stored.fields, stored.body_length)
 
     @property
     def is_clean(self) -> bool:

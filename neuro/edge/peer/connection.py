@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, Protocol, cast
 from neuro.cache.peers.sharing import Question
 from neuro.edge.engine.exchange import ClientExchange
 from neuro.edge.engine.facts import STRANGER
-from neuro.edge.origin import plain_heads
+from neuro.edge.peer import plain_heads
 from neuro.edge.peer.request import PeerRequest, QuestionError, parse_peer_request
 from neuro.edge.peer.wire import ANSWER, HEAD_BYTES_MAX, RULES, Answer, pack_entry
 from neuro.errors import ObjectCorrupt

@@ -18,13 +18,15 @@ if TYPE_CHECKING:
     import asyncio
     import socket
     import ssl
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
+    from pathlib import Path
 
     from neuro.cache import SharedCachePolicy
     from neuro.cache.peers.metadata import ControlPlane
     from neuro.clock import Clock
     from neuro.edge.fetch.flights import Flights
     from neuro.edge.fetch.notices import FillNotices
+    from neuro.edge.origin.exchange import Exchanges
     from neuro.edge.peer.sources import PeerSettings
     from neuro.edge.rules.limits import Limits
     from neuro.edge.site.handler import EdgeHandler
@@ -48,7 +50,7 @@ class PeerContentParts:
     is_alone: Callable[[], bool] = lambda: False
     company: asyncio.Event | None = None
     server_tls: ssl.SSLContext | None = None
-    client_tls: ssl.SSLContext | None = None
+    client_tls: Sequence[Path] | None = None  # the authority, this node's certificate, its key
 
 
 class PeerContent:
@@ -63,6 +65,7 @@ class PeerContent:
         handler: EdgeHandler,
         clock: Clock,
         flights: Flights,
+        exchanges: Exchanges,
     ) -> None:
         self._parts = parts
         self._clock = clock
@@ -71,6 +74,7 @@ class PeerContent:
         self.sources = PeerSources(
             parts.settings,
             parts.control,
+            exchanges,
             tls=parts.client_tls,
             identify=parts.identify,
             clock=clock,

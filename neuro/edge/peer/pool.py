@@ -8,25 +8,27 @@ Never decides what to ask.
 from __future__ import annotations
 
 import asyncio
-import functools
+import contextlib
+import os
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from neuro.edge.origin.breaker import Breaker
 from neuro.edge.origin.clock_watch import ClockWatch
-from neuro.edge.origin.connection import OriginConnection
+from neuro.edge.origin.dial import dial_address, greet
 from neuro.edge.origin.pool import OriginPool
 from neuro.edge.settings import OriginSettings, UpstreamTimeouts
 from neuro.errors import UpstreamBusy, UpstreamClosed, UpstreamError, UpstreamTimeout
 
 if TYPE_CHECKING:
-    import ssl
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
+    from pathlib import Path
 
     from neuro.clock import Clock
-    from neuro.edge.origin.codec import FieldLines
-    from neuro.edge.origin.request import UpstreamRequest
+    from neuro.edge.origin.exchange import Exchanges
+    from neuro.edge.origin.request import FieldLines, UpstreamRequest
     from neuro.edge.origin.response import UpstreamResponse
+    from neuro.native import Connection
 
 CONNECTIONS_MAX: Final = 128
 """To one node: a burst of misses waits for these rather than opening thousands."""
@@ -43,68 +45,89 @@ _TIMEOUTS: Final = UpstreamTimeouts(
 )
 
 
-class _PeerLink(OriginConnection):
-    """A connection that speaks with the node it was meant for, or with nobody."""
+class _Shown(asyncio.Transport):
+    """The connections to a node that has shown one certificate, for whoever admits it."""
 
-    expected = 0
-    identify: Callable[[asyncio.Transport], int] | None = None
+    def __init__(self, pool: PeerPool, certificate: bytes) -> None:
+        super().__init__({"ssl_object": self})
+        self._pool = pool
+        self.certificate = certificate
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The connection stands, TLS included."""
-        super().connection_made(transport)
-        known = cast("asyncio.Transport", transport)
-        try:
-            found = self.identify(known) if self.identify is not None else 0
-        except ValueError:
-            found = -1
-        if found not in (0, self.expected):
-            self.close()
+    def getpeercert(self, binary_form: bool) -> bytes:  # noqa: ARG002  (as ssl.SSLObject has it)
+        return self.certificate
+
+    def is_closing(self) -> bool:
+        return self._pool.is_closed
+
+    def abort(self) -> None:
+        self._pool.cut()
 
 
 class PeerPool(OriginPool):
-    """All connections to one node."""
+    """All connections to one node; each speaks with the node it was meant for, or with nobody."""
 
     def __init__(
         self,
         node: int,
         address: str,
+        exchanges: Exchanges,
         *,
-        tls: ssl.SSLContext | None,
+        tls: Sequence[Path] | None,
         identify: Callable[[asyncio.Transport], int],
     ) -> None:
-        scheme = "http" if tls is None else "https"
-        super().__init__(
-            OriginSettings(
-                f"{scheme}://{address}",
-                connections_max=CONNECTIONS_MAX,
-                idle_connections_max=CONNECTIONS_MAX,
-                timeouts=_TIMEOUTS,
-            )
+        """`tls`: the files of the group's authority, of this node's certificate and of its key."""
+        settings = OriginSettings(
+            f"{'http' if tls is None else 'https'}://{address}",
+            connections_max=CONNECTIONS_MAX,
+            idle_connections_max=CONNECTIONS_MAX,
+            timeouts=_TIMEOUTS,
         )
+        super().__init__(settings, exchanges)
         self.node = node
         self.address = address
         self._tls = tls
         self._identify = identify
+        self._stamp: object = None  # of the files as they were read
+        self._shown: _Shown | None = None
 
     @property
     def title(self) -> str:
         """Who is asked, for people."""
         return f"node {self.node}"
 
-    @functools.cached_property
-    def _ssl_context(self) -> ssl.SSLContext | None:
-        return self._tls
+    def cut(self) -> None:
+        """Its certificate counts no more: what is under way ends too."""
+        self.close()
+        for exchange in list(self._busy):
+            exchange.close()
 
-    @property
-    def _server_name(self) -> str | None:
-        # Identities are compared, not names: any will do, and TLS wants one.
-        return None if self._tls is None else self.settings.host
+    async def _connect_to(self, address: str) -> Connection:
+        own = await dial_address(address, self.settings.port)
+        if self._tls is not None:
+            self._read_files(self._tls)
+        # Identities are compared, not names.
+        connection, certificate = await greet(own, self.origin, is_tls=bool(self._tls), name=None)
+        try:
+            self._admit(certificate)
+        except ValueError as error:
+            connection.close()
+            raise OSError(f"it is not {self.title}: {error}") from error
+        return connection
 
-    def _make_connection(self) -> OriginConnection:
-        link = _PeerLink(self.settings, self.stats, self._on_idle, self._on_lost)
-        link.expected = self.node
-        link.identify = self._identify
-        return link
+    def _read_files(self, files: Sequence[Path]) -> None:
+        """Renewed ones count from the next connection on, as soon as they fit each other."""
+        with contextlib.suppress(OSError):
+            stamp = (self.is_closed, *((s.st_mtime_ns, s.st_ino) for s in map(os.stat, files)))
+            if stamp != self._stamp and self.origin.secure(*map(os.fsencode, files)):
+                self._stamp = stamp
+
+    def _admit(self, certificate: bytes) -> None:
+        if self._shown and self._shown.certificate == certificate and not self.is_closed:
+            return  # who has admitted it says when that is over
+        shown = _Shown(self, certificate)
+        if (found := self._identify(shown)) not in (0, self.node):
+            raise ValueError(f"it is node {found}")
+        self._shown = shown
 
 
 class Peer:

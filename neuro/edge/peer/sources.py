@@ -48,12 +48,13 @@ from neuro.http.caching.vary import is_match
 from neuro.http.proxying.hop_by_hop import remove_hop_by_hop
 
 if TYPE_CHECKING:
-    import ssl
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
+    from pathlib import Path
 
     from neuro.cache import CacheRequest, Revalidate
     from neuro.cache.peers.metadata import CacheEntry, ControlPlane
     from neuro.clock import Clock
+    from neuro.edge.origin.exchange import Exchanges
     from neuro.edge.origin.response import UpstreamResponse
     from neuro.edge.rules.limits import InFlight
     from neuro.http.fields import Fields
@@ -146,14 +147,16 @@ class PeerSources:
         self,
         settings: PeerSettings,
         control: ControlPlane,
+        exchanges: Exchanges,
         *,
-        tls: ssl.SSLContext | None,
+        tls: Sequence[Path] | None,
         identify: Callable[[asyncio.Transport], int],
         clock: Clock,
     ) -> None:
         self.settings = settings
         self.stats = PeerStats()
         self._control = control
+        self._exchanges = exchanges
         self._tls = tls
         self._identify = identify
         self._clock = clock
@@ -240,6 +243,11 @@ class PeerSources:
         """Whether this node is the one that asks the origin for a key, of all that live."""
         own = self.settings.node
         return rank_nodes(key, {own, *self._find_addresses()})[0] == own
+
+    def find_nodes(self) -> tuple[int, ...] | None:
+        """Those among which keys have their owners, this one first; empty: it is alone."""
+        others = self._find_addresses()
+        return (self.settings.node, *others) if others else ()
 
     def find_holders(self, key: bytes) -> list[str]:
         """The other nodes that are said to hold a key."""
@@ -376,10 +384,10 @@ class PeerSources:
 
     def _find_peer(self, node: int, address: str) -> Peer:
         peer = self._peers.get(node)
-        if peer is None or peer.pool.address != address:
+        if peer is None or peer.pool.address != address or peer.pool.is_closed:
             if peer is not None:
                 peer.pool.retire()
-            pool = PeerPool(node, address, tls=self._tls, identify=self._identify)
+            pool = PeerPool(node, address, self._exchanges, tls=self._tls, identify=self._identify)
             peer = self._peers[node] = Peer(pool, self._clock)
         return peer
 

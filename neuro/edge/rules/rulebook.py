@@ -10,6 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
+from neuro.cache import OriginResponse, plan_response
 from neuro.cache.audience import GRACE_FIELD, RULE_FIELD
 from neuro.cache.key import target_of_key
 from neuro.config.secret import read_secret
@@ -39,6 +40,7 @@ from neuro.edge.rules.match import (
 from neuro.edge.rules.select import Selection, make_query
 from neuro.edge.rules.shape import BodySource, EncodedResponse, ReplacedResponse
 from neuro.edge.rules.ttl import TtlRules, judge_edit
+from neuro.http.caching.surrogate import SURROGATE_CONTROL, TAG_FIELDS
 from neuro.http.caching.vary import add_vary, parse_vary
 from neuro.http.proxying.asking import GROUPS
 from neuro.http.proxying.cookie_names import HarmlessCookies
@@ -46,7 +48,15 @@ from neuro.http.proxying.request_names import is_listed
 from neuro.records import record
 
 if TYPE_CHECKING:
-    from neuro.cache import StoredResponse
+    from neuro.cache import (
+        CacheRequest,
+        Fetch,
+        PassThrough,
+        ResponsePlan,
+        Revalidate,
+        SharedCachePolicy,
+        StoredResponse,
+    )
     from neuro.config.sites.rules import BypassRule
     from neuro.config.sites.schema import SiteConfig
     from neuro.edge.engine.facts import AnyRequest
@@ -54,6 +64,7 @@ if TYPE_CHECKING:
     from neuro.native import RequestEvent
 
 _ACCEPT_ENCODING: Final = b"accept-encoding"
+_FOR_US: Final = frozenset((SURROGATE_CONTROL, *TAG_FIELDS))
 _PLAIN_METHODS: Final = (b"GET", b"HEAD")
 # What describes the body that a page of ours replaces.
 _BODY_FIELDS: Final = (
@@ -81,6 +92,25 @@ class Shaped:
     fields: Fields
     judged: Fields
     length: int | None
+
+    @property
+    def shown(self) -> Fields:
+        """The fields as a client gets them."""
+        return self.fields.without_set(_FOR_US)
+
+    def plan(
+        self,
+        request: CacheRequest,
+        asked: Fetch | Revalidate | PassThrough,
+        times: tuple[int, int],
+        policy: SharedCachePolicy,
+        *,
+        marker: StoredResponse | None = None,
+        nonce: int,
+    ) -> ResponsePlan:
+        """What becomes of it; see `plan_response`."""
+        response = OriginResponse(self.response.head.status, self.judged, self.length)
+        return plan_response(request, response, asked, *times, policy, marker=marker, nonce=nonce)
 
 
 class _Bypass:
@@ -189,6 +219,18 @@ class SiteRules:
         for name, flag in rules_hosts.ANY_ANSWER.items():
             flags |= 0 if name in self.asking else flag
         return flags | (rules_hosts.X_CACHE if self.x_cache else 0)
+
+    @property
+    def treats_all_alike(self) -> bool:
+        """Whether, of the requests that the engine need not show, no rule looks at a path, a client
+        or a count: what is done to one miss can then be done to all that ask and speak alike."""
+        config = self.config
+        return not (
+            (self._request_edits or self._rewrites or self._ttl or self._secrets)
+            or (self.limits.is_needed or self.cors.is_needed or self.selection.is_needed)
+            or (config.early_hints or config.speculation_rules)
+            or not all(PathSet(edit.path).is_any for edit in config.response_headers)
+        )
 
     @property
     def guarded_paths(self) -> list[bytes]:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from neuro.http.content.digest import stated_digest
 
 if TYPE_CHECKING:
-    from neuro.edge.origin.codec import ResponseHead
+    from neuro.edge.origin.response import ResponseHead
     from neuro.edge.rules.compress import Encoder
 
 FLUSH_AFTER_S: Final = 0.02

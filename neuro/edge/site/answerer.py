@@ -94,11 +94,8 @@ class Answerer:
         elif isinstance(source, Refused):
             answer_refusal(exchange, source.status, source.reason, now_s=now_s)
         elif isinstance(source, Switched):
-            try:
-                if not await self._tunnels.join(exchange, source.response, source.fields):
-                    answer_refusal(exchange, 503, TUNNELS_FULL, now_s=now_s)
-            except UpstreamError as error:  # it left at once
-                await self._answer_failed(exchange, request, plan, found, error)
+            if not await self._tunnels.join(exchange, source.response, source.fields):
+                answer_refusal(exchange, 503, TUNNELS_FULL, now_s=now_s)
         elif isinstance(source, Failed):
             await self._answer_failed(exchange, request, plan, found, source.error)
         elif isinstance(source, Filling):
@@ -121,7 +118,7 @@ class Answerer:
         """From the slab: head and bytes leave without a copy."""
         now_s = self._clock.wall_s()
         if isinstance(source, Sliced):
-            status = _stored_status(plan, source.status, detail=b"slice")
+            status = stored_status(plan, source.status, detail=b"slice")
             reply = build_reply(request, source.found.stored, now_s, status)
             try:
                 await self._sender.reply(exchange, request, source.found, reply, Outcome.MISS)
@@ -129,7 +126,7 @@ class Answerer:
                 source.found.release()
             return
         if isinstance(source, Freshened):
-            reply = build_reply(request, source.stored, now_s, _stored_status(plan, source.status))
+            reply = build_reply(request, source.stored, now_s, stored_status(plan, source.status))
             outcome = Outcome.REVALIDATED
         elif isinstance(source, Stored) and source.waited_for:
             status = CacheStatus(forward=source.waited_for, is_collapsed=True)
@@ -155,12 +152,7 @@ class Answerer:
     ) -> None:
         """An origin's response that is not stored."""
         is_passed = isinstance(plan, PassThrough)
-        is_plain = is_passed and source.reason == "method"  # what everybody expects has no detail
-        status = CacheStatus(
-            forward=_forward_of(plan),
-            forward_status=source.response.head.status,
-            detail=None if is_plain else source.reason.encode("ascii"),
-        )
+        status = passed_status(plan, source.response.head.status, source.reason)
         fields = source.fields.append(b"Cache-Status", status.to_bytes())
         exchange.reason = source.reason
         may_collapse = not isinstance(plan, PassThrough | Refuse | Serve) and plan.may_collapse
@@ -177,7 +169,7 @@ class Answerer:
     ) -> None:
         """A response that is being stored, as its bytes arrive."""
         run = source.run
-        status = _stored_status(plan, source.status)
+        status = stored_status(plan, source.status)
         if isinstance(plan, PassThrough):
             # Preconditions and ranges mean nothing to a method other than GET and HEAD.
             request = CacheRequest(request.method, request.key, Fields())
@@ -239,6 +231,14 @@ def _forward_of(plan: Plan) -> bytes | None:
     return None if isinstance(plan, Serve | Refuse) else plan.forward
 
 
-def _stored_status(plan: Plan, status: int, detail: bytes | None = None) -> CacheStatus:
+def stored_status(plan: Plan, status: int, detail: bytes | None = None) -> CacheStatus:
+    """Of an origin's response that is stored, or has renewed what was."""
     forward = _forward_of(plan)
     return CacheStatus(forward=forward, forward_status=status, is_stored=True, detail=detail)
+
+
+def passed_status(plan: Plan, status: int, reason: str) -> CacheStatus:
+    """Of one that is not; what everybody expects has no detail."""
+    is_plain = isinstance(plan, PassThrough) and reason == "method"
+    detail = None if is_plain else reason.encode("ascii")
+    return CacheStatus(forward=_forward_of(plan), forward_status=status, detail=detail)

@@ -39,7 +39,8 @@ from neuro.edge.fetch.result import (
     Waited,
 )
 from neuro.edge.fetch.slice_source import SliceChanged
-from neuro.edge.origin.codec import SWITCHING_PROTOCOLS, UPGRADE
+from neuro.edge.origin.request import UPGRADE
+from neuro.edge.origin.response import SWITCHING_PROTOCOLS
 from neuro.edge.peer.request import is_lookup, peer_question
 from neuro.edge.site.answers import answer_failure, count_request
 from neuro.errors import UpstreamError
@@ -95,15 +96,17 @@ class SiteHandler:
         answerer: Answerer,
         renewals: Renewals,
         hints: SiteHints,
+        is_plain: bool,
     ) -> None:
+        self.is_plain = is_plain  # whether the engine may be taught to fetch for it
         self.hints = hints
         self.renewals = renewals
         self._answerer = answerer
         self._tunnels = tunnels
         self._slices = slices
-        self._fetcher = fetcher
+        self.fetcher = fetcher
         self.origins = origins
-        self._forwarder = forwarder
+        self.forwarder = forwarder
         self.ask = forwarder.ask
         self.policy = policy
         self._shelf = shelf
@@ -146,6 +149,7 @@ class SiteHandler:
         Returns:
             None when the request is answered; else it has waited for another one, and looks again.
         """
+        self._flights.meet(request.flight_key)
         found, plan = self._decide(exchange, request, is_last=is_last)
         if found is not None and found.is_in_doubt:
             await self._shelf.check(found)
@@ -296,21 +300,21 @@ class SiteHandler:
             # Its browser can load styles and scripts while the origin thinks (RFC 8297).
             exchange.inform(EARLY_HINTS, hints)
         if role is not Role.LEADER:
-            return await self._fetcher.fetch(facts, request, plan, found, inform)
+            return await self.fetcher.fetch(facts, request, plan, found, inform)
         exchange.keep = functools.partial(self._keep, exchange)
         try:
-            result = await self._fetcher.lead(facts, request, plan, found, facts.request, inform)
+            result = await self.fetcher.lead(facts, request, plan, found, facts.request, inform)
         finally:
             exchange.keep = None
         if exchange.is_gone:
-            self._fetcher.settle(result)
+            self.fetcher.settle(result)
             return None
         return result
 
     def _keep(self, exchange: ClientExchange, task: asyncio.Task[None]) -> None:
         """The client has left, the fetch goes on: others may wait for it."""
         self._flights.note_left(exchange.request.request)
-        self._fetcher.background.keep(task)
+        self.fetcher.background.keep(task)
 
     async def _pass(
         self,
@@ -323,23 +327,22 @@ class SiteHandler:
         facts = exchange.request
         body = exchange.read_body() if facts.has_body else None
         # What is never stored is sent as it came: the origin may want what no key needs.
-        upstream = self._forwarder.request(
+        upstream = self.forwarder.request(
             facts, plan.method, plan.fields, body, is_cached=plan.reason == "origin-precondition"
         )
         upstream.on_informational = lambda status, lines: exchange.inform(
             status, remove_own_hop(Fields(lines))
         )
-        sent_ms, mark = self._clock.monotonic_ms(), self._shelf.purges.mark
         try:
-            answer = await self.origins.fetch(upstream)
+            answer, sent_ms, mark = await self.fetcher.ask(upstream, found)
         except UpstreamError as error:
             return Failed(error)
         if answer.head.status == SWITCHING_PROTOCOLS:
-            lines = self._forwarder.response_fields(facts, answer, self._clock.wall_s())
+            lines = self.forwarder.response_fields(facts, answer, self._clock.wall_s())
             return Switched(answer, lines.extend(UPGRADE))
         try:
             response: BodySource
-            after, response, fields = self._fetcher.judge(
+            after, response, fields = self.fetcher.judge(
                 facts, request, answer, plan, sent_ms, found
             )
             if isinstance(after, StorePlan | StreamOnly) and (after.delete or after.delete_groups):
@@ -347,7 +350,7 @@ class SiteHandler:
                 mark = self._shelf.purges.mark  # this answer is newer
                 await self._shelf.make_durable()
             if isinstance(after, StorePlan):
-                result = await self._fetcher.keep(after, request, response, fields, found, mark)
+                result = await self.fetcher.keep(after, request, response, fields, found, mark)
                 if isinstance(result, Filling):
                     return result
             return Streaming(response, fields.without(b"content-length"), plan.reason)
@@ -357,6 +360,8 @@ class SiteHandler:
 
     def _invalidate(self, plan: StorePlan | StreamOnly) -> None:
         """Drops what a request has changed, and what was asked for before it did."""
-        for key in self._shelf.invalidate(plan.delete, plan.delete_groups):
+        keys = [*plan.delete, *self._shelf.take_members(plan.delete_groups)]
+        for key in keys:  # first: a thread of the engine may be about to store it
             if self._flights.strike(key):
                 self._shelf.purges.add((Selector(Kind.URL, key),))
+        self._shelf.delete(keys)

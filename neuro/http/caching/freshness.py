@@ -25,6 +25,7 @@ from neuro.http.fields import Fields
 from neuro.http.semantics import HEURISTIC_STATUSES
 from neuro.records import record
 
+EXPIRES: Final = "expires"
 HEURISTIC: Final = "heuristic"
 BY_REQUESTS: Final = "heuristic by requests"
 CLOCKS_APART_S: Final = 10
@@ -78,6 +79,74 @@ class Freshness:
         return max(0, now_s - self.born_s)
 
 
+@record(frozen=True, slots=True)
+class Terms:
+    """What holds for all responses that speak alike, whatever their dates are.
+
+    `source` is as in Freshness. `lifetime_s` is the lifetime; of a guess its bound, and `percent`
+    its share of the time since Last-Modified; by Expires it is nothing.
+    """
+
+    source: str
+    lifetime_s: int
+    is_explicit: bool
+    may_serve_stale: bool
+    stale_while_revalidate_s: int
+    stale_if_error_s: int
+    percent: int = 0
+    field: bytes = b""
+
+
+@record(frozen=True, slots=True)
+class Moments:
+    """All that is not alike between them; None where a field is absent or invalid."""
+
+    request_time_s: int
+    response_time_s: int
+    date_s: int  # without a valid one the time of reception stands in (RFC 9110 section 6.6.1)
+    expires_s: int | None
+    modified_s: int | None
+    age_s: int
+
+    @property
+    def initial_age_s(self) -> int:
+        """The age at the moment of reception: Age plus the delay of the exchange.
+
+        Date counts where it is a little older. Where it is much older, the origin's clock is wrong
+        and the response is not: an age that no cache has told would make everything stale at once.
+        Source: RFC 9111 section 4.2.3, which leaves Date to clocks that are synchronized.
+        """
+        apparent_s = max(0, self.response_time_s - self.date_s)
+        told_s = self.age_s + max(0, self.response_time_s - self.request_time_s)
+        is_believed = apparent_s <= told_s + CLOCKS_APART_S
+        return min(max(apparent_s * is_believed, told_s), DELTA_SECONDS_MAX)
+
+    @property
+    def until_expiry_s(self) -> int:
+        """From Date to Expires; 0 where that is invalid."""
+        if self.expires_s is None:
+            return 0
+        return min(max(0, self.expires_s - self.date_s), DELTA_SECONDS_MAX)
+
+    @property
+    def unchanged_s(self) -> int:
+        """From Last-Modified to Date; 0 where there is none."""
+        return 0 if self.modified_s is None else max(0, self.date_s - self.modified_s)
+
+
+def read_moments(fields: Fields, request_time_s: int, response_time_s: int) -> Moments:
+    """Those of a response just received."""
+    date_s = single_date_s(fields, b"date", response_time_s)
+    return Moments(
+        request_time_s,
+        response_time_s,
+        response_time_s if date_s is None else date_s,
+        single_date_s(fields, b"expires", response_time_s),
+        single_date_s(fields, b"last-modified", response_time_s),
+        parse_age_s(fields),
+    )
+
+
 def parse_age_s(fields: Fields) -> int:
     """The Age of a response in seconds: the first member, whatever follows; 0 when it is absent or
     invalid.
@@ -104,22 +173,6 @@ def with_date(fields: Fields, response_time_s: int) -> Fields:
     return fields.replace(b"Date", format_date(response_time_s))
 
 
-def corrected_initial_age_s(fields: Fields, request_time_s: int, response_time_s: int) -> int:
-    """The age at the moment of reception: Age plus the delay of the exchange.
-
-    Date counts where it is a little older. Where it is much older, the origin's clock is wrong and
-    the response is not: an age that no cache has told would make everything stale at its arrival.
-    Source: RFC 9111 section 4.2.3, which leaves Date to clocks that are reasonably synchronized.
-    """
-    date_s = single_date_s(fields, b"date", response_time_s)
-    apparent_age_s = 0 if date_s is None else max(0, response_time_s - date_s)
-    response_delay_s = max(0, response_time_s - request_time_s)
-    corrected_age_value_s = parse_age_s(fields) + response_delay_s
-    if apparent_age_s > corrected_age_value_s + CLOCKS_APART_S:
-        apparent_age_s = 0
-    return min(max(apparent_age_s, corrected_age_value_s), DELTA_SECONDS_MAX)
-
-
 def explicit_lifetime_s(
     fields: Fields, directives: Directives, response_time_s: int
 ) -> tuple[int, str] | None:
@@ -129,9 +182,14 @@ def explicit_lifetime_s(
     values give 0. Expires is ignored under a targeted field.
     Source: RFC 9111 section 4.2.1; RFC 9213 section 2.2.
     """
-    return _stated_lifetime_s(directives) or _expires_lifetime_s(
-        fields, directives, response_time_s
-    )
+    stated = _stated_lifetime_s(directives)
+    if stated is not None or not _reads_expires(fields, directives):
+        return stated
+    return read_moments(fields, response_time_s, response_time_s).until_expiry_s, EXPIRES
+
+
+def _reads_expires(fields: Fields, directives: Directives) -> bool:
+    return b"expires" in fields and directives.source in (b"", b"cache-control")
 
 
 def _stated_lifetime_s(directives: Directives) -> tuple[int, str] | None:
@@ -140,38 +198,6 @@ def _stated_lifetime_s(directives: Directives) -> tuple[int, str] | None:
         if seconds is not None:
             return seconds, name.decode("ascii")
     return None
-
-
-def _expires_lifetime_s(
-    fields: Fields, directives: Directives, response_time_s: int
-) -> tuple[int, str] | None:
-    is_targeted = directives.source not in (b"", b"cache-control")
-    if is_targeted or b"expires" not in fields:
-        return None
-    expires_s = single_date_s(fields, b"expires", response_time_s)
-    if expires_s is None:
-        return 0, "expires"
-    date_s = single_date_s(fields, b"date", response_time_s)
-    # Without a valid Date the time of reception stands in (RFC 9110 section 6.6.1).
-    base_s = response_time_s if date_s is None else date_s
-    return min(max(0, expires_s - base_s), DELTA_SECONDS_MAX), "expires"
-
-
-def heuristic_lifetime_s(
-    status: int, fields: Fields, directives: Directives, response_time_s: int, rule: HeuristicRule
-) -> int | None:
-    """A guessed lifetime, or None where guessing is not allowed or has no ground.
-
-    An old origin that says `Pragma: no-cache` in a response meant something, although no standard
-    says what (RFC 9111 section 5.4): nothing is guessed then.
-    Source: RFC 9111 section 4.2.2.
-    """
-    if b"no-cache" in [member.lower() for member in fields.list_members(b"pragma")]:
-        return None
-    if status not in HEURISTIC_STATUSES and b"public" not in directives:
-        return None
-    since_s = _unchanged_s(fields, response_time_s)
-    return None if since_s is None else min(since_s * rule.percent // 100, rule.lifetime_s_max)
 
 
 def guess_by_requests(
@@ -190,7 +216,7 @@ def guess_by_requests(
     reach the origin.
     Source: RFC 9111 section 4.2.2 leaves the choice; docs/decisions/0291 has figures.
     """
-    since_s = _unchanged_s(fields, response_time_s)
+    since_s = read_moments(fields, response_time_s, response_time_s).unchanged_s
     if not since_s or requests_per_s <= 0:
         return guessed
     lifetime_s = min(int(sqrt(since_s / requests_per_s)), since_s // 2, rule.lifetime_s_max)
@@ -198,58 +224,83 @@ def guess_by_requests(
     return replace(guessed, lifetime_s=lifetime_s, source=BY_REQUESTS)
 
 
-def _unchanged_s(fields: Fields, response_time_s: int) -> int | None:
-    """Seconds since Last-Modified; None where there is none."""
-    modified_s = single_date_s(fields, b"last-modified", response_time_s)
-    if modified_s is None:
-        return None
-    date_s = single_date_s(fields, b"date", response_time_s)
-    return max(0, (response_time_s if date_s is None else date_s) - modified_s)
-
-
-def compute_freshness(
+def describe_terms(
     status: int,
     fields: Fields,
+    now_s: int,
     *,
-    request_time_s: int,
-    response_time_s: int,
     default_ttl_s: int = 0,
     heuristic: HeuristicRule | None = None,
     targets: tuple[bytes, ...] = DEFAULT_TARGETS,
     s_maxage_forbids_stale: bool = True,
-) -> Freshness:
-    """Lifetime, birth and stale windows of a response just received.
+) -> Terms:
+    """Which rule gives a response its lifetime, and its stale windows.
 
     First match wins: unqualified no-cache (0), the explicit lifetime, the heuristic
     if a rule is given, the default TTL where the status may be cached by default.
     Source: RFC 9111 sections 4.2 and 5.2.2; RFC 5861 sections 3 and 4.
     """
-    terms = _find_terms(spoken_fields(fields, targets), targets, s_maxage_forbids_stale)
-    directives = terms.directives
-    born_s = response_time_s - corrected_initial_age_s(fields, request_time_s, response_time_s)
-    explicit = terms.stated or _expires_lifetime_s(fields, directives, response_time_s)
-    if terms.must_validate:
+    said = _read_directives(spoken_fields(fields, targets), targets, s_maxage_forbids_stale)
+    directives, percent = said.directives, 0
+    explicit = said.stated or ((0, EXPIRES) if _reads_expires(fields, directives) else None)
+    if said.must_validate:
         lifetime_s, source = 0, "no-cache"
     elif explicit is not None:
         lifetime_s, source = explicit
+    elif heuristic is not None and _may_guess(status, fields, directives, now_s):
+        lifetime_s, source, percent = heuristic.lifetime_s_max, HEURISTIC, heuristic.percent
+    elif default_ttl_s > 0 and status in HEURISTIC_STATUSES:
+        lifetime_s, source = default_ttl_s, "default"
     else:
-        lifetime_s, source = _implicit_lifetime(
-            status, fields, directives, response_time_s, default_ttl_s, heuristic
-        )
-    return Freshness(
-        born_s=born_s,
-        lifetime_s=lifetime_s,
-        source=source,
-        is_explicit=explicit is not None,
-        may_serve_stale=terms.may_serve_stale,
-        stale_while_revalidate_s=terms.stale_while_revalidate_s,
-        stale_if_error_s=terms.stale_if_error_s,
-        field=directives.source,
+        lifetime_s, source = 0, "none"
+    return Terms(
+        source,
+        lifetime_s,
+        explicit is not None,
+        said.may_serve_stale,
+        said.stale_while_revalidate_s,
+        said.stale_if_error_s,
+        percent,
+        directives.source,
     )
 
 
+def apply_terms(terms: Terms, moments: Moments) -> Freshness:
+    """Lifetime and birth of one response: arithmetic alone, which the engine has too
+    (zig/src/misses/verdict.zig). Source: RFC 9111 sections 4.2.1 to 4.2.3."""
+    lifetime_s = terms.lifetime_s
+    if terms.source == EXPIRES:
+        lifetime_s = moments.until_expiry_s
+    elif terms.source == HEURISTIC:
+        lifetime_s = min(moments.unchanged_s * terms.percent // 100, lifetime_s)
+    return Freshness(
+        born_s=moments.response_time_s - moments.initial_age_s,
+        lifetime_s=lifetime_s,
+        source=terms.source,
+        is_explicit=terms.is_explicit,
+        may_serve_stale=terms.may_serve_stale,
+        stale_while_revalidate_s=terms.stale_while_revalidate_s,
+        stale_if_error_s=terms.stale_if_error_s,
+        field=terms.field,
+    )
+
+
+def _may_guess(status: int, fields: Fields, directives: Directives, now_s: int) -> bool:
+    """Whether guessing is allowed, and has a ground.
+
+    An old origin that says `Pragma: no-cache` in a response meant something, although no standard
+    says what (RFC 9111 section 5.4): nothing is guessed then.
+    Source: RFC 9111 section 4.2.2.
+    """
+    if b"no-cache" in [member.lower() for member in fields.list_members(b"pragma")]:
+        return False
+    if status not in HEURISTIC_STATUSES and b"public" not in directives:
+        return False
+    return single_date_s(fields, b"last-modified", now_s) is not None
+
+
 @record(frozen=True, slots=True)
-class _Terms:
+class _Said:
     """What the directives say by themselves, whatever the times are."""
 
     directives: Directives
@@ -261,7 +312,9 @@ class _Terms:
 
 
 @lru_cache(maxsize=REMEMBERED_MAX)
-def _find_terms(spoken: Fields, targets: tuple[bytes, ...], s_maxage_forbids_stale: bool) -> _Terms:
+def _read_directives(
+    spoken: Fields, targets: tuple[bytes, ...], s_maxage_forbids_stale: bool
+) -> _Said:
     directives = response_directives(spoken, targets)
     must_validate = directives.is_unqualified(b"no-cache")
     may_serve_stale = not (
@@ -269,7 +322,7 @@ def _find_terms(spoken: Fields, targets: tuple[bytes, ...], s_maxage_forbids_sta
         or any(name in directives for name in _NO_STALE)
         or (s_maxage_forbids_stale and b"s-maxage" in directives)
     )
-    return _Terms(
+    return _Said(
         directives,
         _stated_lifetime_s(directives),
         must_validate,
@@ -277,23 +330,6 @@ def _find_terms(spoken: Fields, targets: tuple[bytes, ...], s_maxage_forbids_sta
         _window(directives, b"stale-while-revalidate", may_serve_stale),
         _window(directives, b"stale-if-error", may_serve_stale),
     )
-
-
-def _implicit_lifetime(
-    status: int,
-    fields: Fields,
-    directives: Directives,
-    response_time_s: int,
-    default_ttl_s: int,
-    heuristic: HeuristicRule | None,
-) -> tuple[int, str]:
-    if heuristic is not None:
-        guessed_s = heuristic_lifetime_s(status, fields, directives, response_time_s, heuristic)
-        if guessed_s is not None:
-            return guessed_s, HEURISTIC
-    if default_ttl_s > 0 and status in HEURISTIC_STATUSES:
-        return default_ttl_s, "default"
-    return 0, "none"
 
 
 def _window(directives: Directives, name: bytes, may_serve_stale: bool) -> int:

@@ -46,6 +46,7 @@ class ContentTls:
     server: ssl.SSLContext
     client: ssl.SSLContext
     trust: Trust
+    files: TlsFiles
 
     @classmethod
     def make(cls, files: TlsFiles) -> ContentTls:
@@ -54,7 +55,7 @@ class ContentTls:
         Raises:
             CertificateError: one can not be used.
         """
-        return cls(make_server_context(files), make_client_context(files), Trust(files))
+        return cls(make_server_context(files), make_client_context(files), Trust(files), files)
 
 
 def find_tls_files(config: Config) -> TlsFiles | None:

@@ -81,7 +81,7 @@ class ContentDoor:
             lambda: not control.has_peers,
             control.company,
             None if tls is None else tls.server,
-            None if tls is None else tls.client,
+            None if tls is None else (tls.files.ca, tls.files.certificate, tls.files.key),
         )
 
     def close(self) -> None:

@@ -59,6 +59,7 @@ fn begin(fetches: *Fetches, command: *Command) error{OutOfMemory}!void {
     try fetches.enter(fetch, command.request);
     try fetch.write(command.data());
     fetch.start(@bitCast(@as(u8, @truncate(command.count))));
+    fetch.is_sending_awaited = fetch.manner.goes_on;
 }
 
 fn connect(fetches: *Fetches, wanting: ?*Fetch, connection: *Connection) void {

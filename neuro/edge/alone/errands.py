@@ -1,0 +1,192 @@
+"""The engine's errands as the event loop has to do with them: questions, hand-overs, reports.
+
+Owns which of the engine's events goes to whom, the era of what it was taught, and the check of its
+work. Never a miss itself: one that is handed over goes the way of all others (neuro.edge.site), and
+finds its fetch under way when it comes to ask the origin.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import logging
+from typing import TYPE_CHECKING, Final
+
+from neuro import native
+from neuro.cache import WORDS, Outcome
+from neuro.edge.alone.reports import FORWARDS, Report, find_difference
+from neuro.edge.alone.routes import PYTHONS, Way, find_route
+from neuro.edge.alone.verdicts import Question, find_verdict
+from neuro.edge.engine.exchange import ClientExchange
+from neuro.edge.engine.words import News, Verb, Word
+from neuro.http.fields import Fields
+from neuro.telemetry.spans import is_tracing
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.edge.engine.background import Background
+    from neuro.edge.fetch.costs import Costs
+    from neuro.edge.fetch.flights import Flights
+    from neuro.edge.origin.exchange import Exchanges
+    from neuro.edge.site.caching import SiteHandler
+    from neuro.edge.site.handler import EdgeHandler
+    from neuro.native import NewsEvent, RequestEvent
+
+_log = logging.getLogger("neuro.edge")
+
+GROUP_POLL_S: Final = 0.05
+"""How soon the engine learns that other nodes own other keys."""
+_SUBJECT_AT: Final = 8  # behind the era
+_US_PER_MS: Final = 1_000
+
+
+class Errands:
+    """Of one engine. `find_nodes`: those that share content, this one first; None: ask Python."""
+
+    def __init__(
+        self,
+        exchanges: Exchanges,
+        flights: Flights,
+        handler: EdgeHandler,
+        *,
+        costs: Costs,
+        background: Background,
+        check_every: int,
+    ) -> None:
+        self._exchanges = exchanges
+        self._engine = exchanges.engine
+        self._flights = flights
+        self._handler = handler
+        self._costs = costs
+        self._background = background
+        self._check_every = check_every
+        self._era = 0
+        self._nodes: tuple[int, ...] | None = ()
+        self._timer: asyncio.TimerHandle | None = None
+        self._leads: dict[int, bytes] = {}  # flight keys, by request
+        self.find_nodes: Callable[[], tuple[int, ...] | None] | None = None
+        self.question_count = self.check_count = self.difference_count = 0
+
+    def start(self) -> None:
+        """From now on the engine fetches by itself what it has been taught to."""
+        self._engine.say(Word.GO_ALONE, number=self._check_every)
+        if self.find_nodes is not None:
+            self._engine.say(Word.HOLDINGS, number=native.HOLDINGS_ADDRESS)
+            self._watch_group(self.find_nodes)
+
+    def stop(self) -> None:
+        """Idempotent."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def count_answered(self) -> int:
+        """Misses that Python has had no part in."""
+        return sum(pool.origin.stats()["alone"] for pool in self._exchanges.pools.values())
+
+    def begin_era(self) -> None:
+        """Sites or nodes have changed: all that the engine was taught is void."""
+        self._era = self._engine.say(Word.BEGIN_ERA)
+
+    def take_news(self, event: NewsEvent) -> None:
+        """An event that is of no request."""
+        if event.news == News.QUESTION:
+            said = event.note + self._answer(event.note)
+            self._engine.command(event.fetch, Verb.TEACH, len(event.note), said)
+        elif event.news == News.LANDED:
+            self._flights.note_landing(event.note, is_shared=event.number == 0)
+        else:
+            self._exchanges.take_news(event)
+
+    # ---------------------------------------------------------- hand-overs
+
+    def take_over(self, exchange: ClientExchange) -> None:
+        """A request has come with a fetch that is under way; `let_go` follows."""
+        facts = exchange.request
+        begun = self._exchanges.adopt(facts)
+        key = begun.flight_key
+        if key and self._flights.take_over(key, facts.request, begun.mark):
+            self._leads[facts.request] = key
+            exchange.keep = functools.partial(self._keep, facts.request)
+
+    def let_go(self, facts: RequestEvent) -> None:
+        """Its handler has ended, or will not run, with or without a use for the fetch."""
+        self._exchanges.drop_begun(facts.fetch)
+        if (key := self._leads.pop(facts.request, None)) is not None:
+            self._flights.share(key, facts.request)
+            self._flights.end_lead(key, facts.request)
+
+    def _keep(self, request: int, task: asyncio.Task[None]) -> None:
+        self._flights.note_left(request)
+        self._background.keep(task)
+
+    # ------------------------------------------------------------- reports
+
+    def take_report(self, facts: RequestEvent) -> str:
+        """Notes a miss that the engine has answered; gives its reason, for the access log."""
+        report = Report.from_bytes(facts.note)
+        reason = FORWARDS[report.forward] if report.is_stored else report.reason
+        site = self._handler.sites.find(facts.authority)
+        if site is not None and report.weight:
+            self._note(site, facts, report, reason)
+        if site is not None and report.is_checked and report.era == self._era:
+            self._check(site, facts, report)
+        return reason
+
+    def _note(self, site: SiteHandler, facts: RequestEvent, report: Report, reason: str) -> None:
+        """As a fetch of Python's own is noted on its way."""
+        key, status, is_kept = facts.key, report.origin_status, bool(report.is_stored)
+        pool = self._exchanges.pools[report.origin]
+        word = "RENEWED" if report.outcome == Outcome.REVALIDATED else "STORED"
+        said = word if is_kept else "NOT-STORED"
+        site.decisions.note(key, said, report.reason, status, pool.settings.url)
+        site.decisions.note(key, WORDS[report.outcome].decode("ascii"), reason, report.status)
+        taken_ms = report.first_byte_us // _US_PER_MS
+        self._costs.note(key, taken_ms, is_kept=is_kept, count=report.weight)
+        self._costs.note_miss(key, status, is_kept=is_kept)
+        site.origins.note_alone(Fields.from_bytes(report.lines), report.weight)
+        if self._handler.note_answered is not None:
+            exchange = ClientExchange(self._engine, facts)
+            exchange.answered, exchange.reason = (report.status, report.outcome), reason
+            self._handler.note_answered(exchange)
+
+    def _check(self, site: SiteHandler, facts: RequestEvent, report: Report) -> None:
+        self.check_count += 1
+        try:
+            difference = find_difference(site, facts, report)
+        except Exception as error:  # noqa: BLE001  (what cannot be read again differs, too)
+            difference = repr(error)
+        if difference is None:
+            return
+        self.difference_count += 1
+        self._engine.say(Word.GO_ALONE, number=0)
+        _log.error(
+            "the engine and the rules differ in %s: misses take the slower way until the next "
+            "start. Please report this",
+            difference,
+            extra={"method": facts.method, "status": report.origin_status, "why": report.reason},
+        )
+
+    # ----------------------------------------------------------- questions
+
+    def _answer(self, note: bytes) -> bytes:
+        self.question_count += 1
+        subject, question = note[_SUBJECT_AT : _SUBJECT_AT + 1], note[_SUBJECT_AT + 1 :]
+        try:
+            asked = Way.from_bytes(question) if subject == b"r" else Question.from_bytes(question)
+            site = self._handler.sites.find(asked.kind.authority)
+            if site is None or self._nodes is None or is_tracing():
+                return PYTHONS
+            if isinstance(asked, Way):
+                return find_route(site, asked, self._nodes)
+            return find_verdict(site, asked)
+        except Exception:  # noqa: BLE001  (requests wait for an answer, whatever it is)
+            _log.exception("a question of the engine could not be answered")
+            return PYTHONS
+
+    def _watch_group(self, find_nodes: Callable[[], tuple[int, ...] | None]) -> None:
+        if (nodes := find_nodes()) != self._nodes:
+            self._nodes = nodes
+            self.begin_era()
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(GROUP_POLL_S, self._watch_group, find_nodes)
