@@ -119,6 +119,15 @@ class EdgeConfig:
         minimum=1,
         maximum=16_384,
     )
+    check_every: int = option(
+        INTEGER,
+        "Of so many misses that the engine fetches by itself, one is judged again by the rules and "
+        "compared. 0: the engine fetches nothing by itself, and a miss costs ten times as much",
+        reason="a check costs as much as twenty misses",
+        default=1_000,
+        minimum=0,
+        maximum=1_000_000,
+    )
     request_line_bytes_max: int = option(
         SIZE,
         "Longest request line; beyond: 414",

@@ -106,6 +106,7 @@ def make_edge_settings(
         limits=EdgeLimits(
             tunnels_max=share_tunnels(edge.tunnels_max),
             tunnel_idle_ms=edge.tunnel_idle_timeout_ms,
+            check_every=edge.check_every,
         ),
         purge_tokens=tokens.for_purges,
         purge_from=config.admin.purge_from,

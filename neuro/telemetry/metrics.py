@@ -59,6 +59,10 @@ _ENGINE_COUNTERS = (
     ("tunnels_dropped", "tunnels_dropped", "WebSocket connections ended for those who had fewer"),
     ("bytes_received", "received_bytes", "Bytes read from clients"),
     ("bytes_sent", "sent_bytes", "Bytes written to clients"),
+    ("fetched_alone", "native_misses", "Requests that the engine answered from an origin itself"),
+    ("questions", "engine_questions", "Ways of asking and answering that the engine was taught"),
+    ("verdicts_checked", "verdicts_checked", "Native misses that the rules have judged again"),
+    ("verdict_differences", "verdict_differences", "Of those, judged otherwise: each is a bug"),
     ("handler_failures", "handler_failures", "Requests whose handler failed: each is a bug"),
 )
 _REJECTIONS = ("400", "408", "414", "431", "501", "505")

@@ -12,8 +12,6 @@ from neuro.cache.collapse import COLD_STEP_MS, COLD_WAIT_MS
 KEYS = st.sampled_from([b"a", b"b", b"c"])
 PER_KEY = 3
 TOTAL = 5
-REMEMBERED = 2
-TTL_MS = 40
 WAIT_MS = 25
 
 
@@ -30,24 +28,12 @@ def test_the_first_leads_and_the_others_wait_until_it_shares() -> None:
     assert table.join(b"k", 4, 0) is Role.LEADER
 
 
-def test_an_unstorable_response_releases_all_at_once_and_nobody_queues_again() -> None:
-    table = CollapseTable(uncacheable_ttl_ms=100)
+def test_a_response_that_is_of_no_use_to_others_releases_all_at_once() -> None:
+    table = CollapseTable()
     for number in (1, 2, 3):
         table.join(b"k", number, 0)
-    assert table.release(b"k", 1, 0, is_uncacheable=True) == [
-        Wake(2, Verdict.FETCH),
-        Wake(3, Verdict.FETCH),
-    ]
-    assert [table.join(b"k", number, 99) for number in (4, 5)] == [Role.ALONE, Role.ALONE]
-    assert table.join(b"k", 6, 100) is Role.LEADER
-
-
-def test_an_error_releases_all_but_is_not_remembered() -> None:
-    table = CollapseTable()
-    table.join(b"k", 1, 0)
-    table.join(b"k", 2, 0)
-    assert table.release(b"k", 1, 0, is_uncacheable=False) == [Wake(2, Verdict.FETCH)]
-    assert table.join(b"k", 3, 0) is Role.LEADER
+    assert table.release(b"k", 1) == [Wake(2, Verdict.FETCH), Wake(3, Verdict.FETCH)]
+    assert table.join(b"k", 4, 0) is Role.LEADER
 
 
 def test_a_waiter_whose_client_left_is_not_woken() -> None:
@@ -86,18 +72,6 @@ def test_waiting_is_bounded_in_number() -> None:
     ]
 
 
-def test_memory_of_uncacheable_keys_is_bounded_and_drops_the_least_used() -> None:
-    table = CollapseTable(uncacheable_keys_max=2)
-    table.remember_uncacheable(b"a", 0)
-    table.remember_uncacheable(b"b", 0)
-    assert table.is_uncacheable(b"a", 1)
-    table.remember_uncacheable(b"c", 2)
-    assert [table.is_uncacheable(key, 3) for key in (b"a", b"b", b"c")] == [True, False, True]
-    assert len(table._uncacheable) == 2
-    table.forget_uncacheable(b"a")
-    assert not table.is_uncacheable(b"a", 3)
-
-
 def test_some_who_wait_for_a_cold_answer_begin_to_ask_too() -> None:
     """Nothing says that the answer of a key that was never stored is one for all."""
     table = CollapseTable()
@@ -117,36 +91,23 @@ def test_some_who_wait_for_a_cold_answer_begin_to_ask_too() -> None:
 
 
 class CollapseMachine(RuleBasedStateMachine):
-    """Twin: plain lists of (key, request, deadline) and (key, until), searched from end to end."""
+    """Twin: plain lists of (key, request, deadline), searched from end to end."""
 
     def __init__(self) -> None:
         super().__init__()
         self.table = CollapseTable(
             waiters_per_key_max=PER_KEY,
             waiters_total_max=TOTAL,
-            uncacheable_keys_max=REMEMBERED,
-            uncacheable_ttl_ms=TTL_MS,
             wait_timeout_ms=WAIT_MS,
         )
         self.now_ms = 0
         self.next_request = 0
         self.leaders: list[tuple[bytes, int]] = []
         self.waiters: list[tuple[bytes, int, int]] = []
-        self.remembered: list[tuple[bytes, int]] = []
         self.finished: set[int] = set()
 
     def _leader(self, key: bytes) -> int | None:
         return next((leader for known, leader in self.leaders if known == key), None)
-
-    def _is_remembered(self, key: bytes) -> bool:
-        until = next((until for known, until in self.remembered if known == key), None)
-        if until is None:
-            return False
-        self.remembered = [entry for entry in self.remembered if entry[0] != key]
-        if until <= self.now_ms:
-            return False
-        self.remembered.append((key, until))
-        return True
 
     def _finish(self, wakes: list[Wake], expected: list[int], verdict: Verdict) -> None:
         assert wakes == [Wake(waiter, verdict) for waiter in expected]
@@ -164,9 +125,7 @@ class CollapseMachine(RuleBasedStateMachine):
     def join(self, key: bytes) -> None:
         request = self.next_request
         self.next_request += 1
-        if self._is_remembered(key):
-            expected = Role.ALONE
-        elif self._leader(key) is None:
+        if self._leader(key) is None:
             expected = Role.LEADER
             self.leaders.append((key, request))
         elif (
@@ -185,15 +144,11 @@ class CollapseMachine(RuleBasedStateMachine):
         wakes = self.table.share(key, -1 if leader is None else leader)
         self._finish(wakes, self._land(key) if leader is not None else [], Verdict.USE)
 
-    @rule(key=KEYS, is_uncacheable=st.booleans())
-    def release(self, key: bytes, is_uncacheable: bool) -> None:
+    @rule(key=KEYS)
+    def release(self, key: bytes) -> None:
         leader = self._leader(key)
         number = -1 if leader is None else leader
-        wakes = self.table.release(key, number, self.now_ms, is_uncacheable=is_uncacheable)
-        if is_uncacheable:
-            self.remembered = [entry for entry in self.remembered if entry[0] != key]
-            self.remembered.append((key, self.now_ms + TTL_MS))
-            self.remembered = self.remembered[-REMEMBERED:]
+        wakes = self.table.release(key, number)
         self._finish(wakes, self._land(key) if leader is not None else [], Verdict.FETCH)
 
     @rule(key=KEYS, request=st.integers(0, 30))
@@ -216,7 +171,6 @@ class CollapseMachine(RuleBasedStateMachine):
     def counts_agree_and_stay_bounded(self) -> None:
         assert self.table._waiter_count == len(self.waiters) <= TOTAL
         assert len(self.table._flights) == len(self.leaders)
-        assert len(self.table._uncacheable) <= REMEMBERED
         deadline = min((entry[2] for entry in self.waiters), default=None)
         assert self.table.next_deadline_ms() == deadline
 

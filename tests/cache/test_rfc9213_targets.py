@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from neuro.http.caching.directives import parse_targeted, response_directives
-from neuro.http.caching.freshness import Freshness, compute_freshness
+from neuro.http.caching.freshness import Freshness, apply_terms, describe_terms, read_moments
 from neuro.http.caching.storability import judge_storability
 from neuro.http.caching.surrogate import capability_line, parse_surrogate_control
 from neuro.http.fields import Fields
@@ -18,7 +18,9 @@ def make(*lines: tuple[str, str]) -> Fields:
 
 
 def fresh(*lines: tuple[str, str]) -> Freshness:
-    return compute_freshness(200, make(*lines), request_time_s=NOW_S, response_time_s=NOW_S)
+    return apply_terms(
+        describe_terms(200, make(*lines), NOW_S), read_moments(make(*lines), NOW_S, NOW_S)
+    )
 
 
 def is_storable(*lines: tuple[str, str]) -> bool:

@@ -31,7 +31,7 @@ from neuro.http.caching.directives import (
     parse_cache_control,
     parse_delta_seconds,
 )
-from neuro.http.caching.freshness import HeuristicRule, compute_freshness
+from neuro.http.caching.freshness import HeuristicRule, apply_terms, describe_terms, read_moments
 from neuro.http.caching.invalidation import same_origin_uri
 from neuro.http.caching.vary import is_match, parse_vary, selecting_values
 from neuro.http.content.ranges import Span, parse_content_range
@@ -95,7 +95,7 @@ def test_a_written_date_is_read_back(moment_s: int) -> None:
 @given(st.binary(max_size=60))
 def test_arbitrary_bytes_never_break_the_parsers(data: bytes) -> None:
     fields = Fields(((b"Cache-Control", data), (b"Vary", data), (b"Age", data), (b"Expires", data)))
-    freshness = compute_freshness(200, fields, request_time_s=NOW_S, response_time_s=NOW_S)
+    freshness = apply_terms(describe_terms(200, fields, NOW_S), read_moments(fields, NOW_S, NOW_S))
     assert freshness.lifetime_s >= 0
     parse_date_s(data, NOW_S)
     parse_vary(fields)

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from neuro.http.caching.freshness import (
     Freshness,
     HeuristicRule,
-    compute_freshness,
-    corrected_initial_age_s,
+    apply_terms,
+    describe_terms,
     parse_age_s,
+    read_moments,
 )
 from neuro.http.dates import format_date
 from neuro.http.fields import Fields
@@ -17,10 +20,10 @@ from neuro.http.fields import Fields
 NOW_S = 1_700_000_000
 
 
-def freshness(*lines: tuple[str, str], status: int = 200, **options: object) -> Freshness:
+def freshness(*lines: tuple[str, str], status: int = 200, **options: Any) -> Freshness:
     fields = Fields((name.encode(), value.encode()) for name, value in lines)
-    arguments: dict[str, object] = {"request_time_s": NOW_S, "response_time_s": NOW_S, **options}
-    return compute_freshness(status, fields, **arguments)  # type: ignore[arg-type]
+    moments = read_moments(fields, options.pop("request_time_s", NOW_S), NOW_S)
+    return apply_terms(describe_terms(status, fields, NOW_S, **options), moments)
 
 
 def date(offset_s: int) -> str:
@@ -144,14 +147,14 @@ def test_4_2_3_age_value_adds_to_the_age() -> None:
 
 def test_4_2_3_corrected_age_adds_the_delay_of_the_exchange() -> None:
     fields = Fields(((b"Age", b"10"),))
-    assert corrected_initial_age_s(fields, NOW_S - 5, NOW_S) == 15
+    assert read_moments(fields, NOW_S - 5, NOW_S).initial_age_s == 15
 
 
 def test_4_2_3_the_larger_of_apparent_and_corrected_age_counts() -> None:
     slow = Fields(((b"Age", b"5"), (b"Date", format_date(NOW_S - 12))))
-    assert corrected_initial_age_s(slow, NOW_S, NOW_S) == 12
+    assert read_moments(slow, NOW_S, NOW_S).initial_age_s == 12
     fast = Fields(((b"Age", b"5"), (b"Date", format_date(NOW_S + 100))))
-    assert corrected_initial_age_s(fast, NOW_S, NOW_S) == 5
+    assert read_moments(fast, NOW_S, NOW_S).initial_age_s == 5
 
 
 @pytest.mark.parametrize("off_s", [-86_400, -3_600, 3_600])
@@ -162,7 +165,7 @@ def test_4_2_3_a_date_of_a_clock_that_is_not_synchronized_makes_nothing_older(of
 
 
 def test_4_2_3_a_clock_that_runs_backwards_gives_no_negative_delay() -> None:
-    assert corrected_initial_age_s(Fields(), NOW_S + 9, NOW_S) == 0
+    assert read_moments(Fields(), NOW_S + 9, NOW_S).initial_age_s == 0
 
 
 def test_4_2_3_resident_time_adds_to_the_age() -> None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import socket
 import struct
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_network
 from typing import Any
 
@@ -34,6 +35,8 @@ from neuro.store import ObjectStore
 MIB = 1 << 20
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
 """For whoever does not test deadlines: origin, node and clients share a loop, which may be held up."""
+CHECK_EVERY = int(os.environ.get("NEUROCACHE_EDGE_CHECK_EVERY", "1"))
+"""All that the engine fetches by itself is judged again; with 0 Python fetches all."""
 Answer = Callable[["OriginRequest"], Awaitable[None]]
 
 
@@ -237,6 +240,12 @@ class Edge:
         exchanges = self.service._bridge._exchanges.values()  # type: ignore[union-attr]
         return sum(each is not None and each.task is not None for each in exchanges)
 
+    def count(self, name: str) -> int:
+        """A counter, with all that the engine has reported until now."""
+        while self.service._bridge.take_events():  # type: ignore[union-attr]
+            pass
+        return int(self.service.stats()[name])
+
     async def connect(self, **options: Any) -> Client:
         return Client(*await asyncio.open_connection("127.0.0.1", self.service.port, **options))
 
@@ -279,6 +288,7 @@ async def run_edge(
     trusted_proxies: tuple[str, ...] = (),
     listen: ListenSettings | None = None,
     prediction: PredictionSettings | None = None,
+    check_every: int = CHECK_EVERY,
     **site_options: Any,
 ) -> AsyncIterator[Edge]:
     slab = Slab(arena_bytes, object_bytes_max=object_bytes_max)
@@ -292,7 +302,7 @@ async def run_edge(
     settings = EdgeSettings(
         listen=listen or ListenSettings(port=0),
         sites=sites,
-        limits=limits or EdgeLimits(),
+        limits=replace(limits or EdgeLimits(), check_every=check_every),
         prediction=prediction,
         trusted_proxies=tuple(map(ip_network, trusted_proxies)),
         object_api=object_api
@@ -303,7 +313,9 @@ async def run_edge(
         service.share_content(peers)
     await service.start()
     try:
-        yield Edge(service, slab)
+        edge = Edge(service, slab)
+        yield edge
+        assert edge.count("verdict_differences") == 0, "the engine and the rules differ"
     finally:
         await service.stop()
         slab.close()  # raises where a pin was lost

@@ -7,6 +7,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 import pytest_asyncio
 
+from tests.origin.origin_asking import run_engine
+
 Script = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
@@ -62,7 +64,13 @@ class ScriptedOrigin:
 
 
 @pytest_asyncio.fixture
-async def origin() -> AsyncIterator[ScriptedOrigin]:
+async def engine() -> AsyncIterator[None]:
+    with run_engine():
+        yield
+
+
+@pytest_asyncio.fixture
+async def origin(engine: None) -> AsyncIterator[ScriptedOrigin]:
     server = ScriptedOrigin()
     await server.start()
     yield server

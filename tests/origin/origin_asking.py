@@ -2,22 +2,62 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 from typing import TYPE_CHECKING, Any
 
+from neuro import native
+from neuro.edge.origin.exchange import Exchanges
 from neuro.edge.origin.pool import OriginPool
 from neuro.edge.origin.request import UpstreamRequest
-from neuro.edge.settings import OriginSettings, UpstreamTimeouts
+from neuro.edge.settings import ListenSettings, OriginSettings, UpstreamTimeouts
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Iterator
 
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, idle_ms=5_000)
 """Whoever tests a deadline shortens that one: both ends share a loop, which may be held up."""
 
 
+_running: list[Exchanges] = []
+
+
+@contextlib.contextmanager
+def run_engine() -> Iterator[None]:
+    """One that carries out what the pools of this event loop ask for; it has no clients."""
+    slab, loop = native.Slab(1 << 20), asyncio.get_running_loop()
+    engine = native.Engine(slab, ListenSettings(port=0))
+    exchanges = Exchanges(engine)
+
+    def take_news() -> None:
+        for event in engine.poll(256):
+            exchanges.take_news(event)  # type: ignore[arg-type]
+
+    loop.add_reader(engine.event_fd, take_news)
+    engine.start()
+    _running.append(exchanges)
+    try:
+        yield
+    finally:
+        for pool in _running.pop().pools.values():
+            pool.close()  # type: ignore[attr-defined]
+        loop.remove_reader(engine.event_fd)
+        engine.stop()
+        slab.close()
+
+
+def open_pool(settings: OriginSettings) -> OriginPool:
+    return OriginPool(settings, _running[-1])
+
+
 def make_pool(origin: Any, **options: Any) -> OriginPool:
     options.setdefault("timeouts", CALM)
-    return OriginPool(OriginSettings(url=origin.url, **options))
+    return open_pool(OriginSettings(url=origin.url, **options))
+
+
+def read_counts(pool: OriginPool, *names: str) -> tuple[int, ...]:
+    stats = pool.read_stats()
+    return tuple(stats[name] for name in names)
 
 
 def get(target: bytes = b"/", **options: Any) -> UpstreamRequest:

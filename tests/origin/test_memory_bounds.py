@@ -10,7 +10,14 @@ import pytest
 
 from neuro.edge.origin.request import UpstreamRequest
 from neuro.errors import UpstreamBusy
-from tests.origin.origin_asking import CALM, OK, fetch, get, make_pool, pieces
+from tests.origin.origin_asking import (
+    CALM,
+    OK,
+    fetch,
+    get,
+    make_pool,
+    pieces,
+)
 from tests.waiting import wait_for
 
 LONG = b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\nbegun"
@@ -40,7 +47,7 @@ async def test_long_bodies_take_turns_and_short_ones_pass_them(origin: Any) -> N
     assert pool.stats.taken_from_clients == 1
     second.close()
     pool.close()
-    await wait_for(lambda: pool.stats.connections_open == 0)
+    await wait_for(lambda: pool.read_stats()["connections_open"] == 0)
 
 
 async def test_a_long_upload_waits_before_it_is_begun(origin: Any) -> None:
@@ -61,7 +68,7 @@ async def test_of_live_streams_that_pile_up_the_slowest_go(origin: Any) -> None:
     streams = [await pool.fetch(get()) for _ in range(4)]
     for stream in streams[:3]:
         await stream.read()  # its client has the turn from now on
-    await wait_for(lambda: pool.stats.connections_open <= 2)
+    await wait_for(lambda: pool.read_stats()["connections_open"] <= 2)
     assert pool.stats.taken_from_clients == 2
     for stream in streams:
         stream.close()

@@ -10,7 +10,6 @@ import pytest
 import pytest_asyncio
 
 from neuro.edge.origin.origins import Origins
-from neuro.edge.origin.pool import OriginPool
 from neuro.edge.origin.request import UpstreamRequest
 from neuro.edge.settings import (
     HealthSettings,
@@ -27,9 +26,9 @@ from neuro.errors import (
 )
 from tests.manual_clock import ManualClock
 from tests.origin.conftest import ScriptedOrigin
-from tests.origin.origin_asking import CALM, OK, get
+from tests.origin.origin_asking import CALM, OK, get, open_pool
 
-pytestmark = pytest.mark.asyncio
+pytestmark = pytest.mark.usefixtures("engine")
 NOBODY = "http://127.0.0.1:1"
 
 
@@ -49,7 +48,7 @@ def make(*urls: str, clock: ManualClock | None = None, **options: Any) -> Origin
     members = options.pop("members", None) or tuple(
         OriginMember(OriginSettings(url, timeouts=CALM)) for url in urls
     )
-    pools = [OriginPool(member.origin) for member in members]
+    pools = [open_pool(member.origin) for member in members]
     return Origins(OriginsSettings(members, **options), pools, clock=clock or ManualClock())
 
 
@@ -65,7 +64,7 @@ async def test_refused_connection_is_retried_then_told() -> None:
     origins = make(NOBODY)
     with pytest.raises(UpstreamConnectError):
         await ask(origins)
-    assert origins.members[0].pool.stats.retries == 2
+    assert origins.members[0].pool.read_stats()["retries"] == 2
 
 
 async def test_retries_are_bounded(origin: Any) -> None:

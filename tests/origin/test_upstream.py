@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -15,10 +15,14 @@ from neuro.errors import (
     UpstreamProtocolError,
     UpstreamTimeout,
 )
-from tests.origin.origin_asking import CALM, OK, fetch, get, make_pool
-
-if TYPE_CHECKING:
-    pass
+from tests.origin.origin_asking import (
+    CALM,
+    OK,
+    fetch,
+    get,
+    make_pool,
+    read_counts,
+)
 
 pytestmark = pytest.mark.asyncio
 
@@ -29,7 +33,7 @@ async def test_clean_connection_is_reused(origin: Any) -> None:
     for _ in range(3):
         assert await fetch(pool) == (200, b"hello", True)
     assert origin.connection_count == 1
-    assert (pool.stats.connects, pool.stats.reused, pool.stats.connections_idle) == (1, 2, 1)
+    assert read_counts(pool, "connects", "reused", "connections_idle") == (1, 2, 1)
     pool.close()
 
 
@@ -119,7 +123,7 @@ async def test_body_until_close_is_complete_at_close_and_not_reused(origin: Any)
     origin.says(b"HTTP/1.0 200 OK\r\n\r\nuntil the end", close=True)
     pool = make_pool(origin)
     assert await fetch(pool) == (200, b"until the end", True)
-    assert pool.stats.connections_idle == 0
+    assert pool.read_stats()["connections_idle"] == 0
     pool.close()
 
 
@@ -155,7 +159,7 @@ async def test_broken_answer_is_an_error_and_drops_the_connection(
         await fetch(pool)
     assert origin.connection_count == 1
     assert pool.stats.errors == {"upstream_protocol": 1}
-    assert pool.stats.connections_idle == 0
+    assert pool.read_stats()["connections_idle"] == 0
     pool.close()
 
 
@@ -234,7 +238,7 @@ async def test_idle_connection_on_which_the_origin_speaks_is_dropped(origin: Any
     assert await fetch(pool) == (200, b"hello", True)
     release.set()
     async with asyncio.timeout(30):
-        while pool.stats.unsolicited == 0:
+        while pool.read_stats()["unsolicited"] == 0:
             await asyncio.sleep(0.005)
     assert await fetch(pool) == (200, b"hello", True)
     assert origin.connection_count == 2
@@ -252,7 +256,7 @@ async def test_reused_connection_that_died_is_retried_for_get(origin: Any) -> No
     pool = make_pool(origin)
     assert await fetch(pool) == (200, b"hello", True)
     assert await fetch(pool) == (200, b"hello", True)
-    assert (origin.connection_count, pool.stats.retries) == (2, 1)
+    assert (origin.connection_count, pool.read_stats()["retries"]) == (2, 1)
     pool.close()
 
 
@@ -296,7 +300,7 @@ async def test_connection_limit_queues_then_refuses(origin: Any) -> None:
     assert caught.value.limit == 1
     waiting = asyncio.create_task(fetch(pool))
     await asyncio.sleep(0)
-    assert pool.stats.connections_open == 1
+    assert pool.read_stats()["connections_open"] == 1
     first.close()
     assert await waiting == (200, b"hello", True)
     assert origin.connection_count == 2

@@ -9,7 +9,13 @@ import pytest
 
 from neuro.edge.fetch import passing
 from neuro.edge.origin.request import UpstreamRequest
-from tests.origin.origin_asking import OK, fetch, get, make_pool, pieces
+from tests.origin.origin_asking import (
+    OK,
+    fetch,
+    get,
+    make_pool,
+    pieces,
+)
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -60,7 +66,7 @@ async def test_early_answer_stops_the_upload(origin: Any) -> None:
     for _ in range(20):
         await asyncio.sleep(0)
     assert asked <= before + 1
-    assert pool.stats.connections_idle == 0
+    assert pool.read_stats()["connections_idle"] == 0
     pool.close()
 
 

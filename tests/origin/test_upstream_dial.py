@@ -13,10 +13,16 @@ import pytest
 import uvloop
 
 from neuro.edge.origin.dial import Dialer
-from neuro.edge.origin.pool import OriginPool
 from neuro.edge.origin.shares import Party, Shares
 from neuro.edge.settings import OriginSettings
-from tests.origin.origin_asking import CALM, OK, fetch, make_pool
+from tests.origin.origin_asking import (
+    CALM,
+    OK,
+    fetch,
+    make_pool,
+    open_pool,
+    run_engine,
+)
 from tests.waiting import wait_for
 
 
@@ -102,7 +108,7 @@ async def test_a_name_is_looked_up_anew_after_a_minute(
     origin.says(OK)
     origin.says(OK)
     for host, connections in (("127.0.0.1", 1), ("localhost", 3)):
-        pool = OriginPool(OriginSettings(url=origin.url.replace("127.0.0.1", host), timeouts=CALM))
+        pool = open_pool(OriginSettings(url=origin.url.replace("127.0.0.1", host), timeouts=CALM))
         for _ in range(2):
             assert (await fetch(pool))[0] == 200
         pool.close()
@@ -193,12 +199,15 @@ def test_a_socket_whose_queue_is_full_is_waited_for() -> None:
         writer.close()
 
     async def ask(listener: socket.socket) -> None:
-        pool = OriginPool(OriginSettings(url=f"unix:{listener.getsockname()}", timeouts=CALM))
-        asking = asyncio.gather(*(fetch(pool) for _ in range(5)))
-        await wait_for(lambda: pool.stats.connects > 0)  # all have tried, one was taken
-        async with await asyncio.start_unix_server(answer, sock=listener):
-            assert await asking == [(200, b"hello", True)] * 5
-        pool.close()
+        with run_engine():
+            pool = open_pool(OriginSettings(url=f"unix:{listener.getsockname()}", timeouts=CALM))
+            asking = asyncio.gather(*(fetch(pool) for _ in range(5)))
+            await wait_for(
+                lambda: pool.read_stats()["connects"] > 0
+            )  # all have tried, one was taken
+            async with await asyncio.start_unix_server(answer, sock=listener):
+                assert await asking == [(200, b"hello", True)] * 5
+            pool.close()
 
     with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX) as listener:
         listener.bind(f"{folder}/socket")

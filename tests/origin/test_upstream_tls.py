@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 import subprocess
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -14,12 +15,13 @@ from neuro.edge.origin.pool import OriginPool
 from neuro.edge.origin.request import UpstreamRequest
 from neuro.edge.settings import OriginSettings, UpstreamTimeouts
 from neuro.errors import UpstreamConnectError
+from tests.origin.origin_asking import open_pool, read_counts
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-pytestmark = pytest.mark.needs("openssl")
+pytestmark = [pytest.mark.needs("openssl"), pytest.mark.usefixtures("engine")]
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000)
 
 
@@ -77,19 +79,19 @@ async def test_known_authority_is_accepted_and_the_connection_reused(
     settings = OriginSettings(
         f"https://{host}:{port}", tls_ca_file=str(certificate[0]), timeouts=CALM
     )
-    pool = OriginPool(settings)
+    pool = open_pool(settings)
     for _ in range(2):
         assert await fetch(pool) == b"secret"
-    assert (pool.stats.connects, pool.stats.reused) == (1, 1)
+    assert read_counts(pool, "connects", "reused") == (1, 1)
     pool.close()
 
 
 async def test_unknown_authority_is_refused_and_nothing_is_sent(port: int) -> None:
-    pool = OriginPool(OriginSettings(f"https://127.0.0.1:{port}", timeouts=CALM, retries_max=0))
+    pool = open_pool(OriginSettings(f"https://127.0.0.1:{port}", timeouts=CALM, retries_max=0))
     with pytest.raises(UpstreamConnectError, match="certificate"):
         await fetch(pool)
-    assert pool.stats.bytes_sent == 0
-    assert pool.stats.connections_open == 0
+    assert pool.read_stats()["bytes_sent"] == 0
+    assert pool.read_stats()["connections_open"] == 0
     pool.close()
 
 
@@ -99,7 +101,31 @@ async def test_name_that_the_certificate_does_not_hold_is_refused(
     settings = OriginSettings(
         f"https://127.0.0.2:{port}", tls_ca_file=str(certificate[0]), timeouts=CALM, retries_max=0
     )
-    pool = OriginPool(settings)
+    pool = open_pool(settings)
     with pytest.raises(UpstreamConnectError):
         await fetch(pool)
     pool.close()
+
+
+async def test_a_session_is_resumed_by_its_own_origin_and_by_no_other_name(
+    certificate: tuple[Path, Path],
+) -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*certificate)
+    names: list[str | None] = []
+    context.sni_callback = lambda _link, name, _context: names.append(name)
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        is_resumed = writer.get_extra_info("ssl_object").session_reused
+        writer.write(b"HTTP/1.0 200 OK\r\nContent-Length: 1\r\n\r\n%d" % is_resumed)
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server:
+        url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        known = OriginSettings(url, None, str(certificate[0]), "localhost", timeouts=CALM)
+        pool = open_pool(known)
+        assert [await fetch(pool) for _ in range(3)] == [b"0", b"1", b"1"]
+        with pytest.raises(UpstreamConnectError, match="certificate"):
+            await fetch(open_pool(replace(known, tls_server_name="other.example")))
+    assert names == ["localhost"] * 3 + ["other.example"]

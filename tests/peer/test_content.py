@@ -482,7 +482,7 @@ async def test_nodes_know_each_other_by_their_certificates(
 
     def tls(node: int) -> tuple[Any, Any]:
         own = files[node if node != 3 else 9]
-        return ca.make_server_context(own), ca.make_client_context(own)
+        return ca.make_server_context(own), (own.ca, own.certificate, own.key)
 
     origin.gives(b"/a", b"hello", FRESH)
     identify = partial(identify_node, Trust(files[1]))

@@ -1,0 +1,156 @@
+"""Misses that the engine fetches by itself: that it does, and that it keeps all promises meanwhile.
+
+Every one of them is judged again by the rules, and `run_edge` fails on a difference.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+from neuro.edge.alone import verdicts
+from neuro.edge.engine import words
+from neuro.edge.settings import ListenSettings
+from tests.nodes.edge import Edge, Origin, OriginRequest, poll_until, run_edge
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+
+FRESH = b"Cache-Control: max-age=600"
+NO_STORE = b"Cache-Control: no-store"
+BROWSER = (b"Accept: text/html,*/*", b"Accept-Encoding: gzip, br", b"Cookie: _ga=GA1.2.3")
+THREADS = ListenSettings(port=0, thread_count=4)
+
+
+@pytest.fixture
+async def edge(origin: Origin) -> AsyncIterator[Edge]:
+    async with run_edge(origin.url, listen=THREADS, check_every=1) as running:
+        yield running
+
+
+@pytest.mark.parametrize(
+    ("method", "lines", "asked_count"),
+    [
+        (b"GET", (NO_STORE, b"Set-Cookie: a=1", b"Set-Cookie: b=2"), 80),
+        (b"GET", (FRESH,), 40),
+        (b"GET", (FRESH, b"Vary: Accept-Encoding"), 40),
+        (b"GET", (FRESH, b"Vary: Accept-Language, Accept-Encoding"), 40),
+        (b"POST", (), 80),
+    ],
+    ids=["page", "new", "coding", "language", "post"],
+)
+async def test_python_is_asked_once_for_each_way_to_speak(
+    origin: Origin, edge: Edge, method: bytes, lines: tuple[bytes, ...], asked_count: int
+) -> None:
+    @origin.on(b"/a")
+    async def answer(request: OriginRequest) -> None:
+        said = await request.read_body() if request.method == b"POST" else b""
+        await request.answer(request.target + said, b'ETag: "%b"' % request.target, *lines)
+
+    body, client = b"form" * (method == b"POST"), await edge.connect()
+    for number in range(80):
+        target = b"/a?%d" % (number // 2)
+        client.send(method, target, BROWSER, body)
+        assert (await client.read()).body == target + body
+    client.close()
+    assert len(origin.requests) == asked_count
+    # The slab's first pages are taken by Python, which may wait for them.
+    assert edge.count("verdicts_checked") == edge.count("fetched_alone") >= asked_count - 5
+    assert edge.count("questions") == 2
+
+
+async def test_a_validation_that_changes_times_only(origin: Origin, edge: Edge) -> None:
+    @origin.on(b"/a")
+    async def answer(request: OriginRequest) -> None:
+        lines = (b"Cache-Control: no-cache", b'ETag: "1"', b"Date: Thu, 01 Jan 2026 00:00:00 GMT")
+        is_same = request.get(b"if-none-match") == b'"1"'
+        await request.answer(
+            *(b"" if is_same else b"hello", *lines), status=b"304" if is_same else b"200"
+        )
+
+    replies = [await edge.get(b"/a") for _ in range(10)]
+    assert {(reply.status, reply.body) for reply in replies} == {(200, b"hello")}
+    assert b"fwd-status=304" in replies[-1].cache_status
+    assert (await edge.get(b"/a", b'If-None-Match: "1"')).status == 304
+    assert edge.count("fetched_alone") >= 10
+
+
+async def test_a_crowd_on_all_threads_is_one_request(origin: Origin, edge: Edge) -> None:
+    go = asyncio.Event()
+
+    @origin.on(b"/a")
+    async def answer(request: OriginRequest) -> None:
+        await go.wait()
+        await request.answer(b"hello", FRESH)
+
+    for number in range(5):
+        go.clear()
+        before = edge.count("requests")
+        crowd = asyncio.gather(*(edge.get(b"/a?%d" % number) for _ in range(24)))
+        await poll_until(lambda: edge.count("requests") == before + 24)  # noqa: B023
+        go.set()
+        assert {reply.body for reply in await crowd} == {b"hello"}
+    assert set(origin.counts.values()) == {1}
+
+
+async def test_the_limit_of_an_origin_holds_over_all_threads_and_python(origin: Origin) -> None:
+    inside = most = 0
+
+    @origin.on(b"/a")
+    async def answer(request: OriginRequest) -> None:
+        nonlocal inside, most
+        inside += 1
+        most = max(most, inside)
+        await asyncio.sleep(0.002)
+        inside -= 1
+        await request.answer(b"hello", NO_STORE)
+
+    async with run_edge(origin.url, listen=THREADS, connections_max=6, check_every=1) as edge:
+        replies = await asyncio.gather(*(edge.get(b"/a?%d" % number) for number in range(120)))
+        assert {reply.status for reply in replies} == {200}
+        assert most <= 6
+        assert 0 < edge.count("fetched_alone") < 120
+
+
+async def test_a_post_whose_connection_dies_is_not_sent_again(origin: Origin, edge: Edge) -> None:
+    @origin.on(b"/pay")
+    async def answer(request: OriginRequest) -> None:
+        if await request.read_body() == b"last":
+            request.cut()
+        else:
+            await request.answer(b"paid")
+
+    client = await edge.connect()
+    for body, status in ((b"first", 200), (b"next", 200), (b"last", 502)):
+        client.send(b"POST", b"/pay", (), body)
+        assert (await client.read()).status == status
+    client.close()
+    assert (origin.counts[b"/pay"], edge.count("fetched_alone")) == (3, 2)
+
+
+async def test_a_wrong_verdict_is_noticed_and_ends_the_engines_own_way(
+    origin: Origin, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    origin.gives(b"/a", b"hello", b"X-Lost: 1", NO_STORE)
+    find = verdicts._find_actions
+    monkeypatch.setattr(
+        verdicts, "_find_actions", lambda *cases: (b"\0" + find(*cases)[0][1:], find(*cases)[1])
+    )
+    with pytest.raises(AssertionError, match="differ"):  # noqa: PT012
+        async with run_edge(origin.url, check_every=1) as edge:
+            assert (await edge.get(b"/a")).get(b"x-lost") is None
+            await poll_until(lambda: edge.count("verdict_differences") == 1)
+            assert (await edge.get(b"/a")).get(b"x-lost") == b"1"
+    assert "the engine and the rules differ in the answer" in caplog.text
+
+
+@pytest.mark.parametrize("name", ["News", "Verb", "Manner", "Shake", "Failure", "Word"])
+def test_python_counts_as_the_header_does(name: str) -> None:
+    header = (Path(__file__).parents[2] / "zig/include/neurocache.h").read_text()
+    code = re.sub(r"/\*.*?\*/", "", header, flags=re.DOTALL)
+    assert re.findall(rf"NC_{name.upper()}_(\w+)", code) == list(getattr(words, name).__members__)
