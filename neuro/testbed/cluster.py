@@ -73,6 +73,7 @@ class LocalCluster:
         has_faults: bool = False,
         extra: Sequence[str] = (),
         program: Sequence[str] = (),
+        count_max: int = NODES_MAX,
     ) -> LocalCluster:
         """Decides ports and commands; starts nothing, but makes what commands name.
 
@@ -82,8 +83,8 @@ class LocalCluster:
             PortsTaken: others have the default ports.
             LocalClusterError: so many nodes are not possible.
         """
-        if not 1 <= count <= NODES_MAX:
-            raise LocalClusterError(f"a local cluster has 1 to {NODES_MAX} nodes, not {count}")
+        if not 1 <= count <= count_max:
+            raise LocalClusterError(f"a local cluster has 1 to {count_max} nodes, not {count}")
         nodes = ports.plan_free(count) if has_auto_ports else ports.plan_default(count)
         origin_port = 0
         if not origin_url:

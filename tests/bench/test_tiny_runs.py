@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import peer
+from bench import growth, peer
 from bench.macro import protocols, watched
 from bench.offload import Trace, compare, render
 from bench.policy import harm
@@ -46,6 +46,14 @@ def test_the_bench_of_offload_runs(tmp_path: Path) -> None:
     # A node that finds another one slow asks the origin itself.
     assert 59 <= row.sharing.origin_requests < row.alone.origin_requests <= 3 * 59
     assert f"| tiny | 400 | 59 | {row.sharing.origin_requests} |" in render([row])
+
+
+def test_the_bench_of_growth_runs_and_misses_leave_nothing_in_the_log() -> None:
+    real = growth.measure(3, 0.2)
+    assert real.entries == 0
+    large = growth.simulate(10, 1_000_000, real.command_us, popular=500)
+    assert 0 < large.entries <= 1_000_000 * growth.find_large_share() + 10 * 500
+    assert "| 10 nodes, simulated |" in growth.render(real, large)
 
 
 def test_the_bench_of_peers_runs() -> None:

@@ -61,7 +61,7 @@ def test_nodes_share_and_purge_through_etcd_and_serve_on_without_it(
 ) -> None:
     assert {group.get(node, path) for node in NODES for path in ("/a", "/c")} == {"/a 1", "/c 1"}
     assert origin.asked == {"/a": 1, "/c": 1}, "a miss was served by the other node"
-    wait_until(lambda: all(group.shared(n)["entries"] == 2 for n in NODES), "entries on all")
+    group.wait_until_listed(2, *((node, path) for node in NODES for path in ("/a", "/c")))
     group.kill(2)
     pending, down = purge_everywhere(group.nodes[1], [1], tags=["page-a"])
     assert pending + down == [2]

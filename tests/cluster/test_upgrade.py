@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from neuro.cache.peers.placement import rank_nodes
 from neuro.cluster.versions import FIRST_VERSION, VARIABLE, VERSION
 from neuro.testbed.asking import ask
 from neuro.testbed.cluster import LocalCluster, running_cluster
@@ -91,7 +92,11 @@ def test_each_node_is_upgraded_and_one_goes_back_under_load(cluster: LocalCluste
     writer, balancer = Writer(cluster), Balancer(nodes, next_page)
     with balancer.running(2) as seen, writer.running():
         for node in nodes:
-            restart(cluster, node, [])
+            rare = upgrade(cluster, node)
+            told = [
+                ask(node.edge, page, fields={"Host": HOST}).fields["cache-status"] for page in rare
+            ]
+            assert all("detail=peer-" in status for status in told), told
             purge(cluster, HOT[node.id], *nodes)
             assert all(is_hit(node, page) for page in HOT[4:]), "it has what it had"
             check_sharing(nodes, f"/shared/{node.id}")
@@ -114,6 +119,32 @@ def restart(cluster: LocalCluster, node: NodeState, program: list[str]) -> None:
     node.program = program
     cluster.spawn_node(node.id)
     cluster.wait_until_ready(node.id)
+
+
+def upgrade(cluster: LocalCluster, node: NodeState) -> list[str]:
+    """Restarts it as this build; gives pages of its own that were asked for once meanwhile."""
+    nodes = [each.id for each in cluster.state.nodes]
+    others = [each for each in cluster.state.nodes if each is not node]
+    pages = (f"/rare/{number}?bytes=700" for number in itertools.count())
+    own = (
+        page for page in pages if rank_nodes(f"http://{HOST}{page}".encode(), nodes)[0] == node.id
+    )
+    rare = list(itertools.islice(own, 8))
+    assert cluster.stop_node(node.id), "it ended by itself"
+    wait_until(lambda: all(count_live(cluster, each) == len(others) for each in others), "it left")
+    for page, other in zip(rare, itertools.cycle(others)):
+        assert ask(other.edge, page, fields={"Host": HOST}).status == 200
+    node.program = []
+    cluster.spawn_node(node.id)
+    cluster.wait_until_ready(node.id)
+    wait_until(lambda: count_live(cluster, node) == len(nodes), "it is back")
+    return rare
+
+
+def count_live(cluster: LocalCluster, node: NodeState) -> int:
+    """The nodes that share, as this one knows."""
+    document = cluster.status(node.id)
+    return len(document["shared"]["nodes"]) if document and document["shared"]["epoch"] else 0
 
 
 def check_sharing(nodes: list[NodeState], path: str) -> None:

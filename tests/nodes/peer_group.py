@@ -57,9 +57,25 @@ class ToldPurges:
 
 
 @dataclass
+class ToldMembership:
+    """Nodes have been there for ever, until a test says otherwise."""
+
+    listeners: list[Callable[[int], None]] = field(default_factory=list)
+
+    def watch_epoch(self, listener: Callable[[int], None]) -> Callable[[], None]:
+        self.listeners.append(listener)
+        return lambda: self.listeners.remove(listener)
+
+    def begin_anew(self) -> None:
+        for listener in self.listeners:
+            listener(2)
+
+
+@dataclass
 class ToldControlPlane:
     metadata: ToldMetadata
     purges: ToldPurges = field(default_factory=ToldPurges)
+    membership: ToldMembership = field(default_factory=ToldMembership)
 
 
 @dataclass

@@ -1,4 +1,4 @@
-"""What the slab holds is what the others are told, whatever happens to it."""
+"""The others are told what the slab holds of large, popular and put objects, and of no other."""
 
 from __future__ import annotations
 
@@ -24,6 +24,8 @@ class HeldMetadata:
     def __init__(self) -> None:
         self.held: dict[bytes, Holding] = {}
         self.epoch = 1
+        self.node_count = 1
+        self.withdrawn = 0
         self.own: NodeInfo | None = NodeInfo(1, "", 1, is_alive=True)
         self._listeners: list[Callable[[int], None]] = []
 
@@ -40,11 +42,12 @@ class HeldMetadata:
 
     def withdraw(self, key_hash: bytes) -> None:
         self.held.pop(key_hash, None)
+        self.withdrawn += 1
 
     def count_access(self, key_hash: bytes, count: int = 1) -> None: ...
 
     def nodes(self) -> tuple[NodeInfo, ...]:
-        return ()
+        return (NodeInfo(1, "", 1, is_alive=True),) * self.node_count
 
     def report_load(self, load: int) -> None: ...
 
@@ -96,17 +99,57 @@ async def test_a_stored_object_is_announced_with_the_hash_of_its_body(
     name = hash_key(b"http://a/b")
     await wait_for(lambda: name in group.held)
     assert group.held[name] == Holding(name, hashlib.sha256(body).digest(), len(body), 2_000)
-    put(store, b"http://a/b", b"new")
-    await wait_for(lambda: name in group.held and group.held[name].size_bytes == 3)
+    put(store, b"http://a/b", bytes(MIB))
+    await wait_for(lambda: name in group.held and group.held[name].size_bytes == MIB)
     store.delete(b"http://a/b")
     await wait_for(lambda: name not in group.held)
+
+
+async def test_a_small_page_is_listed_only_for_its_hits_and_while_it_is_the_same(
+    store: ObjectStore, group: HeldMetadata, running: Announcer
+) -> None:
+    for number in range(100):
+        put(store, b"http://a/%d" % number, b"small")
+    store.delete(b"http://a/0")
+    put(store, b"http://a/large", bytes(MIB))
+    for key in (b"http://a/7", b"http://a/large"):
+        found = store.find(key)
+        assert found is not None
+        with found:
+            running.note_hits(hash_key(key), found.pinned.handle, 1)
+    listed = {hash_key(b"http://a/7"), hash_key(b"http://a/large")}
+    await wait_for(lambda: set(group.held) == listed)
+    assert (running.announced, group.withdrawn) == (2, 0)
+    group.begin_anew()
+    await wait_for(lambda: set(group.held) == listed)
+    put(store, b"http://a/7", b"other")
+    put(store, b"http://a/large", b"small now")
+    await wait_for(lambda: not group.held)
+    assert running.stats()["listed"] == 0
+
+
+async def test_words_on_pages_wait_for_a_batch_unless_they_would_mislead(
+    store: ObjectStore, group: HeldMetadata, running: Announcer
+) -> None:
+    for key in (b"http://a/gone", b"http://a/alike", b"cache:/gone"):
+        put(store, key, bytes(MIB))
+    await wait_for(lambda: len(group.held) == 3)
+    group.node_count = 100_000  # the next batch is hours away
+    store.delete(b"http://a/gone")
+    put(store, b"http://a/new", bytes(MIB))
+    put(store, b"http://a/alike", b"x" * MIB)
+    store.delete(b"cache:/gone")
+    await wait_for(lambda: hash_key(b"cache:/gone") not in group.held)
+    assert set(group.held) == {hash_key(b"http://a/gone")}
+    put(store, b"cache:/new", b"x")
+    await wait_for(lambda: hash_key(b"cache:/new") in group.held)
 
 
 async def test_evictions_are_withdrawn(
     store: ObjectStore, group: HeldMetadata, running: Announcer
 ) -> None:
     for number in range(400):
-        put(store, b"http://a/%d" % number, bytes(100_000))
+        put(store, b"cache:/%d" % number, bytes(100_000))
         if number % 50 == 0:
             await asyncio.sleep(0.02)
     held = {hash_key(found.key) for found in store.scan()}
@@ -119,33 +162,33 @@ async def test_markers_and_parts_are_not_announced(
 ) -> None:
     from neuro.native import VARIANTS
 
-    put(store, b"http://a/marker", b"1 x accept", flags=VARIANTS)
-    put(store, b"http://a/part", b"x", status=206)
-    put(store, b"http://a/whole", b"x")
-    await wait_for(lambda: hash_key(b"http://a/whole") in group.held)
+    put(store, b"cache:/marker", b"1 x accept", flags=VARIANTS)
+    put(store, b"cache:/part", b"x", status=206)
+    put(store, b"cache:/whole", b"x")
+    await wait_for(lambda: hash_key(b"cache:/whole") in group.held)
     assert len(group.held) == 1
 
 
 async def test_a_new_freshness_is_told_without_reading_the_body_again(
     store: ObjectStore, group: HeldMetadata, running: Announcer
 ) -> None:
-    put(store, b"k", b"body")
-    await wait_for(lambda: hash_key(b"k") in group.held)
+    put(store, b"cache:/k", b"body")
+    await wait_for(lambda: hash_key(b"cache:/k") in group.held)
     before = running.announced
-    found = store.find(b"k")
+    found = store.find(b"cache:/k")
     assert found is not None
     with found:
         found.pinned.refresh(5, 9_000, 0, 0)
-    await wait_for(lambda: group.held[hash_key(b"k")].expires_at == 9_000)
+    await wait_for(lambda: group.held[hash_key(b"cache:/k")].expires_at == 9_000)
     assert running.announced == before
-    assert group.held[hash_key(b"k")].content_hash == hashlib.sha256(b"body").digest()
+    assert group.held[hash_key(b"cache:/k")].content_hash == hashlib.sha256(b"body").digest()
 
 
 async def test_a_new_epoch_hears_of_everything_that_is_there(
     store: ObjectStore, group: HeldMetadata
 ) -> None:
     for number in range(1_200):  # of before the start
-        put(store, b"http://a/%d" % number, b"%d" % number)
+        put(store, b"cache:/%d" % number, b"%d" % number)
     announcer = Announcer(store, group, group)
     announcer.start()
     await wait_for(lambda: len(group.held) == 1_200)
@@ -163,10 +206,10 @@ async def test_when_changes_were_missed_everything_is_said_again(
     announcer.start()
     await wait_for(lambda: announcer.scans)
     for number in range(100):
-        put(store, b"%d" % number, b"x")
+        put(store, b"cache:/%d" % number, b"x")
     for number in range(50):
-        store.delete(b"%d" % number)
-    expected = {hash_key(b"%d" % number) for number in range(50, 100)}
+        store.delete(b"cache:/%d" % number)
+    expected = {hash_key(b"cache:/%d" % number) for number in range(50, 100)}
     await wait_for(lambda: set(group.held) == expected)
     assert announcer.overflows
     assert group.epoch > 1

@@ -67,6 +67,16 @@ class SharingGroup:
         found: dict[str, Any] = document["shared"]
         return found
 
+    def wait_until_listed(self, count: int, *pages: tuple[int, str]) -> None:
+        """Makes pages popular at these nodes, until all know of so many objects."""
+
+        def are_listed() -> bool:
+            for node, path in pages * 3:  # passed on, copied, a hit
+                self.get(node, path)
+            return all(self.shared(node)["entries"] == count for node in self.nodes)
+
+        wait_until(are_listed, f"{count} entries on all")
+
 
 @pytest.fixture
 def origin() -> Iterator[TaggingOrigin]:
@@ -137,7 +147,8 @@ def test_nodes_know_what_others_hold_and_those_that_were_down_learn_what_was_dec
     wait_until(lambda: all(len(group.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
     for node, path in ((1, "/a"), (2, "/a"), (3, "/b"), (2, "/c")):
         group.get(node, path)
-    wait_until(lambda: all(group.shared(n)["entries"] == 3 for n in NODES), "entries on all")
+    group.get(1, "/once")
+    group.wait_until_listed(3, (1, "/a"), (2, "/a"), (3, "/b"), (2, "/c"))
     group.kill(2)
     # Another node than the one that has it: ordered by the log, in force on each that lives.
     pending, down = purge_everywhere(group.nodes[3], [1, 3], tags=["page-a"])
@@ -159,7 +170,7 @@ def test_nodes_know_what_others_hold_and_those_that_were_down_learn_what_was_dec
     assert origin.asked["/c"] == asked  # what nobody purged is there again
     wait_until(lambda: all(len(group.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
     wait_for_model(group, name, 2)
-    wait_until(lambda: all(group.shared(n)["entries"] == 4 for n in NODES), "announced anew")
+    group.wait_until_listed(4, (1, "/a"), (3, "/b"), (2, "/c"))  # and the model
 
     def are_known() -> bool:
         _, known = group.nodes[3].get_json("/api/v1/models")

@@ -6,6 +6,7 @@ import contextlib
 from pathlib import Path
 from typing import Any
 
+from neuro.cache import Outcome
 from neuro.cache.key import variant_key
 from neuro.cache.peers.metadata import CacheEntry, hash_key
 from neuro.cli.main import main
@@ -49,6 +50,7 @@ def test_what_is_asked_for_most_comes_first_as_far_as_it_fits() -> None:
     del counts._sizes[hash_key(gone)]
     demand = Demand(keys.__getitem__, counts)
     demand.pick(make_block(0, 2, 2, 2, 3, 3, 4, 4, 4, 4, 5, 6, 1))
+    demand.pick(make_block(2)[:54] + bytes((Outcome.MISS,)) + bytes(9))
     named = demand.to_bytes().split(b"\n")
     assert named == [rare, gone, large, variant]
     assert list(choose_keys(named, counts, 200)) == [often, large, rare]

@@ -5,6 +5,8 @@ nodes, the log of purges. Never content, and never a URL in clear: a key goes ou
 exists below both sides, so that neither `edge` nor `cluster` knows the other, and any control plane
 that keeps these promises can stand behind it (tests/cluster/control_plane).
 
+Entries are of the few objects that all gain from knowing (listing.py).
+
 Everything here is advice but for the purges: an entry may name a node that has evicted the object a
 moment ago. Whoever fetches from a node verifies the hash, and falls through to the next source.
 """

@@ -8,6 +8,9 @@ Every key has an owner, the live node that rendezvous hashing names. A node that
 that is known to hold the object, then the owner, then the origin. Only the owner asks the origin on
 behalf of others, so that one request reaches it however many nodes miss. Nobody passes a question
 on twice: a holder answers from what it has, and an owner asks at most holders.
+
+Holders are known only of what is large or popular (listing.py). So a node that is new, or back,
+takes those for holders that owned its keys until it came: the next in their rank.
 """
 
 from __future__ import annotations
@@ -22,6 +25,10 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
 MIB: Final = 1 << 20
+VAIN_COUNT_MAX: Final = 256
+"""So many misses in a row that no former owner had: less than one in fifty is still to be found."""
+VAIN_MS_MAX: Final = 600_000
+"""The same for a node with few misses, each of which waits for the former owners."""
 
 
 class Question(Enum):
@@ -62,6 +69,37 @@ class SharingRules:
     copy_after: int = 2  # a key asked for once lives once, at its owner
     popular_after: int = 8  # as often as a whole copy pays for itself in bytes moved
     holders_asked_max: int = 2  # each costs a round trip before the origin's
+
+
+class Succession:
+    """Whether a node still asks the former owners of its keys: for as long as that helps."""
+
+    def __init__(self) -> None:
+        self._left = 0
+        self._until_ms = 0
+
+    def renew(self, now_ms: int) -> None:
+        """The node has come, or a former owner had what it missed."""
+        self._left, self._until_ms = VAIN_COUNT_MAX, now_ms + VAIN_MS_MAX
+
+    def note_vain(self) -> None:
+        """None of them had it."""
+        self._left -= 1
+
+    def is_over(self, now_ms: int) -> bool:
+        """Whether the origin is asked at once for what nobody is known to hold."""
+        return self._left <= 0 or now_ms >= self._until_ms
+
+
+def choose_former_owners(
+    key: bytes, live: Iterable[int], rules: SharingRules, *, asker: int = 0
+) -> tuple[Source, ...]:
+    """Whom the owner of a key asks while it is new; `live` are the others.
+
+    More than one, because the next in rank may be as new.
+    """
+    ranked = [node for node in rank_nodes(key, live) if node != asker]
+    return tuple(Source(node, Question.LOOKUP) for node in ranked[: rules.holders_asked_max])
 
 
 def choose_sources(

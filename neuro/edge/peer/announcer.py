@@ -1,10 +1,12 @@
-"""Tells the other nodes what this one holds, as the slab's changes say it.
+"""Tells the other nodes what this one holds, as far as all gain from knowing it.
 
 Owns the way from the slab's ring of changes to announcements: the hash of each body, taken on a
-thread, and the walk through everything when a new epoch begins. Never decides what is stored, and
-never looks at a request: whatever stores or removes an object, the slab tells of it.
+thread, the batches, and the walk through everything when a new epoch begins. Never decides what is
+stored, and never looks at a request: whatever stores or removes an object, the slab tells of it.
 
-Left out are Vary markers and parts (206), which are no representations a peer could be asked for.
+Pages are listed when they are large or popular (neuro.cache.peers.listing). Objects of the object
+API always are, and at once: they lie where they were put, and no owner could fetch them. Left out
+are Vary markers and parts (206), which are no representations a peer could be asked for.
 """
 
 from __future__ import annotations
@@ -13,11 +15,14 @@ import asyncio
 import contextlib
 import hashlib
 import logging
+import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from neuro import native
+from neuro.cache.key import OBJECT_PREFIX
+from neuro.cache.peers.listing import LARGE_BYTES, PopularKeys, find_batch_s
 from neuro.cache.peers.metadata import Holding, hash_key
 from neuro.errors import NativeError, SlabError
 from neuro.tasks import keep_running
@@ -45,6 +50,8 @@ ArgumentT = TypeVar("ArgumentT")
 ResultT = TypeVar("ResultT")
 Task = tuple[bytes, int]
 """Key hash and handle."""
+Listing = tuple[bytes, int, bool]
+"""The same, and whether it is of the object API."""
 
 
 class Announcer:
@@ -54,6 +61,10 @@ class Announcer:
         self._store = store
         self._metadata = metadata
         self._membership = membership
+        self._popular = PopularKeys()
+        self._listed: dict[bytes, bool] = {}  # whether it is of the object API
+        self._gone: set[bytes] = set()  # these two wait for the next batch
+        self._refreshed: dict[bytes, int] = {}
         self._unhashed: dict[bytes, int] = {}
         self._hashing: set[bytes] = set()
         self._wakes_hasher = asyncio.Event()
@@ -89,10 +100,16 @@ class Announcer:
             with contextlib.suppress(SlabError):
                 native.watch_changes(self._store.slab, 0)
 
+    def note_hits(self, key_hash: bytes, handle: int, count: int) -> None:
+        """Clients were answered with this object; see `PopularKeys`."""
+        if key_hash in self._popular.handles or key_hash not in self._listed:
+            self._popular.note_hits(key_hash, handle, count)
+
     def stats(self) -> dict[str, int]:
         """Counters."""
         return {
             "announced": self.announced,
+            "listed": len(self._listed),
             "unhashed": len(self._unhashed),
             "overflows": self.overflows,
             "scans": self.scans,
@@ -107,6 +124,7 @@ class Announcer:
         if self._leave is not None:
             self._leave()  # of a run that failed
         self._leave = self._membership.watch_epoch(self._note_epoch)
+        sent_s = time.monotonic()
         while True:
             changes, dropped = native.poll_changes(self._store.slab)
             for kind, key, handle in changes:
@@ -116,6 +134,9 @@ class Announcer:
                 self.overflows += 1
                 _log.warning("changes of the slab were missed", extra={"count": dropped})
                 self._membership.begin_anew()
+            if time.monotonic() >= sent_s + find_batch_s(len(self._metadata.nodes())):
+                sent_s = time.monotonic()
+                self._send_batch()
             # Many at a time: to poll and to wake the hashing thread costs more than one change.
             await asyncio.sleep(POLL_S if len(changes) < BUSY_COUNT else 0)
 
@@ -123,23 +144,80 @@ class Announcer:
         self._wakes_scan.set()
 
     def _take(self, kind: int, key: bytes, handle: int) -> None:
-        if kind == native.CHANGE_REMOVED:
-            self._unhashed.pop(key, None)
-            self._hashing.discard(key)
+        """Runs for each object that comes or goes: most are worth no word, and must cost little."""
+        if kind == native.CHANGE_REFRESHED:
+            if key in self._listed:
+                self._refreshed[key] = handle
+            return
+        if key in self._listed:
+            self._unlist(key)
+        if kind == native.CHANGE_REMOVED or (pinned := self._store.slab.pin(handle)) is None:
+            return
+        try:
+            if key in self._gone:
+                self._withdraw_if_alike(key, pinned)
+            if _is_always_listed(pinned):
+                self._list(key, handle, _is_object(pinned))
+        finally:
+            pinned.release()
+
+    def _withdraw_if_alike(self, key: bytes, pinned: Object) -> None:
+        """Others would take the new object for the listed one, and its content for wrong."""
+        entry = self._metadata.find(key)
+        if entry and (entry.size_bytes, entry.expires_at) == (pinned.body_length, pinned.expires):
             self._metadata.withdraw(key)
-        elif kind == native.CHANGE_STORED:
-            self._queue(key, handle)
-        elif key not in self._unhashed and key not in self._hashing:
-            self._announce_refreshed(key, handle)
+
+    def _list(self, key: bytes, handle: int, is_object: bool) -> None:
+        self._listed[key] = is_object
+        self._queue(key, handle)
+        if is_object:
+            self._wakes_hasher.set()
+
+    def _unlist(self, key: bytes) -> None:
+        self._popular.handles.pop(key, None)
+        self._refreshed.pop(key, None)
+        self._unhashed.pop(key, None)
+        self._hashing.discard(key)
+        if self._listed.pop(key, False):
+            self._metadata.withdraw(key)
+        else:
+            self._gone.add(key)
 
     def _queue(self, key: bytes, handle: int) -> None:
         self._hashing.discard(key)
         self._unhashed.pop(key, None)
         self._unhashed[key] = handle
         if len(self._unhashed) > UNHASHED_MAX:
-            # Announced by the next walk, if it is still there; until then peers ask the origin.
+            # Announced by the next walk, if it is still there; until then peers ask its owner.
             del self._unhashed[next(iter(self._unhashed))]
-        self._wakes_hasher.set()
+
+    def _send_batch(self) -> None:
+        admitted, displaced = self._popular.choose()
+        for key in displaced:
+            self._unlist(key)
+        for key, handle in admitted:
+            if self._is_small_and_live(handle):
+                self._list(key, handle, False)
+            else:
+                self._popular.handles.pop(key, None)
+        gone, self._gone = self._gone, set()
+        for key in gone:
+            self._metadata.withdraw(key)
+        refreshed, self._refreshed = self._refreshed, {}
+        for key, handle in refreshed.items():
+            if key not in self._unhashed and key not in self._hashing:
+                self._announce_refreshed(key, handle)
+        if self._unhashed:
+            self._wakes_hasher.set()
+
+    def _is_small_and_live(self, handle: int) -> bool:
+        pinned = self._store.slab.pin(handle)
+        if pinned is None:
+            return False
+        try:
+            return pinned.state == "live" and not _is_always_listed(pinned)
+        finally:
+            pinned.release()
 
     def _announce_refreshed(self, key: bytes, handle: int) -> None:
         entry, own = self._metadata.find(key), self._membership.own
@@ -166,6 +244,7 @@ class Announcer:
             for holding in await self._run(self._hash, taken):
                 # Removed or replaced meanwhile: then another change tells of it.
                 if holding.key_hash in self._hashing:
+                    self._gone.discard(holding.key_hash)
                     self._metadata.announce(holding)
                     self.announced += 1
             self._hashing.clear()
@@ -175,12 +254,15 @@ class Announcer:
             await self._wakes_scan.wait()
             self._wakes_scan.clear()
             self.scans += 1
+            self._listed.clear()
+            for key, handle in self._popular.handles.items():
+                self._list(key, handle, False)
             cursor: int | None = 0
             while cursor is not None:
                 found, cursor = await self._run(self._scan, cursor)
-                for key, handle in found:
-                    if key not in self._unhashed:
-                        self._queue(key, handle)
+                for listing in found:
+                    if listing[0] not in self._listed:
+                        self._list(*listing)
                 while len(self._unhashed) > UNHASHED_MAX // 2:
                     await asyncio.sleep(POLL_S)
 
@@ -191,15 +273,16 @@ class Announcer:
     ) -> asyncio.Future[ResultT]:
         return asyncio.get_running_loop().run_in_executor(self._thread, work, argument)
 
-    def _scan(self, cursor: int) -> tuple[list[Task], int | None]:
-        """So many objects more, and where to go on; None at the end."""
-        found: list[Task] = []
+    def _scan(self, cursor: int) -> tuple[list[Listing], int | None]:
+        """What is listed of so many objects more, and where to go on; None at the end."""
+        found: list[Listing] = []
         try:
-            while len(found) < SCAN_STEP:
+            for _ in range(SCAN_STEP):
                 pinned, cursor = self._store.slab.scan(cursor)
                 if pinned is None:
                     return found, None
-                found.append((hash_key(pinned.key), pinned.handle))
+                if _is_always_listed(pinned):
+                    found.append((hash_key(pinned.key), pinned.handle, _is_object(pinned)))
                 pinned.release()
         except SlabError:  # closed meanwhile
             return [], None
@@ -222,6 +305,16 @@ class Announcer:
             except (SlabError, NativeError) as error:
                 _log.debug("an object is not announced: %s", error)
         return found
+
+
+def _is_object(pinned: Object) -> bool:
+    return pinned.key.startswith(OBJECT_PREFIX)
+
+
+def _is_always_listed(pinned: Object) -> bool:
+    if (pinned.body_length or 0) >= LARGE_BYTES and pinned.status != PARTIAL:
+        return True
+    return _is_object(pinned)
 
 
 def _describe(key: bytes, pinned: Object) -> Holding | None:

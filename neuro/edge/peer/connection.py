@@ -9,15 +9,17 @@ stored beside the body; the bytes of the body are written from where they lie.
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import logging
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
+from neuro.cache.peers.listing import LARGE_BYTES
 from neuro.cache.peers.sharing import Question
 from neuro.edge.engine.exchange import ClientExchange
 from neuro.edge.engine.facts import STRANGER
 from neuro.edge.origin import plain_heads
 from neuro.edge.peer.request import PeerRequest, QuestionError, parse_peer_request
-from neuro.edge.peer.wire import ANSWER, HEAD_BYTES_MAX, RULES, Answer, pack_entry
+from neuro.edge.peer.wire import ANSWER, HASH, HEAD_BYTES_MAX, RULES, Answer, pack_entry
 from neuro.errors import ObjectCorrupt
 from neuro.http.fields import Fields
 from neuro.store.transfers import is_at_hand
@@ -261,24 +263,47 @@ class PeerConnection(asyncio.Protocol):
     # -------------------------------------------------------------- sending
 
     def _send_entry(self, pinned: Object) -> None:
+        length = pinned.body_length
+        if length is None or length >= LARGE_BYTES or pinned.state != "live":
+            self._send_body((self._begin_entry(pinned, []),))
+            self._stream = self._loop.create_task(self._stream_body(pinned))
+        elif is_at_hand(pinned, 0, length):
+            self._send_whole(pinned, length)
+        else:
+            self._stream = self._loop.create_task(self._load_whole(pinned, length))
+
+    def _begin_entry(self, pinned: Object, lines: list[FieldLine]) -> bytes:
+        """Sends the head of the answer, and gives that of the entry."""
         head = pack_entry(pinned, pinned.last_modified, self._host.wall_s())
         length = pinned.body_length
         total = None if length is None else len(head) + length
-        self._send_head(200, [], length=total, answer=Answer.ENTRY)
-        if (
-            length is None
-            or length > PIECE_BYTES
-            or pinned.state != "live"
-            or not is_at_hand(pinned, 0, length)
-        ):
-            self._send_body((head,))
-            self._stream = self._loop.create_task(self._stream_body(pinned))
-            return
+        self._send_head(200, lines, length=total, answer=Answer.ENTRY)
+        return head
+
+    def _send_whole(self, pinned: Object, length: int) -> None:
         try:  # all in this turn, so that the peer is woken once
-            self._send_body((head, *_views(pinned, 0, length)))
+            views, digest = tuple(_views(pinned, 0, length)), hashlib.sha256()
+            for view in views:
+                digest.update(view)
+            head = self._begin_entry(pinned, [(HASH, digest.hexdigest().encode("ascii"))])
+            self._send_body((head, *views))
         finally:
             pinned.release()
         self._end_entry(length)
+
+    async def _load_whole(self, pinned: Object, length: int) -> None:
+        is_loaded = False
+        try:
+            await self._host.transfers.load(pinned, 0, length)
+            is_loaded = True
+        except ObjectCorrupt:
+            self.close()
+            return
+        finally:
+            if not is_loaded:
+                pinned.release()
+        self._stream = None
+        self._send_whole(pinned, length)
 
     def _end_entry(self, body_bytes: int) -> None:
         if self._transport is not None:

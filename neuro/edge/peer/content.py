@@ -86,13 +86,18 @@ class PeerContent:
             tls=parts.server_tls,
         )
         self.port = 0
+        self._leave: Callable[[], None] | None = None
 
     async def start(self) -> None:
         """Lets peers in, as soon as there are any."""
+        self._leave = self._parts.control.membership.watch_epoch(self.sources.note_epoch)
         self.port = await self.server.start(self._parts.listener, self._parts.company)
 
     async def stop(self) -> None:
         """Lets nobody in any more, and asks nobody. Idempotent."""
+        leave, self._leave = self._leave, None
+        if leave is not None:
+            leave()
         await self.server.stop()
         self._parts.listener.close()
         self.sources.close()

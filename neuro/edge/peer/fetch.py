@@ -97,8 +97,9 @@ class PeerFetcher:
         count = self._popularity.note(request.key)
         digest, in_flight = self._policy.rules_digest, self._limits.find(facts.request)
         is_copy = (own := own_request(facts)) is not None and own.is_copy
+        is_cold = found is None or found.stored.meta.is_marker
         answer = await self._sources.ask(
-            facts, request, digest, may_fetch=not is_copy, in_flight=in_flight
+            facts, request, digest, may_fetch=not is_copy, is_cold=is_cold, in_flight=in_flight
         )
         if isinstance(answer, PeerPlain) and is_for_everybody(facts):
             answer.close()  # not for all, or refused: this node finds out by itself

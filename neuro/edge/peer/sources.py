@@ -21,7 +21,14 @@ from neuro.cache.audience import includes
 from neuro.cache.key import is_otherwise, primary_of
 from neuro.cache.peers.metadata import hash_key
 from neuro.cache.peers.placement import rank_nodes
-from neuro.cache.peers.sharing import Question, SharingRules, Source, choose_sources
+from neuro.cache.peers.sharing import (
+    Question,
+    SharingRules,
+    Source,
+    Succession,
+    choose_former_owners,
+    choose_sources,
+)
 from neuro.cache.slicing.slices import is_manifest
 from neuro.edge.engine.facts import asker_of
 from neuro.edge.fetch.passing import discard
@@ -33,6 +40,7 @@ from neuro.edge.peer.wire import (
     ANSWER,
     ASKER,
     CLIENT,
+    HASH,
     OTHERWISE,
     OWN_FIELDS,
     POSITION,
@@ -42,6 +50,7 @@ from neuro.edge.peer.wire import (
     Answer,
     Entry,
     PeerFormError,
+    parse_hash,
 )
 from neuro.errors import UpstreamError, UpstreamTimeout
 from neuro.http.caching.vary import is_match
@@ -158,12 +167,23 @@ class PeerSources:
         self._identify = identify
         self._clock = clock
         self._peers: dict[int, Peer] = {}
+        self._succession = Succession()
 
     @property
     def is_alone(self) -> bool:
         """Whether there is no other node in the group."""
         nodes = self._control.metadata.nodes()
         return not nodes or (len(nodes) == 1 and nodes[0].id == self.settings.node)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether, for a key of its own that the log does not list, this node asks nobody but the
+        origin. False for a while after it has come; it changes with time, too."""
+        return self._succession.is_over(self._clock.monotonic_ms())
+
+    def note_epoch(self, _epoch: int) -> None:
+        """This node is new in the group, or back: others have owned its keys until now."""
+        self._succession.renew(self._clock.monotonic_ms())
 
     async def ask(
         self,
@@ -172,6 +192,7 @@ class PeerSources:
         rules_digest: bytes = b"",
         *,
         may_fetch: bool = True,
+        is_cold: bool = False,
         in_flight: InFlight | None = None,
     ) -> PeerEntry | PeerPlain | None:
         """What the first peer that can help has; None: the origin is to be asked.
@@ -179,6 +200,7 @@ class PeerSources:
         Args:
             rules_digest: of the site's rules here; what came about under others is no help.
             may_fetch: False: nobody asks the origin for it.
+            is_cold: this node has nothing for it, not even something stale.
         """
         own = self.settings.node
         addresses = self._find_addresses()
@@ -187,13 +209,15 @@ class PeerSources:
             return None
         known = self._control.metadata.find(hash_key(request.key))
         holders = () if known is None else self._find_fresh(known)
-        sources = choose_sources(
-            request.key, own, addresses, holders, self.settings.rules, asker=asker_of(facts)
-        )
+        rules, asker = self.settings.rules, asker_of(facts)
+        sources = choose_sources(request.key, own, addresses, holders, rules, asker=asker)
         if not may_fetch or b"range" in request.fields:
             # A part of what is nowhere yet: the origin is asked, the whole may be huge.
             sources = tuple(Source(source.node, Question.LOOKUP) for source in sources)
         is_owner = rank_nodes(request.key, {own, *addresses})[0] == own
+        is_heir = is_owner and is_cold and not sources and not self.is_settled
+        if is_heir:
+            sources = choose_former_owners(request.key, addresses, rules, asker=asker)
         for source in sources:
             peer = self._find_peer(source.node, addresses[source.node])
             if not peer.may_ask:
@@ -212,8 +236,10 @@ class PeerSources:
                 continue
             if isinstance(found, PeerEntry) and not await self._has_whole(peer, found):
                 continue
-            if found is not None:
+            if found is not None and (not is_heir or self._inherit(found)):
                 return found
+        if is_heir:
+            self._succession.note_vain()
         return None
 
     async def ask_wanted(self, bytes_max: int) -> list[bytes]:
@@ -275,7 +301,8 @@ class PeerSources:
                 if self._is_meant(entry, request):
                     self.stats.entries += 1
                     self.stats.entry_bytes += entry.stored.body_length or 0
-                    content_hash = _hash_of(entry, request, known)
+                    said = parse_hash(response.head.fields.get_single(HASH.lower()))
+                    content_hash = _hash_of(entry, request, known, source.node) or said
                     note = functools.partial(self._note_broken, peer)
                     body = PeerBody(response, entry, begun, content_hash, note)
                     return PeerEntry(source.node, entry, body, is_owner)
@@ -291,6 +318,14 @@ class PeerSources:
             response.close()
             raise
         return None
+
+    def _inherit(self, found: PeerEntry | PeerPlain) -> bool:
+        """Whether what a former owner has is taken: what is stale, this node has to renew."""
+        if isinstance(found, PeerPlain) or found.entry.stored.expires_s <= self._clock.wall_s():
+            found.close()
+            return False
+        self._succession.renew(self._clock.monotonic_ms())
+        return True
 
     async def _has_whole(self, peer: Peer, found: PeerEntry) -> bool:
         """Whether nothing that can still go wrong with this body would reach a client: a small one
@@ -395,10 +430,10 @@ def may_ask_peers(facts: RequestEvent, request: CacheRequest, plan: Fetch | Reva
     return plan.may_collapse and length is not None and length <= RENEWAL_BYTES_MAX
 
 
-def _hash_of(entry: Entry, request: CacheRequest, known: CacheEntry | None) -> bytes:
-    """The hash that the content must have. A variant's key holds a number of its own node, so
+def _hash_of(entry: Entry, request: CacheRequest, known: CacheEntry | None, node: int) -> bytes:
+    """The hash that this node has announced. A variant's key holds a number of its own node, so
     only what does not vary can be compared; and a newer response may have other content."""
-    if known is None or entry.stored.key != request.key:
+    if known is None or node not in known.nodes or entry.stored.key != request.key:
         return b""
     expires_at = entry.stored.expires_s - entry.behind_s  # as that node has announced it
     if known.size_bytes != entry.stored.body_length or known.expires_at != expires_at:

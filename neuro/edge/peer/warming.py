@@ -14,6 +14,7 @@ import struct
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
+from neuro.cache import Outcome
 from neuro.cache.key import SITE_PREFIXES, is_otherwise, primary_of
 from neuro.cache.peers.metadata import hash_key
 from neuro.edge.engine.access import RECORD_BYTES
@@ -36,15 +37,24 @@ COPIES_AT_ONCE: Final = 16
 """Hides the way to another continent, and leaves the others' loops to their own visitors."""
 POLL_S: Final = 0.25
 QUIET_S: Final = 3.0
-_HANDLE: Final = struct.Struct("=40xQ")  # of nc_access in zig/include/neurocache.h
+_ANSWER: Final = struct.Struct(
+    "=40xQ6xB"
+)  # object and outcome of nc_access in zig/include/neurocache.h
 _log = logging.getLogger("neuro.edge")
 
 
 class Demand:
-    """The stored keys that this node's clients have asked for last, by a sample of its answers."""
+    """The stored keys that this node's clients have asked for again, by a sample of answers."""
 
-    def __init__(self, find_key: Callable[[int], bytes | None], metadata: Metadata) -> None:
-        """`find_key` gives the key of an object by its handle, while it is there."""
+    def __init__(
+        self,
+        find_key: Callable[[int], bytes | None],
+        metadata: Metadata,
+        note_hits: Callable[[bytes, int, int], None] = lambda *_: None,
+    ) -> None:
+        """`find_key` gives the key of an object by its handle, while it is there; `note_hits` is
+        told key hash, handle and count, for the log has counts only of what it lists."""
+        self._note_hits = note_hits
         self._find_key = find_key
         self._metadata = metadata
         self._keys: dict[bytes, None] = {}
@@ -54,12 +64,15 @@ class Demand:
         count = len(block) // RECORD_BYTES
         step = -(-count // BLOCK_RECORDS_MAX)
         sample = range(random.randrange(step), count, step)
-        handles = Counter(_HANDLE.unpack_from(block, index * RECORD_BYTES)[0] for index in sample)
+        answers = (_ANSWER.unpack_from(block, index * RECORD_BYTES) for index in sample)
+        handles = Counter(handle for handle, outcome in answers if outcome != Outcome.MISS)
         for handle, times in handles.items():
             key = self._find_key(handle) if handle else None
             if key is None or len(key) > KEY_BYTES_MAX or not _is_page(key):
                 continue
-            self._metadata.count_access(hash_key(key), times * step)
+            key_hash = hash_key(key)
+            self._metadata.count_access(key_hash, times * step)
+            self._note_hits(key_hash, handle, times * step)
             self._keys.pop(key, None)
             self._keys[key] = None
             if len(self._keys) > KEYS_MAX:

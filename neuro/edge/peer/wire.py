@@ -46,6 +46,9 @@ POSITION: Final = b"NeuroCache-Position"
 RULES: Final = b"NeuroCache-Rules"
 """In questions and answers: `SharedCachePolicy.rules_digest`, where there is one."""
 ANSWER: Final = b"NeuroCache-Answer"
+HASH: Final = b"NeuroCache-Hash"
+"""With an entry that is whole and not large: SHA-256 of its body, in hexadecimal digits. Of large
+ones the group's log has it."""
 OWN_FIELDS: Final = frozenset(
     name.lower() for name in (QUESTION, ASKER, CLIENT, SCHEME, OTHERWISE, POSITION, RULES, ANSWER)
 )
@@ -180,6 +183,18 @@ def _bytes(value: object) -> bytes:
 
 def _shift(moment_s: int, ahead_s: int) -> int:
     return moment_s if moment_s >= _NEVER else min(max(0, moment_s + ahead_s), TIME_MAX_S)
+
+
+def parse_hash(value: bytes | None) -> bytes:
+    """The hash that an answer names; empty where it names none.
+
+    Raises:
+        PeerFormError: it is no number.
+    """
+    try:
+        return bytes.fromhex((value or b"").decode("ascii"))
+    except ValueError as error:
+        raise PeerFormError("the hash of a peer's entry cannot be read") from error
 
 
 def parse_question(value: bytes | None) -> Question | None:

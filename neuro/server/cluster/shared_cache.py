@@ -62,7 +62,7 @@ class SharedCache:
         self._wait.start()
         self._announcer.start()
         if self._warmth is not None:
-            self._warmth.start(self._find_faults)
+            self._warmth.start(self._find_faults, self._announcer.note_hits)
         if self._visits is not None:
             self._visits.start()
 

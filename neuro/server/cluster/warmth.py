@@ -44,11 +44,14 @@ class Warmth:
         self.is_due = has_peers and config.sharing.warm_up_ms > 0
         """Whether visitors had better go to another node yet."""
 
-    def start(self, find_faults: Callable[[], Sequence[str]]) -> None:
-        """`find_faults` says what of the group is missing; empty once the node has caught up."""
+    def start(
+        self, find_faults: Callable[[], Sequence[str]], note_hits: Callable[[bytes, int, int], None]
+    ) -> None:
+        """`find_faults` says what of the group is missing; empty once the node has caught up.
+        `note_hits`: see `Demand`."""
         peers = self._edge.peers
         assert peers is not None
-        demand = Demand(self._store.find_key, self._metadata)
+        demand = Demand(self._store.find_key, self._metadata, note_hits)
         peers.server.list_wanted = demand.to_bytes
         expects_others = self._config.cluster.enrolled
         self._edge.access.subscribe(

@@ -1,0 +1,272 @@
+"""What a miss costs the other nodes of a group: twelve real ones, and a hundred by simulation.
+
+Owns the runs: `python -m bench.growth [--write] [--judge] [--program OTHER]`. One client asks node
+1 for new URLs at a steady pace; the CPU time of each process is read before and after, less what it
+takes idle. The simulation has the real rules of listing and the real machine of the metadata at
+full size; what a node pays for being woken by a command it takes from the real group.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import functools
+import http.client
+import itertools
+import json
+import random
+import sys
+import tempfile
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from bench.figures import PAGES
+from bench.macro.measure import cpu_time_us
+from bench.slab.sizes import SIZES
+from neuro.cache.peers.listing import LARGE_BYTES, POPULAR_MAX, PopularKeys, find_batch_s
+from neuro.cache.peers.metadata import hash_key
+from neuro.cache.peers.placement import rank_nodes
+from neuro.cache.peers.sharing import VAIN_COUNT_MAX
+from neuro.cluster.control_plane.member import PlaneSettings, pack_counts
+from neuro.cluster.metadata import Op, commands, make_command
+from neuro.cluster.metadata.machine import MetadataMachine
+from neuro.edge.engine.access import DRAIN_INTERVAL_S
+from neuro.edge.peer.warming import BLOCK_RECORDS_MAX
+from neuro.testbed.cluster import running_cluster
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sequence
+
+    from neuro.testbed.cluster import LocalCluster
+
+PAGE: Final = PAGES / "growth.md"
+HOST: Final = "growth.example"
+MISSES_PER_S: Final = 200
+"""Of one node, measured and simulated."""
+COMMANDS_PER_S: Final = 20
+SITES: Final = ("nasa-http-1995", "epa-http-1995")
+ZIPF_EXPONENT: Final = 0.8
+NEVER: Final = 2**32 - 1
+
+
+@dataclass(frozen=True)
+class Measured:
+    """Microseconds of CPU time for one miss: of the node, the key's owner, and all the rest."""
+
+    nodes: int
+    own_key_us: tuple[float, float]
+    other_key_us: tuple[float, float, float]
+    command_us: float
+    """What one command in the log costs one node, the leader's share included."""
+    entries: int
+
+
+@dataclass(frozen=True)
+class Simulated:
+    """Of a group whose caches and lists are full."""
+
+    nodes: int
+    objects: int
+    entries: int
+    table_bytes: int
+    commands_per_s: float
+    log_bytes_per_s: float
+    others_us: float
+    """Of all that are neither asked nor the owner, for one miss."""
+
+
+def spend(cluster: LocalCluster, work: Callable[[], object]) -> tuple[list[int], float]:
+    """Microseconds of each node during some work, and its seconds."""
+    pids = [node.process.pid for node in cluster.state.nodes]
+    before, began_s = [cpu_time_us(pid) for pid in pids], time.monotonic()
+    work()
+    took_s = time.monotonic() - began_s
+    return [cpu_time_us(pid) - was for pid, was in zip(pids, before, strict=True)], took_s
+
+
+def find_targets(nodes: int, owner: int) -> Iterator[str]:
+    """New URLs of one owner."""
+    for number in itertools.count():
+        target = f"/{owner}/{number}?bytes=1024"
+        if rank_nodes(f"http://{HOST}{target}".encode(), range(1, nodes + 1))[0] == owner:
+            yield target
+
+
+def miss(cluster: LocalCluster, targets: Sequence[str], per_s: float = MISSES_PER_S) -> None:
+    """Asks node 1 for each."""
+    link = http.client.HTTPConnection("127.0.0.1", cluster.state.nodes[0].edge, timeout=30)
+    began_s = time.monotonic()
+    for number, target in enumerate(targets):
+        time.sleep(max(0.0, began_s + number / per_s - time.monotonic()))
+        link.request("GET", target, headers={"Host": HOST})
+        answer = link.getresponse()
+        assert (answer.status, len(answer.read())) == (200, 1_024)
+        assert "fwd=uri-miss" in (answer.getheader("Cache-Status") or "")
+    link.close()
+
+
+async def write(cluster: LocalCluster, count: int) -> None:
+    """So many commands, each by itself."""
+    async with cluster.client(timeout_ms=30_000) as client:
+        for _ in range(count):
+            await asyncio.gather(client.put("growth", b"v"), asyncio.sleep(1 / COMMANDS_PER_S))
+
+
+def measure(nodes: int, seconds: float, program: Sequence[str] = ()) -> Measured:
+    """On a new group, once it has stopped asking former owners."""
+    count, command_count = int(seconds * MISSES_PER_S), int(seconds * COMMANDS_PER_S)
+    wanted = {"count": nodes, "count_max": nodes, "memory": "32MiB", "program": program}
+    with (
+        tempfile.TemporaryDirectory(prefix="growth-") as directory,
+        running_cluster(Path(directory), **wanted) as cluster,
+    ):
+        targets = [find_targets(nodes, owner) for owner in (1, 2)]
+        for each in targets:
+            miss(cluster, list(itertools.islice(each, VAIN_COUNT_MAX)), float("inf"))
+        time.sleep(seconds / 2)
+        idle, idle_s = spend(cluster, lambda: time.sleep(seconds))
+
+        def find_each_us(work: Callable[[], object], times: int) -> list[float]:
+            spent, took_s = spend(cluster, work)
+            pairs = zip(spent, idle, strict=True)
+            return [(busy - anyway * took_s / idle_s) / times for busy, anyway in pairs]
+
+        own, other = (
+            find_each_us(functools.partial(miss, cluster, [*itertools.islice(each, count)]), count)
+            for each in targets
+        )
+        woken = find_each_us(lambda: asyncio.run(write(cluster, command_count)), command_count)
+        status = cluster.status(nodes, timeout_s=30)
+        assert status is not None
+    return Measured(
+        nodes,
+        (own[0], sum(own[1:])),
+        (other[0], other[1], sum(other[2:])),
+        sum(woken) / nodes,
+        status["shared"]["entries"],
+    )
+
+
+def find_large_share() -> float:
+    """Of the objects of two web sites."""
+    mixes = json.loads(SIZES.read_text())
+    counts = [(int(size), count) for site in SITES for size, count in mixes[site].items()]
+    return float(sum(n for size, n in counts if size >= LARGE_BYTES) / sum(n for _, n in counts))
+
+
+class Fleet:
+    """One replica, and what all nodes say to it."""
+
+    def __init__(self, nodes: int) -> None:
+        self.machine = MetadataMachine()
+        self.commands = self.log_bytes = 0
+        self.apply_s = 0.0
+        for node in range(1, nodes + 1):  # its epoch is its id
+            self.say(Op.JOIN, node, commands.JOIN_HEAD.pack(600_000, 0, 0))
+
+    def say(self, op: Op, node: int, body: bytes) -> None:
+        """One command."""
+        payload = make_command(op, node, node, body)
+        self.commands += 1
+        self.log_bytes += len(payload)
+        began_s = time.process_time()
+        outcome = self.machine.apply(self.commands, 1, payload, 0)
+        self.apply_s += time.process_time() - began_s
+        assert not outcome.code, outcome
+
+    def change(self, node: int, held: Iterable[bytes], gone: Iterable[bytes] = ()) -> None:
+        """One batch."""
+        records = [commands.HOLDING.pack(key, key * 2, 1, NEVER) for key in held]
+        self.say(Op.CHANGES, node, commands.pack_changes(records, list(gone)))
+
+
+def simulate(nodes: int, objects: int, command_us: float, popular: int = POPULAR_MAX) -> Simulated:
+    """The time of one batch, in which each node has as many hits as it ever looks at."""
+    chance, share, settings = random.Random(1), find_large_share(), PlaneSettings()
+    batch_s, fleet = find_batch_s(nodes), Fleet(nodes)
+
+    def draw() -> bytes:
+        return hash_key(b"%d" % (objects * chance.random() ** (1 / (1 - ZIPF_EXPONENT))))
+
+    lists = {node: PopularKeys(popular) for node in range(1, nodes + 1)}
+    large = {
+        node: [chance.randbytes(16) for _ in range(int(objects * share / nodes))] for node in lists
+    }
+    for node, keys in lists.items():
+        while len(keys.handles) < popular:
+            keys.handles[draw()] = 1
+        fleet.change(node, (*large[node], *keys.handles))
+    before = fleet.commands, fleet.log_bytes, fleet.apply_s
+    large_count = round(MISSES_PER_S * batch_s * share)
+    for node, keys in lists.items():
+        for _ in range(int(batch_s * BLOCK_RECORDS_MAX / DRAIN_INTERVAL_S)):
+            keys.note_hits(draw(), 1, 1)
+        admitted, displaced = keys.choose()
+        fetched = [chance.randbytes(16) for _ in range(large_count)]
+        held = (*fetched, *(key for key, _ in admitted))
+        fleet.change(node, held, (*large[node][:large_count], *displaced))
+        counted = [(key, 1) for key in itertools.islice(keys.handles, settings.counts_max)]
+        for _ in range(max(1, round(batch_s / settings.counts_s))):
+            fleet.say(Op.COUNTS, node, pack_counts(counted))
+    command_count = fleet.commands - before[0]
+    each_node_us = command_count * command_us + (fleet.apply_s - before[2]) * 1e6
+    return Simulated(
+        nodes,
+        objects,
+        len(fleet.machine.entries),
+        fleet.machine.entries.memory_bytes,
+        command_count / batch_s,
+        (fleet.log_bytes - before[1]) / batch_s,
+        each_node_us * (nodes - 2) / (nodes * MISSES_PER_S * batch_s),
+    )
+
+
+def render(real: Measured, large: Simulated) -> str:
+    """The page."""
+    own, other = real.own_key_us, real.other_key_us
+    return f"""\
+# What a miss costs the other nodes
+
+By `python -m bench.growth --write`. Microseconds of CPU time for one new URL of 1 KiB, at
+{MISSES_PER_S} a second, less what the nodes take idle; that leaves some tens of noise in the last
+column. The bar: it is less than the first.
+
+| group | the node that is asked | the key's owner | all others together |
+|---|---|---|---|
+| {real.nodes} real nodes, a key of its own | {own[0]:.0f} | | {own[1]:.0f} |
+| {real.nodes} real nodes, a key of another | {other[0]:.0f} | {other[1]:.0f} | {other[2]:.0f} |
+| {large.nodes} nodes, simulated | the same | the same | {large.others_us:.0f} |
+
+The owner's part does not grow with the group: it asks the origin and stores, in the place of the
+node that was asked. After these misses the log listed {real.entries:,} objects.
+
+**The simulation** has {large.objects:,} objects, {find_large_share():.1%} of them large, asked for
+by Zipf's law ({ZIPF_EXPONENT}); each node has {MISSES_PER_S} misses a second, and its list of
+popular keys is full. The log then lists {large.entries:,} objects, in {large.table_bytes / 1e6:.0f}
+MB of each node, and takes {large.commands_per_s:.0f} commands and {large.log_bytes_per_s / 1e3:.0f}
+KB a second. Each is applied to a real table, and counted with the {real.command_us:.0f} us that a
+command costs a node of the real group. Leases are left out, as they cost the same without a miss.
+"""
+
+
+def main() -> int:
+    """Runs, prints, writes if asked to; exit code 1 with `--judge` when the bar is missed."""
+    parser = argparse.ArgumentParser(prog="python -m bench.growth", description=__doc__)
+    parser.add_argument("--write", action="store_true", help="put the page into docs/benchmarks")
+    parser.add_argument("--judge", action="store_true", help="fail above the bar")
+    parser.add_argument("--program", nargs=1, default=(), help="another build, for the real nodes")
+    parser.add_argument("--seconds", type=float, default=8.0, help="of each part (default: 8)")
+    options = parser.parse_args()
+    real = measure(12, options.seconds, options.program)
+    large = simulate(100, 100_000_000, real.command_us)
+    print(render(real, large))
+    if options.write:
+        PAGE.write_text(render(real, large))
+    (own, rest), (asked, _, others) = real.own_key_us, real.other_key_us
+    return int(options.judge and (rest >= own or max(others, large.others_us) >= asked))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
