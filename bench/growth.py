@@ -30,6 +30,7 @@ from neuro.cache.peers.metadata import hash_key
 from neuro.cache.peers.placement import rank_nodes
 from neuro.cache.peers.sharing import VAIN_COUNT_MAX
 from neuro.cluster.control_plane.member import PlaneSettings, pack_counts
+from neuro.cluster.machine.outcome import OK
 from neuro.cluster.metadata import Op, commands, make_command
 from neuro.cluster.metadata.machine import MetadataMachine
 from neuro.edge.engine.access import DRAIN_INTERVAL_S
@@ -49,6 +50,8 @@ COMMANDS_PER_S: Final = 20
 SITES: Final = ("nasa-http-1995", "epa-http-1995")
 ZIPF_EXPONENT: Final = 0.8
 NEVER: Final = 2**32 - 1
+Spent = tuple[list[int], float]
+"""Microseconds of each node, within so many seconds."""
 
 
 @dataclass(frozen=True)
@@ -77,13 +80,19 @@ class Simulated:
     """Of all that are neither asked nor the owner, for one miss."""
 
 
-def spend(cluster: LocalCluster, work: Callable[[], object]) -> tuple[list[int], float]:
-    """Microseconds of each node during some work, and its seconds."""
+def spend(cluster: LocalCluster, work: Callable[[], object]) -> Spent:
+    """During some work."""
     pids = [node.process.pid for node in cluster.state.nodes]
     before, began_s = [cpu_time_us(pid) for pid in pids], time.monotonic()
     work()
     took_s = time.monotonic() - began_s
     return [cpu_time_us(pid) - was for pid, was in zip(pids, before, strict=True)], took_s
+
+
+def find_each_us(busy: Spent, idle: Spent, count: int) -> list[float]:
+    """For each node, what one of so many things has cost it."""
+    pairs = zip(busy[0], idle[0], strict=True)
+    return [(spent - anyway * busy[1] / idle[1]) / count for spent, anyway in pairs]
 
 
 def find_targets(nodes: int, owner: int) -> Iterator[str]:
@@ -126,18 +135,16 @@ def measure(nodes: int, seconds: float, program: Sequence[str] = ()) -> Measured
         for each in targets:
             miss(cluster, list(itertools.islice(each, VAIN_COUNT_MAX)), float("inf"))
         time.sleep(seconds / 2)
-        idle, idle_s = spend(cluster, lambda: time.sleep(seconds))
-
-        def find_each_us(work: Callable[[], object], times: int) -> list[float]:
-            spent, took_s = spend(cluster, work)
-            pairs = zip(spent, idle, strict=True)
-            return [(busy - anyway * took_s / idle_s) / times for busy, anyway in pairs]
-
-        own, other = (
-            find_each_us(functools.partial(miss, cluster, [*itertools.islice(each, count)]), count)
+        pause = functools.partial(time.sleep, seconds)
+        idle = spend(cluster, pause)
+        parts = [
+            spend(cluster, functools.partial(miss, cluster, [*itertools.islice(each, count)]))
             for each in targets
-        )
-        woken = find_each_us(lambda: asyncio.run(write(cluster, command_count)), command_count)
+        ]
+        writes = spend(cluster, lambda: asyncio.run(write(cluster, command_count)))
+        idle = min(idle, spend(cluster, pause), key=lambda spent: sum(spent[0]) / spent[1])
+        own, other = (find_each_us(part, idle, count) for part in parts)
+        woken = find_each_us(writes, idle, command_count)
         status = cluster.status(nodes, timeout_s=30)
         assert status is not None
     return Measured(
@@ -174,7 +181,7 @@ class Fleet:
         began_s = time.process_time()
         outcome = self.machine.apply(self.commands, 1, payload, 0)
         self.apply_s += time.process_time() - began_s
-        assert not outcome.code, outcome
+        assert outcome.code == OK, outcome
 
     def change(self, node: int, held: Iterable[bytes], gone: Iterable[bytes] = ()) -> None:
         """One batch."""
@@ -230,8 +237,8 @@ def render(real: Measured, large: Simulated) -> str:
 # What a miss costs the other nodes
 
 By `python -m bench.growth --write`. Microseconds of CPU time for one new URL of 1 KiB, at
-{MISSES_PER_S} a second, less what the nodes take idle; that leaves some tens of noise in the last
-column. The bar: it is less than the first.
+{MISSES_PER_S} a second, less what the nodes take idle. On a busy machine that leaves the last
+column uncertain by a hundred or two, either way. The bar: it is less than the first.
 
 | group | the node that is asked | the key's owner | all others together |
 |---|---|---|---|
