@@ -126,10 +126,11 @@ async def write(cluster: LocalCluster, count: int) -> None:
 def measure(nodes: int, seconds: float, program: Sequence[str] = ()) -> Measured:
     """On a new group, once it has stopped asking former owners."""
     count, command_count = int(seconds * MISSES_PER_S), int(seconds * COMMANDS_PER_S)
-    wanted = {"count": nodes, "count_max": nodes, "memory": "32MiB", "program": program}
     with (
         tempfile.TemporaryDirectory(prefix="growth-") as directory,
-        running_cluster(Path(directory), **wanted) as cluster,
+        running_cluster(
+            Path(directory), count=nodes, count_max=nodes, memory="32MiB", program=program
+        ) as cluster,
     ):
         targets = [find_targets(nodes, owner) for owner in (1, 2)]
         for each in targets:
@@ -246,8 +247,9 @@ column uncertain by a hundred or two, either way. The bar: it is less than the f
 | {real.nodes} real nodes, a key of another | {other[0]:.0f} | {other[1]:.0f} | {other[2]:.0f} |
 | {large.nodes} nodes, simulated | the same | the same | {large.others_us:.0f} |
 
-The owner's part does not grow with the group: it asks the origin and stores, in the place of the
-node that was asked. After these misses the log listed {real.entries:,} objects.
+The owner's part is outside the bar, and does not grow with the group: it asks the origin and
+stores, in the place of the node that was asked.
+After these misses the log listed {real.entries:,} objects.
 
 **The simulation** has {large.objects:,} objects, {find_large_share():.1%} of them large, asked for
 by Zipf's law ({ZIPF_EXPONENT}); each node has {MISSES_PER_S} misses a second, and its list of
