@@ -271,8 +271,12 @@ class PeerSources:
         return rank_nodes(key, {own, *self._find_addresses()})[0] == own
 
     def find_nodes(self) -> tuple[int, ...] | None:
-        """Those among which keys have their owners, this one first; empty: it is alone."""
+        """Those among which keys have their owners, this one first; empty: it is alone.
+
+        None: for now an owner asks other nodes too."""
         others = self._find_addresses()
+        if others and not self.is_settled:
+            return None
         return (self.settings.node, *others) if others else ()
 
     def find_holders(self, key: bytes) -> list[str]:
