@@ -141,7 +141,7 @@ async def test_a_wrong_verdict_is_noticed_and_ends_the_engines_own_way(
     monkeypatch.setattr(
         verdicts, "_find_actions", lambda *cases: (b"\0" + find(*cases)[0][1:], find(*cases)[1])
     )
-    with pytest.raises(AssertionError, match="differ"):  # noqa: PT012
+    with pytest.raises(AssertionError, match="differ"):
         async with run_edge(origin.url, check_every=1) as edge:
             assert (await edge.get(b"/a")).get(b"x-lost") is None
             await poll_until(lambda: edge.count("verdict_differences") == 1)

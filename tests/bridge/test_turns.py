@@ -108,7 +108,7 @@ async def test_one_request_goes_ahead_of_the_hundredth_of_another_client(
 ) -> None:
     origin.gives(b"/page", b"here", b"Cache-Control: no-store")
     trusted = ("127.0.0.1",) if is_behind_proxy else ()
-    async with start_edge(origin.url, trusted_proxies=trusted) as edge:
+    async with start_edge(origin.url, trusted_proxies=trusted, check_every=0) as edge:
         clients = []
         for number in range(CROWD_COUNT):
             # One network of IPv6 is one client, however many of its addresses ask.

@@ -50,7 +50,7 @@ def test_directives_and_what_follows_from_them(
     spoken = spoken_fields(response, targets)
     for rule, *more in (
         (directives._find_directives,),
-        (freshness._find_terms, forbids_stale),
+        (freshness._read_directives, forbids_stale),
         (storability._listed_names,),
         (storability._is_for_authorized,),
     ):

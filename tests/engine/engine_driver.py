@@ -10,7 +10,7 @@ import socket
 import time
 from dataclasses import dataclass, field
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from neuro._core.engine import (
     OUTCOME_MISS,
@@ -225,11 +225,15 @@ class EngineDriver:
         fill.publish().release()
         return body
 
+    def poll(self) -> list[Event]:
+        """Those that have come; an engine that knows no origin has none but of requests."""
+        return cast("list[Event]", self.engine.poll())
+
     def _poll(self, deadline: float) -> None:
         left = deadline - time.monotonic()
         assert left > 0, f"no such event; waiting: {self.waiting}"
         select.select([self.engine.event_fd], [], [], left)
-        self.waiting.extend(self.engine.poll())
+        self.waiting.extend(self.poll())
 
     def next_any(self) -> Event:
         """The next event of any kind."""
@@ -249,7 +253,7 @@ class EngineDriver:
         return self.next_event(RequestEvent)
 
     def assert_no_event(self) -> None:
-        self.waiting.extend(self.engine.poll())
+        self.waiting.extend(self.poll())
         assert self.waiting == []
 
     def answer_all(self, request: int, body: bytes = b"from python", status: int = 200) -> None:

@@ -39,7 +39,7 @@ def test_request_body_arrives_exactly_and_the_next_request_follows(
                 sent += client.socket.send(data[sent : sent + 200_000])
             except BlockingIOError:
                 pass
-        for event in driver.engine.poll():
+        for event in driver.poll():
             if isinstance(event, BodyEvent):
                 assert len(event.data) <= 65536
                 received += event.data

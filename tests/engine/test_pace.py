@@ -25,7 +25,7 @@ def drip_until_cut(driver: EngineDriver, client: Client, step: bytes) -> None:
     What arrives is taken: a client that waits for us is never too slow.
     """
     for _ in range(int(WAIT_S / 0.05)):
-        driver.waiting.extend(driver.engine.poll())
+        driver.waiting.extend(driver.poll())
         try:
             client.send(step)
         except OSError:

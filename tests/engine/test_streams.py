@@ -236,13 +236,13 @@ def test_bytes_are_right_while_objects_are_filled_evicted_and_deleted() -> None:
                 driver.put(f"/{number}", body_of(number))
             if generator.random() < 0.1:
                 driver.slab.delete(f"http://{HOST}/{generator.randrange(120)}".encode())
-            for event in driver.engine.poll():
+            for event in driver.poll():
                 if not isinstance(event, ClosedEvent):
                     driver.engine.answer(event.request, 404, b"", length=0, outcome=1)
         assert driver.slab.stats()["evictions"]
         stop.set()
         while any(reader.is_alive() for reader in readers):
-            for event in driver.engine.poll():
+            for event in driver.poll():
                 if not isinstance(event, ClosedEvent):
                     driver.engine.answer(event.request, 404, b"", length=0, outcome=1)
         assert failures == []

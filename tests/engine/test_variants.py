@@ -134,7 +134,7 @@ def answer_or_take(driver: EngineDriver, client: Client, body: bytes) -> None:
     client.socket.settimeout(0.002)
     try:
         while time.monotonic() < deadline:
-            driver.waiting.extend(driver.engine.poll())
+            driver.waiting.extend(driver.poll())
             if driver.waiting:
                 client.socket.settimeout(10)
                 driver.answer_all(driver.next_request().request)

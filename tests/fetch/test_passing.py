@@ -312,7 +312,7 @@ async def test_handler_that_fails_answers_500_and_the_node_lives_on(
     origin.gives(b"/ok", b"fine")
     with monkeypatch.context() as patch:
         patch.setattr(Shelf, "find", explode)
-        assert (await edge.get(b"/ok")).status == 500
+        assert (await edge.ask(b"HEAD", b"/ok")).status == 500
     assert (await edge.get(b"/ok")).body == b"fine"
     assert edge.service.stats()["handler_failures"] == 1
 
@@ -415,4 +415,4 @@ async def test_a_502_leaves_its_reason_in_the_log_a_few_times(
             assert (await edge.get(b"/bad?%d" % number)).status == 502
     told = [record.getMessage() for record in caplog.records]
     assert 1 <= len(told) <= 5
-    assert "a Content-Length beyond 63 bits" in told[0]
+    assert "a Content-Length that is not one number" in told[0]

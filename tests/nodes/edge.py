@@ -236,9 +236,10 @@ class Edge:
 
     @property
     def begun_count(self) -> int:
-        """Requests that Python works on: those that the engine has handed over may wait for a turn."""
+        """Requests that are worked on: those that the engine has handed over may wait for a turn."""
         exchanges = self.service._bridge._exchanges.values()  # type: ignore[union-attr]
-        return sum(each is not None and each.task is not None for each in exchanges)
+        alone = sum(pool.alone_count for pool in self.service._pools.values())
+        return alone + sum(each is not None and each.task is not None for each in exchanges)
 
     def count(self, name: str) -> int:
         """A counter, with all that the engine has reported until now."""
@@ -247,6 +248,7 @@ class Edge:
         return int(self.service.stats()[name])
 
     async def connect(self, **options: Any) -> Client:
+        self.service._errands.note_group()  # a test changes it faster than a node looks
         return Client(*await asyncio.open_connection("127.0.0.1", self.service.port, **options))
 
     async def ask(self, method: bytes, target: bytes, *lines: bytes, body: bytes = b"") -> Reply:
@@ -329,9 +331,9 @@ async def origin() -> AsyncIterator[Origin]:
     await server.stop()
 
 
-@pytest_asyncio.fixture
-async def edge(origin: Origin) -> AsyncIterator[Edge]:
-    async with run_edge(origin.url) as running:
+@pytest_asyncio.fixture(params=[1, 0], ids=["engine", "python"])
+async def edge(origin: Origin, request: pytest.FixtureRequest) -> AsyncIterator[Edge]:
+    async with run_edge(origin.url, check_every=request.param) as running:
         yield running
 
 

@@ -25,7 +25,7 @@ _running: list[Exchanges] = []
 @contextlib.contextmanager
 def run_engine() -> Iterator[None]:
     """One that carries out what the pools of this event loop ask for; it has no clients."""
-    slab, loop = native.Slab(1 << 20), asyncio.get_running_loop()
+    slab, loop = native.Slab(16 << 20, object_bytes_max=1 << 20), asyncio.get_running_loop()
     engine = native.Engine(slab, ListenSettings(port=0))
     exchanges = Exchanges(engine)
 

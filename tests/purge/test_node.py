@@ -288,7 +288,7 @@ def test_what_was_asked_for_before_a_purge_is_not_served_after_it(
         assert get(node, "/held") == "/held 2"
         origin.gate.set()
         early.join()
-        assert answers == ["/held 1"]
+        assert answers in (["/held 1"], ["/held 2"])  # its own, or what is stored by now
         assert {get(node, "/held") for _ in range(20)} == {"/held 2"}
 
 

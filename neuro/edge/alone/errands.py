@@ -73,7 +73,7 @@ class Errands:
         self._engine.say(Word.GO_ALONE, number=self._check_every)
         if self.find_nodes is not None:
             self._engine.say(Word.HOLDINGS, number=native.HOLDINGS_ADDRESS)
-            self._watch_group(self.find_nodes)
+            self._watch_group()
 
     def stop(self) -> None:
         """Idempotent."""
@@ -87,6 +87,12 @@ class Errands:
     def begin_era(self) -> None:
         """Sites or nodes have changed: all that the engine was taught is void."""
         self._era = self._engine.say(Word.BEGIN_ERA)
+
+    def note_group(self) -> None:
+        """Looks whether other nodes own other keys by now."""
+        if self.find_nodes is not None and (nodes := self.find_nodes()) != self._nodes:
+            self._nodes = nodes
+            self.begin_era()
 
     def take_news(self, event: NewsEvent) -> None:
         """An event that is of no request."""
@@ -184,9 +190,6 @@ class Errands:
             _log.exception("a question of the engine could not be answered")
             return PYTHONS
 
-    def _watch_group(self, find_nodes: Callable[[], tuple[int, ...] | None]) -> None:
-        if (nodes := find_nodes()) != self._nodes:
-            self._nodes = nodes
-            self.begin_era()
-        loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(GROUP_POLL_S, self._watch_group, find_nodes)
+    def _watch_group(self) -> None:
+        self.note_group()
+        self._timer = asyncio.get_running_loop().call_later(GROUP_POLL_S, self._watch_group)

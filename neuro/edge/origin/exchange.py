@@ -146,7 +146,8 @@ class Exchange:
         self._is_done = False
         self._failure: UpstreamError | None = None
         self._socket: socket.socket | None = None  # after a 101
-        self._arrival, self._departure = Signal(), Signal()
+        self._arrival = Signal()
+        self._departure = asyncio.Semaphore(0)  # its news may come before anybody waits
         self._continue = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self._started_s = self._loop.time()
@@ -268,7 +269,7 @@ class Exchange:
         if news in (News.HEAD, News.BODY):
             self._take_response(event)
         elif news == News.SENT:
-            self._departure.give()
+            self._departure.release()
         elif news == News.INTERIM:
             self._inform(event.number, Fields.from_bytes(event.note))
         elif news == News.DIAL:
@@ -328,7 +329,7 @@ class Exchange:
         """Nothing of it is read before the head has left: another origin may have to get it."""
         missing, unsent = request.body_length, 0
         try:
-            await self._departure.wait()
+            await self._departure.acquire()
             if request.expects_continue:
                 await self._wait_for_continue()
             self._client_wait.begin(self._loop.time())
@@ -342,7 +343,7 @@ class Exchange:
                 self._say(Verb.WRITE, is_much, framed)
                 if is_much:
                     unsent = 0
-                    await self._departure.wait()
+                    await self._departure.acquire()
                 self._client_wait.begin(self._loop.time())
             self._client_wait.end(self._loop.time(), 0)
             if missing:
@@ -370,7 +371,7 @@ class Exchange:
             with contextlib.suppress(OSError):
                 while data := await self._loop.sock_recv(near, WRITE_HIGH_BYTES):
                     self._say(Verb.WRITE, 1, data)
-                    await self._departure.wait()
+                    await self._departure.acquire()
             self.close()
 
         sending = self._loop.create_task(send())

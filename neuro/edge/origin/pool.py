@@ -113,7 +113,13 @@ class OriginPool:
     @property
     def busy_count(self) -> int:
         """Exchanges in flight."""
-        return len(self._busy) + self.settings.connections_max - self._shares.limit
+        return len(self._busy) + self.alone_count
+
+    @property
+    def alone_count(self) -> int:
+        """Those of them that the engine has begun by itself, and still has."""
+        self._share_with_engine()
+        return self.settings.connections_max - self._shares.limit
 
     def read_stats(self) -> dict[str, Any]:
         """All counters, for the metrics page."""
@@ -309,6 +315,7 @@ class OriginPool:
         except (OSError, UnicodeError) as error:  # refused, unreachable, unknown name, TLS refused
             text = f"cannot connect to {url}: {error}"
             self.dial_failure = UpstreamConnectError(text, origin=url)
+            self.dial_failure.__cause__ = error  # Proxy-Status names its kind
         finally:
             self._exchanges.connect(fetch, connection)
 

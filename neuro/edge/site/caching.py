@@ -187,7 +187,10 @@ class SiteHandler:
         # Where each answer is in another version, only one that has all of it helps in the end.
         # A node wants what it asks for: it has looked for the page itself.
         is_client = peer_question(facts) is None
-        return self.look(request, has_slices=not is_last, may_take_page=is_client)
+        # Who has an answer of its own on the way does not follow a fill, which may break off.
+        return self.look(
+            request, joins_fills=not facts.fetch, has_slices=not is_last, may_take_page=is_client
+        )
 
     def look(
         self,

@@ -93,7 +93,7 @@ def test_floods_are_told_to_calm_down(driver: EngineDriver, name: str) -> None:
     client.assert_cut()
     # Work that nobody waits for any more has ended.
     driver.wait_for_stat("connections_open", 0)
-    driver.waiting.extend(driver.engine.poll())
+    driver.waiting.extend(driver.poll())
     events = driver.waiting
     begun = {event.request for event in events if not isinstance(event, ClosedEvent)}
     assert begun == {event.request for event in events if isinstance(event, ClosedEvent)}

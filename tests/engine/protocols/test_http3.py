@@ -59,7 +59,7 @@ def wait_for(driver: EngineDriver, client: QuicClient, kind: type[E]) -> E:
     """The next event, while the client goes on; it must be of that kind."""
 
     def has_come() -> bool:
-        driver.waiting.extend(driver.engine.poll())
+        driver.waiting.extend(driver.poll())
         return bool(driver.waiting)
 
     client.pump(has_come)

@@ -63,7 +63,7 @@ def come_again(driver: EngineDriver, *, is_known: bool = True, ahead_s: float = 
 
 def next_request(driver: EngineDriver, client: QuicClient) -> RequestEvent:
     def has_come() -> bool:
-        driver.waiting.extend(driver.engine.poll())
+        driver.waiting.extend(driver.poll())
         return bool(driver.waiting)
 
     client.pump(has_come)

@@ -46,7 +46,7 @@ pub fn describe(fault: Fault) []const u8 {
         error.FieldLine => "a malformed field line",
         error.FieldCount => "too many field lines",
         error.HeadLength => "a head that is too long",
-        error.Length => "a Content-Length that is not one number",
+        error.Length => "a Content-Length that is not one number of 63 bits",
         error.LengthAndCoding => "both Content-Length and Transfer-Encoding",
         error.Coding => "a Transfer-Encoding that cannot be read",
         error.Chunk => "a malformed chunk",
