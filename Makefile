@@ -25,7 +25,7 @@ TEST_PROCESSES ?= 3
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-applications test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-disk bench-control sim soak soak-sim soak-seeds soak-cache soak-disk soak-parts soak-clients soak-sharing soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-applications test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-disk bench-line bench-control sim soak soak-sim soak-seeds soak-cache soak-disk soak-parts soak-clients soak-sharing soak-upgrade freeze docs clean
 
 program: freeze ## dist/neurocache: the whole program as one file; what `make` alone does
 	@$(PYTHON) packaging/one_file.py
@@ -125,6 +125,9 @@ bench-macro: tools ## NeuroCache beside nginx, Varnish, Traffic Server and the c
 
 bench-disk: tools ## caches that are larger than their memory: NeuroCache beside the same three (4 minutes); needs root
 	@$(PYTHON) -m bench.disk --require-all --judge $(BENCH_ARGS)
+
+bench-line: tools ## people, browsers and programs while crawlers flood a weak origin (5 minutes)
+	@$(PYTHON) -m bench.line.run --judge $(BENCH_ARGS)
 
 bench-control: freeze ## the replicated store beside etcd, three processes each (15 minutes)
 	@$(PYTHON) -m bench.control.run --program build/out/freeze/neurocache/neurocache --require-all --judge $(BENCH_ARGS)

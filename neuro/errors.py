@@ -34,7 +34,8 @@ is the business of whoever catches. Broken invariants are not here: those go thr
     │   ├── UpstreamClosed          upstream_closed         received_bytes
     │   │   └── UploadBroken        upload_broken           is_slow
     │   └── UpstreamBusy            upstream_busy           limit
-    │       └── UpstreamOpen        upstream_open
+    │       ├── UpstreamOpen        upstream_open
+    │       └── TurnedAway          turned_away             claim
     ├── FrameError                  frame_error             reason, offset
     │   ├── FrameTooLarge           frame_too_large         size_bytes, bytes_max
     │   ├── FrameMalformed          frame_malformed
@@ -275,6 +276,13 @@ class UpstreamOpen(UpstreamBusy):
     """No origin may be asked: each has failed so often that its circuit breaker is open."""
 
     code = "upstream_open"
+
+
+class TurnedAway(UpstreamBusy):
+    """The origin suffers, and its line had no place for this one request in time."""
+
+    code = "turned_away"
+    claim: object = None
 
 
 class UploadBroken(UpstreamClosed):

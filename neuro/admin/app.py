@@ -16,6 +16,7 @@ from neuro.admin.access import fault
 from neuro.admin.api.openapi import describe_itself
 from neuro.admin.api.operation import Operation, make_routes
 from neuro.admin.explain import ExplainView, list_explain_operations
+from neuro.admin.line import LineView, list_line_operations
 from neuro.admin.live import LiveView, list_live_operations
 from neuro.admin.log import LogView, list_log_operations
 from neuro.admin.look import LookView, list_look_operations
@@ -58,6 +59,7 @@ _NOT_KEPT = (b"cache-control", b"no-store")
 class NodeView(
     HealthView,
     LookView,
+    LineView,
     LiveView,
     LogView,
     ExplainView,
@@ -84,6 +86,7 @@ def list_operations(view: NodeView, tokens: Tokens) -> list[Operation]:
         *list_log_operations(view),
         *list_explain_operations(view),
         *list_look_operations(view),
+        *list_line_operations(view),
         *list_purge_operations(view),
         *list_prediction_operations(view),
         *list_policy_operations(view),

@@ -32,6 +32,7 @@ from neuro.edge.fetch.shelf import Shelf
 from neuro.edge.fetch.slice_sender import SliceSender
 from neuro.edge.fetch.slice_source import SliceSource
 from neuro.edge.fetch.slice_store import SliceStore
+from neuro.edge.line.lines import Lines
 from neuro.edge.objects.api import ObjectApi
 from neuro.edge.objects.files import GroupFiles
 from neuro.edge.origin.figures import collect_figures
@@ -106,6 +107,7 @@ class EdgeService:
         self._flights = Flights(
             CollapseTable(wait_timeout_ms=settings.limits.collapse_wait_ms), clock
         )
+        self.lines = Lines(store.slab.hash, clock)
         self._pools: dict[OriginSettings, OriginPool] = {}
         self._origins: dict[OriginsSettings, Origins] = {}
         self.purger: Purger | None = None
@@ -207,6 +209,7 @@ class EdgeService:
         """Ends everything now, fills included; every pin is given back. Idempotent."""
         if self._bridge is None:
             self._engine.stop()
+            await self.lines.stop()
             if self.peers is not None:
                 await self.peers.stop()
             return
@@ -224,6 +227,7 @@ class EdgeService:
         await self._background.stop()
         for pool in self._pools.values():
             pool.close()
+        await self.lines.stop()
 
     # ------------------------------------------------------------- figures
 
@@ -310,7 +314,8 @@ class EdgeService:
         )
         groups = [site.all_origins for site in settings.sites]
         pools = {
-            member.origin: self._pools.get(member.origin) or OriginPool(member.origin)
+            member.origin: self._pools.get(member.origin)
+            or OriginPool(member.origin, self.lines.find(member.origin.url))
             for group in groups
             for member in group.members
         }
@@ -339,6 +344,7 @@ class EdgeService:
             self._purge_method.admit(settings.purge_from, proxies=settings.trusted_proxies)
         self._handler.objects_https = HttpsRules(redirects=settings.asks_certificates)
         self._rules = all_rules
+        self.lines.install(zip(all_rules, (origins[group].urls for group in groups), strict=True))
         for running in origins.values():
             running.start_probes(self._background.spawn)
         for pool in retired:
@@ -347,7 +353,9 @@ class EdgeService:
     def _make_site(
         self, settings: EdgeSettings, site: SiteSettings, rules: SiteRules, origins: Origins
     ) -> SiteHandler:
-        forwarder = Forwarder(settings.loop_token.encode("ascii"), rules, settings.trusted_proxies)
+        line = self.lines.make_site(rules, sorted(origins.urls))
+        cdn_id = settings.loop_token.encode("ascii")
+        forwarder = Forwarder(cdn_id, rules, settings.trusted_proxies, line)
         policy = make_policy(site, rules)
         if site.guesses_by_requests and self.prediction is not None:
             policy = replace(policy, find_rate=self.prediction.find_rate)
@@ -399,5 +407,6 @@ class EdgeService:
                 sender=SliceSender(slices, self._clock, policy.object_bytes_max),
                 tunnels=tunnels,
                 start_run=fetcher.start_run,
+                line=line,
             ),
         )

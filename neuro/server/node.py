@@ -49,6 +49,7 @@ from neuro.telemetry.access_tap import AccessTap
 from neuro.telemetry.certificate_metrics import CertificateCollector
 from neuro.telemetry.failures import Failures
 from neuro.telemetry.group_metrics import EtcdCollector, PurgeCollector
+from neuro.telemetry.line_metrics import LineCollector
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import NodeMetrics
 from neuro.telemetry.prediction_metrics import PolicyCollector
@@ -176,6 +177,7 @@ class Node:
         lag.start()
         stack.callback(lag.stop)
         await https.wait_for_group()
+        edge.lines.start(edge.access, config.node.data_dir)
         await edge.start()
         self.policy.start()
         stack.push_async_callback(self.policy.stop)
@@ -360,6 +362,7 @@ class Node:
             failure_count=lambda: self._failures.count,
         )
         metrics.registry.register(EtcdCollector(self._find_etcd_stats))
+        metrics.registry.register(LineCollector(edge.lines.describe))
         metrics.registry.register(PurgeCollector(lambda: self.shared))
         if self.policy is not None:
             metrics.registry.register(PolicyCollector(self.policy.describe))
@@ -379,6 +382,7 @@ class Node:
             reloader=self.reloader,
             edge_explain=edge.explainer.explain,
             costs=edge.costs,
+            describe_lines=edge.lines.describe,
             search=partial(search_objects, store),
             purger=edge.purger,
             find_control=lambda: self.control,

@@ -40,6 +40,9 @@ class FakeView:
     def find_unready_reasons(self) -> list[str]:
         return self.reasons
 
+    def describe_lines(self) -> dict[str, Any]:
+        return {"regulars": 0, "origins": []}
+
     def find_warnings(self) -> list[str]:
         return self.warnings
 

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from neuro.clock import SystemClock
+from neuro.clock import Clock, SystemClock
 from neuro.edge.peer.content import PeerContentParts
 from neuro.edge.service import EdgeService
 from neuro.edge.settings import (
@@ -279,6 +279,7 @@ async def run_edge(
     trusted_proxies: tuple[str, ...] = (),
     listen: ListenSettings | None = None,
     prediction: PredictionSettings | None = None,
+    clock: Clock | None = None,
     **site_options: Any,
 ) -> AsyncIterator[Edge]:
     slab = Slab(arena_bytes, object_bytes_max=object_bytes_max)
@@ -298,7 +299,7 @@ async def run_edge(
         object_api=object_api
         or ObjectApiSettings(takes_local_writes=True, object_bytes_max=object_bytes_max),
     )
-    service = EdgeService(settings, ObjectStore(slab), clock=SystemClock())
+    service = EdgeService(settings, ObjectStore(slab), clock=clock or SystemClock())
     if peers is not None:
         service.share_content(peers)
     await service.start()

@@ -16,6 +16,7 @@ from neuro.predict.own_fetches import OwnFetches
 from neuro.predict.price import Outcomes
 from neuro.telemetry.certificate_metrics import CertificateCollector
 from neuro.telemetry.group_metrics import EtcdCollector, PurgeCollector
+from neuro.telemetry.line_metrics import LineCollector
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
 from neuro.telemetry.prediction_metrics import PolicyCollector
@@ -157,6 +158,12 @@ def https_state() -> dict[str, Any]:
     return {"certificates": [{"names": each, **life} for each in names], "fault": None}
 
 
+def line_state() -> dict[str, Any]:
+    """What a node says of one origin that suffers."""
+    origin = {"url": "http://o", "suffers_for_s": 9.0, "places": 8, "waiting": 3, "quiet_s": 0.2}
+    return {"origins": [{**origin, "counts": {"asked": 9, "sent_away": 4}}]}
+
+
 class GroupFiles:
     """A control plane that knows of one certificate."""
 
@@ -195,6 +202,7 @@ def collect_all() -> list[Metric]:
     registry = make_metrics().registry
     registry.register(EtcdCollector(etcd_stats))
     registry.register(CertificateCollector(https_state, GroupFiles))
+    registry.register(LineCollector(line_state))
     registry.register(PurgeCollector(PurgeStats))
     registry.register(PolicyCollector(lambda: Policy(Said(), 0).describe()))
     return list(registry.collect())

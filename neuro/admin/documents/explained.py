@@ -140,6 +140,7 @@ class Explained(TypedDict):
     node: str
     now: int
     verdict: Verdict
+    line: NotRequired[Annotated[str | None, "where it would stand, while its origin suffers"]]
     asked_with: NotRequired[Annotated[list[tuple[str, str]], "the fields that were supposed"]]
     advice: NotRequired[Advice | None]
     site: ExplainedSite | None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
+from neuro.admin.documents.line import Lines
 from neuro.admin.documents.policy import Policy
 from neuro.admin.documents.prediction import Prediction
 from neuro.admin.documents.status import Status
@@ -50,6 +51,7 @@ class LiveEvent(TypedDict):
     attention: list[Attention]
     status: Status
     prediction: Prediction
+    line: NotRequired[Lines]
     policy: NotRequired[Annotated[Policy | None, "null or absent: the node decides nothing"]]
 
 

@@ -83,6 +83,12 @@ _RESPONSE: Final = (
 _DENIAL: Final = (
     Rule("access", "site.access", "the client's network is not let in"),
     Rule("limit", "site.limits", "the client asks too much"),
+    Rule("client-refused", "site.client", "a rule refuses the client by its name or network"),
+    Rule("client-slowed", "site.client", "a rule slows the client down by its name or network"),
+    Rule("password", "site.access", "the site's password is missing or wrong"),
+    Rule("line-waited", "site.line", "the origin suffers: the request stood in its line"),
+    Rule("line-come-back", "site.line", "the origin suffers: the visitor is told to come back"),
+    Rule("line-busy", "site.line", "the origin suffers, and had no place in time"),
     Rule("redirect", "site.redirect", "a rule of the site redirects"),
     Rule("https-redirect", "https.redirect", "the site is for https"),
     Rule("not-encoded", "RFC 9112 section 3", "the URL has letters that must be encoded in it"),

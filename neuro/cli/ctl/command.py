@@ -19,6 +19,7 @@ from neuro.cli.ctl import (
     cluster,
     config,
     explain,
+    line,
     log,
     model,
     node,
@@ -191,6 +192,7 @@ def make_parser() -> Parser:
     purge.add_verbs(verbs)
     explain.add_verbs(verbs)
     top.add_verbs(verbs)
+    line.add_verbs(verbs)
     log.add_verbs(verbs)
     stat.add_verbs(verbs)
     node.add_verbs(verbs)
@@ -322,8 +324,8 @@ def _print_json(output: str, document: dict[str, Any]) -> None:
 def _print_table(row: dict[str, str]) -> None:
     widths = [max(len(name), len(value)) for name, value in row.items()]
     for cells in (row.keys(), row.values()):
-        line = "  ".join(cell.ljust(width) for cell, width in zip(cells, widths, strict=True))
-        print(line.rstrip())
+        text = "  ".join(cell.ljust(width) for cell, width in zip(cells, widths, strict=True))
+        print(text.rstrip())
 
 
 def _flatten(prefix: str, value: Any) -> list[tuple[str, str]]:

@@ -86,6 +86,7 @@ def describe(url: str, answer: dict[str, Any]) -> Iterator[str]:
             *([verdict["then"]] if verdict.get("then") else []),
         ],
     )
+    yield from _section("line", [answer["line"]] if answer.get("line") else [])
     if advice := answer.get("advice"):
         lines = [_INDENT + line for line in advice["lines"]]
         yield from _section("advice", [f"{advice['text']}, add:", *lines, *_WHERE_TO_ADD])

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from neuro.config.kinds import BOOLEAN, DURATION, INTEGER, NAME, PATH, choice
 from neuro.config.secret import read_secret
+from neuro.config.sites.clients import find_password_fault
 from neuro.config.sites.kinds import (
     COOKIE_NAME,
     CORS_ORIGIN,
@@ -378,3 +379,13 @@ class AccessConfig:
     deny: tuple[Network, ...] = setting(
         array(NETWORK, plural="networks"), "Networks that may not", default=()
     )
+    password_file: Path | None = setting(
+        PATH,
+        "File with one line `NAME:PASSWORD`, which browsers ask for (401): for a site that is not "
+        "public yet. The origin gets no `Authorization` then",
+    )
+
+    def find_faults(self) -> Iterator[Fault]:
+        """The password can be read now, and not by everybody."""
+        if self.password_file is not None and (fault := find_password_fault(self.password_file)):
+            yield "password_file", fault

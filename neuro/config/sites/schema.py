@@ -22,6 +22,7 @@ from neuro.config.kinds import (
     SIZE,
     choice,
 )
+from neuro.config.sites.clients import ClientRule, LineConfig
 from neuro.config.sites.kinds import (
     COOKIE_NAME,
     FIELD_NAME,
@@ -308,6 +309,8 @@ class SiteConfig:
     limits: LimitsConfig = table(LimitsConfig)
     cors: CorsConfig = table(CorsConfig)
     access: AccessConfig = table(AccessConfig)
+    client: tuple[ClientRule, ...] = tables(ClientRule)
+    line: LineConfig = table(LineConfig)
     error_page: tuple[ErrorPage, ...] = tables(ErrorPage)
 
     @property

@@ -154,6 +154,8 @@ class SliceSource:
         fields = slice_fields(job.request.fields, job.manifest, wanted, self._clock.wall_s())
         request = self._forwarder.request(job.facts, b"GET", fields)
         request.avoids = avoided
+        if request.claim is not None:
+            request.claim.is_sequel = True
         response: BodySource = await self._origins.fetch(request)
         now_s = self._clock.wall_s()
         try:

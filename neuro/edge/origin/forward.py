@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cache import CacheRequest
 from neuro.cache.key import is_otherwise
 from neuro.edge.engine.facts import STRANGER
+from neuro.edge.line.line import Claim
 from neuro.edge.origin.codec import METHODS_WITH_CONTENT, UPGRADE
 from neuro.edge.origin.request import UpstreamRequest
 from neuro.http.caching.surrogate import capability_line
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 
     from neuro.config.sites.kinds import Network
     from neuro.edge.engine.facts import AnyRequest
+    from neuro.edge.line.standing import SiteLine
     from neuro.edge.rules.rulebook import SiteRules
     from neuro.edge.rules.shape import BodySource
     from neuro.http.fields import Fields
@@ -50,8 +52,9 @@ class Forwarder:
     """Writes requests for the origins of one site in the name of one node."""
 
     def __init__(
-        self, cdn_id: bytes, rules: SiteRules, trusted_proxies: tuple[Network, ...]
+        self, cdn_id: bytes, rules: SiteRules, trusted_proxies: tuple[Network, ...], line: SiteLine
     ) -> None:
+        self.line = line
         self._cdn_id = cdn_id
         self._rules = rules
         self._is_behind_proxies = bool(trusted_proxies)
@@ -131,6 +134,7 @@ class Forwarder:
             logs_in=_logs_in(final),
             is_upgrade=facts.is_upgrade,
             in_flight=self._rules.limits.find(facts.request),
+            claim=Claim(self.line, facts),
         )
 
     def response_fields(self, facts: RequestEvent, response: BodySource, now_s: int) -> Fields:

@@ -18,6 +18,7 @@ from neuro.edge.origin.failure_log import FailureLog
 from neuro.edge.origin.request import UpstreamRequest
 from neuro.edge.origin.upload import gather_upload
 from neuro.errors import (
+    TurnedAway,
     UploadBroken,
     UpstreamBusy,
     UpstreamConnectError,
@@ -56,6 +57,11 @@ class Member:
     def busy(self) -> int:
         """Exchanges in flight."""
         return self.pool.stats.connections_open - self.pool.stats.connections_idle
+
+    @property
+    def is_full(self) -> bool:
+        """Whether it suffers, and a request would have to stand in its line."""
+        return self.pool.line is not None and self.pool.line.is_full
 
     def adapt(self, request: UpstreamRequest) -> UpstreamRequest:
         """The request with the Host field that this origin expects."""
@@ -126,8 +132,8 @@ class Origins:
             request.body = await gather_upload(request)
         try:
             return await self._fetch(request)
-        except UploadBroken:
-            raise  # the client's affair
+        except (UploadBroken, TurnedAway):
+            raise  # no failure of the origin
         except UpstreamError as error:
             self._failures.note(error)
             raise
@@ -216,6 +222,7 @@ class Origins:
             return None
         tier = min(self.members[i].settings.tier for i in choices)
         choices = [i for i in choices if self.members[i].settings.tier == tier]
+        choices = [i for i in choices if not self.members[i].is_full] or choices
         if len(choices) == 1:
             return choices[0]
         key = request.balance_key or request.target

@@ -23,6 +23,7 @@ from neuro.errors import UpstreamBusy, UpstreamConnectError, UpstreamError, Upst
 from neuro.telemetry.spans import CURRENT
 
 if TYPE_CHECKING:
+    from neuro.edge.line.line import Line
     from neuro.edge.origin.request import UpstreamRequest
     from neuro.edge.origin.response import UpstreamResponse
     from neuro.edge.settings import OriginSettings
@@ -53,14 +54,14 @@ RELIEF_INTERVAL_S = 0.5
 class OriginPool:
     """All connections to one origin."""
 
-    def __init__(self, settings: OriginSettings) -> None:
-        self.settings = settings
+    def __init__(self, settings: OriginSettings, line: Line | None = None) -> None:
+        self.settings, self.line = settings, line
         self.stats = UpstreamStats()
         self._idle: deque[OriginConnection] = deque()  # newest last
         self._busy: set[OriginConnection] = set()
         self._dialer = Dialer(settings.host, settings.port)
         self._socket_line = asyncio.Lock()
-        self._shares = Shares(settings.connections_max, WAITERS_MAX)
+        self._shares = Shares(settings.connections_max, WAITERS_MAX, line)
         self._bodies = Shares(BODIES_MAX, BODY_WAITERS_MAX)  # those of them that cost memory
         self._streams = Shares(settings.connections_max)  # live ones, which may last for ever
         self._open_count = 0  # connecting ones included
@@ -99,6 +100,7 @@ class OriginPool:
                 is_reused = connection.is_reused
                 self.stats.reused += is_reused
                 response = await connection.exchange(request)
+                self._shares.note_head(request.claim, response.head.status)
                 elapsed_s = asyncio.get_running_loop().time() - started_s
                 if connection.has_long_body:
                     await self._count_body(connection)
@@ -142,7 +144,7 @@ class OriginPool:
     async def _acquire(self, request: UpstreamRequest) -> OriginConnection:
         """A connection in the name of the request's client, who is given back with it."""
         is_upload = request.body is not None
-        party = Party(request.client, is_upload, request.in_flight, request.is_left)
+        party = Party(request.client, is_upload, request.in_flight, request.is_left, request.claim)
         needed = (self._bodies, self._shares) if has_long_upload(request) else (self._shares,)
         places: list[Shares] = []
         connection: OriginConnection | None = None

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
+    from neuro.edge.line.line import Claim
     from neuro.edge.origin.codec import FieldLines
     from neuro.edge.rules.limits import InFlight
 
@@ -38,6 +39,7 @@ class UpstreamRequest:
     logs_in: bool = False  # the origin may take who comes next by this connection for its client
     in_flight: InFlight | None = None  # the client's request, which counts until this is over
     waited_ms: int = 0  # for other nodes, before
+    claim: Claim | None = None  # to a place in the line of an origin that suffers
 
     def with_fields(self, fields: FieldLines) -> UpstreamRequest:
         """The same request under other field lines."""
@@ -57,6 +59,7 @@ class UpstreamRequest:
             self.logs_in,
             self.in_flight,
             self.waited_ms,
+            self.claim,
         )
 
     def limit_connect_ms(self, timeout_ms: int) -> int:

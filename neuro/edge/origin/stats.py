@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from neuro.errors import TurnedAway
+
 DURATION_BUCKET_COUNT = 27
 """Bucket i counts durations below 2^i microseconds, as the engine's do; the last one all above."""
 
@@ -34,10 +36,15 @@ class UpstreamStats:
     status_class: list[int] = field(default_factory=lambda: [0] * 6)
     first_byte: list[int] = field(default_factory=lambda: [0] * DURATION_BUCKET_COUNT)
     first_byte_sum_us: int = 0
+    turned_away: int = 0  # of `requests`; the origin has heard nothing of them
+    _told_requests: int = 0  # a counter never falls
 
     def count_error(self, code: str) -> None:
         """One more failure of this kind."""
-        self.errors[code] = self.errors.get(code, 0) + 1
+        if code == TurnedAway.code:
+            self.turned_away += 1
+        else:
+            self.errors[code] = self.errors.get(code, 0) + 1
 
     def record_first_byte(self, duration_us: int) -> None:
         """Time from the request's start to the response's head."""
@@ -46,8 +53,9 @@ class UpstreamStats:
 
     def snapshot(self) -> dict[str, object]:
         """A copy for the metrics page."""
+        self._told_requests = max(self._told_requests, self.requests - self.turned_away)
         return {
-            "requests": self.requests,
+            "requests": self._told_requests,
             "retries": self.retries,
             "connects": self.connects,
             "reused": self.reused,

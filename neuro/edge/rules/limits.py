@@ -25,7 +25,7 @@ CLIENTS_MAX: Final = 65_536
 """Buckets kept; beyond, the client seen longest ago begins anew."""
 
 _ROUNDING_MS: Final = 0.001  # the sum of many thirds; else a burst would be one too short
-_EVERYBODY: Final[Networks] = (("", 1),)
+EVERYBODY: Final[Networks] = (("", 1),)
 
 
 class RateLimit:
@@ -41,11 +41,7 @@ class RateLimit:
         """Counts one event of a client and of the networks around it, which have so many times the
         rate and the burst; 0, or the milliseconds to wait, and then it does not count."""
         known = self._empty_at_ms
-        wait_ms = max(
-            known.get(name, 0.0) - now_ms - self._interval_ms * (self._burst - 1 / size)
-            for name, size in networks
-        )
-        if wait_ms > _ROUNDING_MS:
+        if wait_ms := self.find_wait_ms(networks, now_ms):
             return wait_ms
         for name, size in networks:
             known[name] = max(known.get(name, 0.0), now_ms) + self._interval_ms / size
@@ -53,6 +49,14 @@ class RateLimit:
         while len(known) > self._names_max:
             known.popitem(last=False)
         return 0.0
+
+    def find_wait_ms(self, networks: Networks, now_ms: float) -> float:
+        """What `take` would give; nothing is counted."""
+        wait_ms = max(
+            self._empty_at_ms.get(name, 0.0) - now_ms - self._interval_ms * (self._burst - 1 / size)
+            for name, size in networks
+        )
+        return wait_ms if wait_ms > _ROUNDING_MS else 0.0
 
 
 class InFlight:
@@ -107,7 +111,7 @@ class Limits:
         if self._in_flight_max and not self._counts.are_below(networks, self._in_flight_max):
             return 1_000.0
         # The site's bucket first: a client it turns away has not used up its own.
-        for limit, who in ((self._site, _EVERYBODY), (self._client, networks)):
+        for limit, who in ((self._site, EVERYBODY), (self._client, networks)):
             wait_ms = 0.0 if limit is None else limit.take(who, now_ms)
             if wait_ms > 0:
                 return wait_ms

@@ -7,6 +7,7 @@ Never: storing, sockets. Immutable but for the counters of limits: a reload make
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
@@ -36,6 +37,7 @@ from neuro.edge.rules.match import (
     path_of,
     plainest_path,
 )
+from neuro.edge.rules.named import NamedRule, Password, find_rule
 from neuro.edge.rules.select import Selection, make_query
 from neuro.edge.rules.shape import BodySource, EncodedResponse, ReplacedResponse
 from neuro.edge.rules.ttl import TtlRules, judge_edit
@@ -54,6 +56,7 @@ if TYPE_CHECKING:
     from neuro.native import RequestEvent
 
 _ACCEPT_ENCODING: Final = b"accept-encoding"
+_MS_PER_S: Final = 1_000
 _PLAIN_METHODS: Final = (b"GET", b"HEAD")
 # What describes the body that a page of ours replaces.
 _BODY_FIELDS: Final = (
@@ -131,6 +134,10 @@ class SiteRules:
         self._ttl = TtlRules(config.ttl)
         self._allow = NetworkSet(config.access.allow)
         self._deny = NetworkSet(config.access.deny)
+        self._named = [NamedRule(rule) for rule in config.client]
+        self._named_paths = [rule.paths for rule in self._named if rule.counts_hits]
+        password_file = config.access.password_file
+        self._password = None if password_file is None else Password(password_file)
         self._redirects = [(PathPattern(rule.path), rule) for rule in config.redirect]
         self._rewrites = [(PathPattern(rule.path), rule) for rule in config.rewrite]
         self._request_edits = Edits(config.request_headers)
@@ -159,8 +166,13 @@ class SiteRules:
         self.may_deny = bool(
             (self._allow or self._deny or self._redirects or self._secrets)
             or (https.redirects or self.limits.counts_hits or self.cors.is_needed)
+            or (self._named_paths or self._password)
         )
         """Whether there is a request that `may_ask`, `find_denial` or the limits would end."""
+        self.may_deny_misses = (self.limits.is_needed and not self.limits.counts_hits) or any(
+            rule.action != "allow" and not rule.counts_hits for rule in self._named
+        )
+        """The same for rules that leave hits alone: only Python may ask the origin then."""
         self._reshapes = bool(
             (self._response_edits or self._strips_set_cookie or self.cors.is_needed)
             or https.hsts_s
@@ -174,6 +186,8 @@ class SiteRules:
         """The bits of the engine's table that keep it from answering what a rule must see."""
         flags = 0
         asks_all = self._allow or self._deny or self.limits.counts_hits or self.selection.is_needed
+        if self._password is not None or any(paths.is_any for paths in self._named_paths):
+            flags |= rules_hosts.ALWAYS_PYTHON
         if asks_all or any(rule.headers and rule.paths.is_any for rule in self._bypass):
             flags |= rules_hosts.ALWAYS_PYTHON
         for rule in self._bypass:
@@ -193,7 +207,7 @@ class SiteRules:
     @property
     def guarded_paths(self) -> list[bytes]:
         """Patterns of paths that the engine must not answer by itself."""
-        sets = [self._signed]
+        sets = [self._signed, *(paths for paths in self._named_paths if not paths.is_any)]
         sets += [rule.paths for rule in self._bypass if not rule.paths.is_any]
         sets += [
             rule.paths
@@ -221,6 +235,34 @@ class SiteRules:
         lines = ((b"Retry-After", b"%d" % wait_s),)
         return Denial(429, "You have sent too many requests; try again later", "limit", lines)
 
+    def refuse_named(
+        self, facts: AnyRequest, fields: Fields, *, is_miss: bool = False
+    ) -> Denial | None:
+        """Whether a rule refuses the client by name: one for all requests, or for misses."""
+        rule = find_rule(self._named, facts, fields)
+        if rule is None or rule.action != "refuse" or rule.counts_hits == is_miss:
+            return None
+        return Denial(403, "This site does not answer your program or network", "client-refused")
+
+    def count_named(
+        self, facts: AnyRequest, fields: Fields, now_ms: int, *, is_miss: bool = False
+    ) -> Denial | None:
+        """Counts a request against the rule that slows its client down, and a wrong password."""
+        rule, wait_ms = find_rule(self._named, facts, fields), 0.0
+        if rule is not None and rule.counts_hits != is_miss:
+            wait_ms = rule.take(now_ms)
+        if wait_ms:
+            return replace(self.too_many(math.ceil(wait_ms / _MS_PER_S)), reason="client-slowed")
+        if is_miss:
+            return self.refuse_named(facts, fields, is_miss=True)
+        if self._password is not None:
+            wait_ms = self._password.count_guess(facts.client_address, fields, now_ms)
+        return self.too_many(math.ceil(wait_ms / _MS_PER_S)) if wait_ms else None
+
+    def without_password(self, fields: Fields) -> Fields:
+        """The site's own password is for nobody behind this rule: no cache, origin or node."""
+        return fields if self._password is None else fields.without(b"authorization")
+
     @property
     def is_https_shared(self) -> bool:
         """Whether clients come by https alone, and the keys that they share begin with http."""
@@ -231,6 +273,8 @@ class SiteRules:
         location = self._https.find_location(facts)
         if location is not None:
             return Denial(308, "", "https-redirect", ((b"Location", location),))
+        if (refusal := self.refuse_named(facts, fields)) is not None:
+            return refusal
         path = path_of(facts.target)
         for pattern, redirect in self._redirects:
             stars = pattern.match(path)
@@ -244,6 +288,9 @@ class SiteRules:
             lines = self.cors.preflight(fields)
             if lines is not None:
                 return Denial(204, "", "preflight", tuple(lines))
+        if self._password is not None and not self._password.is_given(fields):
+            challenge = (b"WWW-Authenticate", b'Basic realm="site", charset="UTF-8"')
+            return Denial(401, "This site needs a name and a password", "password", (challenge,))
         if self._secrets and self._signed.protects(path):
             fault = rules_signed.find_fault(
                 self._secrets, facts.authority, facts.target, now_s, plainest_path

@@ -37,9 +37,10 @@ from neuro.edge.fetch.result import (
     Streaming,
     Switched,
 )
-from neuro.edge.peer.request import is_lookup
+from neuro.edge.line.page import WAITED, answer_turned_away
+from neuro.edge.peer.request import is_lookup, peer_question
 from neuro.edge.site.answers import answer_denial, answer_failure, answer_refusal
-from neuro.errors import UpstreamBusy, UpstreamError, UpstreamTimeout
+from neuro.errors import TurnedAway, UpstreamBusy, UpstreamError, UpstreamTimeout
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.fields import Fields
 
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
     from neuro.edge.fetch.fill import FillRun
     from neuro.edge.fetch.found import Found
     from neuro.edge.fetch.slice_sender import SliceSender
+    from neuro.edge.line.standing import SiteLine
 
 
 class Answerer:
@@ -66,7 +68,9 @@ class Answerer:
         sender: SliceSender,
         tunnels: Tunnels,
         start_run: Callable[[FillRun], None],
+        line: SiteLine,
     ) -> None:
+        self._line = line
         self._policy = policy
         self._clock = clock
         self._sender = sender
@@ -129,7 +133,8 @@ class Answerer:
                 source.found.release()
             return
         if isinstance(source, Freshened):
-            reply = build_reply(request, source.stored, now_s, _stored_status(plan, source.status))
+            status = self._tell_wait(exchange, _stored_status(plan, source.status))
+            reply = build_reply(request, source.stored, now_s, status)
             outcome = Outcome.REVALIDATED
         elif isinstance(source, Stored) and source.waited_for:
             status = CacheStatus(forward=source.waited_for, is_collapsed=True)
@@ -161,8 +166,8 @@ class Answerer:
             forward_status=source.response.head.status,
             detail=None if is_plain else source.reason.encode("ascii"),
         )
-        fields = source.fields.append(b"Cache-Status", status.to_bytes())
         exchange.reason = source.reason
+        fields = source.fields.append(b"Cache-Status", self._tell_wait(exchange, status).to_bytes())
         may_collapse = not isinstance(plan, PassThrough | Refuse | Serve) and plan.may_collapse
         await pass_response(
             exchange,
@@ -177,7 +182,7 @@ class Answerer:
     ) -> None:
         """A response that is being stored, as its bytes arrive."""
         run = source.run
-        status = _stored_status(plan, source.status)
+        status = self._tell_wait(exchange, _stored_status(plan, source.status))
         if isinstance(plan, PassThrough):
             # Preconditions and ranges mean nothing to a method other than GET and HEAD.
             request = CacheRequest(request.method, request.key, Fields())
@@ -213,6 +218,11 @@ class Answerer:
     ) -> None:
         """A stale answer where there is one that may be given, else the failure."""
         now_s = self._clock.wall_s()
+        # Another node has a line of its own, in which its client may stand better.
+        is_for_node = peer_question(exchange.request) is not None
+        if isinstance(error, TurnedAway) and (is_for_node or isinstance(plan, PassThrough)):
+            answer_turned_away(exchange, error, now_s=now_s)
+            return
         if isinstance(plan, PassThrough) or is_lookup(exchange.request):
             exchange.reason = error.code
             answer_failure(exchange, error, now_s=now_s)
@@ -228,10 +238,20 @@ class Answerer:
         if isinstance(fallback, Serve) and found is not None:
             await self._sender.reply(exchange, request, found, fallback.reply, fallback.outcome)
             return
+        if isinstance(error, TurnedAway):
+            answer_turned_away(exchange, error, now_s=now_s)
+            return
         # A full pool is no failure of the origin, which the fallback speaks of.
         is_busy = isinstance(error, UpstreamBusy)
         status = fallback.status if isinstance(fallback, Refuse) and not is_busy else None
         answer_failure(exchange, error, now_s=now_s, status=status)
+
+    def _tell_wait(self, exchange: ClientExchange, status: CacheStatus) -> CacheStatus:
+        """Where a request has stood in a line, that is why it took so long."""
+        if not self._line.has_waited(exchange.request):
+            return status
+        exchange.reason = WAITED
+        return replace(status, detail=WAITED.encode("ascii"))
 
 
 def _forward_of(plan: Plan) -> bytes | None:

@@ -42,7 +42,7 @@ from neuro.edge.fetch.slice_source import SliceChanged
 from neuro.edge.origin.codec import SWITCHING_PROTOCOLS, UPGRADE
 from neuro.edge.peer.request import is_lookup, peer_question
 from neuro.edge.site.answers import answer_failure, count_request
-from neuro.errors import UpstreamError
+from neuro.errors import TurnedAway, UpstreamError
 from neuro.http.fields import Fields
 from neuro.http.proxying.asking import asks_ahead
 from neuro.http.proxying.forwarding import remove_own_hop
@@ -105,6 +105,7 @@ class SiteHandler:
         self._origins = origins
         self._forwarder = forwarder
         self.ask = forwarder.ask
+        self.line = forwarder.line
         self.policy = policy
         self._shelf = shelf
         self.decisions = shelf.decisions
@@ -221,13 +222,16 @@ class SiteHandler:
         return found, plan
 
     def _deny(self, exchange: ClientExchange) -> Denied | None:
-        """The answer to a request that needs the origin and is over a limit of only such."""
-        limits = self.rules.limits
-        if not limits.is_needed or limits.counts_hits:
+        """The answer to a request that needs the origin and meets a rule for only such."""
+        rules = self.rules
+        if not rules.may_deny_misses:
             return None
         if peer_question(exchange.request) is not None:
             return None  # counted where the client asked
-        denial = count_request(exchange, self.rules, self._clock)
+        now_ms = self._clock.monotonic_ms()
+        denial = rules.count_named(exchange.request, exchange.fields, now_ms, is_miss=True)
+        if denial is None and not rules.limits.counts_hits:
+            denial = count_request(exchange, rules, self._clock)
         return None if denial is None else Denied(denial)
 
     # ---------------------------------------------------------- with what
@@ -271,7 +275,10 @@ class SiteHandler:
         if plan.may_collapse and not is_last and not is_lookup(exchange.request):
             role = self._flights.join(request.flight_key, number, is_cold=found is None)
         if role is Role.FOLLOWER:
+            self.line.lend(exchange.request)
             landing = await self._flights.wait(request.flight_key, number)
+            if isinstance(landing.failure, TurnedAway):  # nobody is for what another one is
+                return Waited(plan.forward)
             if landing.failure is not None:
                 return Failed(landing.failure)
             if landing.verdict is Verdict.USE:

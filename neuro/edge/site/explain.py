@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 SCHEMA_VERSION: Final = 1
 _OBJECT_PATH: Final = b"/cache/"
 _JUDGED: Final = ("STORED", "NOT-STORED", "RENEWED")
+_FORWARDED: Final = ("MISS", "REVALIDATE", "BYPASS")
 _FLAGS: Final = (
     (AUTHORIZED_OK, "may answer requests with Authorization"),
     (NEEDS_PYTHON, "not answered by the native engine"),
@@ -91,16 +92,20 @@ class Explainer:
             client_address=question.client_address,
             scheme=scheme,
         )
-        request = site.ask(facts, question.fields)
+        fields = site.rules.without_password(question.fields)
+        request = site.ask(facts, fields)
         found, plan = site.look(request)
         try:
+            verdict = self._judge(site, facts, question.fields, request, plan)
+            needs_origin = verdict["word"] in _FORWARDED and "status" not in verdict
             return (
                 document
                 | {"site": _describe_site(site, facts, question.fields, found)}
                 | {"key": _describe_key(site, facts, request, found)}
                 | {"stored": _describe_stored(found, now_s)}
                 | {"freshness": _describe_freshness(site, found, now_s)}
-                | {"verdict": self._judge(site, facts, question.fields, request, plan)}
+                | {"verdict": verdict}
+                | {"line": site.line.explain(facts, fields) if needs_origin else None}
                 | {"asked_with": [[_text(name), _text(value)] for name, value in question.fields]}
                 | {"advice": self._advise(facts, request, found)}
                 | self._describe_state(request, found)
@@ -122,10 +127,13 @@ class Explainer:
             return _verdict("ERROR", "method")
         denial = site.rules.may_ask(facts)
         denial = denial or site.rules.find_denial(facts, fields, self._clock.wall_s())
+        is_bypassed = site.rules.bypasses(facts, site.rules.without_password(fields))
+        if is_bypassed or not isinstance(plan, Serve):
+            denial = denial or site.rules.refuse_named(facts, fields, is_miss=True)
         if denial is not None:
             word = "ERROR" if denial.text else "BYPASS"
             return _verdict(word, denial.reason) | {"status": denial.status}
-        if site.rules.bypasses(facts, fields):
+        if is_bypassed:
             return _verdict("BYPASS", "rule")
         if isinstance(plan, Serve):
             verdict = _verdict(WORDS[plan.outcome].decode("ascii"), plan.reason)

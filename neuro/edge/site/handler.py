@@ -198,7 +198,10 @@ class EdgeHandler:
         denial = rules.may_ask(facts)
         if denial is None and rules.limits.counts_hits:
             denial = count_request(exchange, rules, self._clock)
-        return denial or rules.find_denial(facts, exchange.fields, self._clock.wall_s())
+        denial = denial or rules.count_named(facts, exchange.fields, self._clock.monotonic_ms())
+        denial = denial or rules.find_denial(facts, exchange.fields, self._clock.wall_s())
+        exchange.fields = rules.without_password(exchange.fields)
+        return denial
 
     def _refuse(
         self, exchange: ClientExchange, status: int, text: str, detail: bytes, error: bytes

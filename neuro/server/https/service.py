@@ -94,7 +94,8 @@ class HttpsService:
             ) from error
         self._proofs = Proofs(self._vault, self._edge.tls)
         self._edge.answer_authorities(self._proofs.find)
-        self._tickets = TicketKeys(self._vault, self._edge.tls)
+        of_lines = self._edge.lines.visitors.tickets
+        self._tickets = TicketKeys(self._vault, self._edge.tls, of_lines.set_keys)
         self._tickets.start()
         self._keeper.start()
         await self._run_acme()

@@ -20,7 +20,7 @@ from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from neuro.edge.settings import TlsEngine
     from neuro.server.https.vault import Vault
@@ -36,9 +36,15 @@ _log = logging.getLogger("neuro.server")
 
 
 class TicketKeys:
-    """Gives the engine its keys; `start`, then `close`."""
+    """Gives the engine its keys, and `share` those that are kept; `start`, then `close`."""
 
-    def __init__(self, vault: Vault, engine: TlsEngine) -> None:
+    def __init__(
+        self,
+        vault: Vault,
+        engine: TlsEngine,
+        share: Callable[[Sequence[bytes]], None] = lambda _keys: None,
+    ) -> None:
+        self._share = share
         self._vault = vault
         self._engine = engine
         self._records: list[tuple[int, bytes]] = []  # as the vault has them
@@ -66,6 +72,7 @@ class TicketKeys:
         if records and records != self._records:
             self._records = records
             self._engine.set_ticket_keys([key for _, key in records])
+            self._share([key for _, key in records])
 
     async def _run(self) -> None:
         if not self._records:

@@ -51,15 +51,19 @@ _STORE_REASONS: Final = {
 
 
 def find_attention(
-    status: Mapping[str, Any], minutes: Sequence[Mapping[str, float]]
+    status: Mapping[str, Any],
+    minutes: Sequence[Mapping[str, float]],
+    lines: Sequence[Mapping[str, Any]] = (),
 ) -> list[dict[str, str]]:
     """Rows of `level` (`error` or `warning`), `text` and `command`.
 
     Args:
         status: The document of `/api/v1/status`.
         minutes: Points of the history by column, the newest minutes.
+        lines: `origins` of `/api/v1/line`.
     """
     rows = [*_judge_node(status), *_judge_answers(minutes)]
+    rows += [_judge_line(line) for line in lines if line["suffers_for_s"] is not None]
     for origin in status["origins"]:
         rows += _judge_origin(origin)
     if status.get("https") is not None:
@@ -128,6 +132,11 @@ def _judge_answers(minutes: Sequence[Mapping[str, float]]) -> Iterator[Row]:
     if requests >= REQUESTS_MIN and errors > ERRORS_SHARE_MAX * requests:
         share = f"{100 * errors / requests:.1f} % of answers are server errors (5xx)"
         yield "error", share, "neurocache ctl log --status 5xx"
+
+
+def _judge_line(line: Mapping[str, Any]) -> Row:
+    done = "requests stand in a line" if line["is_in_force"] else "the line only watches"
+    return "warning", f"{line['url']} has more to do than it can: {done}", "neurocache ctl line"
 
 
 def _judge_origin(origin: Mapping[str, Any]) -> Iterator[Row]:

@@ -90,7 +90,9 @@ class NodeStatus:
         policy: NodePolicy | None = None,
         costs: Costs | None = None,
         room: RoomWatch | None = None,
+        describe_lines: Callable[[], dict[str, Any]] = lambda: {"regulars": 0, "origins": []},
     ) -> None:
+        self.describe_lines = describe_lines
         self._room = room
         self._policy = policy
         self._costs = costs
@@ -290,11 +292,13 @@ class NodeStatus:
 
     def describe_live(self) -> dict[str, Any]:
         """What the dashboard is told every second."""
-        status = self.describe()
+        status, lines = self.describe(), self.describe_lines()
+        minutes = self._watch.history.minutes(ATTENTION_MINUTES)
         return {
             "now": self._clock.wall_ms() / 1_000,
             "points": self._watch.history.newest(),
-            "attention": find_attention(status, self._watch.history.minutes(ATTENTION_MINUTES)),
+            "attention": find_attention(status, minutes, lines["origins"]),
+            "line": lines,
             "status": status,
             "prediction": self.describe_prediction(),
             "policy": self.describe_policy(),

@@ -82,6 +82,7 @@ function Answer({ answer, url }: { answer: Explained; url: string }) {
             {verdict.source}
             {verdict.then && ` · ${verdict.then}`}
           </p>
+          {answer.line && <p>In the line: {answer.line}</p>}
         </div>
         {stored && <a href={makeHref("purge", { kind: "urls", value: url })}>Purge it…</a>}
       </section>

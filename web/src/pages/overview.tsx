@@ -8,6 +8,7 @@ import { RANGES, pick, quantile, ratio, spared, total } from "../logic/series.ts
 import type { Range } from "../logic/series.ts";
 import { Chart } from "../parts/chart.tsx";
 import { Command } from "../parts/command.tsx";
+import { Line } from "../parts/line.tsx";
 import { Share, Table } from "../parts/table.tsx";
 import { Url } from "../parts/url.tsx";
 import { usePoll } from "../parts/use_poll.ts";
@@ -22,6 +23,7 @@ export function Overview({ live, history, query }: PageProps) {
     <>
       <h1 className="hidden">Overview</h1>
       <Health rows={live.attention} />
+      {live.line?.origins.map((origin) => <Line key={origin.url} origin={origin} />)}
       <Figures live={live} history={history} range={range} />
       <Charts history={history} range={range} />
       <div className="columns wide">

@@ -1,0 +1,188 @@
+"""Browsers and programs of the world at a node whose origin is flooded.
+
+Owns how each is started and what it must get. Each speaks through a relay, which gives it an address
+of its own and sees what is said. Debian's packages: chromium, firefox-esr, curl, git, newsboat.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+from dataclasses import dataclass
+from itertools import groupby, product
+from typing import TYPE_CHECKING, Final
+
+from bench.line.scene import BROWSER, SCRIPT, Scene, open_scene
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from pathlib import Path
+
+Row = tuple[str, str, str, bool]
+"""Client, wave, what it got, and whether that is right."""
+CRAWLERS_PER_S: Final = 60
+DEADLINE_S: Final = 120.0
+_FILES: Final = r"""
+git init -q work && git -C work -c user.name=a -c user.email=a@site.test commit -qm one --allow-empty
+git clone -q --bare work repo.git && git -C repo.git update-server-info
+mkdir apt && printf 'Package: hello\nVersion: 1\nArchitecture: all\n' > apt/Packages
+echo '<rss version="2.0"><channel><title>a</title><item><title>b</title></item></channel></rss>' >feed
+"""
+_APT: Final = (
+    "mkdir -p lists/partial; echo 'deb [trusted=yes] URL/files/apt ./' > s.list; apt-get update "
+    "-o Dir::Etc::SourceList=$PWD/s.list -o Dir::Etc::SourceParts=/none -o Dir::Cache=$PWD "
+    "-o Dir::State::Lists=$PWD/lists -o Acquire::http::Proxy=DIRECT; grep -r hello lists"
+)
+_FEED: Final = "echo URL/files/feed > urls; newsboat -u urls -c db -x reload print-unread | grep ^1"
+_MONITOR: Final = "Mozilla/5.0+(compatible; UptimeRobot/2.0; http://www.uptimerobot.com/)"
+_WEBHOOK: Final = "curl -f --json '{}' -A GitHub-Hookshot/1 URL/hook"
+_AMONG_BROWSERS: Final = {
+    "curl": "curl -f URL/curl",
+    "git clone": "git clone -q URL/files/repo.git",
+    "apt-get update": _APT,
+    "newsboat, a feed reader": _FEED,
+    "a webhook": _WEBHOOK,
+    "an uptime monitor": f"curl -f -A '{_MONITOR}' -H 'Accept: text/html' URL/monitor",
+}
+_AMONG_SCRIPTS: Final = {
+    "curl --retry": "curl -f --retry 2 URL/again",
+    "a webhook": _WEBHOOK,
+    "an ACME server": "curl -f URL/.well-known/acme-challenge/abc",
+}
+
+
+@dataclass
+class Relay:
+    """What a client has sent, and got."""
+
+    url: str = ""
+    sent: bytes = b""
+    got: bytes = b""
+
+    @property
+    def statuses(self) -> str:
+        """In their order; several of one as one."""
+        found = re.findall(rb"HTTP/1\.1 (\d{3}) ", self.got)
+        return ", ".join(status.decode() for status, _ in groupby(found))
+
+
+@contextlib.asynccontextmanager
+async def open_relay(scene: Scene) -> AsyncIterator[Relay]:
+    """For one client."""
+    relay, address = Relay(), scene.make_address()
+
+    async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, name: str) -> None:
+        with contextlib.closing(writer):
+            while data := await reader.read(65_536):
+                setattr(relay, name, getattr(relay, name) + data)
+                writer.write(data)
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.suppress(ConnectionError, asyncio.CancelledError):
+            back, forth = await scene.connect(address)
+            await asyncio.gather(pump(reader, forth, "sent"), pump(back, writer, "got"))
+
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    relay.url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    with contextlib.closing(server):
+        yield relay
+
+
+@contextlib.asynccontextmanager
+async def _running(command: str, folder: Path) -> AsyncIterator[asyncio.subprocess.Process]:
+    process = await asyncio.create_subprocess_shell(
+        command,
+        cwd=folder,
+        env={"PATH": os.environ["PATH"], "HOME": str(folder)},
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    )
+    try:
+        yield process
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        await process.wait()
+
+
+def _make_home(scene: Scene) -> Path:
+    folder = scene.origin.files.with_name(scene.make_address())
+    (folder / "Default").mkdir(parents=True)
+    return folder
+
+
+async def try_program(scene: Scene, command: str) -> tuple[str, bool]:
+    """It must come to its end, and never get the page."""
+    async with open_relay(scene) as relay:
+        async with _running(command.replace("URL", relay.url), _make_home(scene)) as process:
+            code = await asyncio.wait_for(process.wait(), DEADLINE_S)
+        return relay.statuses or "nothing", code == 0 and b"One moment" not in relay.got
+
+
+async def try_browser(scene: Scene, program: str, *, script: bool, cookies: bool) -> tuple[str, bool]:
+    """It must get the page, and then by itself what it came for, picture included."""
+    if shutil.which(program) is None:
+        return "it is not installed", False
+    home = _make_home(scene)
+    allowed = {"javascript": 2 - script, "cookies": 2 - cookies}
+    chromium = {"profile": {"default_content_setting_values": allowed}}
+    (home / "Default" / "Preferences").write_text(json.dumps(chromium))
+    firefox = {"javascript.enabled": script, "network.cookie.cookieBehavior": 0 if cookies else 2}
+    prefs = (f'user_pref("{name}", {json.dumps(value)});\n' for name, value in firefox.items())
+    (home / "user.js").write_text("".join(prefs))
+    words = f"--no-remote --profile {home}"
+    if program == "chromium":
+        words = f"--no-sandbox --disable-gpu --remote-debugging-port=0 --user-data-dir={home}"
+    path = f"/browser/{home.name}"
+    async with open_relay(scene) as relay:
+        # With a fragment: to go on to the same URL must not only scroll.
+        async with _running(f"{program} --headless {words} '{relay.url}{path}#part'", home):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(DEADLINE_S):
+                    while f"{path}.png" not in scene.origin.answered:
+                        await asyncio.sleep(0.1)
+        shown = (b"neurocache_line=" in relay.sent, b"neurocache_line_run=" in relay.sent)
+        is_in = f"{path}.png" in scene.origin.answered and relay.got.count(b"<h1>One moment") == 1
+        return relay.statuses, is_in and shown == (cookies, cookies and script)
+
+
+@contextlib.asynccontextmanager
+async def _flooding(lines: bytes) -> AsyncIterator[Scene]:
+    async with open_scene() as scene:
+        scene.origin.files.mkdir()
+        async with _running(_FILES, scene.origin.files) as process:
+            await process.wait()
+        await scene.send(scene.crawl, 5, 5)
+        wave = asyncio.create_task(scene.send(lambda: scene.crawl(lines), CRAWLERS_PER_S, 3_600))
+        try:
+            async with asyncio.timeout(DEADLINE_S):
+                while (await scene.describe_line())["counts"]["asked"] < 10 * CRAWLERS_PER_S:
+                    await asyncio.sleep(0.5)
+            yield scene
+        finally:
+            wave.cancel()
+            await asyncio.wait([wave])
+
+
+async def try_clients() -> list[Row]:
+    """All of them, one after the other."""
+    rows: list[Row] = []
+    async with _flooding(BROWSER) as scene:
+        for name, command in _AMONG_BROWSERS.items():
+            rows.append((name, "browsers", *await try_program(scene, command)))
+    async with _flooding(SCRIPT) as scene:
+        for name, command in _AMONG_SCRIPTS.items():
+            rows.append((name, "scripts", *await try_program(scene, command)))
+        both = (True, False)
+        for program, script, cookies in product(("chromium", "firefox-esr"), both, both):
+            name = f"{program}, {'' if script else 'no '}script, {'' if cookies else 'no '}cookies"
+            tried = await try_browser(scene, program, script=script, cookies=cookies)
+            rows.append((name, "scripts", *tried))
+    return rows

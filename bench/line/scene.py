@@ -1,0 +1,151 @@
+"""A real node before an origin with four workers, and clients that each have an address.
+
+Owns these three. All of 127.0.0.0/8 is this machine, so no proxy has to be believed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+import itertools
+import random
+import tempfile
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from tests.nodes.serving import ServedNode
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Coroutine
+
+WORKERS: Final = 4
+PAGE_S: Final = 0.2
+PATIENCE_S: Final = 30.0
+BROWSER: Final = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64)\r\nAccept: text/html,*/*;q=0.8\r\n"
+SCRIPT: Final = b"User-Agent: python-requests/2.32\r\nAccept: */*\r\n"
+CACHED: Final = ("/cached/", "/cached/style.css", "/cached/logo.png")
+_CONFIG: Final = '[[site]]\nhosts = ["*"]\norigins = ["http://127.0.0.1:%d"]\nline.mode = "%s"\n'
+
+
+class WeakOrigin:
+    """Makes 20 pages a second, and works on for clients that have left, as applications do.
+
+    `/files/` is the folder `files`; any other path is a page that names itself and has a picture.
+    """
+
+    def __init__(self, files: Path) -> None:
+        self.files = files
+        self.answered: set[str] = set()
+        self._workers = asyncio.Semaphore(WORKERS)
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """One connection."""
+        quiet = (asyncio.IncompleteReadError, ConnectionError, asyncio.CancelledError)
+        with contextlib.suppress(*quiet), contextlib.closing(writer):
+            while True:
+                head = await reader.readuntil(b"\r\n\r\n")
+                _, _, length = head.lower().partition(b"content-length: ")
+                await reader.readexactly(int(length.partition(b"\r")[0] or 0))
+                async with self._workers:
+                    await asyncio.sleep(PAGE_S)
+                writer.write(self._answer(head.split(b" ")[1].decode().partition("?")[0]))
+
+    def _answer(self, path: str) -> bytes:
+        self.answered.add(path)
+        status, kind, body = b"200 OK", b"text/html", f'<img src="{path}.png">'.encode()
+        if path.startswith("/files/"):
+            file, kind = self.files / path.removeprefix("/files/"), b"application/octet-stream"
+            status, body = (status, file.read_bytes()) if file.is_file() else (b"404 No", b"")
+        head = b"HTTP/1.1 %b\r\nContent-Type: %b\r\nCache-Control: max-age=600\r\n" % (status, kind)
+        return head + b"Content-Length: %d\r\n\r\n" % len(body) + body
+
+
+@dataclass
+class Answer:
+    """Status 0: there was none in time."""
+
+    status: int = 0
+    fields: dict[bytes, bytes] = field(default_factory=dict)
+    body: bytes = b""
+
+
+class Scene:
+    """Made by `open_scene`."""
+
+    def __init__(self, node: ServedNode, origin: WeakOrigin) -> None:
+        self.node, self.origin = node, origin
+        self.chance = random.Random(1)
+        self._numbers = itertools.count(int(ipaddress.ip_address("127.1.0.1")))
+
+    def make_address(self) -> str:
+        """One that nobody had."""
+        return str(ipaddress.ip_address(next(self._numbers)))
+
+    async def get(self, address: str, path: str, lines: bytes = BROWSER) -> Answer:
+        """One request on a connection of its own."""
+        head = b"GET %b HTTP/1.1\r\nHost: site.test\r\nConnection: close\r\n" % path.encode()
+        try:
+            async with asyncio.timeout(PATIENCE_S):
+                reader, writer = await self.connect(address)
+                with contextlib.closing(writer):
+                    writer.write(head + lines + b"\r\n")
+                    head, _, body = (await reader.read()).partition(b"\r\n\r\n")
+        except (TimeoutError, ConnectionError):
+            return Answer()
+        first, *rest = head.split(b"\r\n")
+        fields = {name.lower(): value for name, _, value in (x.partition(b": ") for x in rest)}
+        return Answer(int(first[9:12] or 0), fields, body)
+
+    async def connect(self, address: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """To the node, from that address."""
+        edge = self.node.edge
+        return await asyncio.open_connection(edge.host, edge.port, local_addr=(address, 0))
+
+    async def make_regular(self) -> str:
+        """A client that has looked at a cached page, with what belongs to it."""
+        address = self.make_address()
+        for path in CACHED:
+            await self.get(address, path)
+        return address
+
+    async def crawl(self, lines: bytes = BROWSER) -> int:
+        """A crawler's only request; its status."""
+        address = self.make_address()
+        return (await self.get(address, f"/log/{address}", lines)).status
+
+    async def send(
+        self, visit: Callable[[], Coroutine[Any, Any, Any]], per_s: float, seconds: float
+    ) -> list[Any]:
+        """Begins visits at random times, however long they take; what each gave."""
+        loop, tasks = asyncio.get_running_loop(), []
+        due_s = began_s = loop.time()
+        async with asyncio.TaskGroup() as group:
+            while per_s and (due_s := due_s + self.chance.expovariate(per_s)) < began_s + seconds:
+                await asyncio.sleep(due_s - loop.time())
+                tasks.append(group.create_task(visit()))
+        return [task.result() for task in tasks]
+
+    async def describe_line(self) -> dict[str, Any]:
+        """What the node says of its origin."""
+        _, document = await asyncio.to_thread(self.node.get_json, "/api/v1/line")
+        return dict(document["origins"][0])
+
+
+@contextlib.asynccontextmanager
+async def open_scene(mode: str = "auto") -> AsyncIterator[Scene]:
+    """A node with its defaults, but for the mode of its line."""
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        origin = WeakOrigin(folder / "files")
+        server = await asyncio.start_server(origin.serve, "127.0.0.1", 0, backlog=4_096)
+        (folder / "site.toml").write_text(_CONFIG % (server.sockets[0].getsockname()[1], mode))
+        node = ServedNode(folder, "--no-cluster", "--config", str(folder / "site.toml"))
+        try:
+            await asyncio.to_thread(node.wait_until_ready)
+            yield Scene(node, origin)
+        finally:
+            node.process.kill()
+            node.process.wait()
+            server.close()

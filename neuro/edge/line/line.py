@@ -1,0 +1,284 @@
+"""The places at one origin while it suffers: who holds one, and who has waited long enough.
+
+Owns the places that are taken, the patience of those who wait, and what is counted. Never: how many
+places there are (strain.py), who goes first (standing.py), or the queue, which is the one for
+connections (edge/origin/shares.py).
+
+A place is held until the answer begins, so that no client holds one by reading slowly. On a quiet
+day nobody is rated and nobody waits: requests are only counted and timed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final
+
+from neuro.edge.line.strain import Strain
+from neuro.edge.rules.clients import ClientCounts, networks_of
+from neuro.errors import TurnedAway
+
+if TYPE_CHECKING:
+    from neuro.clock import Clock
+    from neuro.edge.engine.facts import AnyRequest
+    from neuro.edge.line.standing import Rating, SiteLine
+    from neuro.edge.origin.shares import Shares
+    from neuro.edge.rules.clients import Networks
+
+_log = logging.getLogger("neuro.edge")
+
+TURN_S: Final = 0.1
+"""How often waits and places are looked at, while the origin suffers."""
+WAITING_MAX: Final = 2_048
+"""Beyond, the last in the line gives way: well before the engine sheds requests without a look."""
+SHARE: Final = 4
+"""While others wait, one client holds a quarter of the places; so do those who are let in front."""
+NEIGHBOURS_MAX: Final = 2
+NOTICED_S: Final = 1.0
+"""A wait that a visitor feels."""
+_SERVER_ERRORS: Final = 500
+
+
+class Claim:
+    """One request's claim to a place."""
+
+    __slots__ = ("asked_s", "facts", "is_sequel", "line", "rating", "sent_s", "site")
+
+    def __init__(self, site: SiteLine, facts: AnyRequest) -> None:
+        self.site = site
+        self.facts = facts
+        self.is_sequel = False
+        """Its client has had the beginning of the answer, and cannot be sent away."""
+        self.line: Line | None = None
+        self.rating: Rating | None = None
+        """None: it stands in no line."""
+        self.asked_s = 0.0
+        self.sent_s: float | None = None
+        """None: its time says nothing about the origin."""
+
+
+@dataclass(slots=True)
+class LineCounts:
+    """Requests since the start, of the times when the origin suffered."""
+
+    asked: int = 0
+    waited: int = 0
+    sent_away: int = 0
+    came_back: int = 0
+    refused: int = 0
+    regulars: int = 0
+    regulars_noticed: int = 0
+    would_send_away: int = 0
+
+
+@dataclass(slots=True)
+class _Place:
+    until_s: float
+    networks: Networks = ()
+    is_in_front: bool = False
+
+
+class Line:
+    """Of one origin, whichever sites and pools ask it."""
+
+    def __init__(self, url: str, clock: Clock) -> None:
+        self.url = url
+        self.strain = Strain(clock)
+        self.strain.watch(self._note_change)
+        self.counts = LineCounts()
+        self._places: dict[Claim, _Place] = {}
+        self._held = ClientCounts()
+        self._front_count = 0
+        self._queues: dict[Shares, None] = {}  # those in which somebody waits
+        self._loans: dict[bytes, Rating] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    # ------------------------------------------------------------- places
+
+    def meet(self, claim: Claim) -> None:
+        """A request has come for this origin, or is looked at again."""
+        if claim.line is not self:
+            claim.line, claim.asked_s = self, self.strain.now_s()
+        if self.strain.is_suffering and claim.rating is None:
+            self._rate(claim)
+
+    def has_place_for(self, claim: Claim) -> bool:
+        """Whether it may go now, if it is next."""
+        if claim.rating is None or claim in self._places:
+            return True
+        return not self.is_full
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the line is in force, and no place is free."""
+        strain = self.strain
+        return strain.is_in_force and strain.count_taken(strain.now_s()) >= strain.places
+
+    @property
+    def has_room_in_front(self) -> bool:
+        """Whether those who are let in front have less than their share."""
+        return self._front_count < self._share
+
+    def is_modest(self, networks: Networks) -> bool:
+        """Whether a client has less than its share."""
+        return self._held.are_below(networks, self._share, NEIGHBOURS_MAX)
+
+    def enter(self, claim: Claim, *, is_upload: bool) -> None:
+        """It goes to the origin."""
+        strain, rating = self.strain, claim.rating
+        now_s = strain.now_s()
+        self._free(claim)
+        # A body takes as long as its client likes.
+        place = _Place(now_s + (strain.latency_s if is_upload else strain.lease_s))
+        # Before there is a line, a wait for a connection is the origin's slowness, too.
+        claim.sent_s = None if is_upload else now_s if strain.is_in_force else claim.asked_s
+        self._places[claim] = place
+        strain.in_flight = len(self._places)
+        if rating is None:
+            return
+        place.networks = networks_of(claim.facts.client_address)
+        place.is_in_front = rating.is_in_front
+        self._held.add(place.networks, 1)
+        self._front_count += place.is_in_front
+        if now_s - claim.asked_s >= TURN_S:
+            self.counts.waited += 1
+            self.counts.regulars_noticed += rating.is_regular and now_s - claim.asked_s > NOTICED_S
+            claim.site.note_waited(claim.facts)
+
+    def note_head(self, claim: Claim, status: int) -> None:
+        """Its answer has begun."""
+        strain = self.strain
+        self._free(claim)
+        if claim.sent_s is not None and status < _SERVER_ERRORS:
+            strain.note(strain.now_s() - claim.sent_s)
+        if self._queues:
+            self.serve()
+
+    def leave(self, claim: Claim) -> None:
+        """Its exchange is over. Most origins work on when a request is taken back, so in a line one
+        without an answer keeps its place for as long as answers take."""
+        place = self._places.get(claim)
+        if place is None:
+            return
+        if self.strain.is_in_force and claim.sent_s is not None:
+            place.until_s = min(place.until_s, claim.sent_s + self.strain.latency_s)
+        else:
+            self._free(claim)
+
+    # -------------------------------------------------------------- waits
+
+    def note_waiting(self, queue: Shares, count: int) -> None:
+        """So many more wait in that queue, or fewer."""
+        self.strain.waiting_count += count
+        if queue.waiting_count:
+            self._queues[queue] = None
+        else:
+            self._queues.pop(queue, None)
+
+    def serve(self) -> None:
+        """Gives free places to the next ones; pools with equals at their heads take turns."""
+        while True:
+            queues = sorted(self._queues, key=lambda queue: queue.first_rank)
+            served = next((queue for queue in queues if queue.serve_one()), None)
+            if served is None:
+                return
+            if served in self._queues:
+                self._queues[served] = self._queues.pop(served)
+
+    def guess_wait_s(self, rank: int) -> float:
+        """For somebody of this rank who comes now."""
+        ahead = sum(queue.count_ahead(rank) for queue in self._queues)
+        return ahead / max(self.strain.answers_per_s, 1.0)
+
+    def is_hopeless(self, rating: Rating) -> bool:
+        """Whether it is better told at once. Others will come and go ahead, so half of a page's
+        patience is all that may be foreseen; programs wait, as a page is of no use to them."""
+        if not rating.is_page:
+            return not rating.patience_s
+        return 2 * self.guess_wait_s(rating.rank) > rating.patience_s
+
+    def lend(self, claim: Claim) -> None:
+        """A request waits for another one's answer, which from now on stands as well as it does."""
+        self.meet(claim)
+        rating, known = claim.rating, self._loans.get(claim.facts.key)
+        if rating is not None and (known is None or rating.rank < known.rank):
+            self._loans[claim.facts.key] = rating
+
+    def is_overdue(self, claim: Claim, *, is_for_others: bool) -> bool:
+        """Looks at one who waits, whose rank may change by that."""
+        self.meet(claim)
+        rating = claim.rating
+        if rating is None:
+            return False
+        loan = self._loans.get(claim.facts.key) if is_for_others else None
+        if loan is not None:
+            rank, is_in_front = min(rating.rank, loan.rank), rating.is_in_front or loan.is_in_front
+            claim.rating = replace(rating, rank=rank, is_in_front=is_in_front)
+        return self.strain.now_s() - claim.asked_s >= rating.patience_s
+
+    def turn_away(self, claim: Claim | None) -> TurnedAway:
+        """The end of a wait without a place."""
+        text = f"{self.url} has more to do than it can, and others go first"
+        return TurnedAway(text, origin=self.url, limit=self.strain.places, claim=claim)
+
+    def close(self) -> None:
+        """No site has the origin any more; who still waits needs no place."""
+        self.strain.want_line(is_wanted=False)
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    # ------------------------------------------------------------ helpers
+
+    @property
+    def _share(self) -> int:
+        return max(1, self.strain.places // SHARE)
+
+    def _rate(self, claim: Claim) -> None:
+        site, strain, counts = claim.site, self.strain, self.counts
+        if site.is_watching:
+            is_full = strain.count_taken(strain.now_s()) >= strain.places
+            counts.would_send_away += is_full and site.would_send_away(claim)
+        elif site.has_line:
+            rating = claim.rating = site.rate(claim)
+            counts.asked += rating.is_of_client
+            counts.regulars += rating.is_regular
+            counts.came_back += rating.has_come_back
+
+    def _free(self, claim: Claim) -> None:
+        place = self._places.pop(claim, None)
+        if place is not None:
+            self.strain.in_flight = len(self._places)
+            self._held.add(place.networks, -1)
+            self._front_count -= place.is_in_front
+
+    def _note_change(self) -> None:
+        strain = self.strain
+        if strain.is_suffering and self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(TURN_S, self._turn)
+            _log.warning(
+                "origin %s suffers: an answer takes %.2f s, and %.2f s when it is quiet",
+                *(self.url, strain.latency_s, strain.quiet_s),
+                extra={"remedy": "neurocache ctl line"},
+            )
+        elif not strain.is_suffering:
+            _log.info("origin %s suffers no more", self.url)
+        if not strain.is_in_force:
+            self.serve()
+
+    def _turn(self) -> None:
+        strain = self.strain
+        self._timer = asyncio.get_running_loop().call_later(TURN_S, self._turn)
+        now_s = strain.now_s()
+        for claim in [claim for claim, place in self._places.items() if place.until_s <= now_s]:
+            self._free(claim)
+        if strain.is_in_force:
+            for queue in list(self._queues):
+                queue.review()
+            self.serve()
+        self._loans.clear()
+        strain.review()
+        if not strain.is_suffering:
+            self._timer.cancel()
+            self._timer = None

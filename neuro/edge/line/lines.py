@@ -1,0 +1,154 @@
+"""The lines of one node: one for each origin, and what they have in common.
+
+Owns which there are, the file that keeps quiet days over a restart (a node that starts in a wave
+would take that for normal), and what is told about them. Never a decision about a request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import math
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.edge.line.line import Line
+from neuro.edge.line.search_engines import SearchEngines
+from neuro.edge.line.standing import SiteLine
+from neuro.edge.line.visitors import Visitors
+from neuro.tasks import keep_running
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+    from pathlib import Path
+
+    from neuro.clock import Clock
+    from neuro.edge.engine.access import AccessFeed
+    from neuro.edge.rules.rulebook import SiteRules
+
+FILE_NAME: Final = "quiet"
+SAVE_S: Final = 60.0
+_MODES: Final = ("off", "watch", "auto")
+"""Sites may want different things of one origin; the last of these is told."""
+_log = logging.getLogger("neuro.edge")
+
+
+class Lines:
+    """They work from the first request on; `start` adds regulars and the file, until `stop`."""
+
+    def __init__(self, hash_key: Callable[[bytes], tuple[int, int]], clock: Clock) -> None:
+        self._clock = clock
+        self.visitors = Visitors(hash_key, clock)
+        self._engines = SearchEngines(clock)
+        self._lines: dict[str, Line] = {}
+        self._modes: dict[str, str] = {}  # of the origins that sites have now
+        self._kept: dict[str, list[float]] = {}
+        self._file: Path | None = None
+        self._task: asyncio.Task[None] | None = None
+
+    def find(self, url: str) -> Line:
+        """The line of an origin."""
+        line = self._lines.get(url)
+        if line is None:
+            line = self._lines[url] = Line(url, self._clock)
+            line.strain.quiet_s, line.strain.usual_count = self._kept.get(url, (0.0, 0.0))
+        return line
+
+    def make_site(self, rules: SiteRules, urls: Iterable[str]) -> SiteLine:
+        """For a site with these origins."""
+        return SiteLine(rules, [self.find(url) for url in urls], self.visitors, self._engines)
+
+    def install(self, sites: Iterable[tuple[SiteRules, Iterable[str]]]) -> None:
+        """These are all sites from now on, each with its origins."""
+        self._modes = {}
+        for rules, urls in sites:
+            for url in urls:
+                modes = (rules.config.line.mode, self._modes.get(url, "off"))
+                self._modes[url] = max(modes, key=_MODES.index)
+        for url in self._lines.keys() - self._modes.keys():
+            self._lines.pop(url).close()
+        for url, mode in self._modes.items():
+            self.find(url).strain.want_line(is_wanted=mode == "auto")
+
+    def start(self, feed: AccessFeed, data_dir: Path) -> None:
+        """Before the first site is installed: takes over what the last process knew."""
+        self._file = data_dir / FILE_NAME
+        self._kept = _read(self._file)
+        feed.subscribe(pick=self._note_answers)
+        self._task = keep_running(self._run, "keep quiet days")
+
+    async def stop(self) -> None:
+        """Ends, and keeps what is known. Idempotent."""
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()
+            await asyncio.wait([task])
+            self._save(self._pack())
+        for line in self._lines.values():
+            line.close()
+
+    def describe(self) -> dict[str, Any]:
+        """For `/api/v1/line`."""
+        origins = [self._describe(self._lines[url], mode) for url, mode in self._modes.items()]
+        return {"regulars": self.visitors.regular_count, "origins": origins}
+
+    # ------------------------------------------------------------- helpers
+
+    def _describe(self, line: Line, mode: str) -> dict[str, Any]:
+        strain = line.strain
+        is_suffering = strain.is_suffering and mode != "off"
+        return {
+            "url": line.url,
+            "mode": mode,
+            "suffers_for_s": strain.now_s() - strain.since_s if is_suffering else None,
+            "is_in_force": strain.is_in_force,
+            "quiet_s": strain.quiet_s or None,
+            "latency_s": strain.latency_s if strain.answers_per_s else None,
+            "answers_per_s": strain.answers_per_s,
+            "places": strain.places if strain.is_in_force else None,
+            "in_flight": strain.in_flight + strain.engine_in_flight,
+            "waiting": strain.waiting_count,
+            "counts": asdict(line.counts),
+        }
+
+    def _note_answers(self, records: bytes) -> bytes:
+        if any(mode != "off" for mode in self._modes.values()):
+            is_quiet = not any(line.strain.is_suffering for line in self._lines.values())
+            self.visitors.note_answers(records, is_quiet=is_quiet)
+        return b""
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(SAVE_S)
+            await asyncio.to_thread(self._save, self._pack())
+
+    def _pack(self) -> dict[str, list[float]]:
+        strains = {url: line.strain for url, line in self._lines.items() if line.strain.quiet_s}
+        return {url: [strain.quiet_s, strain.usual_count] for url, strain in strains.items()}
+
+    def _save(self, known: dict[str, list[float]]) -> None:
+        """Whole or not at all; nothing waits for the disk."""
+        if self._file is None or not known or known == self._kept:
+            return
+        draft = self._file.with_suffix(".new")
+        try:
+            draft.write_text(json.dumps(known), encoding="utf-8")
+            draft.replace(self._file)
+        except OSError as error:
+            _log.warning("how fast origins are cannot be kept: %s", error.strerror)
+        else:
+            self._kept = known
+
+
+def _read(file: Path) -> dict[str, list[float]]:
+    """What is not understood is found out anew."""
+    try:
+        known = json.loads(file.read_bytes())
+        return {url: row for url, row in known.items() if _is_sound(row)}
+    except (OSError, ValueError, AttributeError, TypeError):
+        return {}
+
+
+def _is_sound(row: Sequence[float]) -> bool:
+    return len(row) == 2 and all(math.isfinite(each) and each >= 0 for each in row)

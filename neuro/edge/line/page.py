@@ -1,0 +1,81 @@
+"""What a client is told for whom there was no place: a page that comes back, or a line of text.
+
+Owns the words, the ticket's cookie, and what is counted as told. Always 503 and never stored, so
+that no search engine or monitor takes it for the site.
+
+The page needs neither script nor cookie; both only better the standing. It has no outside parts,
+says in words that it will go on, and has a link for who cannot wait or does not follow `Refresh`.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from typing import TYPE_CHECKING, Final, cast
+
+from neuro.cache import Outcome
+from neuro.edge.line.visitors import DAY_S, LATER_S, PROOF, TICKET
+from neuro.edge.site.answers import answer_text, text_fields
+from neuro.http.caching.cache_status import CacheStatus
+from neuro.http.proxying import proxy_status as proxy
+
+if TYPE_CHECKING:
+    from neuro.edge.engine.exchange import ClientExchange
+    from neuro.edge.line.line import Claim
+    from neuro.errors import TurnedAway
+
+WAITED: Final = "line-waited"
+COME_BACK: Final = "line-come-back"
+BUSY: Final = "line-busy"
+
+_STATUS: Final = 503
+_TEXT: Final = "More is asked of this site just now than it can answer; try again in a few seconds"
+# The twin of `prove` in visitors.py.
+_SCRIPT: Final = (
+    b"var m=/(?:^|; )%b=([^;]+)/.exec(document.cookie),h=7,i=0;"
+    b"if(m){for(;i<m[1].length;i++)h=h*31+m[1].charCodeAt(i)>>>0;"
+    b'document.cookie="%b="+h+";path=/;max-age=%d;samesite=lax"}' % (TICKET, PROOF, DAY_S)
+)
+PAGE: Final = (
+    b'<!doctype html><html lang="en"><meta charset="utf-8">'
+    b'<meta name="viewport" content="width=device-width"><link rel="icon" href="data:,">'
+    b'<meta name="color-scheme" content="light dark"><title>One moment</title>\n'
+    b'<main style="font:1.1em/1.5 system-ui,sans-serif;max-width:32em;margin:15vh auto;'
+    b'padding:1em"><h1>One moment</h1>\n'
+    b"<p>More is asked of this site just now than it can answer. This page goes on by itself in "
+    b'a few seconds, and you will be ahead in the line.</p>\n<p><a href="">Go on</a></p></main>\n'
+    b"<script>" + _SCRIPT + b"</script></html>\n"
+)
+_POLICY: Final = (
+    b"default-src 'none'; img-src data:; style-src 'unsafe-inline'; script-src 'sha256-%b'"
+    % base64.b64encode(hashlib.sha256(_SCRIPT).digest())
+)
+
+
+def answer_turned_away(exchange: ClientExchange, error: TurnedAway, *, now_s: int) -> None:
+    """Tells a client so; a site's own page for 503 stands in for the words."""
+    claim, facts = cast("Claim", error.claim), exchange.request
+    rating, line, visitors = claim.rating, claim.line, claim.site.visitors
+    assert rating is not None
+    assert line is not None
+    exchange.reason = COME_BACK if rating.is_page else BUSY
+    status = CacheStatus(detail=exchange.reason.encode("ascii"))
+    # Another node takes this word as a reason to ask the origin itself.
+    why = proxy.proxy_status(proxy.CONNECTION_LIMIT_REACHED)
+    lines = [(proxy.PROXY_STATUS, why), (b"Retry-After", b"%d" % LATER_S)]
+    if rating.is_of_client:
+        visitors.note_told(facts.client_address, facts.key)
+        line.counts.sent_away += rating.is_page
+        line.counts.refused += not rating.is_page
+        line.counts.regulars_noticed += rating.is_regular
+    if rating.is_page:
+        lines.append((b"Refresh", b"%d" % LATER_S))
+    if rating.is_page and not rating.ticket:
+        cookie = b"%b=%b; Path=/; Max-Age=%d" % (TICKET, visitors.tickets.make(), DAY_S)
+        lines.append((b"Set-Cookie", cookie + b"; SameSite=Lax"))
+    if not rating.is_page or any(page.is_for(_STATUS) for page in exchange.pages):
+        answer_text(exchange, _STATUS, _TEXT, now_s=now_s, cache_status=status, lines=lines)
+        return
+    fields = text_fields(now_s, status, [*lines, (b"Content-Security-Policy", _POLICY)])
+    fields = fields.replace(b"Content-Type", b"text/html; charset=utf-8")
+    exchange.answer_bytes(_STATUS, fields, PAGE, outcome=Outcome.ERROR)

@@ -1,0 +1,243 @@
+"""Where a request stands in a line, and how long it waits there.
+
+Owns the order, for one site. Never a refusal: a standing only orders, so a wrong guess costs a
+visitor one page of three seconds.
+
+Who comes back goes ahead of who only looks as if he would. What anybody can make up (a cookie,
+`Authorization`, a method, a path) spares the page and leads to the front, but only to a share of
+the places; beyond that such requests stand behind all who have shown more.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import TYPE_CHECKING, Final, cast
+
+from neuro.edge.engine.facts import asker_of, is_for_everybody
+from neuro.edge.line.line import Claim
+from neuro.edge.line.search_engines import find_domains
+from neuro.edge.line.visitors import EARLIEST_S, HAD_MAX, PROOF, TICKET, Recent, prove
+from neuro.edge.rules.match import NetworkSet, PathSet, has_cookie, normal_path, path_of
+from neuro.http.fields import Fields
+from neuro.http.proxying.asking import GROUPS
+from neuro.http.proxying.cookie_names import cookies_of
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from neuro.edge.engine.facts import AnyRequest
+    from neuro.edge.line.line import Line
+    from neuro.edge.line.search_engines import SearchEngines
+    from neuro.edge.line.visitors import Visitors
+    from neuro.edge.rules.rulebook import SiteRules
+    from neuro.native import RequestEvent
+
+NEW_PAGE_S: Final = 1.0
+PAGE_S: Final = 5.0
+"""Before a white window is worse than a page that says what happens."""
+PROGRAM_S: Final = 10.0
+LONGEST_S: Final = 30.0
+"""For what cannot be told to come back and is hardly a crawler's: a form, a regular's pictures."""
+PART_WEIGHT: Final = 0.25
+"""Of a page, for all else that is asked for."""
+
+_OPEN_PATHS: Final = PathSet(("/.well-known/*", "/robots.txt", "/favicon.ico"))
+_BROWSERS: Final = (b"mozilla/", b"opera/", b"lynx/", b"w3m/", b"links ", b"elinks/", b"dillo/")
+_PROGRAMS: Final = re.compile(rb"compatible;|bot\b|crawl|spider|https?:")
+_PURPOSES: Final = frozenset(GROUPS[b"sec-purpose"])
+
+
+class Standing(IntEnum):
+    """The order. Among equals goes first who had least, then clients take turns."""
+
+    KNOWN = 0  # a regular who came back; or the operator names its network
+    SCRIPT = 1  # came back, and its browser had run the page's script
+    REGULAR = 2  # was here before the wave; or is a search engine
+    BACK = 3  # came back
+    HEAVY = 4  # one of these who has had much
+    SPARED = 5  # is new, and says something for which it gets no page
+    PROGRAM = 6  # is new, and cannot come back by a page, as the next can
+    NEW = 7
+    AHEAD = 8  # nobody waits for it
+
+
+@dataclass(frozen=True, slots=True)
+class Rating:
+    """Of one request; the lower rank goes first."""
+
+    standing: Standing
+    rank: int
+    patience_s: float
+    why: str
+    is_page: bool = False
+    is_in_front: bool = False
+    is_of_client: bool = True
+    is_regular: bool = False
+    has_come_back: bool = False  # just now
+    ticket: bytes = b""  # a good one that it has shown
+
+
+def _rank(standing: Standing, had: int = 0) -> int:
+    return standing * (HAD_MAX + 1) + had
+
+
+_AHEAD: Final = _rank(Standing.AHEAD)
+_OWN: Final = Rating(Standing.AHEAD, _AHEAD, PROGRAM_S, "of this node", is_of_client=False)
+_PREFETCH: Final = Rating(Standing.AHEAD, _AHEAD, 0.0, "a browser's prefetch")
+_OF_NODE: Final = Rating(Standing.NEW, _rank(Standing.NEW), 0.0, "of a node", is_of_client=False)
+"""It gets a place that is free. Else that node asks by its own line, as it knows its client."""
+
+
+class SiteLine:
+    """What one site wants of the lines of its origins."""
+
+    def __init__(
+        self, rules: SiteRules, lines: Sequence[Line], visitors: Visitors, engines: SearchEngines
+    ) -> None:
+        config = rules.config.line
+        self.has_line = config.mode == "auto"
+        self.is_watching = config.mode == "watch"
+        self.visitors = visitors
+        self._lines = lines
+        self._engines = engines
+        self._first = PathSet(config.first)
+        self._members = tuple(name.encode("ascii") for name in config.members)
+        self._harmless = rules.harmless_cookies
+        self._exempt = NetworkSet(rules.config.limits.exempt)
+        self._waited: Recent[bool] = Recent(600.0)
+
+    def rate(self, claim: Claim) -> Rating:
+        """Where a request stands; it weighs on its client from now on."""
+        facts = claim.facts
+        if is_for_everybody(facts):
+            return _OWN
+        if asker_of(facts) and not claim.is_sequel:
+            return _OF_NODE
+        return self._rate(facts, _fields_of(facts), is_sequel=claim.is_sequel, is_real=True)
+
+    def would_send_away(self, claim: Claim) -> bool:
+        """Whether it would get the page where no place is free."""
+        if is_for_everybody(claim.facts) or claim.is_sequel:
+            return False
+        rating = self._rate(claim.facts, _fields_of(claim.facts))
+        return rating.standing is Standing.NEW
+
+    def lend(self, facts: AnyRequest) -> None:
+        """The request waits for the answer to another one, which may stand in a line."""
+        for line in self._lines:
+            if line.strain.is_in_force and self.has_line:
+                line.lend(Claim(self, facts))
+
+    def note_waited(self, facts: AnyRequest) -> None:
+        """For `has_waited`."""
+        self._waited.put(cast("RequestEvent", facts).request, True, self._lines[0].strain.now_s())
+
+    def has_waited(self, facts: RequestEvent) -> bool:
+        """Whether it stood in a line."""
+        waited = self._waited
+        return bool(waited and waited.get(facts.request, self._lines[0].strain.now_s()))
+
+    def explain(self, facts: AnyRequest, fields: Fields) -> str | None:
+        """What would become of a request that needs the origin; None: no origin suffers."""
+        line = next((line for line in self._lines if line.strain.is_suffering), None)
+        if line is None or not (self.has_line or self.is_watching):
+            return None
+        rating = self._rate(facts, fields)
+        said = f"{rating.standing.name.lower()} ({rating.why})"
+        if self.is_watching:
+            return f"{said}: goes at once, as the line only watches"
+        if not line.is_full:
+            return f"{said}: a place is free"
+        wait = f"would wait {line.guess_wait_s(rating.rank):.1f} s"
+        end = "told to come back" if rating.is_page else "503 with Retry-After"
+        if line.is_hopeless(rating):
+            return f"{said}, {wait}: {end}"
+        wait = "is let in front" if rating.is_in_front and line.has_room_in_front else wait
+        return f"{said}, {wait}; after {rating.patience_s:.0f} s: {end}"
+
+    # ------------------------------------------------------------- helpers
+
+    def _rate(
+        self, facts: AnyRequest, fields: Fields, *, is_sequel: bool = False, is_real: bool = False
+    ) -> Rating:
+        address, visitors = facts.client_address, self.visitors
+        if address in self._exempt:
+            return Rating(Standing.KNOWN, _rank(Standing.KNOWN), LONGEST_S, "its network is exempt")
+        if fields.has_any(_PURPOSES) and not is_sequel:
+            return _PREFETCH
+        agent = (fields.get(b"user-agent") or b"").lower()
+        domains = find_domains(agent)
+        if domains and is_real:
+            self._engines.verify(address, domains)
+        is_engine = bool(domains) and self._engines.is_verified(address)
+        spared = "goes on with a download" if is_sequel else self._find_excuse(facts, fields)
+        is_page = not (spared or domains) and _is_page(facts.method, agent, fields)
+        cookies = dict(cookies_of(fields))
+        age_s = visitors.tickets.find_age_s(cookies.get(TICKET, b""))
+        ticket = b"" if age_s is None else cookies[TICKET]
+        due = ticket if age_s is not None and age_s >= EARLIEST_S else b""
+        is_back = bool(due) or visitors.is_back(address) or visitors.is_awaited(address, facts.key)
+        is_regular = not is_engine and visitors.is_regular(address)
+        if is_back and is_regular:
+            standing, why = Standing.KNOWN, "was here before, and came back"
+        elif due and cookies.get(PROOF) == prove(due):
+            standing, why = Standing.SCRIPT, "came back, with the script run"
+        elif is_regular or is_engine:
+            standing, why = Standing.REGULAR, "a search engine" if is_engine else "was here before"
+        elif is_back:
+            standing, why = Standing.BACK, "came back"
+        elif spared:
+            standing, why = Standing.SPARED, spared
+        else:
+            standing, why = Standing.NEW if is_page else Standing.PROGRAM, "not seen before"
+        weight = 0.0 if is_sequel or not is_real else 1.0 if is_page else PART_WEIGHT
+        had = visitors.weigh(address, due, weight)
+        patience_s = _PATIENCE_S.get(standing, PAGE_S if is_page else LONGEST_S)
+        is_in_front = had < HAD_MAX and not is_page and bool(spared or is_regular)
+        rank = _rank(standing, had)
+        if had == HAD_MAX and standing < Standing.HEAVY:
+            standing, rank = Standing.HEAVY, _rank(Standing.HEAVY, standing)
+            why += ", and has had much"
+        return Rating(
+            *(standing, rank, patience_s, why),
+            is_page=is_page,
+            is_in_front=is_in_front,
+            is_regular=is_regular,
+            has_come_back=is_real and is_back and visitors.note_back(address, due),
+            ticket=ticket,
+        )
+
+    def _find_excuse(self, facts: AnyRequest, fields: Fields) -> str:
+        """Why a request gets no page, whoever sends it; empty: there is no reason."""
+        if facts.method not in (b"GET", b"HEAD"):
+            return "sends something"
+        if b"authorization" in fields:
+            return "has credentials"
+        members = self._members
+        if has_cookie(fields, members) if members else not self._harmless.are_all_of(fields):
+            return "may be signed in"
+        path = path_of(facts.target)
+        normal = normal_path(path)
+        if _OPEN_PATHS.covers(path, normal) or self._first.covers(path, normal):
+            return "its path goes first"
+        return ""
+
+
+_PATIENCE_S: Final = {Standing.NEW: NEW_PAGE_S, Standing.PROGRAM: PROGRAM_S}
+
+
+def _fields_of(facts: AnyRequest) -> Fields:
+    """As its client sent them: tickets are taken out of what the cache and origins see."""
+    return Fields(cast("RequestEvent", facts).fields)
+
+
+def _is_page(method: bytes, agent: bytes, fields: Fields) -> bool:
+    """Whether a person would see the answer, in something that can ask again."""
+    if method != b"GET" or not agent.startswith(_BROWSERS) or _PROGRAMS.search(agent):
+        return False
+    if fields.get(b"sec-fetch-mode") not in (None, b"navigate") or b"range" in fields:
+        return False
+    is_of_script = (fields.get(b"x-requested-with") or b"").lower() == b"xmlhttprequest"
+    return not is_of_script and (fields.get(b"accept") or b"").lower().startswith(b"text/html")

@@ -1,0 +1,47 @@
+"""Metrics of the lines before origins that suffer.
+
+Owns names and help texts. Labels are origins of the configuration, and fixed words.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.registry import Collector
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+
+    from prometheus_client.metrics_core import Metric
+
+_GAUGES: Final = (
+    ("places", "places", "Requests that an origin gets at once; 0 while no line is in force"),
+    ("waiting", "waiting", "Requests that wait for a place or a connection"),
+    ("quiet_seconds", "quiet_s", "Time until an answer begins on a quiet day; 0: not known yet"),
+)
+
+
+class LineCollector(Collector):
+    """Reads the figures at a scrape; `describe` gives the document of `/api/v1/line`."""
+
+    def __init__(self, describe: Callable[[], Mapping[str, Any]]) -> None:
+        self._describe = describe
+
+    def collect(self) -> Iterator[Metric]:
+        """One series for each origin."""
+        origins = self._describe()["origins"]
+        text = "1 while an origin has more to do than it can"
+        suffers = GaugeMetricFamily("neurocache_line_suffering", text, labels=["origin"])
+        text = "Requests while an origin suffered, by what `neurocache ctl line -o json` counts"
+        counts = CounterMetricFamily("neurocache_line_requests", text, labels=["origin", "what"])
+        for origin in origins:
+            suffers.add_metric([origin["url"]], float(origin["suffers_for_s"] is not None))
+            for word, count in origin["counts"].items():
+                counts.add_metric([origin["url"], word], count)
+        yield from (suffers, counts)
+        for name, key, text in _GAUGES:
+            family = GaugeMetricFamily(f"neurocache_line_{name}", text, labels=["origin"])
+            for origin in origins:
+                family.add_metric([origin["url"]], origin[key] or 0)
+            yield family
