@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 Row = tuple[str, str, str, bool]
 """Client, wave, what it got, and whether that is right."""
 CRAWLERS_PER_S: Final = 60
-DEADLINE_S: Final = 120.0
+DEADLINE_S: Final = 60.0
 _FILES: Final = r"""
 git init -q work && git -C work -c user.name=a -c user.email=a@site.test commit -qm one --allow-empty
 git clone -q --bare work repo.git && git -C repo.git update-server-info
@@ -126,7 +126,9 @@ async def try_program(scene: Scene, command: str) -> tuple[str, bool]:
         return relay.statuses or "nothing", code == 0 and b"One moment" not in relay.got
 
 
-async def try_browser(scene: Scene, program: str, *, script: bool, cookies: bool) -> tuple[str, bool]:
+async def try_browser(
+    scene: Scene, program: str, *, script: bool, cookies: bool
+) -> tuple[str, bool]:
     """It must get the page, and then by itself what it came for, picture included."""
     if shutil.which(program) is None:
         return "it is not installed", False

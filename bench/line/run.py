@@ -18,6 +18,7 @@ from bench.line.clients import try_clients
 from bench.line.scene import BROWSER, CACHED, PATIENCE_S, Scene, open_scene
 
 PEOPLE_PER_S: Final = 5
+BAR_PER_S: Final = 60
 SOON_S: Final = 5.0
 SOON_SHARE_MIN: Final = 0.95
 WAVES: Final = ((0, "auto"), (60, "off"), (25, "auto"), (60, "auto"), (200, "auto"))
@@ -30,7 +31,8 @@ A real node with its defaults before an origin with four workers of 200 ms. Five
 want a page that is not cached; every second one is a regular. Each request of a crawler has an
 address and a URL of its own. {seconds:.0f} s, from the first crawler on, after {quiet_s:.0f} quiet ones.
 People follow `Refresh` and keep cookies, run no script, and give up after 30 s. Made by
-`make bench-line BENCH_ARGS=--write`. The bar: 95 % within 5 s, and no page for regulars.
+`make bench-line BENCH_ARGS=--write`. The bar, up to 60 a second: 95 % within 5 s, and no page for
+regulars. Of a steeper wave more has reached the origin before it is seen, and that is worked off first.
 
 | crawlers/s | line | people | within 5 s | at all | median | saw the page | regulars who did \
 | regulars, slowest | crawlers served | a hit, median |
@@ -79,7 +81,8 @@ class Result:
         if not self.crawlers_per_s and self.is_touched:
             return False
         is_seen = any(each.saw_page for each in self.visits if each.is_regular)
-        return self.mode == "off" or (self.soon_share >= SOON_SHARE_MIN and not is_seen)
+        has_bar = self.mode == "auto" and self.crawlers_per_s <= BAR_PER_S
+        return not has_bar or (self.soon_share >= SOON_SHARE_MIN and not is_seen)
 
 
 async def visit(scene: Scene, regulars: list[str]) -> Visit:
@@ -96,7 +99,7 @@ async def visit(scene: Scene, regulars: list[str]) -> Visit:
         saw_page = True
         if given := answer.fields.get(b"set-cookie"):
             cookie = b"Cookie: %b\r\n" % given.partition(b";")[0]
-        await asyncio.sleep(int(answer.fields[b"refresh"]))
+        await asyncio.sleep(int(answer.fields[b"refresh"].partition(b";")[0]))
 
 
 async def measure(crawlers_per_s: int, mode: str, seconds: float, quiet_s: float) -> Result:

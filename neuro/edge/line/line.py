@@ -97,7 +97,7 @@ class Line:
     # ------------------------------------------------------------- places
 
     def meet(self, claim: Claim) -> None:
-        """A request has come for this origin, or is looked at again."""
+        """A request has come for this origin."""
         if claim.line is not self:
             claim.line, claim.asked_s = self, self.strain.now_s()
         if self.strain.is_suffering and claim.rating is None:
@@ -205,17 +205,16 @@ class Line:
         if rating is not None and (known is None or rating.rank < known.rank):
             self._loans[claim.facts.key] = rating
 
-    def is_overdue(self, claim: Claim, *, is_for_others: bool) -> bool:
-        """Looks at one who waits, whose rank may change by that."""
-        self.meet(claim)
+    def rate_again(self, claim: Claim, *, is_for_others: bool) -> Rating | None:
+        """Of one who waits: he may have come before the line, or others may wait for his answer."""
+        if claim.rating is None and claim.site.has_line:
+            self._rate(claim)
         rating = claim.rating
-        if rating is None:
-            return False
-        loan = self._loans.get(claim.facts.key) if is_for_others else None
-        if loan is not None:
+        loan = self._loans.get(claim.facts.key) if is_for_others and self._loans else None
+        if rating is not None and loan is not None:
             rank, is_in_front = min(rating.rank, loan.rank), rating.is_in_front or loan.is_in_front
             claim.rating = replace(rating, rank=rank, is_in_front=is_in_front)
-        return self.strain.now_s() - claim.asked_s >= rating.patience_s
+        return claim.rating
 
     def turn_away(self, claim: Claim | None) -> TurnedAway:
         """The end of a wait without a place."""
@@ -275,7 +274,7 @@ class Line:
             self._free(claim)
         if strain.is_in_force:
             for queue in list(self._queues):
-                queue.review()
+                queue.review(self, now_s)
             self.serve()
         self._loans.clear()
         strain.review()

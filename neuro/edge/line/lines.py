@@ -72,9 +72,11 @@ class Lines:
             self.find(url).strain.want_line(is_wanted=mode == "auto")
 
     def start(self, feed: AccessFeed, data_dir: Path) -> None:
-        """Before the first site is installed: takes over what the last process knew."""
+        """Takes over what the last process knew."""
         self._file = data_dir / FILE_NAME
         self._kept = _read(self._file)
+        for url in self._lines.keys() & self._kept.keys():
+            self._lines[url].strain.quiet_s, self._lines[url].strain.usual_count = self._kept[url]
         feed.subscribe(pick=self._note_answers)
         self._task = keep_running(self._run, "keep quiet days")
 

@@ -30,12 +30,12 @@ BUSY: Final = "line-busy"
 
 _STATUS: Final = 503
 _TEXT: Final = "More is asked of this site just now than it can answer; try again in a few seconds"
-# The twin of `prove` in visitors.py.
+# The twin of `prove` in visitors.py. Then it keeps a fragment, which `Refresh` loses.
 _SCRIPT: Final = (
     b"var m=/(?:^|; )%b=([^;]+)/.exec(document.cookie),h=7,i=0;"
     b"if(m){for(;i<m[1].length;i++)h=h*31+m[1].charCodeAt(i)>>>0;"
     b'document.cookie="%b="+h+";path=/;max-age=%d;samesite=lax"}' % (TICKET, PROOF, DAY_S)
-)
+) + b"if(location.hash)setTimeout(function(){location.reload()},%d)" % (1_000 * LATER_S - 100)
 PAGE: Final = (
     b'<!doctype html><html lang="en"><meta charset="utf-8">'
     b'<meta name="viewport" content="width=device-width"><link rel="icon" href="data:,">'
@@ -69,7 +69,7 @@ def answer_turned_away(exchange: ClientExchange, error: TurnedAway, *, now_s: in
         line.counts.refused += not rating.is_page
         line.counts.regulars_noticed += rating.is_regular
     if rating.is_page:
-        lines.append((b"Refresh", b"%d" % LATER_S))
+        lines.append((b"Refresh", b"%d; url=%b" % (LATER_S, _refer_to_itself(facts.target))))
     if rating.is_page and not rating.ticket:
         cookie = b"%b=%b; Path=/; Max-Age=%d" % (TICKET, visitors.tickets.make(), DAY_S)
         lines.append((b"Set-Cookie", cookie + b"; SameSite=Lax"))
@@ -79,3 +79,10 @@ def answer_turned_away(exchange: ClientExchange, error: TurnedAway, *, now_s: in
     fields = text_fields(now_s, status, [*lines, (b"Content-Security-Policy", _POLICY)])
     fields = fields.replace(b"Content-Type", b"text/html; charset=utf-8")
     exchange.answer_bytes(_STATUS, fields, PAGE, outcome=Outcome.ERROR)
+
+
+def _refer_to_itself(target: bytes) -> bytes:
+    """Without a URL, browsers only scroll where theirs has a fragment. A relative one is right
+    behind any proxy, and no target makes it another host's."""
+    path, mark, query = target.partition(b"?")
+    return b"./" + path.rpartition(b"/")[2] + mark + query

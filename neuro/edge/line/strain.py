@@ -35,7 +35,8 @@ LEARN_S: Final = 600.0
 
 WINDOW_COUNT: Final = 8
 WINDOW_S: Final = 0.25
-"""A wave is seen within a second: all that comes before waits at the origin, in no order."""
+"""A wave is seen within a second, a steep one by windows of half that size: all that comes before
+waits at the origin, in no order."""
 ROUND_COUNT: Final = 16
 ROUND_S_MIN: Final = 1.0
 ROUND_S_MAX: Final = 10.0
@@ -77,6 +78,7 @@ class Strain:
         self._listeners: list[Callable[[], None]] = []
         self._answers: list[tuple[float, int]] = []  # seconds for each, and how many
         self._judged_count = self._ended_count = self._window_count = 0
+        self._crowded_count = 0  # of the answers: slow ones, while requests piled up
         self._begun_s = self._pressed_s = self.now_s()
         self._was_full = False
         self._own_s = 0.0  # what it takes in this wave however few ask; 0: as on a quiet day
@@ -108,19 +110,20 @@ class Strain:
         if not self.is_in_force or now_s - each_s >= self._begun_s:  # under these places
             self._answers.append((each_s, count))
             self._judged_count += count
+            if each_s > self._slow_s and self._asking_count > self._crowd_count:
+                self._crowded_count += count
         passed_s = now_s - self._begun_s
         if not self._is_window_over(passed_s):
             return
         self.latency_s = _find_median(self._answers, self._judged_count)
         self.answers_per_s = self._ended_count / passed_s
-        self._answers.clear()
-        self._judged_count = self._ended_count = 0
-        self._begun_s = now_s
         if not self.is_suffering:
             self._judge(now_s, passed_s)
         elif self.is_in_force and self._was_full:
             self._steer()
-        self._was_full = False
+        self._answers.clear()
+        self._judged_count = self._ended_count = self._crowded_count = 0
+        self._begun_s, self._was_full = now_s, False
 
     def count_taken(self, now_s: float) -> int:
         """Places that are taken. What the engine sent before the line counts as long as others."""
@@ -151,9 +154,18 @@ class Strain:
     def _slow_s(self) -> float:
         return max(SLOW * self.quiet_s, self.quiet_s + FELT_S)
 
+    @property
+    def _asking_count(self) -> int:
+        return self.in_flight + self.engine_in_flight + self.waiting_count
+
+    @property
+    def _crowd_count(self) -> float:
+        return 1.5 * self.usual_count + CROWD_COUNT
+
     def _is_window_over(self, passed_s: float) -> bool:
         if not self.is_in_force:
-            return self._judged_count >= WINDOW_COUNT and passed_s >= WINDOW_S
+            haste = 2 if self._asking_count > 2 * self._crowd_count else 1
+            return haste * self._judged_count >= WINDOW_COUNT and haste * passed_s >= WINDOW_S
         if passed_s >= ROUND_S_MAX:
             return self._judged_count > 0
         # The first answers of a round are its fast ones.
@@ -161,11 +173,9 @@ class Strain:
         return is_long and self._judged_count >= ROUND_COUNT
 
     def _judge(self, now_s: float, passed_s: float) -> None:
-        count = self.in_flight + self.engine_in_flight + self.waiting_count
-        is_crowded = count > 1.5 * self.usual_count + CROWD_COUNT
         if not self.quiet_s:
             self.quiet_s, self._window_count = max(self.latency_s, 1 / _MS_PER_S), 1
-        elif is_crowded and self.latency_s > self._slow_s:
+        elif 2 * self._crowded_count > self._judged_count:
             busy_count = FIRST_GAIN * self.answers_per_s * self.quiet_s
             self.places = math.ceil(max(FIRST_PLACES_MIN, busy_count, self.usual_count))
             self.since_s = self._pressed_s = now_s
@@ -173,7 +183,7 @@ class Strain:
             self._set(is_suffering=True)
         else:
             weight = min(passed_s, ROUND_S_MAX) / LEARN_S
-            self.usual_count += weight * (count - self.usual_count)
+            self.usual_count += weight * (self._asking_count - self.usual_count)
             if self._window_count and self.latency_s < self.quiet_s:  # the first ones were cold
                 self._window_count += 1
                 weight = max(weight, 1 / self._window_count)

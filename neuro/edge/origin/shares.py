@@ -40,6 +40,8 @@ free, so with more than that hardly anything would be."""
 UPLOADS_QUARTERS: Final = 3
 """Of the connections; the last quarter is for requests without a body, which nearly all are."""
 
+COUNTED_MAX: Final = 512
+"""Of those ahead, when a wait is guessed: that is done for each crawler."""
 LOOKED_AT_MAX: Final = 32
 """Clients among whom one is chosen to give way, when the line is too long."""
 
@@ -73,6 +75,11 @@ class _Waiter:
     party: Party
     turn: asyncio.Future[None]
     rank: _Rank
+
+    @property
+    def is_rated(self) -> bool:
+        """Whether it stands in the line, and does not only wait for a connection."""
+        return self.party.claim is not None and self.party.claim.rating is not None
 
 
 _Queue = OrderedDict[str, OrderedDict[str, deque[_Waiter]]]  # by the widest network, then client
@@ -153,7 +160,9 @@ class Shares:
 
     def dismiss_left(self, error: Exception) -> int:
         """Ends the waits of those who have been left; how many others lack a connection."""
-        count = 0
+        count, line = 0, self._line
+        if line is not None and line.strain.is_in_force and self.count < self._uploads_max:
+            return 0  # it is places that they lack, and the line looks after them
         for waiter in self._waiters():
             party = waiter.party
             if party.has_left:
@@ -171,7 +180,8 @@ class Shares:
 
     def count_ahead(self, rank: int) -> int:
         """Turns before that of somebody who comes with this rank: a network's many are one."""
-        return sum(len(queue) for known, queue in self._waiting.items() if known[0] <= rank)
+        queues = (queue for known, queue in self._waiting.items() if known[0] <= rank)
+        return len(set(islice(chain.from_iterable(queues), COUNTED_MAX)))
 
     def serve_one(self) -> bool:
         """Whether somebody got one. No place stays empty for the sake of a share."""
@@ -182,16 +192,19 @@ class Shares:
             ranks.sort(key=lambda rank: not rank[1])
         return any(self._serve_rank(rank, by) for by in (line, None) for rank in ranks)
 
-    def review(self) -> None:
+    def review(self, line: Line, now_s: float) -> None:
         """Turns away who has waited long enough, and moves who has got another rank."""
-        line = self._line
         for waiter in self._waiters():
-            party = waiter.party
-            if line is None or party.claim is None:
+            party, claim = waiter.party, waiter.party.claim
+            if claim is None:
                 continue
-            if line.is_overdue(party.claim, is_for_others=party.is_left is not None):
+            before = claim.rating
+            rating = line.rate_again(claim, is_for_others=party.is_left is not None)
+            if rating is None:
+                continue
+            if now_s - claim.asked_s >= rating.patience_s or party.has_left:
                 self._turn_away(waiter, line)
-            elif (rank := self._rank_of(party)) != waiter.rank:
+            elif rating is not before and (rank := self._rank_of(party)) != waiter.rank:
                 self._remove(waiter)
                 waiter.rank = rank
                 self._add(waiter)
@@ -258,7 +271,7 @@ class Shares:
                     continue
                 if not self._has_room(party):
                     return False
-                if self._line is not None and self._line.strain.is_in_force and party.has_left:
+                if self._line is not None and waiter.is_rated and party.has_left:
                     self._turn_away(waiter, self._line)
                     return True
                 if (line is None or line.is_modest(party.networks)) and self._take(party):
@@ -282,7 +295,7 @@ class Shares:
             queue = self._waiting[max(self._waiting)]
             clients = chain.from_iterable(each.values() for each in reversed(queue.values()))
             waiter = max(islice(clients, LOOKED_AT_MAX), key=len)[-1]
-            if waiter.party.claim is not None and waiter.party.claim.rating is not None:
+            if waiter.is_rated:
                 self._turn_away(waiter, line)
 
     def _add(self, waiter: _Waiter) -> None:

@@ -221,6 +221,8 @@ export interface Explained {
   node: string;
   now: number;
   verdict: Verdict;
+  /** where it would stand, while its origin suffers */
+  line?: string | null;
   /** the fields that were supposed */
   asked_with?: ([string, string])[];
   advice?: Advice | null;
@@ -448,6 +450,33 @@ export interface Leader {
   leader: number;
 }
 
+/** Requests of clients since the start, of the times when the origin suffered. */
+export interface LineCounts {
+  /** came to the line; hits never do */
+  asked: number;
+  /** got a place after a wait */
+  waited: number;
+  /** got the page that comes back by itself */
+  sent_away: number;
+  /** clients that did, programs too */
+  came_back: number;
+  /** got 503 without a page: of programs, and what belongs to pages */
+  refused: number;
+  /** of clients that were here before */
+  regulars: number;
+  /** of these: waited for more than a second, or got 503 */
+  regulars_noticed: number;
+  /** where the line only watches: new visitors without a place */
+  would_send_away: number;
+}
+
+/** Of one node. */
+export interface Lines {
+  /** clients that it knows from quiet times */
+  regulars: number;
+  origins: OriginLine[];
+}
+
 /** What the dashboard is told every second. */
 export interface LiveEvent {
   /** seconds since 1970 */
@@ -457,6 +486,7 @@ export interface LiveEvent {
   attention: Attention[];
   status: Status;
   prediction: Prediction;
+  line?: Lines;
   /** null or absent: the node decides nothing */
   policy?: Policy | null;
 }
@@ -585,6 +615,25 @@ export interface Origin {
   connections_open: number;
   connections_idle: number;
   first_byte_mean_s: number | null;
+}
+
+/** Before one origin. */
+export interface OriginLine {
+  url: string;
+  mode: "auto" | "watch" | "off";
+  /** null: it does not */
+  suffers_for_s: number | null;
+  is_in_force: boolean;
+  /** until an answer begins on a quiet day; null: not known yet */
+  quiet_s: number | null;
+  /** the same of late */
+  latency_s: number | null;
+  answers_per_s: number;
+  /** requests that it gets at once; null: no line is in force */
+  places: number | null;
+  in_flight: number;
+  waiting: number;
+  counts: LineCounts;
 }
 
 /** What became of one kind of fetches ahead, since the start. */

@@ -13,7 +13,7 @@ export function Line({ origin }: { origin: OriginLine }) {
   const name = `Line before ${origin.url.replace("http://", "")}`;
   return (
     <section aria-label={name}>
-      <div className="ranges">
+      <div className="ranges wraps">
         <b>{name}</b>
         <span className="muted">
           {suffers_for_s === null ? "quiet again" : `suffers for ${age(suffers_for_s)}`}; counts since the start

@@ -1,0 +1,155 @@
+"""A real edge whose origin suffers, in a time that passes only when a test says so."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+from neuro.clock import SystemClock
+from neuro.config.sites.reading import read_sites
+from neuro.edge.line.line import Line
+from tests.nodes.edge import Edge, Origin, OriginRequest, Reply, poll_until, run_edge
+
+BROWSER = (b"User-Agent: Mozilla/5.0 (X11; Linux x86_64)", b"Accept: text/html,*/*;q=0.8")
+_addresses = (f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}" for n in itertools.count(1))
+
+
+class HeldClock(SystemClock):
+    """Stands still; dates begin with the real one, which the engine has."""
+
+    def __init__(self) -> None:
+        self.passed_ms, self._begun_ms = 0, super().wall_ms()
+
+    def monotonic_ms(self) -> int:
+        return self.passed_ms
+
+    def wall_ms(self) -> int:
+        return self._begun_ms + self.passed_ms
+
+    def pass_s(self, seconds: float) -> None:
+        self.passed_ms += round(1_000 * seconds)
+
+
+class Crowded:
+    """`/hold` is answered when the test lets it, `/page` at once; neither is stored."""
+
+    def __init__(self, edge: Edge, origin: Origin, clock: HeldClock) -> None:
+        self.edge, self.origin, self.clock = edge, origin, clock
+        self.line: Line = edge.service.lines.find(origin.url)
+        self.tasks: list[asyncio.Task[Reply]] = []
+        self.held: list[asyncio.Event] = []
+        origin.gives(b"/page", b"page", b"Cache-Control: no-store")
+        origin.gives(b"/cached", b"cached", b"Cache-Control: max-age=600")
+
+        @origin.on(b"/hold")
+        async def hold(request: OriginRequest) -> None:
+            self.held.append(event := asyncio.Event())
+            await event.wait()
+            await request.answer(b"held", b"Cache-Control: no-store")
+
+    def ask(
+        self, target: bytes, *lines: bytes, client: str = "", method: bytes = b"GET"
+    ) -> asyncio.Task[Reply]:
+        """Without `client` from an address that nobody had."""
+        told = b"X-Forwarded-For: " + (client or next(_addresses)).encode()
+        body = b"form" if method == b"POST" else b""
+        self.tasks.append(
+            asyncio.create_task(self.edge.ask(method, target, told, *lines, body=body))
+        )
+        return self.tasks[-1]
+
+    def browse(self, target: bytes, *lines: bytes, client: str = "") -> asyncio.Task[Reply]:
+        return self.ask(target, *BROWSER, *lines, client=client)
+
+    def suffer(self) -> None:
+        """As the engine tells it: a quiet second, then a slow one with a crowd."""
+        strain = self.line.strain
+        strain.quiet_s = 0.2
+        self.clock.pass_s(1)
+        strain.engine_in_flight = 50
+        strain.note(10 * 1.0, 10)
+        strain.engine_in_flight = 0
+        assert strain.is_suffering
+
+    async def hold(self, count: int, client: str = "") -> None:
+        """So many more are at the origin."""
+        known = len(self.held)
+        for _ in range(count):
+            self.ask(b"/hold?%d" % len(self.tasks), client=client)
+        await poll_until(lambda: len(self.held) == known + count)
+
+    async def fill(self) -> None:
+        """The origin suffers, and all its places are taken."""
+        self.suffer()
+        await self.hold(self.line.strain.places)
+
+    async def line_up(self, task: asyncio.Task[Reply]) -> asyncio.Task[Reply]:
+        """Returns when a request that was just made waits."""
+        count = self.line.strain.waiting_count
+        await poll_until(lambda: self.line.strain.waiting_count > count or task.done())
+        assert not task.done(), task.result()
+        return task
+
+    async def outwait(self, task: asyncio.Task[Reply], seconds: float) -> Reply:
+        """Its answer after so long in the line."""
+        await self.line_up(task)
+        self.clock.pass_s(seconds + 0.001)
+        return await task
+
+    async def fetch_ticket(self, client: str = "") -> bytes:
+        """The cookie that comes with the page; takes a second."""
+        reply = await self.outwait(self.browse(b"/page?%d" % len(self.tasks), client=client), 1)
+        return (reply.get(b"set-cookie") or b"").partition(b";")[0]
+
+    async def make_regular(self, client: str) -> str:
+        """By three hits."""
+        for _ in range(3):
+            await self.browse(b"/cached", client=client)
+        await poll_until(lambda: self.edge.service.lines.visitors.is_regular(client))
+        return client
+
+    async def serve_all(self, *tasks: asyncio.Task[Reply]) -> list[bytes]:
+        """Frees one place; the queries of those who get it, in their order."""
+        known = len(self.origin.requests)
+        next(event for event in self.held if not event.is_set()).set()
+        assert [reply.status for reply in await asyncio.gather(*tasks)] == [200] * len(tasks)
+        return [request.target.partition(b"?")[2] for request in self.origin.requests[known:]]
+
+    async def close(self) -> None:
+        for event in self.held:
+            event.set()
+        for task in self.tasks:
+            task.cancel()
+        await asyncio.gather(*self.tasks, return_exceptions=True)
+
+
+def read_site(directory: Path, **tables: Any) -> Any:
+    site = {"hosts": ["*"], "origins": ["http://localhost"], **tables}
+    sites, faults, _ = read_sites([site], lambda *_path: "", directory)
+    assert not faults
+    return sites[0]
+
+
+@contextlib.asynccontextmanager
+async def open_crowded(
+    origin: Origin, directory: Path, connections_max: int = 8_192, **tables: Any
+) -> AsyncIterator[Crowded]:
+    """With these tables of `[[site]]`."""
+    clock = HeldClock()
+    async with run_edge(
+        origin.url,
+        clock=clock,
+        trusted_proxies=("127.0.0.1",),
+        connections_max=connections_max,
+        rules=read_site(directory, **tables),
+    ) as edge:
+        edge.service.lines.start(edge.service.access, directory)
+        crowded = Crowded(edge, origin, clock)
+        try:
+            yield crowded
+        finally:
+            await crowded.close()
