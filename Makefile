@@ -25,7 +25,7 @@ TEST_PROCESSES ?= 3
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-applications test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-disk bench-line bench-control sim soak soak-sim soak-seeds soak-cache soak-disk soak-parts soak-clients soak-sharing soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-applications test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-misses bench-disk bench-line bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-parts soak-clients soak-sharing soak-join soak-upgrade freeze docs clean
 
 program: freeze ## dist/neurocache: the whole program as one file; what `make` alone does
 	@$(PYTHON) packaging/one_file.py
@@ -123,10 +123,13 @@ bench: tools ## pytest-benchmark suites; bench-macro compares with other servers
 bench-macro: tools ## NeuroCache beside nginx, Varnish, Traffic Server and the ceiling (15 minutes)
 	@$(PYTHON) -m bench.macro.run --require-all --judge $(BENCH_ARGS)
 
+bench-misses: tools ## what is no hit, by kind, beside nginx, HAProxy, Varnish and Traffic Server (5 minutes)
+	@$(PYTHON) -m bench.misses.run --require-all $(BENCH_ARGS)
+
 bench-disk: tools ## caches that are larger than their memory: NeuroCache beside the same three (4 minutes); needs root
 	@$(PYTHON) -m bench.disk --require-all --judge $(BENCH_ARGS)
 
-bench-line: tools ## people, browsers and programs while crawlers flood a weak origin (5 minutes)
+bench-line: tools ## people, browsers and programs while crawlers flood a weak origin (8 minutes)
 	@$(PYTHON) -m bench.line.run --judge $(BENCH_ARGS)
 
 bench-control: freeze ## the replicated store beside etcd, three processes each (15 minutes)
@@ -148,6 +151,9 @@ soak: tools ## a real cluster under random faults for SOAK_MINUTES (60), every h
 soak-cache: tools ## a node before an origin that errs, stalls, truncates and lies, every byte checked
 	@$(PYTHON) -m tests.soak.cache --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
 
+soak-misses: tools ## four threads before an origin that speaks in every way and lies, with HTTP/2 and purges, for SOAK_MINUTES (60)
+	@$(PYTHON) -m bench.misses.run --scenario soak --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
+
 soak-disk: tools ## 20 GiB of cache in 2 GiB of memory, mixed traffic and kills for SOAK_MINUTES (60), every byte checked; needs root
 	@$(PYTHON) -m tests.soak.disk --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
 
@@ -159,6 +165,9 @@ soak-clients: tools ## HTTP/2 and HTTP/3 clients that send random frames, stream
 
 soak-sharing: tools ## five nodes in network namespaces that fail, for SOAK_MINUTES (10); needs root
 	@$(PYTHON) -m tests.soak.sharing --minutes $(or $(SOAK_MINUTES),10) $(SOAK_ARGS)
+
+soak-join: tools ## `up` and `join` as the guide prints them, on machines that are network namespaces: https on all three within a minute, then the drills; needs root
+	@$(PYTHON) -m tests.soak.joining
 
 soak-upgrade: tools ## a rolling upgrade under load, from the version before to this one and back; OLD=its/neurocache names another build
 	@old=$(if $(OLD),$(abspath $(OLD)),$$(packaging/release/version_before.sh)); \

@@ -65,6 +65,10 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
     origin = values["origin.url"]
     if origin is not None and origin.rpartition("://")[2] == str(edge):
         yield fault("origin.url", "is the edge of this node: requests would go round in a circle")
+    if values["cluster.shared_config"] and not values["cluster.enabled"]:
+        yield fault("cluster.shared_config", "revisions lie in the store: leave out `--no-cluster`")
+    if values["cluster.first_config"] is not None and not values["cluster.shared_config"]:
+        yield fault("cluster.first_config", "is of no use without `cluster.shared_config = true`")
     if values["cluster.enabled"]:
         yield from _find_cluster_faults(values, fault_of=fault)
         yield from _find_etcd_faults(values, fault_of=fault)
@@ -91,6 +95,10 @@ def _find_cluster_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
             )
     if values["cluster.transport"] == "quic" and not tls:
         yield fault_of("cluster.transport", "`quic` needs `cluster.tls_ca_file` and its fellows")
+    if values["cluster.enrolled"] and not tls:
+        yield fault_of("cluster.enrolled", "needs `cluster.tls_ca_file` and its fellows")
+    if values["cluster.witness"] and not values["cluster.join"]:
+        yield fault_of("cluster.witness", "needs `cluster.join`: a witness founds no group")
     peers = values["cluster.peers"]
     if values["cluster.join"] and not peers:
         yield fault_of("cluster.join", "needs `cluster.peers`: whom to join")
@@ -103,7 +111,7 @@ def _find_etcd_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
     endpoints: tuple[Address, ...] = values["cluster.control_plane"]
     if not endpoints:
         return
-    for path in ("cluster.peers", "cluster.join"):
+    for path in ("cluster.peers", "cluster.join", "cluster.enrolled"):
         if values[path]:
             yield fault_of(path, "means nothing with etcd: nodes find each other there")
     if values["etcd.tls_ca_file"] is None and not values["node.insecure"]:

@@ -11,6 +11,7 @@ import json
 import logging
 import math
 from dataclasses import asdict
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.edge.line.line import Line
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
 
 FILE_NAME: Final = "quiet"
 SAVE_S: Final = 60.0
+KEPT_MAX: Final = 4_096
+"""Origins in the file, those of sites that nobody has asked since the start among them."""
 _MODES: Final = ("off", "watch", "auto")
 """Sites may want different things of one origin; the last of these is told."""
 _log = logging.getLogger("neuro.edge")
@@ -43,6 +46,7 @@ class Lines:
         self._engines = SearchEngines(clock)
         self._lines: dict[str, Line] = {}
         self._modes: dict[str, str] = {}  # of the origins that sites have now
+        self._suffering: set[str] = set()
         self._kept: dict[str, list[float]] = {}
         self._file: Path | None = None
         self._task: asyncio.Task[None] | None = None
@@ -53,23 +57,26 @@ class Lines:
         if line is None:
             line = self._lines[url] = Line(url, self._clock)
             line.strain.quiet_s, line.strain.usual_count = self._kept.get(url, (0.0, 0.0))
+            line.strain.watch(lambda: self._note_change(url))
         return line
 
-    def make_site(self, rules: SiteRules, urls: Iterable[str]) -> SiteLine:
-        """For a site with these origins."""
+    def make_site(self, rules: SiteRules, urls: Sequence[str]) -> SiteLine:
+        """For one more site, with these origins."""
+        for url in urls:
+            self._want(url, _choose_mode(rules, self._modes.get(url)))
         return SiteLine(rules, [self.find(url) for url in urls], self.visitors, self._engines)
 
     def install(self, sites: Iterable[tuple[SiteRules, Iterable[str]]]) -> None:
-        """These are all sites from now on, each with its origins."""
-        self._modes = {}
+        """These are all open sites from now on, each with its origins."""
+        modes: dict[str, str] = {}
         for rules, urls in sites:
-            for url in urls:
-                modes = (rules.config.line.mode, self._modes.get(url, "off"))
-                self._modes[url] = max(modes, key=_MODES.index)
-        for url in self._lines.keys() - self._modes.keys():
+            modes |= {url: _choose_mode(rules, modes.get(url)) for url in urls}
+        for url in self._lines.keys() - modes.keys():
             self._lines.pop(url).close()
-        for url, mode in self._modes.items():
-            self.find(url).strain.want_line(is_wanted=mode == "auto")
+            self._modes.pop(url, None)
+            self._suffering.discard(url)
+        for url, mode in modes.items():
+            self._want(url, mode)
 
     def start(self, feed: AccessFeed, data_dir: Path) -> None:
         """Takes over what the last process knew."""
@@ -97,6 +104,15 @@ class Lines:
 
     # ------------------------------------------------------------- helpers
 
+    def _want(self, url: str, mode: str) -> None:
+        self._modes[url] = mode
+        self.find(url).strain.want_line(is_wanted=mode == "auto")
+
+    def _note_change(self, url: str) -> None:
+        self._suffering.discard(url)
+        if url in self._lines and self._lines[url].strain.is_suffering:
+            self._suffering.add(url)
+
     def _describe(self, line: Line, mode: str) -> dict[str, Any]:
         strain = line.strain
         is_suffering = strain.is_suffering and mode != "off"
@@ -116,8 +132,7 @@ class Lines:
 
     def _note_answers(self, records: bytes) -> bytes:
         if any(mode != "off" for mode in self._modes.values()):
-            is_quiet = not any(line.strain.is_suffering for line in self._lines.values())
-            self.visitors.note_answers(records, is_quiet=is_quiet)
+            self.visitors.note_answers(records, is_quiet=not self._suffering)
         return b""
 
     async def _run(self) -> None:
@@ -127,7 +142,9 @@ class Lines:
 
     def _pack(self) -> dict[str, list[float]]:
         strains = {url: line.strain for url, line in self._lines.items() if line.strain.quiet_s}
-        return {url: [strain.quiet_s, strain.usual_count] for url, strain in strains.items()}
+        known = {url: [strain.quiet_s, strain.usual_count] for url, strain in strains.items()}
+        idle = {url: row for url, row in self._kept.items() if url not in known}
+        return dict(islice((known | idle).items(), KEPT_MAX))
 
     def _save(self, known: dict[str, list[float]]) -> None:
         """Whole or not at all; nothing waits for the disk."""
@@ -141,6 +158,10 @@ class Lines:
             _log.warning("how fast origins are cannot be kept: %s", error.strerror)
         else:
             self._kept = known
+
+
+def _choose_mode(rules: SiteRules, of_others: str | None) -> str:
+    return max(rules.config.line.mode, of_others or "off", key=_MODES.index)
 
 
 def _read(file: Path) -> dict[str, list[float]]:
