@@ -1,7 +1,7 @@
 """Browsers and programs of the world at a node whose origin is flooded.
 
-Owns how each is started and what it must get. Each speaks through a relay, which gives it an address
-of its own and sees what is said. Debian's packages: chromium, firefox-esr, curl, git, newsboat.
+Owns how each is started and what it must get. Each speaks through a relay, which gives it an
+address of its own and sees what is said. From Debian: chromium, firefox-esr, curl, git, newsboat.
 """
 
 from __future__ import annotations
@@ -29,10 +29,11 @@ Row = tuple[str, str, str, bool]
 CRAWLERS_PER_S: Final = 60
 DEADLINE_S: Final = 60.0
 _FILES: Final = r"""
-git init -q work && git -C work -c user.name=a -c user.email=a@site.test commit -qm one --allow-empty
+git init -q work
+git -C work -c user.name=a -c user.email=a@site.test commit -qm one --allow-empty
 git clone -q --bare work repo.git && git -C repo.git update-server-info
 mkdir apt && printf 'Package: hello\nVersion: 1\nArchitecture: all\n' > apt/Packages
-echo '<rss version="2.0"><channel><title>a</title><item><title>b</title></item></channel></rss>' >feed
+echo '<rss version="2.0"><channel><item><title>b</title></item></channel></rss>' >feed
 """
 _APT: Final = (
     "mkdir -p lists/partial; echo 'deb [trusted=yes] URL/files/apt ./' > s.list; apt-get update "

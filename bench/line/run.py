@@ -27,12 +27,14 @@ _OK, _BUSY = 200, 503
 _INTRODUCTION: Final = """\
 # The line: people before an origin that crawlers flood
 
-A real node with its defaults before an origin with four workers of 200 ms. Five people a second each
-want a page that is not cached; every second one is a regular. Each request of a crawler has an
-address and a URL of its own. {seconds:.0f} s, from the first crawler on, after {quiet_s:.0f} quiet ones.
-People follow `Refresh` and keep cookies, run no script, and give up after 30 s. Made by
-`make bench-line BENCH_ARGS=--write`. The bar, up to 60 a second: 95 % within 5 s, and no page for
-regulars. Of a steeper wave more has reached the origin before it is seen, and that is worked off first.
+A real node with its defaults before an origin with four workers of 200 ms. Five people a second
+each want a page that is not cached; every second one is a regular. Each request of a crawler has an
+address and a URL of its own. {seconds:.0f} s from the first crawler on, after {quiet_s:.0f} quiet
+ones. People follow `Refresh`, keep cookies, run no script, and give up after 30 s. Made by
+`make bench-line BENCH_ARGS=--write`.
+
+The bar, up to 60 a second: 95 % within 5 s, and no page for regulars. Of a steeper wave more has
+reached the origin before it is seen, and that is worked off first.
 
 | crawlers/s | line | people | within 5 s | at all | median | saw the page | regulars who did \
 | regulars, slowest | crawlers served | a hit, median |
@@ -41,8 +43,8 @@ regulars. Of a steeper wave more has reached the origin before it is seen, and t
 _CLIENTS: Final = """
 ## Real clients in such a wave
 
-Each from an address that the node has never seen. Crawlers that ask as scripts do leave new visitors
-no place by chance, and stand where unknown programs stand.
+Each from an address that the node has never seen. Crawlers that ask as scripts do leave new
+visitors no place by chance, and stand where unknown programs stand.
 
 | client | crawlers ask as | got | as promised |
 |---|---|---|---|

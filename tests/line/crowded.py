@@ -129,7 +129,7 @@ class Crowded:
 
 def read_site(directory: Path, **tables: Any) -> Any:
     site = {"hosts": ["*"], "origins": ["http://localhost"], **tables}
-    sites, faults, _ = read_sites([site], lambda *_path: "", directory)
+    sites, faults, _ = read_sites([site], lambda *_path: "", directory.joinpath)
     assert not faults
     return sites[0]
 

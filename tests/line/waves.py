@@ -27,7 +27,6 @@ from neuro.edge.site.visits import RECORD
 from neuro.errors import TurnedAway
 
 CALM_S: Final = 30
-PATIENCE_S: Final = 30
 PAGE: Final = ((b"User-Agent", b"Mozilla/5.0"), (b"Accept", b"text/html"))
 PROGRAM: Final = ((b"User-Agent", b"git/2.39"), (b"Accept", b"*/*"))
 
@@ -220,8 +219,13 @@ class World:
         self, node: _Node, address: str, key: bytes, fields: tuple[tuple[bytes, bytes], ...]
     ) -> bool:
         facts = _Request(
-            **{"method": b"GET", "target": b"/", "authority": b"site", "key": key},
-            **{"client_address": address, "request": next(self._numbers), "fields": list(fields)},
+            method=b"GET",
+            target=b"/",
+            authority=b"site",
+            key=key,
+            client_address=address,
+            request=next(self._numbers),
+            fields=list(fields),
         )
         claim = Claim(node.site, facts)
         party = Party(address, is_upload=False, claim=claim)

@@ -130,5 +130,5 @@ def test_a_rule_that_cannot_work_names_its_fix(tmp_path: Path, tables: Any, fix:
     (tmp_path / "open").write_text("team:open-sesame")
     (tmp_path / "open").chmod(0o644)
     site = {"hosts": ["*"], "origins": ["http://localhost"], **tables}
-    (fault,) = read_sites([site], lambda *_path: "", tmp_path)[1]
+    (fault,) = read_sites([site], lambda *_path: "", tmp_path.joinpath)[1]
     assert fix in fault
