@@ -241,7 +241,7 @@ async def test_a_quiet_day_is_kept_over_a_restart(origin: Origin, tmp_path: Path
 async def test_a_client_stands_in_the_line_of_its_own_node(start_edge: Any, origin: Origin) -> None:
     """The owner of a key knows nothing of it, and gives another node only a place that is free."""
     clock = HeldClock()
-    options = {"count": 2, "clock": clock, "trusted_proxies": ("127.0.0.1",)}
+    options: dict[str, Any] = {"count": 2, "clock": clock, "trusted_proxies": ("127.0.0.1",)}
     async with run_group(start_edge, origin.url, **options) as group:
         owner, other = (Crowded(each.edge, origin, clock) for each in group.ranked(b"/cached"))
         owner.suffer()

@@ -17,7 +17,7 @@ from neuro.server.https.tickets import TicketKeys
 from neuro.server.https.vault import FileVault
 from tests.line.crowded import BROWSER, Crowded
 from tests.manual_clock import ManualClock
-from tests.nodes.edge import Client, Origin, OriginRequest, poll_until
+from tests.nodes.edge import Client, Edge, Origin, OriginRequest, poll_until
 from tests.nodes.serving import ServedNode, clean_environment, served
 from tests.tidy.repository import ROOT
 from tests.web.browser import find_barriers, open_browser, open_page
@@ -89,12 +89,14 @@ async def test_a_browser_comes_back_by_itself_with_ticket_and_proof(site: Crowde
         await opening
         await poll_until(lambda: site.line.strain.waiting_count == 1)
         (claim,) = [each.party.claim for queue in site.line._queues for each in queue._waiters()]
+        assert claim is not None
+        assert claim.rating is not None
         assert claim.rating.why == "came back, with the script run"
         site.held[0].set()
         await poll_until(lambda: site.origin.counts[b"/page"] == 1)
 
 
-async def test_nodes_with_one_vault_take_each_others_tickets(tmp_path: Path, edge) -> None:
+async def test_nodes_with_one_vault_take_each_others_tickets(tmp_path: Path, edge: Edge) -> None:
     vault, nodes = FileVault(tmp_path), [Tickets(ManualClock()), Tickets(ManualClock())]
     keepers = [TicketKeys(vault, edge.service.tls, node.set_keys) for node in nodes]
     assert nodes[1].find_age_s(nodes[0].make()) is None

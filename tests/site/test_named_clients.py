@@ -95,7 +95,7 @@ async def test_a_password_guards_what_is_cached_and_reaches_no_origin(
         assert origin.requests[0].get(b"authorization") is None
         assert b"; hit" in (await site.ask(b"/cached", right)).cache_status
         assert explain(site, "/cached", right) == "fresh"
-        wrong = ([], [login(b"team:open")], [b"Authorization: Basic \xff"], [right, right])
+        wrong = [[login(b"team:open")], [], [b"Authorization: Basic \xff"], [right, right]]
         for lines in wrong:
             reply = await site.ask(b"/cached", *lines)
             assert (reply.status, b"cached" in reply.body) == (401, False)
