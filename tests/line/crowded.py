@@ -65,6 +65,10 @@ class Crowded:
     def browse(self, target: bytes, *lines: bytes, client: str = "") -> asyncio.Task[Reply]:
         return self.ask(target, *BROWSER, *lines, client=client)
 
+    def leave_to_python(self) -> None:
+        for pool in self.edge.service._pools.values():
+            pool.note_cloud(self, is_there=True)
+
     def suffer(self) -> None:
         """As the engine tells it: a quiet second, then a slow one with a crowd."""
         strain = self.line.strain

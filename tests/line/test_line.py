@@ -22,6 +22,7 @@ def with_proof(ticket: bytes) -> bytes:
 
 
 async def learn_quiet_day(site: Crowded) -> None:
+    site.leave_to_python()  # the engine's clock cannot be held
     for _ in range(8):
         site.clock.pass_s(0.1)
         await site.browse(b"/page")
@@ -244,8 +245,9 @@ async def test_a_client_stands_in_the_line_of_its_own_node(start_edge: Any, orig
     options: dict[str, Any] = {"count": 2, "clock": clock, "trusted_proxies": ("127.0.0.1",)}
     async with run_group(start_edge, origin.url, **options) as group:
         owner, other = (Crowded(each.edge, origin, clock) for each in group.ranked(b"/cached"))
+        other.leave_to_python()  # its engine may not have heard of the group yet
         owner.suffer()
-        owner.line.strain.engine_in_flight = owner.line.strain.places
+        owner.line.strain.places = 0
         reply = await other.browse(b"/cached")
         assert (reply.body, b"peer" in reply.cache_status) == (b"cached", False)
         assert group.ranked(b"/cached")[1].sources.stats.plain == 1

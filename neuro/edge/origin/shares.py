@@ -99,6 +99,14 @@ class Shares:
         self._waiting: dict[_Rank, _Queue] = {}
         self.waiting_count = 0
 
+    @property
+    def is_scarce(self) -> bool:
+        """Whether somebody waits, and not only for a place in the line: no slow client has that."""
+        if not self.waiting_count:
+            return False
+        is_in_line = self._line is not None and self._line.strain.is_in_force
+        return not is_in_line or self.count >= self.limit * UPLOADS_QUARTERS // 4
+
     def try_take(self, party: Party) -> bool:
         """Takes one if the party may have it now."""
         line, claim = self._line, party.claim
@@ -112,6 +120,12 @@ class Shares:
         """An answer has begun: its place in the line is free, though its connection is not."""
         if self._line is not None and claim is not None:
             self._line.note_head(claim, status)
+
+    def resize(self, limit: int) -> None:
+        """So many there are from now on; those that are given out stay."""
+        has_grown, self.limit = limit > self.limit, limit
+        if has_grown:
+            self._serve_next()
 
     def give_back(self, party: Party) -> None:
         """One is free again; whoever is next and may have it gets it."""
@@ -160,10 +174,8 @@ class Shares:
 
     def dismiss_left(self, error: Exception) -> int:
         """Ends the waits of those who have been left; how many others lack a connection."""
-        count, line = 0, self._line
-        if line is not None and line.strain.is_in_force and self.count < self._uploads_max:
-            return 0  # it is places that they lack, and the line looks after them
-        for waiter in self._waiters():
+        count = 0
+        for waiter in self._waiters() if self.is_scarce else ():
             party = waiter.party
             if party.has_left:
                 waiter.turn.set_exception(error)
