@@ -29,6 +29,7 @@ FILE_KEYS: Final = {
     "site.tls_ca_file": False,
     "site.error_page.file": False,
     "site.signed.key.file": True,
+    "site.access.password_file": True,
     "https.certificates": True,
     "https.acme_ca_file": False,
     "https.acme_eab_file": True,

@@ -38,6 +38,7 @@ _log = logging.getLogger("neuro.edge")
 GROUP_POLL_S: Final = 0.05
 """How soon the engine learns that other nodes own other keys."""
 _SUBJECT_AT: Final = 8  # behind the era
+_SERVER_ERRORS: Final = 500
 _US_PER_MS: Final = 1_000
 
 
@@ -151,6 +152,8 @@ class Errands:
         self._costs.note(key, taken_ms, is_kept=is_kept, count=report.weight)
         self._costs.note_miss(key, status, is_kept=is_kept)
         site.origins.note_alone(Fields.from_bytes(report.lines), report.weight)
+        if status < _SERVER_ERRORS and not facts.has_body:
+            pool.note_alone(taken_ms / 1_000, report.weight)
         if self._handler.note_answered is not None:
             exchange = ClientExchange(self._engine, facts)
             exchange.answered, exchange.reason = (report.status, report.outcome), reason

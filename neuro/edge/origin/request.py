@@ -15,6 +15,7 @@ from neuro.http.fields import Fields
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
+    from neuro.edge.line.line import Claim
     from neuro.edge.rules.limits import InFlight
 
 FieldLines = list[tuple[bytes, bytes]]  # names as received or sent, values trimmed
@@ -50,6 +51,7 @@ class UpstreamRequest:
     in_flight: InFlight | None = None  # the client's request, which counts until this is over
     waited_ms: int = 0  # for other nodes, before
     fetch: int = 0  # by which the engine has sent it already; 0: it has not
+    claim: Claim | None = None  # to a place in the line of an origin that suffers
 
     def with_fields(self, fields: FieldLines) -> UpstreamRequest:
         """The same request under other field lines."""
@@ -70,6 +72,7 @@ class UpstreamRequest:
             self.in_flight,
             self.waited_ms,
             self.fetch,
+            self.claim,
         )
 
     def write_head(self) -> bytes:
