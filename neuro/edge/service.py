@@ -35,6 +35,7 @@ from neuro.edge.fetch.shelf import Shelf
 from neuro.edge.fetch.slice_sender import SliceSender
 from neuro.edge.fetch.slice_source import SliceSource
 from neuro.edge.fetch.slice_store import SliceStore
+from neuro.edge.line.lines import Lines
 from neuro.edge.objects.api import ObjectApi
 from neuro.edge.objects.files import GroupFiles
 from neuro.edge.origin.exchange import Exchanges
@@ -113,6 +114,7 @@ class EdgeService:
         table = CollapseTable(wait_timeout_ms=settings.limits.collapse_wait_ms)
         self._flights = Flights(table, self._engine, self._shelf.purges, clock)
         self._exchanges = Exchanges(self._engine)
+        self.lines = Lines(store.slab.hash, clock)
         self._pools: dict[OriginSettings, OriginPool] = {}
         self._origins: dict[OriginsSettings, Origins] = {}
         self.purger: Purger | None = None
@@ -246,6 +248,7 @@ class EdgeService:
         """Ends everything now, fills included; every pin is given back. Idempotent."""
         if self._bridge is None:
             self._engine.stop()
+            await self.lines.stop()
             if self.peers is not None:
                 await self.peers.stop()
             return
@@ -264,6 +267,7 @@ class EdgeService:
         await self._background.stop()
         for pool in self._pools.values():
             pool.close()
+        await self.lines.stop()
 
     # ------------------------------------------------------------- figures
 
@@ -367,7 +371,9 @@ class EdgeService:
         self._engine.set_sites(table.encode(self._text_every, settings.trusted_proxies))
         self._handler.sites, self._settings, self._checked = table, settings, table
         self._errands.begin_era()
-        used = {id(handler.origins) for handler in table.open()}
+        handlers = table.open()
+        self.lines.install((handler.rules, handler.origins.urls) for handler in handlers)
+        used = {id(handler.origins) for handler in handlers}
         for gone in [each for each in self._origins.values() if id(each) not in used]:
             self._origins.pop(gone.settings).stop_probes()
         pools = {id(member.pool) for each in self._origins.values() for member in each.members}
@@ -384,7 +390,8 @@ class EdgeService:
         if (origins := self._origins.get(group)) is None:
             for member in group.members:
                 if member.origin not in self._pools:
-                    self._pools[member.origin] = OriginPool(member.origin, self._exchanges)
+                    line = self.lines.find(member.origin.url)
+                    self._pools[member.origin] = OriginPool(member.origin, self._exchanges, line)
             pools = [self._pools[member.origin] for member in group.members]
             origins = self._origins[group] = Origins(group, pools, clock=self._clock)
             origins.start_probes(self._background.spawn)
@@ -393,7 +400,9 @@ class EdgeService:
     def _make_site(
         self, settings: EdgeSettings, site: SiteSettings, rules: SiteRules, origins: Origins
     ) -> SiteHandler:
-        forwarder = Forwarder(settings.loop_token.encode("ascii"), rules, settings.trusted_proxies)
+        line = self.lines.make_site(rules, sorted(origins.urls))
+        cdn_id = settings.loop_token.encode("ascii")
+        forwarder = Forwarder(cdn_id, rules, settings.trusted_proxies, line)
         policy = make_policy(site, rules)
         if site.guesses_by_requests and self.prediction is not None:
             policy = replace(policy, find_rate=self.prediction.find_rate)
@@ -446,5 +455,6 @@ class EdgeService:
                 sender=SliceSender(slices, self._clock, policy.object_bytes_max),
                 tunnels=tunnels,
                 start_run=fetcher.start_run,
+                line=line,
             ),
         )

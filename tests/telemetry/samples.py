@@ -16,6 +16,7 @@ from neuro.predict.own_fetches import OwnFetches
 from neuro.predict.price import Outcomes
 from neuro.telemetry.certificate_metrics import CertificateCollector
 from neuro.telemetry.group_metrics import EtcdCollector, PurgeCollector
+from neuro.telemetry.line_metrics import LineCollector
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
 from neuro.telemetry.prediction_metrics import PolicyCollector
@@ -32,6 +33,7 @@ def engine_stats(**changes: Any) -> dict[str, Any]:
         "rejected_408 rejected_414 rejected_431 rejected_501 rejected_505 timeouts_idle "
         "timeouts_send timeouts_body access_recorded access_dropped text_dropped requests_in_flight "
         "hit_duration_sum_us other_duration_sum_us handler_failures background_tasks "
+        "fetched_alone questions verdicts_checked verdict_differences "
         "tunnels_open tunnels_joined tunnels_dropped"
     )
     stats: dict[str, Any] = dict.fromkeys(names.split(), 0)
@@ -159,6 +161,12 @@ def https_state() -> dict[str, Any]:
     return {"certificates": [{"names": each, **life} for each in names], "fault": None}
 
 
+def line_state() -> dict[str, Any]:
+    """What a node says of one origin that suffers."""
+    origin = {"url": "http://o", "suffers_for_s": 9.0, "places": 8, "waiting": 3, "quiet_s": 0.2}
+    return {"origins": [{**origin, "counts": {"asked": 9, "sent_away": 4}}]}
+
+
 class GroupFiles:
     """A control plane that knows of one certificate."""
 
@@ -200,6 +208,7 @@ def collect_all() -> list[Metric]:
     registry.register(SiteCollector(lambda: SiteCounts({"": 0}, {}, bytes(128))))
     dns = {"is_listening": True, "questions": {"udp": 1}, "nodes": [{"state": "live"}]}
     registry.register(DnsCollector(lambda: dns))
+    registry.register(LineCollector(line_state))
     registry.register(PurgeCollector(PurgeStats))
     registry.register(PolicyCollector(lambda: Policy(Said(), 0).describe()))
     return list(registry.collect())

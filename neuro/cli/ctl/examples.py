@@ -35,6 +35,7 @@ EXAMPLES: Final[dict[str, tuple[str, ...]]] = {
         "top --host example.org --word MISS",
         "top --all --span month",
     ),
+    "line": ("line", "line -o json"),
     "log": ("log", "log --word MISS --path '/api/*' --limit 100 -o jsonl", "log --status 5xx"),
     "stat": ("stat --once", "stat 'http_requests*' '*outcome=*' --interval 5s -o table"),
     "patterns": ("patterns", "patterns --limit 1000 -o jsonl"),

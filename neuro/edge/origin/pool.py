@@ -22,6 +22,7 @@ from neuro.errors import UpstreamBusy, UpstreamConnectError, UpstreamError, Upst
 from neuro.telemetry.spans import CURRENT
 
 if TYPE_CHECKING:
+    from neuro.edge.line.line import Line
     from neuro.edge.origin.exchange import Begun, Exchange, Exchanges
     from neuro.edge.origin.request import UpstreamRequest
     from neuro.edge.origin.response import UpstreamResponse
@@ -51,8 +52,10 @@ RELIEF_INTERVAL_S = 0.5
 class OriginPool:
     """All connections to one origin."""
 
-    def __init__(self, settings: OriginSettings, exchanges: Exchanges) -> None:
-        self.settings = settings
+    def __init__(
+        self, settings: OriginSettings, exchanges: Exchanges, line: Line | None = None
+    ) -> None:
+        self.settings, self.line = settings, line
         self.stats = UpstreamStats()
         self.dial_failure = UpstreamError("no connection", origin=settings.url)  # the last one
         self._exchanges = exchanges
@@ -60,7 +63,7 @@ class OriginPool:
         self._dialer = Dialer(settings.host, settings.port)
         self._dialing: set[asyncio.Task[None]] = set()
         self._socket_line = asyncio.Lock()
-        self._shares = Shares(settings.connections_max, WAITERS_MAX)
+        self._shares = Shares(settings.connections_max, WAITERS_MAX, line)
         self._bodies = Shares(BODIES_MAX, BODY_WAITERS_MAX)  # those of them that cost memory
         self._streams = Shares(settings.connections_max)  # live ones, which may last for ever
         self._clouds: set[object] = set()
@@ -83,6 +86,9 @@ class OriginPool:
             is_lenient=settings.tolerates_loose_framing,
         )
         exchanges.pools[self.origin.number] = self
+        if line is not None:
+            line.strain.watch(self._follow_line)
+            self._follow_line()
         self._share_with_engine()
 
     async def fetch(self, request: UpstreamRequest) -> UpstreamResponse:
@@ -113,7 +119,13 @@ class OriginPool:
     @property
     def busy_count(self) -> int:
         """Exchanges in flight."""
-        return len(self._busy) + self.settings.connections_max - self._shares.limit
+        return len(self._busy) + self.alone_count
+
+    @property
+    def alone_count(self) -> int:
+        """Those of them that the engine has begun by itself, and still has."""
+        self._share_with_engine()
+        return self.settings.connections_max - self._shares.limit
 
     def read_stats(self) -> dict[str, Any]:
         """All counters, for the metrics page."""
@@ -128,6 +140,12 @@ class OriginPool:
     def note_freed(self) -> None:
         """The engine has one connection less in use."""
         self._share_with_engine()
+
+    def note_alone(self, elapsed_s: float, count: int) -> None:
+        """The engine has got so many answers by itself, each of which began after that time."""
+        if self.line is not None and not self._is_closed:
+            self._share_with_engine()
+            self.line.strain.note(elapsed_s * count, count)
 
     def dial(self, fetch: int, timeout_ms: int | None) -> asyncio.Task[None]:
         """Begins to get a fetch its connection, or to tell it that there is none."""
@@ -156,7 +174,8 @@ class OriginPool:
     async def _fetch(self, request: UpstreamRequest) -> UpstreamResponse:
         self.stats.requests += 1
         is_upload = request.body is not None
-        party = Party(request.client, is_upload, request.in_flight, request.is_left)
+        claim = request.claim
+        party = Party(request.client, is_upload, request.in_flight, request.is_left, claim)
         try:
             head = request.write_head()
             begun = self._take_begun(request, head)
@@ -167,10 +186,13 @@ class OriginPool:
             else:
                 places = [self._shares] if self._shares.try_take(party) else []
                 exchange = begun.exchange
+                if claim is not None and claim.sent_s is not None:
+                    claim.sent_s -= begun.elapsed_ms / 1_000
             self._busy[exchange] = places
             exchange.on_end = lambda: self._give_back(self._busy.pop(exchange), party)
             self._share_with_engine()
             response = await exchange.wait_for_head(request)
+            self._shares.note_head(claim, response.head.status)
             if exchange.has_long_body:
                 await self._count_body(exchange, party)
         except UpstreamError as error:
@@ -212,12 +234,20 @@ class OriginPool:
             places.pop().give_back(party)
         self._share_with_engine()
 
+    def _follow_line(self) -> None:
+        """Also a line that only watches has to see each request."""
+        if self.line is not None and not self._is_closed:
+            self.note_cloud(self.line, is_there=self.line.strain.is_suffering)
+
     def _share_with_engine(self) -> None:
         """The engine asks by itself while more than half of the connections are free and nobody
         waits for one; what it has in use, nobody else can have."""
-        limit, is_scarce = self.settings.connections_max, self._shares.waiting_count > 0
+        limit, is_scarce = self.settings.connections_max, self._shares.is_scarce
         allowed = 0 if self._clouds or is_scarce else max(0, limit // 2 - self._shares.count)
-        self._shares.resize(limit - self.origin.allow(allowed, is_scarce))
+        in_use = self.origin.allow(allowed, is_scarce)
+        if self.line is not None:
+            self.line.strain.engine_in_flight = in_use
+        self._shares.resize(limit - in_use)
 
     async def _count_body(self, exchange: Exchange, party: Party) -> None:
         """Finds the long body of a response its place; without one the exchange is closed."""
@@ -309,6 +339,7 @@ class OriginPool:
         except (OSError, UnicodeError) as error:  # refused, unreachable, unknown name, TLS refused
             text = f"cannot connect to {url}: {error}"
             self.dial_failure = UpstreamConnectError(text, origin=url)
+            self.dial_failure.__cause__ = error  # Proxy-Status names its kind
         finally:
             self._exchanges.connect(fetch, connection)
 

@@ -43,7 +43,7 @@ from neuro.edge.origin.request import UPGRADE
 from neuro.edge.origin.response import SWITCHING_PROTOCOLS
 from neuro.edge.peer.request import is_lookup, peer_question
 from neuro.edge.site.answers import answer_failure, count_request
-from neuro.errors import UpstreamError
+from neuro.errors import TurnedAway, UpstreamError
 from neuro.http.fields import Fields
 from neuro.http.proxying.asking import asks_ahead
 from neuro.http.proxying.forwarding import remove_own_hop
@@ -108,6 +108,7 @@ class SiteHandler:
         self.origins = origins
         self.forwarder = forwarder
         self.ask = forwarder.ask
+        self.line = forwarder.line
         self.policy = policy
         self._shelf = shelf
         self.decisions = shelf.decisions
@@ -187,7 +188,10 @@ class SiteHandler:
         # Where each answer is in another version, only one that has all of it helps in the end.
         # A node wants what it asks for: it has looked for the page itself.
         is_client = peer_question(facts) is None
-        return self.look(request, has_slices=not is_last, may_take_page=is_client)
+        # Who has an answer of its own on the way does not follow a fill, which may break off.
+        return self.look(
+            request, joins_fills=not facts.fetch, has_slices=not is_last, may_take_page=is_client
+        )
 
     def look(
         self,
@@ -225,13 +229,16 @@ class SiteHandler:
         return found, plan
 
     def _deny(self, exchange: ClientExchange) -> Denied | None:
-        """The answer to a request that needs the origin and is over a limit of only such."""
-        limits = self.rules.limits
-        if not limits.is_needed or limits.counts_hits:
+        """The answer to a request that needs the origin and meets a rule for only such."""
+        rules = self.rules
+        if not rules.may_deny_misses:
             return None
         if peer_question(exchange.request) is not None:
             return None  # counted where the client asked
-        denial = count_request(exchange, self.rules, self._clock)
+        now_ms = self._clock.monotonic_ms()
+        denial = rules.count_named(exchange.request, exchange.fields, now_ms, is_miss=True)
+        if denial is None and not rules.limits.counts_hits:
+            denial = count_request(exchange, rules, self._clock)
         return None if denial is None else Denied(denial)
 
     # ---------------------------------------------------------- with what
@@ -275,7 +282,10 @@ class SiteHandler:
         if plan.may_collapse and not is_last and not is_lookup(exchange.request):
             role = self._flights.join(request.flight_key, number, is_cold=found is None)
         if role is Role.FOLLOWER:
+            self.line.lend(exchange.request)
             landing = await self._flights.wait(request.flight_key, number)
+            if isinstance(landing.failure, TurnedAway):  # nobody is for what another one is
+                return Waited(plan.forward)
             if landing.failure is not None:
                 return Failed(landing.failure)
             if landing.verdict is Verdict.USE:

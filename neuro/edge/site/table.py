@@ -147,7 +147,10 @@ def _liken(rules: SiteRules) -> _Likeness:
 
 def _reads_files(site: SiteSettings) -> bool:
     """They may have changed, or be gone."""
-    return site.rules is not None and bool(site.rules.error_page or site.rules.signed.key)
+    rules = site.rules
+    if rules is None:
+        return False
+    return bool(rules.error_page or rules.signed.key or rules.access.password_file)
 
 
 def _group(sites: Sequence[_Site]) -> tuple[list[SiteRules], list[tuple[SiteRules, list[str]]]]:
