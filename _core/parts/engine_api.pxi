@@ -87,7 +87,7 @@ cdef extern from "neurocache.h" nogil:
 
     ctypedef struct nc_origin_stats:
         uint64_t connections_open, connections_idle, connects, reused, retries, unsolicited
-        uint64_t taken_from_clients, bytes_sent, bytes_received, alone, alone_sum_us
+        uint64_t taken_from_clients, bytes_sent, bytes_received, alone
         uint64_t first_byte_sum_us
         uint64_t status_class[6]
         uint64_t first_byte[27]

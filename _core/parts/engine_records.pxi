@@ -72,7 +72,7 @@ cdef inline Kind judge_visit(const nc_access *record, bint with_cookies) noexcep
 cdef enum:
     ASKED_PLACES = 65536
     ASKED_BUCKET = 8 # places where a handle may stand: two lines of the processor's cache
-    ASKED_NEW_MAX = 4096 # told at once
+    ASKED_NEW_MAX = 512 # told at once; each costs the event loop some microseconds
 
 cdef enum AskedState:
     ASKED_FREE, ASKED_SEEN, ASKED_FOLLOWED

@@ -248,12 +248,12 @@ class EdgeService:
                 await self.peers.stop()
             return
         self.access.stop()
-        self._errands.stop()
         if self.prediction is not None:
             await self.prediction.stop()
         if self.peers is not None:
             # The group has been told by now that this node leaves, so nothing new is asked.
             await self.peers.server.drain(PEERS_DRAIN_S)
+        self._errands.stop()
         await self._bridge.stop()
         if self.peers is not None:
             await self.peers.stop()

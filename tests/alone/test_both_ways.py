@@ -47,7 +47,7 @@ ASKED = (
     (b"Accept-Language", b"de", b"en-US,en;q=0.9"),
     (b"Cookie", b"_ga=1", b"session=2; _ga=1"),
     (b"Authorization", b"Basic eDp5"),
-    (b"If-None-Match", b'"1"', b'"2"'),
+    (b"If-None-Match", b'"1"', b'"2"', b"*", b'"2"\r\nIf-None-Match: *'),
     (b"Cache-Control", b"no-cache", b"max-age=0", b"no-store"),
     (b"Origin", b"https://a.example"),
     (b"X-Forwarded-Host", b"evil.example"),

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import socket
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,6 +17,7 @@ from neuro.edge.alone import verdicts
 from neuro.edge.engine import words
 from neuro.edge.settings import ListenSettings
 from tests.nodes.edge import Edge, Origin, OriginRequest, poll_until, run_edge
+from tests.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -131,6 +133,30 @@ async def test_a_post_whose_connection_dies_is_not_sent_again(origin: Origin, ed
         assert (await client.read()).status == status
     client.close()
     assert (origin.counts[b"/pay"], edge.count("fetched_alone")) == (3, 2)
+
+
+async def test_no_connection_is_dialed_on_for_a_client_that_has_left() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:  # it never begins a handshake
+        async with run_edge(f"https://127.0.0.1:{silent.getsockname()[1]}", check_every=1) as edge:
+            (pool,) = edge.service._pools.values()
+            client = await edge.connect()
+            client.send(b"POST", b"/", (), b"form")
+            await poll_until(lambda: bool(pool._dialing))
+            client.close()
+            await poll_until(lambda: not pool._dialing, 10)  # half of the time for connecting
+
+
+async def test_who_makes_up_ways_to_ask_has_few_questions_open(origin: Origin) -> None:
+    origin.gives(b"/a", b"hello", NO_STORE)
+    async with run_edge(origin.url, check_every=1) as edge:
+        clients = [await edge.connect() for _ in range(100)]
+        for number, client in enumerate(clients):
+            client.send(b"GET", b"/a", [b"X-%d: 1" % number])
+        wait_until(lambda: edge.service.stats()["requests"] == 100, "all", 30)  # the loop stands
+        assert {(await client.read()).body for client in clients} == {b"hello"}
+        assert edge.count("questions") < 25
+        for client in clients:
+            client.close()
 
 
 async def test_a_wrong_verdict_is_noticed_and_ends_the_engines_own_way(

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
+import struct
 import subprocess
+import threading
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -14,8 +17,9 @@ import pytest_asyncio
 from neuro.edge.origin.pool import OriginPool
 from neuro.edge.origin.request import UpstreamRequest
 from neuro.edge.settings import OriginSettings, UpstreamTimeouts
-from neuro.errors import UpstreamConnectError
+from neuro.errors import UpstreamClosed, UpstreamConnectError
 from tests.origin.origin_asking import open_pool, read_counts
+from tests.waiting import wait_for
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -129,3 +133,32 @@ async def test_a_session_is_resumed_by_its_own_origin_and_by_no_other_name(
         with pytest.raises(UpstreamConnectError, match="certificate"):
             await fetch(open_pool(replace(known, tls_server_name="other.example")))
     assert names == ["localhost"] * 3 + ["other.example"]
+
+
+async def test_a_reset_behind_the_last_bytes_is_no_end_of_a_body(
+    certificate: tuple[Path, Path],
+) -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*certificate)
+
+    def serve(listener: socket.socket) -> None:
+        with context.wrap_socket(listener.accept()[0], server_side=True) as link:
+            link.recv(1_000)
+            # More than is read ahead of the reader: the rest waits together with the reset.
+            link.sendall(b"HTTP/1.1 200 OK\r\n\r\n" + bytes(70_000))
+            is_held.wait(30)
+            link.sendall(b"half")
+            link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+    is_held = threading.Event()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        serving = asyncio.create_task(asyncio.to_thread(serve, listener))
+        url = f"https://127.0.0.1:{listener.getsockname()[1]}"
+        pool = open_pool(OriginSettings(url, None, str(certificate[0]), timeouts=CALM))
+        response = await pool.fetch(UpstreamRequest(b"GET", b"/", [(b"Host", b"o")]))
+        await wait_for(lambda: pool.read_stats()["bytes_received"] > 65_600)
+        is_held.set()
+        await serving
+    with pytest.raises(UpstreamClosed):
+        while await response.read():
+            pass

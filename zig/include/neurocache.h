@@ -667,7 +667,7 @@ typedef struct nc_origin_stats {
     uint64_t unsolicited;        /* idle connections on which the origin spoke */
     uint64_t taken_from_clients; /* that slow clients held while others waited */
     uint64_t bytes_sent, bytes_received;
-    uint64_t alone, alone_sum_us; /* responses that Python had no part in, and the time to their heads */
+    uint64_t alone; /* responses that Python had no part in */
     uint64_t first_byte_sum_us, status_class[6], first_byte[27]; /* bucket i: below 2^i microseconds */
 } nc_origin_stats;
 

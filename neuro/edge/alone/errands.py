@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
+from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
@@ -65,6 +66,7 @@ class Errands:
         self._era = 0
         self._nodes: tuple[int, ...] | None = ()
         self._timer: asyncio.TimerHandle | None = None
+        self._questions: deque[NewsEvent] = deque()
         self._leads: dict[int, bytes] = {}  # flight keys, by request
         self.find_nodes: Callable[[], tuple[int, ...] | None] | None = None
         self.question_count = self.check_count = self.difference_count = 0
@@ -78,6 +80,7 @@ class Errands:
 
     def stop(self) -> None:
         """Idempotent."""
+        self._questions.clear()
         if self._timer is not None:
             self._timer.cancel()
 
@@ -98,8 +101,9 @@ class Errands:
     def take_news(self, event: NewsEvent) -> None:
         """An event that is of no request."""
         if event.news == News.QUESTION:
-            said = event.note + self._answer(event.note)
-            self._engine.command(event.fetch, Verb.TEACH, len(event.note), said)
+            self._questions.append(event)
+            if len(self._questions) == 1:
+                asyncio.get_running_loop().call_soon(self._teach)
         elif event.news == News.LANDED:
             self._flights.note_landing(event.note, is_shared=event.number == 0)
         else:
@@ -177,6 +181,16 @@ class Errands:
         )
 
     # ----------------------------------------------------------- questions
+
+    def _teach(self) -> None:
+        """One in each turn of the loop: clients can make up any number of them."""
+        if not self._questions:
+            return
+        event = self._questions.popleft()
+        if self._questions:
+            asyncio.get_running_loop().call_soon(self._teach)
+        said = event.note + self._answer(event.note)
+        self._engine.command(event.fetch, Verb.TEACH, len(event.note), said)
 
     def _answer(self, note: bytes) -> bytes:
         self.question_count += 1

@@ -171,8 +171,9 @@ def _is_plain(way: Way) -> bool:
         return False
     if b"x-forwarded-proto" in fields and not way.is_relayed:
         return False  # the operator is told of a proxy that is not believed
-    if any(len(fields.get_all(name)) > 1 for name in (b"accept", b"authorization")):
-        return False
+    names = [name.lower() for name, _ in way.lines if name.lower() != b"cookie"]
+    if len(set(names)) < len(names):
+        return False  # Python joins such lines, the engine reads them one by one
     return _PLAIN_OPTIONS.issuperset(map(bytes.lower, fields.list_members(b"connection")))
 
 

@@ -82,6 +82,7 @@ class Exchanges:
         self.pools: dict[int, Pool] = {}  # by the number of their origin
         self._going: dict[int, Exchange] = {}
         self._begun: dict[int, Begun] = {}
+        self._dials: dict[int, asyncio.Task[None]] = {}  # for fetches of the engine's own
         self._numbers = count(1)
 
     def create(self, pool: Pool) -> Exchange:
@@ -110,12 +111,15 @@ class Exchanges:
     def take_news(self, event: NewsEvent) -> None:
         """An event of a fetch or of an origin."""
         exchange = self._going.get(event.fetch)
+        if event.news == News.FAILED and event.fetch in self._dials:
+            self._dials[event.fetch].cancel()
         if event.news == News.FREED:
             self.pools[event.number].note_freed()
         elif exchange is not None:
             exchange.take_news(event)
         elif event.news == News.DIAL and event.fetch >> 48 & 1:  # one of the engine's own
-            self.pools[event.number].dial(event.fetch, None)
+            task = self._dials[event.fetch] = self.pools[event.number].dial(event.fetch, None)
+            task.add_done_callback(lambda _: self._dials.pop(event.fetch, None))
         elif event.has_socket and event.length is not None:
             os.close(event.length)
 

@@ -82,26 +82,37 @@ pub const Verdict = union(enum) { nothing, remove, keep: struct { ref: u32, gene
 /// Hashes of objects that have left the index since the arena was last synced, and some more: their headers on the disk
 /// may still be whole. Written under the slab's lock, and read without it.
 pub const Departed = struct {
-    const word_count = 1 << 12;
+    const word_count = 1 << 14;
+    /// Of so many, one hash in a hundred is taken for one of them.
+    const crowd_count = 3 * word_count;
     /// Since the last checkpoint began, and before that, until it has ended.
     newer: [word_count]Atomic(u64) = @splat(.init(0)),
     older: [word_count]Atomic(u64) = @splat(.init(0)),
+    count: u64 = 0,
+
+    /// Whether a checkpoint would help those who ask.
+    pub fn isCrowded(self: *const Departed) bool {
+        return self.count >= crowd_count;
+    }
 
     pub fn note(self: *Departed, hash: u64) void {
+        self.count += 1;
         const word = &self.newer[hash % word_count];
-        word.store(word.raw | bitOf(hash), .release);
+        word.store(word.raw | bitsOf(hash), .release);
     }
 
     pub fn mayHave(self: *const Departed, hash: u64) bool {
-        return (self.newer[hash % word_count].load(.acquire) | self.older[hash % word_count].load(.acquire)) & bitOf(hash) != 0;
+        return (self.newer[hash % word_count].load(.acquire) | self.older[hash % word_count].load(.acquire)) & bitsOf(hash) == bitsOf(hash);
     }
 
     /// A process that was killed has left changes that nobody knows.
     pub fn noteAll(self: *Departed) void {
         self.older = @splat(.init(std.math.maxInt(u64)));
+        self.count = crowd_count;
     }
 
     pub fn beginCheckpoint(self: *Departed) void {
+        self.count = 0;
         for (&self.newer, &self.older) |*newer, *older| {
             older.store(older.raw | newer.raw, .release);
             newer.store(0, .release);
@@ -112,8 +123,8 @@ pub const Departed = struct {
         for (&self.older) |*word| word.store(0, .release);
     }
 
-    fn bitOf(hash: u64) u64 {
-        return @as(u64, 1) << @truncate(hash >> 58);
+    fn bitsOf(hash: u64) u64 {
+        return @as(u64, 1) << @truncate(hash >> 58) | @as(u64, 1) << @truncate(hash >> 52);
     }
 };
 

@@ -26,9 +26,11 @@ const nap_ns = 100_000;
 /// copies of its other objects, the page itself.
 const reclaims_per_move = 3;
 
-/// Of the slots of a class, this part is freed ahead at most, and so many.
+/// Of the slots of a class, this part is freed ahead at most, unless whole pages are unused; and so many.
 const ahead_share = 64;
-const ahead_max = 256;
+const ahead_max = 2048;
+/// Unused pages that are left to those who need one now.
+const pool_kept = 2;
 
 /// Whether the calling thread may wait: for readers to leave, or for the disk.
 pub const Patience = enum { none, waits };
@@ -147,7 +149,7 @@ pub fn allocate(slab: *Slab, class: u8, patience: Patience) Error!u32 {
     return found;
 }
 
-/// The keeper: slots are free for twice what threads that serve have taken since the last call. It takes them as a
+/// The keeper: slots are free for three times what threads that serve have taken since the last call. It takes them as a
 /// fill would, and gives them back.
 pub fn makeRoomAhead(slab: *Slab) void {
     var refs: [ahead_max]u32 = undefined;
@@ -155,9 +157,13 @@ pub fn makeRoomAhead(slab: *Slab) void {
         const class: u8 = @intCast(at);
         if (taken.load(.monotonic) == 0) continue;
         const owned = @as(u64, slab.pages.page_counts[class].load(.monotonic)) * size_class.slotCount(class);
-        const wanted = @min(2 * @as(u64, taken.swap(0, .monotonic)), owned / ahead_share, ahead_max);
+        const wanted = @min(3 * @as(u64, taken.swap(0, .monotonic)), ahead_max);
         var count: usize = 0;
-        while (count < wanted) : (count += 1) refs[count] = take(slab, class, .waits) catch break;
+        while (count < wanted) : (count += 1) {
+            const is_spare = size_class.isHead(class) and slab.pages.pool_count.load(.monotonic) > pool_kept and !slab.pages.isAtBound(class);
+            if (count >= owned / ahead_share and !is_spare) break;
+            refs[count] = take(slab, class, .waits) catch break;
+        }
         for (refs[0..count]) |ref| slab.pages.give(ref);
     }
 }

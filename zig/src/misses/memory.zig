@@ -13,7 +13,7 @@ const allocator = std.heap.c_allocator;
 /// A site speaks in a handful of ways of some 500 bytes each. With more than this all is forgotten, and asked anew.
 const bytes_max = 4 << 20;
 /// Whoever invents new ways faster than Python answers goes to Python himself.
-const open_count_max = 256;
+const open_count_max = 8;
 
 pub const Entry = struct {
     /// Null: Python has been asked.

@@ -18,8 +18,8 @@ const Text = @import("../answers/text.zig").Text;
 const allocator = std.heap.c_allocator;
 
 /// A thread tells of one errand in this time, and of so many at once after a pause: a hundredth of Python's time.
-const report_interval_ms = 10;
-const burst_count = 200;
+const report_interval_ms = 20;
+const burst_count = 100;
 /// What Python has not taken yet; it may be held up.
 const open_count_max = 4096;
 const numbers_bytes = 256;
@@ -44,7 +44,6 @@ pub fn tell(errand: *Errand, answer: *Command, moments: *const Moments, reason: 
     const turn = errand.turn();
     const fetch = errand.fetch.?;
     types.bump(&fetch.stats().alone, 1);
-    types.bump(&fetch.stats().alone_sum_us, fetch.first_byte_us);
     errands.unreported += 1;
     const debt_ms = @max(errands.report_debt_ms, turn.now_ms);
     const is_sampled = debt_ms < turn.now_ms + burst_count * report_interval_ms;

@@ -18,6 +18,9 @@ const Reader = @import("../bridge/packed.zig").Reader;
 const Request = @import("../http/request.zig").Request;
 const Text = @import("../answers/text.zig").Text;
 
+/// Browsers send about twenty. What a question costs Python grows with them.
+const field_count_max = 48;
+
 /// No origin gets a cookie whose name begins so.
 const own_cookies = "neurocache_";
 
@@ -62,6 +65,7 @@ pub const Route = struct {
 
 /// Null: the errand waits for Python.
 pub fn find(errand: *Errand, request: *const Request) Cloud!?Route {
+    if (request.head.fields.len > field_count_max) return error.Unsure;
     var question = try errand.beginQuestion('r');
     const traits = [_]bool{
         request.scheme == .https,

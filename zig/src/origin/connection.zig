@@ -13,6 +13,8 @@ const Origin = @import("origin.zig").Origin;
 pub const mark: u64 = 2;
 pub const watched = sys.EPOLLIN | sys.EPOLLOUT | sys.EPOLLRDHUP | sys.EPOLLET;
 
+const short_read_bytes = 8192;
+
 /// Whose a connection is. A thread that had it may still hold an event for it, and asks this before anything else.
 pub const Holder = packed struct(u32) {
     state: enum(u8) { none, idle, used } = .none,
@@ -40,6 +42,8 @@ pub const Wire = struct {
     is_writable: bool = true,
     /// Its end may stand behind the bytes that wait: no further event would tell of it.
     is_ending: bool = false,
+    /// The system tells of a reset once; afterwards it looks like an orderly end.
+    is_broken: bool = false,
 
     pub fn note(self: *Wire, ready: u32) void {
         const is_ending = ready & (sys.EPOLLRDHUP | sys.EPOLLHUP | sys.EPOLLERR) != 0;
@@ -49,7 +53,11 @@ pub const Wire = struct {
     }
 
     pub fn receive(self: *Wire, room: []u8) sys.Received {
-        if (self.ssl) |ssl| return self.decrypt(ssl, room);
+        const received = if (self.ssl) |ssl| self.decrypt(ssl, room) else self.read(room);
+        return if (received == .end and self.is_broken) .failed else received;
+    }
+
+    fn read(self: *Wire, room: []u8) sys.Received {
         const received = sys.take(self.fd, room);
         // A short read has emptied the socket: no call to be told EAGAIN.
         if (received == .nothing or (received == .bytes and received.bytes < room.len and !self.is_ending)) self.is_readable = false;
@@ -58,11 +66,17 @@ pub const Wire = struct {
 
     fn decrypt(self: *Wire, ssl: *library.SSL, room: []u8) sys.Received {
         var count: usize = 0;
+        const was_empty = library.SSL_has_pending(ssl) == 0;
         library.forgetErrors();
         const state: sys.Received = while (count < room.len) {
             const result = library.SSL_read(ssl, room[count..].ptr, @intCast(room.len - count));
             if (result > 0) {
                 count += @intCast(result);
+                // The library reads ahead by a whole record at least: so little has emptied the socket.
+                if (was_empty and count < @min(short_read_bytes, room.len) and !self.is_ending and library.SSL_has_pending(ssl) == 0) {
+                    self.is_readable = false;
+                    break .nothing;
+                }
             } else switch (library.SSL_get_error(ssl, result)) {
                 library.error_want_read, library.error_want_write => {
                     self.is_readable = false;
@@ -72,6 +86,7 @@ pub const Wire = struct {
                 else => break .failed,
             }
         } else .nothing;
+        if (state == .failed) self.is_broken = true;
         // Bytes before an end or an error count; the next receive tells of it again.
         return if (count > 0) .{ .bytes = count } else state;
     }
@@ -79,6 +94,7 @@ pub const Wire = struct {
     /// How many of the bytes were taken; null: the other end takes no more.
     pub fn send(self: *Wire, bytes: []const u8) ?usize {
         const count = if (self.ssl) |ssl| encrypt(ssl, bytes) else sys.give(self.fd, &.{.{ .base = bytes.ptr, .length = bytes.len }});
+        if (count == null) self.is_broken = true;
         if ((count orelse return null) < bytes.len) self.is_writable = false;
         return count;
     }

@@ -94,6 +94,8 @@ pub const Fetch = struct {
 
     pub fn destroy(self: *Fetch) void {
         const fetches = self.fetches;
+        // Or clients that leave would have any number of connections dialed. Without the news a time limit ends it.
+        if (self.phase == .dialing) events.pushNews(fetches.turn, .{ .news = .failed, .fetch = self.name }) catch {};
         self.dropConnection();
         if (self.name != 0) _ = fetches.named.remove(self.name);
         if (self.is_due) fetches.due.remove(&self.in_due);

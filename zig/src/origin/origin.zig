@@ -38,7 +38,6 @@ pub const Stats = extern struct {
     bytes_sent: u64 = 0,
     bytes_received: u64 = 0,
     alone: u64 = 0,
-    alone_sum_us: u64 = 0,
     first_byte_sum_us: u64 = 0,
     status_class: [6]u64 = @splat(0),
     first_byte: [first_byte_buckets]u64 = @splat(0),

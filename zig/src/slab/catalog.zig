@@ -122,7 +122,9 @@ pub fn isGoneForGood(slab: *Slab, hash: Hash, key: []const u8) bool {
     if (!slab.journal.departed.mayHave(hash.lo)) return true;
     slab.lock();
     defer slab.unlock();
-    return slab.journal.find(hash.lo) == .remove and !slab.journal.hasUnsynced();
+    if (slab.journal.find(hash.lo) == .remove) return !slab.journal.hasUnsynced();
+    if (slab.journal.departed.isCrowded()) slab.journal.is_checkpoint_due.store(true, .release);
+    return false;
 }
 
 /// Locked. The object itself, or the copy that has taken its place between the moment in which it was found
