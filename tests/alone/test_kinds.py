@@ -17,7 +17,7 @@ from neuro.edge.alone import verdicts
 from neuro.edge.engine import words
 from neuro.edge.settings import ListenSettings
 from tests.nodes.edge import Edge, Origin, OriginRequest, poll_until, run_edge
-from tests.waiting import wait_until
+from tests.nodes.serving import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -152,7 +152,7 @@ async def test_who_makes_up_ways_to_ask_has_few_questions_open(origin: Origin) -
         clients = [await edge.connect() for _ in range(100)]
         for number, client in enumerate(clients):
             client.send(b"GET", b"/a", [b"X-%d: 1" % number])
-        wait_until(lambda: edge.service.stats()["requests"] == 100, "all", 30)  # the loop stands
+        wait_until(lambda: edge.service.stats()["requests"] == 100, "all")  # the loop stands
         assert {(await client.read()).body for client in clients} == {b"hello"}
         assert edge.count("questions") < 25
         for client in clients:

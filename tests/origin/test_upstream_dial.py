@@ -111,6 +111,7 @@ async def test_a_name_is_looked_up_anew_after_a_minute(
         pool = open_pool(OriginSettings(url=origin.url.replace("127.0.0.1", host), timeouts=CALM))
         for _ in range(2):
             assert (await fetch(pool))[0] == 200
+            await asyncio.sleep(0.005)  # the engine counts ages in milliseconds
         pool.close()
         assert origin.connection_count == connections
 

@@ -122,7 +122,7 @@ fn note(head: *Head, codings: *Codings, name: []const u8, value: []const u8) Fau
             return value.len;
         }
         codings.is_odd = true;
-        for (known_codings) |known| codings.is_known = codings.is_known or hasWord(value, known);
+        for (known_codings) |known| codings.is_known = codings.is_known or std.ascii.findIgnoreCase(value, known) != null;
         return null;
     }
     if (scan.equalsIgnoringCase(name, "connection")) {
@@ -131,12 +131,6 @@ fn note(head: *Head, codings: *Codings, name: []const u8, value: []const u8) Fau
     }
     if (scan.equalsIgnoringCase(name, "upgrade")) head.says_websocket = scan.equalsIgnoringCase(value, "websocket");
     return value.len;
-}
-
-fn hasWord(text: []const u8, word: []const u8) bool {
-    var words = std.mem.tokenizeAny(u8, text, ",;- \t\"");
-    while (words.next()) |one| if (scan.equalsIgnoringCase(one, word)) return true;
-    return false;
 }
 
 fn parseStatusLine(line: []const u8) Fault!Head {
