@@ -102,5 +102,5 @@ pub const Origin = struct {
 // The figures of zig/test/engine_abi_check.c.
 comptime {
     std.debug.assert(@sizeOf(Options) == 48);
-    std.debug.assert(@sizeOf(Stats) == 45 * 8);
+    std.debug.assert(@sizeOf(Stats) == 44 * 8);
 }
