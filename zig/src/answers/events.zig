@@ -219,6 +219,12 @@ pub fn takeOwn(turn: *Turn) ?*Blob {
     return @fieldParentPtr("in_own", turn.own_events.popFirst() orelse return null);
 }
 
+/// As with most forms, which come in one piece with their heads.
+pub fn isWholeBodyNext(turn: *const Turn, exchange: *const Exchange) bool {
+    const next: *const Blob = @fieldParentPtr("in_own", turn.own_events.first orelse return false);
+    return next.exchange == exchange and next.event.kind == types.EventKind.body and next.event.flags & types.EventFlag.last != 0;
+}
+
 /// To Python.
 pub fn passOn(turn: *Turn, blob: *Blob) void {
     if (blob.event.kind == types.EventKind.request) types.bump(&turn.stats.handed_over, 1);

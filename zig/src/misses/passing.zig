@@ -15,6 +15,7 @@ const verdict_of = @import("verdict.zig");
 const Cloud = errand_of.Cloud;
 const Errand = errand_of.Errand;
 const FlightKey = @import("../bridge/flights.zig").Key;
+const Hash = @import("../slab/object.zig").Hash;
 const Request = @import("../http/request.zig").Request;
 const Text = @import("../answers/text.zig").Text;
 
@@ -91,14 +92,22 @@ fn isUnknown(errand: *const Errand) Cloud!bool {
     const turn = errand.turn();
     const own = errand.primaryKey();
     const rest = own[std.mem.indexOf(u8, own, "://").?..];
-    for ([_][]const u8{ "http", "https" }) |scheme| for ([_][]const u8{ "", asking.mark }) |mark| {
-        var key = Text{ .out = &errand.errands.key };
-        try key.putAll(&.{ scheme, rest, mark });
-        const hash = turn.slab.hashKey(key.written());
-        const flights = &turn.shared.flights;
+    const flights = &turn.shared.flights;
+    var room = Text{ .out = &errand.errands.shown };
+    var keys: [4][]const u8 = undefined;
+    var hashes: [4]Hash = undefined;
+    for (&keys, &hashes, 0..) |*key, *hash, number| {
+        const start = room.at;
+        try room.putAll(&.{ if (number < 2) "http" else "https", rest, if (number % 2 == 0) "" else asking.mark });
+        key.* = room.written()[start..];
+        hash.* = turn.slab.hashKey(key.*);
+    }
+    // By itself, so that the loads from memory overlap.
+    var is_busy = false;
+    for (hashes) |hash| {
         const page = FlightKey{ .flight = hash.lo, .page = hash.lo };
-        if (flights.isFlying(page) or flights.isHeld(page)) return false;
-        if (!catalog.isGoneForGood(turn.slab, hash, key.written())) return false;
-    };
+        is_busy = is_busy or flights.isFlying(page) or flights.isHeld(page);
+    }
+    for (keys, hashes) |key, hash| if (is_busy or !catalog.isGoneForGood(turn.slab, hash, key)) return false;
     return true;
 }

@@ -36,7 +36,7 @@ pub fn takeEvents(errands: *Errands) void {
         const is_present = exchange.request == blob.event.request;
         if (blob.event.kind == types.EventKind.request) {
             if (is_present) if (Errand.create(errands, blob)) |errand| {
-                advance(errand);
+                if (!events.isWholeBodyNext(turn, exchange)) advance(errand);
                 continue;
             };
         } else if (if (is_present) exchange.errand else blob.errand) |found| {
