@@ -140,6 +140,11 @@ def _name_place(named: str) -> str:
 
 def find_named_files(text: str) -> dict[str, bool]:
     """Each name, and whether a secret is behind it; none where the text is no TOML."""
+    return {name: any(map(FILE_KEYS.get, keys)) for name, keys in _find_uses(text).items()}
+
+
+def _find_uses(text: str) -> dict[str, set[str]]:
+    """Each name, with the keys that give it."""
     naming = (
         piece
         for piece in split_sites(text)
@@ -152,15 +157,15 @@ def find_named_files(text: str) -> dict[str, bool]:
             documents = [tomllib.loads(text)]
         except tomllib.TOMLDecodeError:
             return {}
-    found: dict[str, bool] = {}
-    for key, is_secret in FILE_KEYS.items():
+    found: dict[str, set[str]] = {}
+    for key in FILE_KEYS:
         for value in _find_values(documents, key.split(".")):
             if key == "https.certificates":
                 names = [] if value in (ACME, AUTO, OFF) else map(str.strip, value.split(","))
             else:
                 names = [value]
             for name in map(str, map(Path, names)):
-                found[name] = is_secret or found.get(name, False)
+                found.setdefault(name, set()).add(key)
     return found
 
 
@@ -213,6 +218,30 @@ def gather_files(text: str, directory: Path) -> Revision:
         except OSError as error:
             raise refuse(f"`{error.filename}` cannot be read: {error.strerror}") from error
     return Revision(text, files)
+
+
+def complete_files(text: str, files: Mapping[str, bytes], stable: Revision) -> Revision:
+    """With the files that it names; those that the operator has not at hand stay as they are.
+
+    Raises:
+        ConfigError: one is nowhere, or a secret would get another use: as an error page, say.
+    """
+    given, found = Revision(text, files), dict[str, bytes]()
+    allowed: dict[str, set[str]] = {}
+    for name, keys in _find_uses(stable.text).items() if stable.files else ():
+        if any(map(FILE_KEYS.get, keys)):
+            for rest in stable.find_inside(name):
+                allowed.setdefault(name + rest, set()).update(keys)
+    for name, keys in _find_uses(text).items():
+        if not (inside := given.find_inside(name)):
+            if not (inside := stable.find_inside(name)):
+                raise refuse(f"there is no file `{name}`: push from a machine that has it")
+            if any(keys - allowed.get(name + rest, keys) for rest in inside):
+                raise refuse(
+                    f"`{name}` holds a secret, and is kept for that use alone: name another file"
+                )
+        found |= {name + rest: data for rest, data in inside.items()}
+    return Revision(text, found)
 
 
 def _list_files(path: Path) -> list[Path]:

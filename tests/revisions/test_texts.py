@@ -10,7 +10,7 @@ import pytest
 
 from neuro.config import OPTIONS, load_config
 from neuro.config.difference import LINES_MAX, tell_difference
-from neuro.config.revision import FILE_KEYS, Revision, gather_files, is_shared
+from neuro.config.revision import FILE_KEYS, Revision, complete_files, gather_files, is_shared
 from neuro.config.sites.reading import parse_text, read_sites
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.table import keys_of, subtables_of
@@ -52,6 +52,19 @@ def test_a_revision_reads_no_file_of_the_node(tmp_path: Path) -> None:
     page = f'[[site.error_page]]\nstatus = [404]\nfile = "{tmp_path}/token"\n'
     (fault,) = find_faults(tmp_path, "", site("a.test", page))
     assert "cannot be read" in fault
+
+
+@pytest.mark.parametrize("name", ["tls/key.pem", "signing"])
+def test_a_secret_that_is_not_at_hand_is_kept_for_its_own_use_alone(name: str) -> None:
+    text = '[https]\ncertificates = "./tls"\n'
+    text += site("a.test", '[[site.signed.key]]\nfile = "signing"\n')
+    stable = Revision(text, {"tls/key.pem": b"private", "signing": b"private"})
+    assert complete_files(f"{text}# again\n", {}, stable).files == stable.files
+    page = site("b.test", f'[[site.error_page]]\nstatus = [404]\nfile = "{name}"\n')
+    for shown in (page, text + page):
+        with pytest.raises(ConfigError, match="holds a secret"):
+            complete_files(shown, {}, stable)
+    assert complete_files(page, {name: b"sorry"}, stable).files == {name: b"sorry"}
 
 
 def test_a_public_node_may_wait_for_its_certificates_but_not_do_without(tmp_path: Path) -> None:

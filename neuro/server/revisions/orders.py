@@ -19,6 +19,7 @@ from neuro.cluster.control_plane.group_log import CommandRefused
 from neuro.config.difference import tell_difference
 from neuro.config.revision import (
     Revision,
+    complete_files,
     find_named_files,
     gather_files,
     name_bytes,
@@ -142,7 +143,7 @@ class Orders:
         if state.next or base != state.stable:
             raise await self._explain_conflict(state, base)
         stable = await self._read(state, state.stable)
-        revision = await asyncio.to_thread(_complete, order["text"], order["files"], stable)
+        revision = await asyncio.to_thread(complete_files, order["text"], order["files"], stable)
         packed = await asyncio.to_thread(self._pack, revision)
         changes = await self.follower.check(revision, order["name"])
         lines = await asyncio.to_thread(tell_difference, stable, revision)
@@ -270,17 +271,6 @@ class Orders:
 def _doubt(error: NeuroCacheError) -> RevisionRefused:
     text = f"no majority has confirmed it ({error.message}): see `neurocache ctl config history`"
     return RevisionRefused(text, status=503)
-
-
-def _complete(text: str, files: Mapping[str, bytes], stable: Revision) -> Revision:
-    """With the files that it names; those that the operator has not at hand stay as they are."""
-    given, found = Revision(text, files), dict[str, bytes]()
-    for name in find_named_files(text):
-        inside = given.find_inside(name) or stable.find_inside(name)
-        if not inside:
-            raise refuse(f"there is no file `{name}`: push from a machine that has it")
-        found |= {name + rest: data for rest, data in inside.items()}
-    return Revision(text, found)
 
 
 def _describe_entry(entry: Entry, state: State) -> dict[str, Any]:
