@@ -46,6 +46,9 @@ def is_heeded(core: Core, message: m.Message) -> bool:
         return True
     if isinstance(message, _FOR_MEMBERS):
         return False
+    settled = core.log.configuration_at(core.log.commit_index)
+    if sender in settled.removed and sender not in settled.members():
+        return False  # an id never comes back, so no joining of it was missed
     return not core.has_fresh_leader() and not _has_missed_nothing(core)
 
 

@@ -79,6 +79,21 @@ def test_a_member_believes_no_other_a_term_that_is_out_of_reach() -> None:
         assert node.term < 9
 
 
+def test_who_is_known_to_be_removed_is_not_heard_while_nobody_leads() -> None:
+    group = Group((1, 2, 3, 9))
+    group.elect(2)
+    group.change(2, Change(ChangeKind.REMOVE, 9))
+    group.propose(2, b"so that all know of the commit")
+    group.settle()
+    group.crash(1)
+    group.restart(1)
+    node = group.node(1)
+    for message in forge(node.term + 1):
+        before = node.term, node.leader, node.last_index
+        node.step(message, group.now + 3_600_000)
+        assert (node.term, node.leader, node.last_index) == before, message
+
+
 def test_a_member_that_missed_a_leaders_joining_follows_it() -> None:
     group = Group()
     group.elect(1)
