@@ -228,6 +228,14 @@ class Doorkeeper:
             await asyncio.sleep(LOOK_S)
             if self._driver.node.leader == self._driver.node.id:
                 await asyncio.gather(*map(self._admit, self._read().known.values()))
+                await self._forget_ended()
+
+    async def _forget_ended(self) -> None:
+        """Through the log: by its clock alone, a member that was away would shut out who came."""
+        now_s = int(time.time())
+        if self._read().forget_ended(now_s):
+            with contextlib.suppress(NeuroCacheError):  # at the next look, or by the next leader
+                await self._change(lambda all_: all_.forget_ended(now_s))
 
     async def _admit(self, invitation: Invitation) -> None:
         node = invitation.node

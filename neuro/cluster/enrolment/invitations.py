@@ -93,6 +93,12 @@ class Invitations:
         self.known = {name: each for name, each in self.known.items() if each.node in came}
         return before - len(self.known)
 
+    def forget_ended(self, now_s: int) -> int:
+        """Forgets those from which nothing follows any more; how many."""
+        before = len(self.known)
+        self.known = {n: each for n, each in self.known.items() if now_s <= each.ends_s + KEPT_S}
+        return before - len(self.known)
+
     def list_void(self, group: Configuration) -> set[int]:
         """Ids that were given to machines which never came, and may not any more."""
         coming = (each.node for each in self.known.values())

@@ -38,6 +38,10 @@ class Channel(Protocol):
         """Who the other side has proven to be; None where nothing is proven (plaintext)."""
 
     @property
+    def is_witness(self) -> bool:
+        """Whether its certificate is that of a member without data."""
+
+    @property
     def is_full(self) -> bool:
         """Whether the owner should hold back until `room_returned`."""
 

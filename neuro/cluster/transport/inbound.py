@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Protocol
+from typing import Final, Protocol
 
 from neuro.cluster.member.seam import MemberReceiver, SnapshotOffer
 from neuro.cluster.transport.channel import Channel, MessageMalformed, PeerRefused, TransportError
@@ -30,7 +30,10 @@ from neuro.cluster.transport.frames import (
     read_version,
 )
 from neuro.errors import FrameError, NeuroCacheError
+from neuro.raft import messages as m
 
+_OF_A_WITNESS: Final = (m.PreVote, m.PreVoteReply, m.VoteReply, m.AppendReply, m.HeartbeatReply)
+"""All that is heard of one. Who may propose or lead can write itself an invitation, and get all."""
 _log = logging.getLogger("neuro.cluster.transport")
 
 
@@ -109,7 +112,10 @@ class Inbound:
         peer, node = self.hello.member, self._host.member.node
         if self.hello.lane is Lane.MESSAGES:
             messages = decode_messages(frame, peer, node)
-            self._host.receiver.receive(messages, read_version(frame))
+            if self._channel.is_witness:
+                messages = [each for each in messages if isinstance(each, _OF_A_WITNESS)]
+            if messages:
+                self._host.receiver.receive(messages, read_version(frame))
         elif self._offer is None:
             offer = decode_offer(frame, peer, node)
             self._received = self._host.receiver.begin_snapshot(offer)
@@ -133,6 +139,8 @@ class Inbound:
             reason = "node_id"
         elif proven is not None and proven != peer:
             reason = "certificate"
+        elif self._channel.is_witness and hello.lane is not Lane.MESSAGES:
+            reason = "lane"
         if reason:
             raise PeerRefused(f"node {peer} is refused: {reason}", reason=reason, peer=peer)
         check_group(hello.group, self._host.sealer.group)

@@ -32,6 +32,7 @@ from neuro.cluster.transport.settings import TransportSettings
 from neuro.cluster.trust.ca import (
     CertificateError,
     TlsFiles,
+    is_witness,
     make_client_context,
     make_server_context,
     read_identity,
@@ -149,8 +150,8 @@ class QuicCarrier:
         if kept is not None and kept[1] is connection:
             del self._pool[connection.peer]
 
-    def read_peer(self, quic: QuicConnection) -> NodeId:
-        """The node that the other side has proven to be.
+    def read_peer(self, quic: QuicConnection) -> tuple[NodeId, bool]:
+        """The node that the other side has proven to be, and whether that is a witness.
 
         Raises:
             PeerRefused: no certificate, a foreign one, or a client's.
@@ -166,14 +167,14 @@ class QuicCarrier:
             )
             der = certificate.public_bytes(Encoding.DER)
             self._trust.check(der)
-            identity = read_identity(der)
+            identity, has_no_data = read_identity(der), is_witness(der)
         except (tls.Alert, CertificateError) as error:
             raise PeerRefused(
                 f"the certificate is refused: {error}", reason="certificate"
             ) from error
         if not identity.node:
             raise PeerRefused("the certificate is a client's", reason="certificate")
-        return identity.node
+        return identity.node, has_no_data
 
     async def _connect(self, address: Address, peer: NodeId) -> MemberConnection:
         loop = asyncio.get_running_loop()
@@ -256,7 +257,7 @@ class Home(Protocol):
 
     connections: set[MemberConnection]
 
-    def read_peer(self, quic: QuicConnection) -> NodeId:
+    def read_peer(self, quic: QuicConnection) -> tuple[NodeId, bool]:
         """Raises PeerRefused unless the other side has proven to be a member."""
 
     def accept(self, channel: QuicChannel) -> ChannelOwner:
@@ -273,6 +274,7 @@ class QuicChannel:
         self._protocol = protocol
         self._stream_id = stream_id
         self._peer = peer
+        self.is_witness = protocol.is_witness
         self._is_full = False
         self._is_closed = False
         self.owner: ChannelOwner | None = None
@@ -338,6 +340,7 @@ class MemberConnection(QuicConnectionProtocol):
         super().__init__(quic, stream_handler)
         self._carrier = carrier
         self.peer: NodeId = 0
+        self.is_witness = False
         self.refusal = ""
         self.is_stranger = False
         self.is_over = False
@@ -438,7 +441,7 @@ class MemberConnection(QuicConnectionProtocol):
     def identify(self) -> None:
         """Believes a certificate only if the cluster's authority signed it and stands by it."""
         try:
-            self.peer = self._carrier.read_peer(self._quic)
+            self.peer, self.is_witness = self._carrier.read_peer(self._quic)
         except PeerRefused as error:
             self.refusal = error.message
             self.is_stranger = True

@@ -19,6 +19,7 @@ from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOw
 from neuro.cluster.transport.settings import TransportSettings
 from neuro.cluster.trust.ca import (
     CertificateError,
+    is_witness,
     make_client_context,
     make_server_context,
     read_identity,
@@ -49,6 +50,7 @@ class TcpChannel(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._peer: NodeId | None = None
         self._is_full = False
+        self.is_witness = False
         self.refusal = ""
         self.on_closed: Callable[[TcpChannel], None] | None = None
 
@@ -84,7 +86,8 @@ class TcpChannel(asyncio.Protocol):
         _tune(self._transport.get_extra_info("socket"), self._settings.limits.idle_timeout_ms)
         if self._trust is not None:
             try:
-                self._peer = read_identity(self._trust.admit(self._transport)).node
+                der = self._trust.admit(self._transport)
+                self._peer, self.is_witness = read_identity(der).node, is_witness(der)
             except CertificateError as error:
                 self.refusal = error.message
             if not self._peer:

@@ -178,6 +178,11 @@ def read_role(der: bytes) -> ClientRole:
         raise CertificateError(f"the certificate's role is not known: {error}") from error
 
 
+def is_witness(der: bytes) -> bool:
+    """Whether a node's certificate is one for the vote alone; raises as `read_role` does."""
+    return read_role(der) is not ClientRole.ADMIN
+
+
 def read_identity(der: bytes) -> Identity:
     """Whom a certificate speaks for; the caller has verified its chain.
 

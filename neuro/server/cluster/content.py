@@ -12,8 +12,7 @@ import socket
 from functools import partial
 from typing import TYPE_CHECKING
 
-from neuro.cluster.api.permissions import ClientRole
-from neuro.cluster.trust.ca import CertificateError, read_identity, read_role
+from neuro.cluster.trust.ca import CertificateError, is_witness, read_identity
 from neuro.edge.peer.content import PeerContentParts
 from neuro.edge.peer.request import QuestionError
 from neuro.edge.peer.sources import PeerSettings
@@ -106,12 +105,12 @@ def identify_node(trust: Trust | None, transport: asyncio.Transport) -> int:
         return 0
     try:
         der = trust.admit(transport)
-        node, role = read_identity(der).node, read_role(der)
+        node, has_no_data = read_identity(der).node, is_witness(der)
     except CertificateError as error:
         _log.warning("a node is refused", extra={"reason": error.message})
         raise QuestionError(error.message) from error
     if not node:
         raise QuestionError("the certificate is a client's: only nodes share content")
-    if role is not ClientRole.ADMIN:
+    if has_no_data:
         raise QuestionError("the certificate is a witness's, which gets no content")
     return node

@@ -69,12 +69,12 @@ class Enrolment:
         return node == self._driver.node.id or node in self._driver.node.configuration.members()
 
     async def _shut_out(self) -> None:
-        """Connections that a member had end with its removal."""
-        removed = self._driver.node.configuration.removed
+        """Connections that a member had end with its removal, which may take two configurations."""
+        group = self._driver.node.configuration
         while True:
             await asyncio.sleep(LOOK_S)
-            before, removed = removed, self._driver.node.configuration.removed
-            if removed != before:
+            before, group = group, self._driver.node.configuration
+            if group != before:
                 self._trust.judge_again()
 
     async def _shut_void_out(self, keeper: Doorkeeper) -> None:

@@ -22,14 +22,20 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from neuro.cluster.client.client import Client
 from neuro.cluster.client.errors import ClientError
 from neuro.cluster.enrolment import knock as knocks
+from neuro.cluster.enrolment.doorkeeper import INVITATIONS, LOOK_S
+from neuro.cluster.enrolment.invitations import Invitation, Invitations
 from neuro.cluster.enrolment.knock import NoAnswer, ask_door, write_knock
 from neuro.cluster.enrolment.renewer import is_due, renew_at
 from neuro.cluster.enrolment.token import EnrolmentError, Token, draw_secret, name_invitation
+from neuro.cluster.metadata import Op, commands, make_command
+from neuro.cluster.metadata.records import ANY_REVISION
+from neuro.cluster.transport.codec import encode_message
 from neuro.cluster.transport.frames import (
     PROTOCOL_VERSION,
     Hello,
     Lane,
     Member,
+    Sealer,
     encode_hello,
     encode_refusal,
     encode_welcome,
@@ -38,6 +44,8 @@ from neuro.cluster.trust import ca
 from neuro.cluster.trust.identities import read_certificate
 from neuro.config import load_config
 from neuro.edge.peer.request import QuestionError
+from neuro.raft import Change, ChangeKind
+from neuro.raft.messages import Propose
 from neuro.server.cluster.content import identify_node
 from neuro.server.cluster.control import ControlPlane
 from neuro.units import Address, parse_address
@@ -92,7 +100,8 @@ class Group:
     """Members in this process, without an edge."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory, self._count = directory, 0
+        self._directory = directory
+        self.machines: list[Machine] = []
         self.running: dict[int, ControlPlane] = {}
         first = self.first = self.make_machine()
         ca.init_authority(first.place)
@@ -102,8 +111,8 @@ class Group:
         first.node, first.peers = 1, f"1={first.raft}/{first.door.port}"
 
     def make_machine(self) -> Machine:
-        self._count += 1
-        return Machine(self._directory / str(self._count))
+        self.machines.append(Machine(self._directory / str(len(self.machines) + 1)))
+        return self.machines[-1]
 
     async def start(self, machine: Machine, *switches: str) -> None:
         files = machine.files
@@ -325,6 +334,64 @@ async def test_a_witness_gets_neither_secrets_nor_content_nor_anybody_in(group: 
         with pytest.raises(QuestionError, match="witness"):
             identify_node(tls.trust, end.transport)  # type: ignore[arg-type]
         writer.close()
+
+
+async def test_a_witness_does_not_write_itself_an_invitation(group: Group) -> None:
+    await group.grow()
+    witness = await group.grow(is_witness=True)
+    await group.running.pop(witness.node).stop()
+    token = replace(await group.invite(), secret=draw_secret())
+    forged = Invitations({name_invitation(token.secret): Invitation(token.ends_s)}).to_bytes()
+    body = commands.pack_secret(INVITATIONS, forged, ANY_REVISION)
+    payloads = (make_command(Op.SECRET, witness.node, 0, body),)
+    member = Member("neurocache", witness.node, 2**62)
+    for node, machine in enumerate(group.machines[:2], 1):
+        tls = ca.make_client_context(witness.files)
+        reader, writer = await asyncio.open_connection(*machine.raft, ssl=tls)
+        writer.write(encode_hello(Hello(PROTOCOL_VERSION, member, node, Lane.MESSAGES, "", "")))
+        proposal = encode_message(Propose(witness.node, node, 1, 7, payloads))
+        writer.write(Sealer(member).messages([proposal]) + Sealer(member).messages([]))
+        with contextlib.closing(writer):
+            assert (await reader.read()).endswith(encode_refusal("batch"))  # so it has read both
+    await group.invite()  # behind it in the log
+    with pytest.raises(EnrolmentError, match="withdrawn"):
+        await group.make_machine().take(token)
+
+
+async def test_a_line_that_was_taken_and_never_used_ends_too(group: Group) -> None:
+    thief, plane = group.make_machine(), group.running[1].plane
+    await thief.take(await group.invite())
+    await group.grow()
+    assert plane is not None
+    aged = Invitations.from_bytes(plane.secrets.find(INVITATIONS)[1])
+    aged.known = {name: replace(each, ends_s=1) for name, each in aged.known.items()}
+    tls = ca.make_client_context(thief.files)
+    reader, writer = await asyncio.open_connection(*group.first.raft, ssl=tls)
+    member = Member("neurocache", thief.node, 1)
+    writer.write(encode_hello(Hello(PROTOCOL_VERSION, member, 1, Lane.MESSAGES, "", "")))
+    assert b"welcome" in await reader.read(1_000)
+    await plane.secrets.put(INVITATIONS, aged.to_bytes())
+    with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+        assert not await asyncio.wait_for(reader.read(), 60)
+
+
+async def test_connections_end_also_with_a_removal_that_takes_long(group: Group) -> None:
+    first, leaving, away = group.first, await group.grow(), await group.grow()
+    tls = ca.make_client_context(leaving.files)
+    reader, writer = await asyncio.open_connection(*first.door, ssl=tls)
+    await group.running.pop(away.node).stop()
+    driver = group.running[1]._driver
+    assert driver is not None
+    # Both at once need a joint configuration, which is not left without the one that is away.
+    changes = [Change(ChangeKind.REMOVE, 2), Change(ChangeKind.ADD_WITNESS, 9, address="[::1]:1")]
+    driver.node.propose_change(changes, driver.now_ms)
+    await wait_for(lambda: driver.node.leader != 1)
+    since_s = time.monotonic()
+    await wait_for(lambda: time.monotonic() > since_s + LOOK_S)
+    await group.start(away)
+    await group.wait_for_kind(1, leaving.node, None)
+    with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+        assert not await asyncio.wait_for(reader.read(), 60)
 
 
 async def test_only_who_has_its_key_gets_a_certificate_renewed(group: Group) -> None:

@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cryptography.hazmat.primitives.serialization import Encoding
 
+from neuro.cluster.api.permissions import ClientRole
 from neuro.cluster.transport import (
     CarrierKind,
     InsecureTransport,
@@ -25,7 +27,8 @@ from neuro.cluster.versions import VERSION
 from neuro.raft import messages as kinds
 from neuro.units import Address
 from neuro.wire import FrameDecoder, FrameEncoder
-from tests.cluster.transport.transport_contract import keep_sending
+from tests.certificate_files import write
+from tests.cluster.transport.transport_contract import MemorySource, keep_sending
 from tests.waiting import wait_for
 
 from .conftest import CLUSTER, Net, files_of
@@ -65,6 +68,34 @@ async def test_a_clients_certificate_does_not_make_a_member(tls_net: Net, author
 
 async def test_another_nodes_certificate_is_refused(tls_net: Net, authority: Path) -> None:
     await assert_refused(tls_net, files_of(authority, "node-3"))
+
+
+async def test_a_witness_is_heard_as_a_voter_and_as_nothing_else(
+    tls_net: Net, authority: Path, tmp_path: Path
+) -> None:
+    files = files_of(tmp_path, "witness", authority)
+    key = ca.read_key(write(files.key, (authority / "node-1.key").read_bytes()))
+    issuer = ca.read_authority(authority)
+    signed = ca.sign_node(*issuer, 1, key.public_key(), (), 1, ClientRole.READER)
+    write(files.certificate, signed.public_bytes(Encoding.PEM))
+    one, driver_one = await tls_net.member(1, files=files)
+    two, driver_two = await tls_net.member(2)
+    one.set_peers({2: str(two.address)})
+    bold = [
+        HEARTBEAT,
+        kinds.Append(1, 2, 3, 1, 1, (), 1, 1),
+        kinds.RequestVote(1, 2, 3, 9, 9, True),
+        kinds.TimeoutNow(1, 2, 3),
+        kinds.Propose(1, 2, 3, 7, (b"an invitation of its own",)),
+    ]
+    votes = [kinds.PreVote(1, 2, 3, 1, 1), kinds.VoteReply(1, 2, 3, True)]
+    one.send([*bold, *votes])
+    await keep_sending(one, votes[-1], lambda: driver_two.messages)
+    assert set(driver_two.messages) <= set(votes)
+
+    one.send_snapshot(MemorySource(1, 2, b"a state of its own"))
+    await wait_for(lambda: driver_one.reports)
+    assert (driver_one.reports, driver_two.offers) == ([(2, False)], [])
 
 
 async def test_a_server_with_another_nodes_certificate_is_not_talked_to(
