@@ -18,6 +18,7 @@ _INSIDE: Final = (
 )
 _UNREGISTERED: Final = (".test", ".localdomain", ".svc", ".consul")
 """Nor can anybody register these: RFC 6761, and what Linux, Kubernetes and Consul use."""
+_INSIDE_ENDINGS: Final = tuple(f".{inside}" for inside in _INSIDE)
 
 
 def is_direct(authority: str) -> bool:
@@ -51,8 +52,7 @@ def is_name_of(authority: str, names: Container[str], *, is_loopback: bool) -> b
 def has_public_name(host: str) -> bool:
     """Whether a server's name, without port, is one that it would tell its clients."""
     name = host.rstrip(".")
-    is_inside = any(name == inside or name.endswith(f".{inside}") for inside in _INSIDE)
-    return "." in name and not is_inside and not is_numeric(name)
+    return "." in name and not f".{name}".endswith(_INSIDE_ENDINGS) and not is_numeric(name)
 
 
 def host_of(authority: str) -> str:
@@ -65,6 +65,8 @@ def host_of(authority: str) -> str:
 
 def is_numeric(host: str) -> bool:
     """Whether it is an address, and no name."""
+    if ":" not in host and not host[-1:].isdigit():
+        return False  # to be refused takes ten times as long, and thousands of sites ask
     try:
         ipaddress.ip_address(host)
     except ValueError:
