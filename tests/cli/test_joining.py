@@ -94,6 +94,7 @@ def test_a_cdn_begins_with_two_machines_and_a_witness_and_outlives_the_first(
         origin.default = lambda asked: asked.send(whole(b"page", b"Cache-Control: max-age=600"))
         for_second, unused = find_tokens(first.up(origin.url))
         first.get("/before")
+        assert "; hit" in first.get("/before")  # what was asked for once warms nobody
         said = second.run("join", for_second, "--region", "us")
         assert "node 2 is a voter" in said
         assert "--witness" in said
@@ -111,6 +112,7 @@ def test_a_cdn_begins_with_two_machines_and_a_witness_and_outlives_the_first(
         wait_until(lambda: second.ask()["store"]["leader"] == 2, "another leader")
         second.run("ctl", "purge", f"http://{HOST}/before", "--timeout", "60s")
         second.get("/before")
+        assert "; hit" in second.get("/before")
         assert origin.count(b"/before") == 2
 
         (token,) = find_tokens(second.run("ctl", "members", "replace", "1"))
