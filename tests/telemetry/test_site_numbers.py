@@ -177,7 +177,12 @@ def test_each_node_has_the_sums_of_all_access_logs(
             by_name = {row["name"]: row for row in found["sites"]}
             for host, name in zip(asked, (*asked[:3], "*.wild.test", ""), strict=True):
                 compare(by_name[name], [line for line in lines if line["host"] == host])
-        for row in json.loads(show("--site", hosts[-1], "-o", "json"))["nodes"]:
+        *busy, idle = json.loads(show("--site", hosts[-1], "-o", "json"))["nodes"]
+        assert (idle["node"], idle["requests"]) == (3, 0)
+        with pytest.raises(SystemExit):
+            show("--site", "a.wild.test")
+        assert "no site is called `a.wild.test`" in capsys.readouterr().err
+        for row in busy:
             compare(row, [x for x in lines if (x["host"], x["node"]) == (hosts[-1], row["node"])])
         count = sum(line["host"] == hosts[0] for line in read_log(1))
         assert (

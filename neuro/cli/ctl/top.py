@@ -154,6 +154,10 @@ def _run_all(options: argparse.Namespace) -> int:
         refuse_words("sums are kept by site alone", "neurocache ctl top --all --site NAME")
     query = urlencode({"span": options.span or "hour", "site": options.site})
     found = look_at_node(options, f"/api/v1/numbers?{query}")
+    is_known = options.site in ("", *(site["name"] for site in found["sites"]))
+    if not is_known and not found["total"]["requests"]:
+        text = f"no site is called `{options.site}`, or it had no request"
+        refuse_words(text, "neurocache ctl top --all")
     if options.output in ("json", "jsonl"):
         print(json.dumps(found, indent=2 if options.output == "json" else None))
         return exit_codes.OK

@@ -80,6 +80,8 @@ class SiteNumbers:
         """The document of `/api/v1/numbers`; this node's are of now, the others' a minute old."""
         async with self._turn:  # however many look, one thread works for them
             counts, books = self._edge.read_site_counts(), self._open_books()
+            idle = dict.fromkeys(self._find_there(), Book({}, 0))
+            books = dict(sorted((idle | books).items()))
             is_in_book = self._telling is not None and self._has_landed(*self._telling[:2])
             told = self._telling[2] if self._telling is not None and is_in_book else self._told
             view = _View(span, self._clock.wall_s(), counts.hosts, site, node)
@@ -125,13 +127,16 @@ class SiteNumbers:
 
     async def _tidy(self, now_s: int) -> None:
         """Once an hour the first node gives back the room of books whose nodes are gone."""
-        there = {self._node, *(node.id for node in (self._plane.nodes() if self._plane else ()))}
+        there = self._find_there()
         is_heard = self._control is None or not self._control.find_faults()
         if now_s // MINUTE_S % 60 == 1 and is_heard and self._node == min(there):
             for node in self._open_books().keys() - there:
                 await self._close_periods(node, now_s - numbers.HOUR_S)
                 for name in await asyncio.to_thread(self._open(node).list_stale, now_s):
                     await self._values.put(f"{PREFIX}{node}/{name}", None)
+
+    def _find_there(self) -> set[int]:
+        return {self._node, *(node.id for node in (self._plane.nodes() if self._plane else ()))}
 
     def _has_landed(self, name: str, value: bytes) -> bool:
         return self._values.items(name).get(name) == value
