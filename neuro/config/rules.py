@@ -55,6 +55,13 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
             )
     if len(also) > _FURTHER_ADDRESSES_MAX:
         yield fault("edge.also", f"has more than {_FURTHER_ADDRESSES_MAX} addresses")
+    families = {":" in address.host for address in (edge, *values["edge.also"])}
+    for host in values["dns.addresses"]:
+        if (":" in host) not in families and not values["edge.proxy_protocol"]:
+            wanted = f"{'[::]' if ':' in host else '0.0.0.0'}:{edge.port}"  # noqa: S104
+            yield fault(
+                "dns.addresses", f"nobody is served at `{host}`: add `{wanted}` to `edge.also`"
+            )
     if edge.port and edge == admin:
         yield fault("admin.bind", f"`{admin}` is the address of the edge as well")
     if values["edge.proxy_protocol"] and not values["edge.trusted_proxies"]:

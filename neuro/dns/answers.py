@@ -12,7 +12,7 @@ from __future__ import annotations
 import ipaddress
 import struct
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import cycle
 from typing import TYPE_CHECKING, Final
 
@@ -47,7 +47,7 @@ _OPT: Final = struct.Struct("!BHHBBHH")
 _SOA_TIMES: Final = (14_400, 3_600, 1_209_600)  # nobody transfers the zone; checkers like these
 _Records = tuple[int, bytes]
 _Extras = tuple[int, int, str | None, bytes, bytes]
-"""Version, room, the region of a client subnet, our OPT, and that of an answer by region."""
+"""Status, room, the region of a client subnet, our OPT, and that of an answer by region."""
 _NONE: Final[_Records] = (0, b"")
 
 
@@ -80,11 +80,12 @@ class Answers:
         self._servers = {m.pack_name(f"{h.label}.{zone.name}"): h for h in zone.servers}
         regions = {zone.own.region, *(host.region for host in zone.named)}
         self._near = {
-            kind: {region: cycle(self._pack_choices(kind, region)) for region in regions}
+            kind: {region: cycle(_pack_choices(zone, kind, region)) for region in regions}
             for kind in (m.A, m.AAAA)
         }
-        self._find_apex = lru_cache(KEPT_COUNT)(self._find_apex_anew)
-        self._read_extras = lru_cache(KEPT_COUNT)(self._read_extras_anew)
+        # Nothing here refers to `self`: what strangers have filled these with goes when it does.
+        self._find_apex = lru_cache(KEPT_COUNT)(partial(_find_apex, self._apex))
+        self._read_extras = lru_cache(KEPT_COUNT)(partial(_read_extras, find_region))
 
     def answer(
         self, query: bytes, source: bytes, *, is_stream: bool = False, is_limited: bool = False
@@ -106,13 +107,13 @@ class Answers:
             apex_at = self._find_apex(name)
             kind, klass = TYPE_AND_CLASS.unpack_from(query, end + 1)
             end += 5
-            version, room_bytes, region, opt, opt_near = self._read_extras(query[end:], extras)
+            status, room_bytes, region, opt, opt_near = self._read_extras(query[end:], extras)
         except (ValueError, IndexError, struct.error):
             status = m.NOTIMP if flags & m.OPCODE else m.FORMERR
             return HEAD.pack(number, flags | status, 0, 0, 0, 0)
         count, body, is_empty = 0, b"", False
-        if version:
-            pass  # `opt` says so
+        if status:
+            flags |= status & 15  # `opt` has the other bits
         elif flags & m.OPCODE:
             flags |= m.NOTIMP
         elif not apex_at or klass != m.INTERNET or kind in _TRANSFERS:
@@ -139,31 +140,6 @@ class Answers:
         head = HEAD.pack(number, flags, 1, count, is_empty, opt != b"")
         return head + query[HEAD.size : end] + body + opt
 
-    def _find_apex_anew(self, name: bytes) -> int:
-        """Where the zone's name begins in a query for this one; 0: it is not ours."""
-        at = found = 0
-        while length := name[at]:
-            if length > m.LABEL_BYTES_MAX or len(name) > m.NAME_BYTES_MAX:
-                raise ValueError("no name")  # and a pointer has nothing to point to here
-            if name[at:] == self._apex:
-                found = HEAD.size + at
-            at += length + 1
-        return found
-
-    def _read_extras_anew(self, extras: bytes, count: int) -> _Extras:
-        if (edns := m.read_edns(extras, count)) is None:
-            return 0, m.PLAIN_BYTES_MAX, None, b"", b""
-        room_bytes, version, flags, subnet = edns
-        status = m.BADVERS >> 4 if version else 0
-        opt = _OPT.pack(0, m.OPT, EDNS_BYTES_MAX, status, 0, flags, len(subnet) + 4 * bool(subnet))
-        region, near = None, opt
-        if subnet:  # as it came, with how much of it has mattered
-            near = opt = opt + TYPE_AND_CLASS.pack(m.CLIENT_SUBNET, len(subnet)) + subnet
-            if bits := subnet[2]:
-                region, scope = self.find_region(m.fill_subnet(subnet))
-                near = b"%b%c%b" % (opt[: _OPT.size + 7], min(scope, bits), subnet[4:])
-        return version, min(room_bytes, EDNS_BYTES_MAX), region, opt, near
-
     def _find_fixed(self, name: bytes, kind: int) -> _Records:
         zone = self.zone
         if kind in (m.A, m.AAAA):
@@ -186,17 +162,43 @@ class Answers:
         data += struct.pack("!5I", zone.serial & 0xFFFF_FFFF, *_SOA_TIMES, zone.ttl_s)
         return apex + RECORD.pack(m.SOA, m.INTERNET, ttl_s, len(data)) + data
 
-    def _pack_choices(self, kind: int, region: str) -> Iterator[_Records]:
-        """Those of the region take turns, and the others at filling up."""
-        zone = self.zone
-        near = _list_addresses([host for host in zone.named if host.region == region], kind)
-        far = _list_addresses([host for host in zone.named if host.region != region], kind)
-        if not zone.is_current and region == zone.own.region and zone.own in zone.named:
-            own = _list_addresses([zone.own], kind)  # of the others it only believes it
-            near, far = own, [address for address in near + far if address not in own]
-        for turn in range(max(len(near), 1) * max(len(far), 1)):
-            chosen = _rotate(near, turn) + _rotate(far, turn // max(len(near), 1))
-            yield _pack_all(kind, zone.ttl_s, chosen[: zone.address_count])
+
+def _find_apex(apex: bytes, name: bytes) -> int:
+    """Where the zone's name begins in a query for this one; 0: it is not ours."""
+    at = found = 0
+    while length := name[at]:
+        if length > m.LABEL_BYTES_MAX or len(name) > m.NAME_BYTES_MAX:
+            raise ValueError("no name")  # and a pointer has nothing to point to here
+        if name[at:] == apex:
+            found = HEAD.size + at
+        at += length + 1
+    return found
+
+
+def _read_extras(find_region: FindRegion, extras: bytes, count: int) -> _Extras:
+    if (edns := m.read_edns(extras, count)) is None:
+        return 0, m.PLAIN_BYTES_MAX, None, b"", b""
+    room_bytes, status, flags, subnet = edns
+    opt = _OPT.pack(0, m.OPT, EDNS_BYTES_MAX, status >> 4, 0, flags, len(subnet) + 4 * bool(subnet))
+    region, near = None, opt
+    if subnet:  # as it came, with how much of it has mattered
+        near = opt = opt + TYPE_AND_CLASS.pack(m.CLIENT_SUBNET, len(subnet)) + subnet
+        if bits := subnet[2]:
+            region, scope = find_region(m.fill_subnet(subnet))
+            near = b"%b%c%b" % (opt[: _OPT.size + 7], min(scope, bits), subnet[4:])
+    return status, min(room_bytes, EDNS_BYTES_MAX), region, opt, near
+
+
+def _pack_choices(zone: Zone, kind: int, region: str) -> Iterator[_Records]:
+    """Those of the region take turns, and the others at filling up."""
+    near = _list_addresses([host for host in zone.named if host.region == region], kind)
+    far = _list_addresses([host for host in zone.named if host.region != region], kind)
+    if not zone.is_current and region == zone.own.region and zone.own in zone.named:
+        own = _list_addresses([zone.own], kind)  # of the others it only believes it
+        near, far = own, [address for address in near + far if address not in own]
+    for turn in range(max(len(near), 1) * max(len(far), 1)):
+        chosen = _rotate(near, turn) + _rotate(far, turn // max(len(near), 1))
+        yield _pack_all(kind, zone.ttl_s, chosen[: zone.address_count])
 
 
 def _rotate(items: list[bytes], turn: int) -> list[bytes]:
@@ -222,6 +224,11 @@ def _pack_all(kind: int, ttl_s: int, values: Sequence[bytes]) -> _Records:
 # could send by himself; a real resolver comes back by TCP, where nobody is forged.
 
 
+def find_network(source: bytes) -> bytes:
+    """The /24 or /56 of a packed address."""
+    return source[:3] if len(source) == 4 else source[:7]
+
+
 class RateLimit:
     """Keeps a count for each network that has asked in this second."""
 
@@ -235,6 +242,6 @@ class RateLimit:
         """Counts a query; the how manieth too many it is of its /24 or /56, or 0."""
         if now_s != self._second:
             self._second, self._counts = now_s, {}
-        network = source[:3] if len(source) == 4 else source[:7]
+        network = find_network(source)
         count = self._counts[network] = self._counts.get(network, 0) + 1
         return max(0, count - self._answers_per_s) if self._answers_per_s else 0

@@ -33,7 +33,8 @@ class Edns(NamedTuple):
     """What a query's OPT record says; `subnet` is that option as it came, empty without one."""
 
     room_bytes: int
-    version: int
+    status: int
+    """`BADVERS`, `FORMERR` for a malformed option, or 0."""
     flags: int
     subnet: bytes
 
@@ -71,9 +72,12 @@ def read_edns(extras: bytes, count: int) -> Edns | None:
         if kind == OPT:
             if found is not None or extras[start]:
                 raise ValueError("one OPT, of the root")
-            version = ttl >> 16 & 0xFF
-            subnet = _find_subnet(extras[at - length : at]) if length and not version else b""
-            found = Edns(max(room_bytes, PLAIN_BYTES_MAX), version, ttl & _DNSSEC_OK, subnet)
+            status, subnet = BADVERS if ttl >> 16 & 0xFF else NOERROR, b""
+            try:
+                subnet = b"" if status else _find_subnet(extras[at - length : at])
+            except (ValueError, struct.error):
+                status = FORMERR
+            found = Edns(max(room_bytes, PLAIN_BYTES_MAX), status, ttl & _DNSSEC_OK, subnet)
     return found
 
 

@@ -63,7 +63,7 @@ class Geography:
     """A MaxMind DB, such as GeoLite2 Country or DB-IP's.
 
     Raises:
-        ValueError: the bytes are none.
+        ValueError: the bytes are none, or one without countries.
     """
 
     def __init__(self, data: bytes) -> None:
@@ -82,6 +82,10 @@ class Geography:
             raise ValueError("no metadata") from error
         self._roots = {4: self._walk(0, 0, 96)[0], 16: 0} if version == 6 else {4: 0}
         self._places: dict[int, tuple[str, str]] = {}
+        for first in range(256):  # a file of providers, or of another layout, would say nothing
+            self.find(bytes((first, 1, 2, 3)))
+        if set(self._places.values()) == {("", "")}:
+            raise ValueError("no countries")
 
     def find(self, address: bytes) -> tuple[str, str, int]:
         """The codes of country and continent, empty where unknown, and the bits that decided."""

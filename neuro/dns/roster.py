@@ -65,11 +65,18 @@ def judge(reports: Mapping[int, Report], leased: Collection[int]) -> dict[int, s
     return verdicts
 
 
-def judge_alone(reports: Mapping[int, Report], own: int) -> dict[int, str]:
-    """For a node that does not hear its group: what others said may be long over."""
-    unreached = reports[own].unreached
+def judge_alone(
+    reports: Mapping[int, Report], own: int, before: Mapping[int, str]
+) -> dict[int, str]:
+    """For a node that does not hear its group: what others said may be long over.
+
+    The last word of a dead node is that it is ready. So who was gone `before` stays so, also
+    through an election, until this node reaches it.
+    """
+    there = {node for node, verdict in before.items() if verdict in (LIVE, UNREADY)}
+    there = {own, *there, *reports[own].reached} - {*reports[own].unreached}
     return {
-        node: UNREACHED if node in unreached else LIVE if report.is_ready else UNREADY
+        node: SILENT if node not in there else LIVE if report.is_ready else UNREADY
         for node, report in reports.items()
     }
 

@@ -116,7 +116,7 @@ def test_a_group_names_who_serves_and_proves_a_wildcard_at_all_of_them(tmp_path:
             )
             == 0
         )
-        assert nodes[1].get(READY)[0] == 503
+        assert nodes[1].get(READY)[0] == nodes[1].get(f"{READY}?never=stored")[0] == 503
         wait_for_named(port, (1, 2, 3), (1,))
 
         group.kill(2)
@@ -139,7 +139,8 @@ def test_a_group_names_who_serves_and_proves_a_wildcard_at_all_of_them(tmp_path:
 def test_a_node_alone_answers_once_it_has_a_zone_and_its_port(tmp_path: Path) -> None:
     server = ("127.0.0.1", reserve_port())
     file = write(tmp_path / "neurocache.toml", b"")
-    words = ("--no-cluster", "--dns-bind", f"127.0.0.1:{server[1]}", "--dns-answers-per-s", "1")
+    binds = f"192.0.2.7:{server[1]},127.0.0.1:{server[1]}"  # one that is missing spoils no other
+    words = ("--no-cluster", "--dns-bind", binds, "--dns-answers-per-s", "1")
     with served(tmp_path, *words) as node, contextlib.ExitStack() as stack:
 
         def describe() -> dict[str, object]:
@@ -150,6 +151,7 @@ def test_a_node_alone_answers_once_it_has_a_zone_and_its_port(tmp_path: Path) ->
             node.signal(signal.SIGHUP)
             wait_until(lambda: "is in use" in str(describe().get("fault")), "the fault")
         wait_until(lambda: describe()["is_listening"], "the port")
+        assert "192.0.2.7" in str(describe()["fault"]) and "in use" not in str(describe()["fault"])
 
         for _ in range(STREAMS_MAX + 1):  # silent ones keep nobody out
             stack.enter_context(socket.create_connection(server, DEADLINE_S))

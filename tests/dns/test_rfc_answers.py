@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import random
+import weakref
 from collections import Counter
 from dataclasses import replace
 from typing import Any
@@ -107,7 +108,17 @@ def test_rfc7871_a_subnet_comes_back_with_its_scope(subnet: str, first: str, sco
 
 @pytest.mark.parametrize("data", [b"\0\3\0\0", b"\0\1\7\0\1", b"\0\1\x08\0\1\0", b"\0\1\x08\1\1"])
 def test_rfc7871_a_malformed_subnet_is_refused(data: bytes) -> None:
-    assert read_head(answer(pack_query(options=b"\0\x08\0%c%b" % (len(data), data))))[0] == 1
+    found = answer(pack_query(options=b"\0\x08\0%c%b" % (len(data), data)))
+    assert read_head(found)[0] == m.FORMERR
+    assert found[12:] == pack_query(options=b"")[12:]  # RFC 6891 section 7: or EDNS seems unknown
+
+
+def test_former_answers_and_what_strangers_have_left_there_wait_for_no_collector() -> None:
+    answers = make_answers()
+    assert answers.answer(pack_query(), RESOLVER)
+    former = weakref.ref(answers)
+    del answers
+    assert former() is None
 
 
 def test_nodes_of_a_region_take_turns_and_so_do_those_that_fill_up() -> None:

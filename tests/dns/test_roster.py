@@ -19,6 +19,8 @@ from neuro.dns.roster import (
     judge,
     judge_alone,
 )
+from neuro.server.dns.neighbours import Neighbours
+from tests.ports import reserve_port
 
 PLACES = zlib.decompress(
     base64.b64decode(
@@ -73,7 +75,24 @@ def test_live_nodes_are_named_and_never_nobody(
 
 
 def test_a_node_without_its_group_goes_by_what_it_sees_itself() -> None:
-    assert choose_named(judge_alone(make_reports({1: (2,), 2: (1,), 3: (1,)}), 1)) == [1, 3]
+    reports = make_reports({1: (2,), 2: (1,), 3: (1,)})
+    assert choose_named(judge_alone(reports, 1, {})) == [1, 3]
+
+
+@pytest.mark.parametrize(
+    ("before", "named"),
+    [({2: "live", 3: "silent"}, [1, 2]), ({2: "unreached", 3: "live"}, [1, 3]), ({}, [1])],
+)
+def test_an_election_brings_no_dead_node_back(before: dict[int, str], named: list[int]) -> None:
+    reports = make_reports({}) | {1: Report(Host(1, "", ()), 443, is_ready=True)}
+    assert choose_named(judge_alone(reports, 1, before)) == named
+
+
+async def test_a_neighbour_that_never_answered_is_not_reached() -> None:
+    neighbours, dead = Neighbours(), Report(Host(2, "", ("127.0.0.1",)), reserve_port())
+    for found in (((), ()), ((), (2,))):
+        await neighbours.look([dead])
+        assert neighbours.list_reached() == found
 
 
 def test_each_node_is_watched_by_as_many_as_it_watches() -> None:
@@ -122,3 +141,8 @@ def test_a_damaged_file_is_refused_or_knows_less() -> None:
             assert geography.find(bytes((81, 1, 2, 3)))[2] <= 32
     with pytest.raises(ValueError, match="no tree"):
         Geography(PLACES[-300:])
+
+
+def test_a_file_of_something_else_than_countries_is_refused() -> None:
+    with pytest.raises(ValueError, match="no countries"):
+        Geography(PLACES.replace(b"country", b"network").replace(b"continent", b"authority"))

@@ -179,6 +179,7 @@ def drill(world: World, machines: Machines, trusted: ssl.SSLContext) -> dict[str
     figures |= silence(world, trusted)
     replace(world, machines)
     machines.type(4, "neurocache ctl top --all -o table")
+    assert f"the name server ns4.{ZONE}" in machines.type(2, "neurocache ctl members remove 4")
     return figures
 
 

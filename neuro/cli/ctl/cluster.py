@@ -207,6 +207,7 @@ def run_add(options: argparse.Namespace) -> int:
 
 def run_remove(options: argparse.Namespace) -> int:
     """`members remove`."""
+    inviting.tell_of_glue(options, options.node)
     return _change(options, {"kind": "remove", "node": options.node})
 
 

@@ -6,8 +6,10 @@ give the zone's own word, and it is the registrar's that lasts for days.
 
 from __future__ import annotations
 
+import contextlib
 import secrets
 import socket
+import struct
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -48,6 +50,23 @@ def find_changes(dns: Mapping[str, Any]) -> list[tuple[bool, str, str]]:
     }
     members = {address for node in dns["nodes"] for address in node["addresses"]}
     return compare_glue(_find_wanted(dns), members, found)
+
+
+def is_answering(server: tuple[str, int], zone: str) -> bool:
+    """Whether it answers for the zone by UDP, which is what firewalls are not opened for."""
+    question = messages.pack_question(secrets.randbits(16), zone, messages.SOA, recurses=False)
+    family = socket.AF_INET6 if ":" in server[0] else socket.AF_INET
+    for _ in range(2):  # one may get lost
+        with (
+            contextlib.suppress(OSError, struct.error),
+            socket.socket(family, socket.SOCK_DGRAM) as asker,
+        ):
+            asker.settimeout(ANSWER_S)
+            asker.connect(server)
+            asker.send(question)
+            flags = messages.HEAD.unpack_from(asker.recv(messages.PLAIN_BYTES_MAX))[1]
+            return bool(flags & messages.AUTHORITATIVE)
+    return False
 
 
 def _find_wanted(dns: Mapping[str, Any]) -> dict[str, list[str]]:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from urllib.parse import urlsplit
 
 from neuro.cli.admin_client import fetch
-from neuro.cli.local.delegation import find_changes
+from neuro.cli.local.delegation import PORT, find_changes, is_answering
 from neuro.cli.local.words import ANSWER_MS
 from neuro.config import sizes
 from neuro.errors import AdminError, ConfigError, StartError
@@ -298,6 +298,17 @@ def look_at_zone(config: Config) -> Iterator[Finding]:
             text = f"other nodes cannot connect to node {node['node']} at {node['addresses'][0]}"
             fix = "open its port for clients, or give it the right address in `dns.addresses`"
             yield Finding("fail", "zone", text, fix)
+        host = node["addresses"][0]
+        if node["is_server"] and node["state"] != "silent" and not is_answering((host, PORT), zone):
+            text = f"{node['name']} does not answer this machine at {host}"
+            yield Finding("warn", "zone", text, f"open port {PORT} there, UDP and TCP")
+    regions = {node["region"] or "none" for node in nodes}
+    tables = (*config.zone.networks, *config.zone.countries, *config.zone.continents)
+    for region in sorted({region for _, region in tables} - regions):
+        fix = f"those of the nodes are {', '.join(sorted(regions))}"
+        yield Finding(
+            "warn", "zone", f"`[zone]` names the region `{region}`, where no node is", fix
+        )
     try:
         changes = find_changes(dns) if nodes else None
     except OSError as error:

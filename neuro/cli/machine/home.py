@@ -136,7 +136,7 @@ class Home:
 
     def make_settings(self, host: str, *, is_witness: bool = False) -> Settings:
         """All but who the node is. A witness leaves the ports of the web to whoever has them."""
-        anywhere = "::" if ":" in host else "0.0.0.0"  # noqa: S104
+        anywhere = _find_anywhere(host)
         near = host if parse_address(format_address(host, 0)).is_loopback else anywhere
         settings = {
             "node.data_dir": str(self.data_dir),
@@ -150,7 +150,10 @@ class Home:
             settings |= {"prediction.enabled": "false", "https.certificates": "off"}
         elif "edge.bind" not in self.given:
             settings["edge.bind"] = format_address(anywhere, 443)
-            settings["edge.also"] = format_address(anywhere, 80)
+            named = filter(None, self.given.get("dns.addresses", "").split(","))
+            others = set(map(_find_anywhere, named)) - {anywhere}
+            also = [(anywhere, 80), *((other, port) for other in others for port in (443, 80))]
+            settings["edge.also"] = ",".join(format_address(*each) for each in also)
         return settings | self.given
 
     def write(self, command: str, settings: Settings, node: int, peers: str) -> None:
@@ -169,6 +172,10 @@ class Home:
             print(f"kept the former configuration as {aside}")
         write_file(self.file, (_HEAD.format(command=command) + render(settings)).encode(), 0o644)
         print(f"wrote {self.file}; data and keys lie in {self.data_dir}")
+
+
+def _find_anywhere(host: str) -> str:
+    return "::" if ":" in host else "0.0.0.0"  # noqa: S104
 
 
 def find_own_address(values: Mapping[str, Any]) -> Address:

@@ -6,6 +6,7 @@ a process in a session of its own, of which the operator is told that no reboot 
 
 from __future__ import annotations
 
+import ipaddress
 import json
 import os
 import pwd
@@ -132,6 +133,11 @@ class Service:
         )
         print("".join(f"  {line}\n" for line in list_records(dns)), end="")
         print_warnings([dns["fault"]] if dns["fault"] else [])
+        own = (node for node in dns["nodes"] if node["node"] == self.values["node.id"])
+        for host in (host for node in own for host in node["addresses"]):
+            if not ipaddress.ip_address(host).is_global:
+                fix = "for the world, set `dns.addresses` in its file and start the node again"
+                print_warnings([f"the zone names this machine by the private {host}: {fix}"])
 
     def tell_of_https(self, host: str) -> None:
         """For each name of an ACME server's: that it has a certificate, or why not."""

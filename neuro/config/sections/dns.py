@@ -144,8 +144,7 @@ class DnsConfig:
     bind: tuple[Address, ...] = option(
         ADDRESSES,
         "Where it listens for questions, by UDP and TCP",
-        reason="`0.0.0.0:53` is in the way of a resolver on the machine, and may answer from "
-        "another address than was asked",
+        reason="`0.0.0.0:53` is in the way of a resolver on the machine",
         default=(),
         default_text="port 53 of `dns.addresses`; behind a router, of the address that leads there",
     )

@@ -92,7 +92,7 @@ class EdgeHandler:
             return
         if request.target.startswith(ACME_PATH) and self._answer_authority(exchange):
             return
-        if request.target == READY_PATH and self.find_unready_reasons is not None:
+        if self.find_unready_reasons and request.target.partition(b"?")[0] == READY_PATH:
             status, text = (503, "not ready") if self.find_unready_reasons() else (200, "ready")
             exchange.reason = "readiness"
             answer_text(exchange, status, text, now_s=self._clock.wall_s(), outcome=Outcome.BYPASS)

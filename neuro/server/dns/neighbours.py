@@ -7,6 +7,7 @@ only somebody who connects finds that out. Never what follows from it (neuro.dns
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 from typing import TYPE_CHECKING, Final
 
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from neuro.dns.roster import Report
 
 PORT: Final = 53
+ANYWHERE: Final = ("0.0.0.0", "::")  # noqa: S104
 LOOK_S: Final = 2.0
 """Between two looks, and for each: a lost SYN is sent again within it."""
 FAILURES_MIN: Final = 2
@@ -31,12 +33,12 @@ class Neighbours:
 
     def __init__(self) -> None:
         self._failures: dict[int, int] = {}
+        self._reached: set[int] = set()
 
     def list_reached(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
-        """Those that are reached, and those that are not."""
-        nodes = sorted(self._failures)
-        unreached = tuple(node for node in nodes if self._failures[node] >= FAILURES_MIN)
-        return tuple(node for node in nodes if node not in unreached), unreached
+        """Those that are reached, and those that are not; one failure changes nothing."""
+        unreached = (node for node, count in self._failures.items() if count >= FAILURES_MIN)
+        return tuple(sorted(self._reached)), tuple(sorted(unreached))
 
     async def look(self, watched: Sequence[Report]) -> None:
         """Connects to each, and forgets all others."""
@@ -44,6 +46,11 @@ class Neighbours:
         self._failures = {
             report.host.node: 0 if is_open else self._failures.get(report.host.node, 0) + 1
             for report, is_open in zip(watched, found, strict=True)
+        }
+        self._reached = {
+            node
+            for node, count in self._failures.items()
+            if not count or (count < FAILURES_MIN and node in self._reached)
         }
 
 
@@ -69,22 +76,27 @@ async def find_public_hosts(config: Config) -> tuple[str, ...]:
     if config.dns.addresses:
         return config.dns.addresses
     own = (peer.raft.host for peer in config.cluster.peers or () if peer.node == config.node.id)
-    edge = config.edge.bind.host
-    host, family = next(own, edge), _family_of(edge)
-    if host in ("0.0.0.0", "::"):  # noqa: S104
-        return (_find_way_out(family),)
-    found = await asyncio.get_running_loop().getaddrinfo(host, None, family=family)
-    return (min(str(each[4][0]) for each in found),)
+    edge, loop = config.edge.bind, asyncio.get_running_loop()
+    family = _family_of(edge.host)
+    found = await loop.getaddrinfo(next(own, edge.host), None, family=family)
+    host = min(str(each[4][0]) for each in found)
+    if Address(host, PORT).is_loopback and not edge.is_loopback:
+        host = edge.host  # Debian's /etc/hosts has a machine's own name at 127.0.1.1
+    return (_find_way_out(family) if host in ANYWHERE else host,)
 
 
 def find_binds(config: Config, hosts: Sequence[str]) -> list[Address]:
-    """Where questions for these addresses arrive.
+    """Where questions for these addresses arrive."""
+    own = dict.fromkeys(map(_find_inside, hosts))
+    return list(config.dns.bind or (Address(host, PORT) for host in own))
 
-    Raises:
-        OSError: that cannot be found out.
-    """
-    own = (host if _is_own(host) else _find_way_out(_family_of(host)) for host in hosts)
-    return list(config.dns.bind or (Address(host, PORT) for host in dict.fromkeys(own)))
+
+def _find_inside(host: str) -> str:
+    """Behind a router, the address that leads there. One of IPv6 is not translated, but late."""
+    if ":" not in host and not _is_own(host):
+        with contextlib.suppress(OSError):
+            return _find_way_out(socket.AF_INET)
+    return host
 
 
 def _is_own(host: str) -> bool:

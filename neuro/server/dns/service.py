@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import logging
 from dataclasses import astuple, replace
+from itertools import starmap
 from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.config.sections.dns import ZoneConfig
     from neuro.server.cluster.group import Control
+    from neuro.units import Address
 
 TURN_S: Final = 0.25
 SHOW_S: Final = 25.0
@@ -63,6 +66,7 @@ class DnsService:
         self._own_proof = b""
         self._server: NameServer | None = None
         self._near: tuple[tuple[ZoneConfig, float], Nearness] | None = None
+        self._failures: list[tuple[Address, int | None]] = []  # to listen, as they were told
         self._faults = {"listen": "", "geo": ""}
         self._now_s = asyncio.get_running_loop().time
         self._named_s: float | None = None  # when it was last in answers
@@ -85,8 +89,8 @@ class DnsService:
         """Of a node that is not ready any more: returns when resolvers have forgotten it, or
         could send their clients to nobody else."""
         has_said = False
-        while self._server is not None and self._named_s is not None:
-            left_s = self._named_s + 2 * self._server.answers.zone.ttl_s - self._now_s()
+        while self._named_s is not None:
+            left_s = self._named_s + 2 * self._find_config().zone.ttl_ms / 1_000 - self._now_s()
             others = (verdict for node, verdict in self._verdicts.items() if node != self._node)
             if left_s <= 0 or not self._hears_group() or LIVE not in others:
                 return
@@ -120,7 +124,7 @@ class DnsService:
         ]
         return {
             "zone": zone.name,
-            "is_listening": self._server is not None,
+            "is_listening": self._server is not None and bool(self._server.addresses),
             "fault": "; ".join(filter(None, self._faults.values())) or None,
             "nodes": nodes,
             "questions": {} if self._server is None else dict(self._server.counts),
@@ -154,7 +158,8 @@ class DnsService:
                 await self._plane.secrets.put(name, None)
 
     def _find_late(self, text: bytes, revision: int) -> list[int]:
-        if self._server is None or text not in self._server.answers.zone.proofs:
+        server = self._server
+        if server is None or not server.addresses or text not in server.answers.zone.proofs:
             return [self._node]
         there = self._find_leased() - {self._node}
         return [n for n, r in self._reports.items() if n in there and r.proofs_revision < revision]
@@ -191,7 +196,7 @@ class DnsService:
         if is_current:
             self._verdicts = roster.judge(reports, self._find_leased())
         else:
-            self._verdicts = roster.judge_alone(reports, self._node)
+            self._verdicts = roster.judge_alone(reports, self._node, self._verdicts)
         named = roster.choose_named(self._verdicts)
         if self._node in named:
             self._named_s = self._now_s()
@@ -210,25 +215,31 @@ class DnsService:
         self._serve(config, zone, nearness)
 
     def _serve(self, config: Config, zone: Zone, nearness: Nearness) -> None:
-        if (server := self._server) is not None:
-            before = server.answers
-            if before.zone.named != zone.named:
-                _log.info("the zone names other nodes", extra={"nodes": self._verdicts})
-            if (before.zone, before.find_region) != (zone, nearness.find_region):
-                server.answers = Answers(zone, nearness.find_region)
-            return
-        server = NameServer(Answers(zone, nearness.find_region), config.dns.answers_per_s)
-        for address in find_binds(config, zone.own.addresses):
+        if self._server is None:
+            self._server = NameServer(Answers(zone, nearness.find_region), config.dns.answers_per_s)
+        server, before = self._server, self._server.answers
+        if before.zone.named != zone.named:
+            _log.info("the zone names other nodes", extra={"nodes": self._verdicts})
+        if (before.zone, before.find_region) != (zone, nearness.find_region):
+            server.answers = Answers(zone, nearness.find_region)
+        if self._faults["listen"] or not server.addresses:
+            self._listen(server, find_binds(config, zone.own.addresses))
+
+    def _listen(self, server: NameServer, addresses: list[Address]) -> None:
+        """Wherever it can by now."""
+        failed: dict[Address, OSError] = {}
+        for address in (each for each in addresses if each not in server.addresses):
             try:
                 server.listen(address)
             except OSError as error:
-                server.close()
-                if not self._faults["listen"]:  # who has the port takes long to find
-                    told = describe_bind_error(error, address, "--dns-bind")
-                    self._note_fault("listen", f"{told.message}; {told.hint}")
-                return
-        self._server, self._faults["listen"] = server, ""
-        _log.info("the node answers for the zone", extra={"zone": zone.name})
+                failed[address] = error
+            else:
+                told = {"zone": server.answers.zone.name, "address": str(address)}
+                _log.info("the node answers for the zone", extra=told)
+        failures = [(address, error.errno) for address, error in failed.items()]
+        if failures != self._failures or not failed:  # who has a port takes long to find
+            self._failures = failures
+            self._note_fault("listen", "; ".join(starmap(_describe_failure, failed.items())))
 
     def _stop_listening(self) -> None:
         if self._server is not None:
@@ -238,7 +249,7 @@ class DnsService:
     async def _find_nearness(self, config: Config) -> Nearness:
         file, zone, changed_s = config.dns.geo_file, config.zone, 0.0
         with contextlib.suppress(OSError):  # told below
-            changed_s = file.stat().st_mtime if file is not None else 0.0
+            changed_s = file.stat().st_ctime if file is not None else 0.0  # of its rights too
         if self._near is None or self._near[0] != (zone, changed_s):
             geography, fault = None, ""
             try:
@@ -249,7 +260,7 @@ class DnsService:
             except OSError as error:
                 fault = f"`{file}` cannot be read: {error.strerror}"
             except ValueError:
-                fault = f"`{file}` is no MaxMind DB: name an unpacked `.mmdb` as `dns.geo_file`"
+                fault = f"`{file}` is no unpacked MaxMind DB of countries: mend `dns.geo_file`"
             self._note_fault("geo", fault)
             places = dict(zone.countries), dict(zone.continents)
             self._near = (zone, changed_s), Nearness(zone.networks, *places, geography)
@@ -306,3 +317,10 @@ class DnsService:
             watched = roster.choose_watched(self._node, there) if self._hears_group() else reports
             others = [reports[node] for node in watched if node != self._node]
             await asyncio.gather(self._neighbours.look(others), asyncio.sleep(LOOK_S))
+
+
+def _describe_failure(address: Address, error: OSError) -> str:
+    told = describe_bind_error(error, address, "--dns-bind")
+    if error.errno == errno.EADDRINUSE:  # resolvers ask at no other port
+        return f"{told.message}; stop the other program, or let it listen on loopback alone"
+    return f"{told.message}; {told.hint}"

@@ -1,0 +1,114 @@
+"""The sockets of a name server among strangers, and the addresses that it has."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from typing import TYPE_CHECKING
+
+import pytest
+
+from neuro.cli.local.delegation import is_answering
+from neuro.cli.machine.home import Home, check
+from neuro.errors import ConfigError
+from neuro.server.dns.listener import STREAMS_MAX, NameServer
+from neuro.server.dns.neighbours import find_public_hosts
+from neuro.units import Address
+from tests.dns.asking import ZONE, ask, pack_query, read_values
+from tests.dns.test_rfc_answers import make_answers
+from tests.nodes.edge import poll_until
+from tests.nodes.serving import DEADLINE_S
+from tests.ports import reserve_port
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+COSTLY = pack_query(options=b"\0\x63\0\0" * 290)
+
+
+@contextlib.contextmanager
+def listening(host: str = "127.0.0.1") -> Iterator[tuple[NameServer, tuple[str, int]]]:
+    port = reserve_port()
+    with contextlib.closing(NameServer(make_answers(), 0)) as server:
+        server.listen(Address(host, port))
+        yield server, (host, port)
+
+
+def frame(query: bytes) -> bytes:
+    return len(query).to_bytes(2) + query
+
+
+async def find_busiest_turn(server: NameServer, total: int) -> int:
+    """The most questions between two turns of another task, until so many are answered."""
+    most = before = 0
+    async with asyncio.timeout(DEADLINE_S):
+        while before < total:
+            await asyncio.sleep(0)
+            now = sum(server.counts.values())
+            most, before = max(most, now - before), now
+    return most
+
+
+@pytest.mark.parametrize(("query", "most"), [(pack_query(), 140), (COSTLY, 4)], ids=["a", "long"])
+async def test_all_connections_together_get_one_share_of_a_turn(query: bytes, most: int) -> None:
+    with listening() as (server, address), contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(socket.create_connection(address)) for _ in range(16)]
+        await poll_until(lambda: len(server.streams) == len(clients))
+        for client in clients:
+            client.sendall(frame(query) * 20)
+            client.shutdown(socket.SHUT_WR)
+        assert await find_busiest_turn(server, 20 * len(clients)) <= most
+        for client in clients:
+            client.settimeout(DEADLINE_S)
+            with client.makefile("rb") as stream:
+                answers = await asyncio.to_thread(stream.read)
+            assert len(answers) == 20 * (2 + int.from_bytes(answers[:2]))
+
+
+async def test_long_datagrams_get_no_more_of_a_turn_than_short_ones() -> None:
+    with listening() as (server, address), socket.socket(type=socket.SOCK_DGRAM) as client:
+        for _ in range(20):
+            client.sendto(COSTLY, address)
+        assert await find_busiest_turn(server, 20) <= 4
+
+
+async def test_who_opens_many_connections_ends_his_own() -> None:
+    with listening() as (server, address), contextlib.ExitStack() as stack:
+        reader, writer = await asyncio.open_connection(*address, local_addr=("127.0.9.1", 0))
+        stack.callback(writer.close)
+        for _ in range(STREAMS_MAX + 1):
+            other_reader, other = await asyncio.open_connection(*address)
+            stack.callback(other.close)
+            other.write(frame(pack_query()))
+            await other_reader.readexactly(2)
+        writer.write(frame(pack_query()))
+        assert read_values(await reader.readexactly(int.from_bytes(await reader.readexactly(2))))
+        assert len(server.streams) <= STREAMS_MAX
+
+
+async def test_an_answer_comes_from_the_address_that_was_asked() -> None:
+    with listening("0.0.0.0") as (_, (_, port)):
+        assert await asyncio.to_thread(ask, ("127.0.0.7", port), pack_query(), 20)
+
+
+async def test_doctor_knows_a_name_server_of_the_zone_from_others_and_from_none() -> None:
+    with listening() as (_, address):
+        assert await asyncio.to_thread(is_answering, address, ZONE)
+        assert not await asyncio.to_thread(is_answering, address, "other.test")
+    assert not is_answering(address, ZONE)
+
+
+async def test_the_world_is_not_sent_to_what_the_hosts_file_calls_this_machine() -> None:
+    config = check({"cluster.peers": "1=localhost:7001/7002", "edge.bind": "192.0.2.7:443"})
+    assert await find_public_hosts(config) == ("192.0.2.7",)
+
+
+def test_no_address_is_named_at_which_the_edge_cannot_be() -> None:
+    both = {"dns.addresses": "192.0.2.7,2001:db8::7"}
+    with pytest.raises(ConfigError) as refused:
+        check(both)
+    assert "2001:db8::7" in refused.value.faults[0]
+    home = Home.find(["--dns-addresses", both["dns.addresses"]], "7001")
+    also = check(home.make_settings("192.0.2.7")).edge.also
+    assert sorted(map(str, also)) == ["0.0.0.0:80", "[::]:443", "[::]:80"]
