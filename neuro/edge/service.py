@@ -185,6 +185,7 @@ class EdgeService:
             exchanges=self._exchanges,
         )
         self._errands.find_nodes = self.peers.sources.find_nodes
+        self.peers.sources.on_epoch = self._errands.note_group
         self.explainer.find_peers = self.peers.sources.find_holders
         if self.purger is not None:
             self._handler.object_api.group = PeerObjects(

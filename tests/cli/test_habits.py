@@ -76,7 +76,7 @@ def test_a_value_may_begin_with_a_dash(ctl: Terminal) -> None:
         (["membres", "list"], "neurocache ctl members"),
         (["members", "lst"], "neurocache ctl members list"),
         (["promote", "3"], "neurocache ctl members promote"),
-        (["config", "set"], "neurocache ctl config --help"),
+        (["config", "unset"], "neurocache ctl config --help"),
         (["get", "a", "--prefx"], "--prefix"),
         (["get", "a", "--cacert", "x"], "--tls-cert FILE"),
         (["purge", "--endpoints", "h:1", "http://h/"], "`--admin HOST:PORT`"),

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ctypes
 import socket
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from neuro import native
 from neuro.cache.peers.metadata import CacheEntry, NodeInfo, hash_key
 from neuro.cache.peers.placement import rank_nodes
 from neuro.cache.peers.sharing import SharingRules
@@ -20,6 +22,13 @@ from neuro.edge.peer.content import PeerContentParts
 from neuro.edge.peer.sources import PeerSettings
 
 SITE_KEY = b"http://site.test"
+HOLDING_COUNT = 4_194_304  # NC_HOLDING_COUNT
+
+
+def find_holding(key_hash: bytes) -> ctypes.c_uint8:
+    """The count by which the engine's threads know that some node may hold a key."""
+    place = int.from_bytes(key_hash[4:8], "little") % HOLDING_COUNT
+    return ctypes.c_uint8.from_address(native.HOLDINGS_ADDRESS + place)
 
 
 @dataclass
@@ -47,6 +56,7 @@ class ToldMetadata:
         """From now on these nodes are known to hold a site's URL."""
         key = hash_key(SITE_KEY + target)
         self.entries[key] = CacheEntry(key, content_hash, size, nodes, expires_at, 0)
+        find_holding(key).value = 1
 
 
 @dataclass

@@ -104,14 +104,17 @@ async def test_a_name_is_looked_up_anew_after_a_minute(
 ) -> None:
     """Where its address changes, requests follow; a numeric address means the same for ever."""
     monkeypatch.setattr("neuro.edge.origin.pool.NAMED_S_MAX", 0)
-    origin.says(OK, OK)
-    origin.says(OK)
-    origin.says(OK)
+
+    async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while await origin.read_head(reader):
+            await asyncio.sleep(0.005)  # the engine counts ages in milliseconds
+            writer.write(OK)
+
+    origin.scripts.append(script)
     for host, connections in (("127.0.0.1", 1), ("localhost", 3)):
         pool = open_pool(OriginSettings(url=origin.url.replace("127.0.0.1", host), timeouts=CALM))
         for _ in range(2):
             assert (await fetch(pool))[0] == 200
-            await asyncio.sleep(0.005)  # the engine counts ages in milliseconds
         pool.close()
         assert origin.connection_count == connections
 

@@ -24,7 +24,7 @@ from tests.web.visitors import visit
 DEADLINE_S = 120.0
 PAGES = (
     *("", "requests", "explain?url=http://www.shop.example/", "purge", "objects", "cluster"),
-    *("prediction", "learning", "settings"),
+    *("prediction", "learning", "settings", "sites"),
 )
 
 

@@ -44,9 +44,7 @@ if TYPE_CHECKING:
     from neuro.edge.site.caching import SiteHandler
     from neuro.http.fields import FieldLine
 
-BODY_BYTES_MAX: Final = 262_144
-"""Longer bodies are not gathered by the engine: others may follow them as they come."""
-
+_WORD_MAX: Final = 2**32 - 1
 _NOW_S: Final = 1_800_000_000
 _BY_VALUE: Final = frozenset(
     b"cache-control cdn-cache-control connection content-encoding content-type pragma "
@@ -324,7 +322,7 @@ def _pack(
         terms.stale_while_revalidate_s,
         terms.stale_if_error_s,
         *(part for outcome in outcomes or [(Does.PYTHON, 0, b"")] * 4 for part in outcome),
-        min(BODY_BYTES_MAX, site.policy.object_bytes_max),
+        min(_WORD_MAX, site.policy.object_bytes_max),
         *meta.to_template(),
         *(EntryMeta() if marker is None else marker.meta).to_template(),
         b",".join(meta.vary_names),

@@ -171,6 +171,7 @@ class PeerSources:
         self._clock = clock
         self._peers: dict[int, Peer] = {}
         self._succession = Succession()
+        self.on_epoch: Callable[[], None] = lambda: None
 
     @property
     def is_alone(self) -> bool:
@@ -187,6 +188,7 @@ class PeerSources:
     def note_epoch(self, _epoch: int) -> None:
         """This node is new in the group, or back: others have owned its keys until now."""
         self._succession.renew(self._clock.monotonic_ms())
+        self.on_epoch()
 
     async def ask(
         self,
@@ -274,9 +276,9 @@ class PeerSources:
         """Those among which keys have their owners, this one first; empty: it is alone.
 
         None: for now an owner asks other nodes too."""
-        others = self._find_addresses()
-        if others and not self.is_settled:
+        if not self.is_settled and not self.is_alone:
             return None
+        others = self._find_addresses()
         return (self.settings.node, *others) if others else ()
 
     def find_holders(self, key: bytes) -> list[str]:

@@ -21,7 +21,7 @@ from tests.cluster.member.memory_replica import MemoryGroup
 
 READS = {"get", "scan", "watch", "cancel", "lease_show", "lease_list", "status", "health"}
 READS |= {"members", "alarms"}
-ADMINS = {"member_change", "transfer", "snapshot_take", "snapshot_save"}
+ADMINS = {"member_change", "transfer", "snapshot_take", "snapshot_save", "invite", "uninvite"}
 
 
 def allowed(role: ClientRole, op: str) -> bool:

@@ -16,6 +16,7 @@ from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.metadata import commands
 from neuro.cluster.metadata.commands import Op, make_command, pack_changes
 from neuro.native import MetadataTable
+from tests.nodes.peer_group import find_holding
 
 KEYS = [blake2b(bytes([n]), digest_size=16).digest() for n in range(40)]
 # All in one shard and one place of its index, so that each removal moves others.
@@ -79,6 +80,15 @@ def content_of(table: MetadataTable) -> dict[bytes, NaiveEntry]:
             found[key] = NaiveEntry(content, size, expires, count, set(slots))
     assert len(found) == len(table)
     return found
+
+
+def test_the_engine_knows_for_which_keys_a_holder_may_be_listed() -> None:
+    table, key = MetadataTable(1_000), blake2b(b"alone", digest_size=16).digest()
+    before = find_holding(key).value
+    table.announce(1, commands.HOLDING.pack(key, CONTENTS[0], 1, 1))
+    assert find_holding(key).value == before + 1
+    table.withdraw(1, key)
+    assert find_holding(key).value == before
 
 
 @given(st.lists(STEPS, max_size=120))

@@ -68,13 +68,13 @@ fn writeNote(errand: *const Errand, answer: *Command, moments: *const Moments, r
     var note = Text{ .out = try allocator.alloc(u8, numbers_bytes + reason.len + head.lines.len + evidence_bytes) };
     errdefer allocator.free(note.out);
     for ([_]u64{
-        @intFromPtr(errand.origin),            errand.era & std.math.maxInt(u32),
-        weight,                                fetch.first_byte_us,
-        head.status,                           head.minor_version,
-        answer.answer.status,                  answer.answer.outcome,
-        @backingInt(errand.forward),           @intFromBool(answer.object != null),
-        @intFromBool(errand.may_collapse),     moments.request_time_s,
-        moments.response_time_s,               @intFromBool(errand.evidence != null),
+        @intFromPtr(errand.origin),        errand.era & std.math.maxInt(u32),
+        weight,                            fetch.first_byte_us,
+        head.status,                       head.minor_version,
+        answer.answer.status,              answer.answer.outcome,
+        @backingInt(errand.forward),       @intFromBool(answer.object != null),
+        @intFromBool(errand.may_collapse), moments.request_time_s,
+        moments.response_time_s,           @intFromBool(errand.evidence != null),
     }) |number| try note.putWide(number);
     try note.putText(reason);
     try note.putText(head.lines);

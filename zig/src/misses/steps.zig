@@ -130,6 +130,8 @@ fn judge(errand: *Errand) Cloud!void {
     const room = &errand.errands.known;
     const renewed = if (head.status == 304 and errand.stale != null) try storing.readStale(errand.stale.?, room) else null;
     const verdict = try verdict_of.find(errand, request, head, renewed, &moments) orelse return;
+    // Of such a one the rules say more than its way to speak tells.
+    if (request.method == .get and head.content_length orelse 0 > verdict.object_bytes_max) return error.Unsure;
     const times = try verdict.terms.apply(&moments);
     const judged = storing.Judged{ .verdict = &verdict, .moments = &moments, .times = times, .case = verdict.caseOf(times, turn.wall_s) };
     switch (judged.case.kind) {
@@ -138,7 +140,7 @@ fn judge(errand: *Errand) Cloud!void {
         .store => {
             if (!errand.is_leader) return error.Unsure;
             if (renewed) |known| return storing.renew(errand, request, &judged, room[0..known.lines.len]);
-            if (try storing.hasBody(errand, verdict.body_bytes_max)) try storing.store(errand, request, &judged);
+            if (try storing.hasBody(errand, verdict.object_bytes_max)) try storing.store(errand, request, &judged);
         },
     }
 }

@@ -29,6 +29,8 @@ const Text = @import("../answers/text.zig").Text;
 
 /// For so long a client waits for the rest of a body before it is sent the beginning.
 const gathering_ms = 20;
+/// Others may want to follow a longer body as it comes.
+const gathered_bytes_max = 262144;
 /// Longer bodies stay where they are when only their dates move; as KEPT_BODY_BYTES in neuro/cache/moments.py.
 const kept_body_bytes = 65536;
 
@@ -72,7 +74,8 @@ pub const Judged = struct {
 };
 
 /// Whether all of the body is here; until then it is gathered.
-pub fn hasBody(errand: *Errand, bytes_max: u64) Cloud!bool {
+pub fn hasBody(errand: *Errand, object_bytes_max: u64) Cloud!bool {
+    const bytes_max: u64 = @min(object_bytes_max, gathered_bytes_max);
     const fetch = errand.fetch.?;
     const reading = &fetch.reading;
     if (reading.has_extra_bytes or @max(reading.body.items.len, reading.head.content_length orelse 0) > bytes_max) return error.Unsure;

@@ -100,7 +100,7 @@ pub const Verdict = struct {
     terms: Terms,
     /// By whether it has a lifetime, and whether nothing is left of that and of its windows.
     cases: [2][2]Case,
-    body_bytes_max: u32,
+    object_bytes_max: u32,
     meta: Template,
     marker: Template,
     /// Joined by commas; and the content coding under which a variant is kept.
@@ -118,7 +118,7 @@ pub const Verdict = struct {
         for (&self.cases) |*row| for (row) |*case| {
             case.* = .{ .kind = try reader.member(@FieldType(Case, "kind")), .object_flags = try reader.word(), .reason = try reader.text() };
         };
-        self.body_bytes_max = try reader.word();
+        self.object_bytes_max = try reader.word();
         self.meta = try .read(&reader);
         self.marker = try .read(&reader);
         self.vary_names = try reader.text();
