@@ -77,6 +77,8 @@ REFUSED: list[tuple[str, int, bytes]] = [
     ("Host with userinfo", 400, b"GET /a HTTP/1.1\r\nHost: u@a\r\n\r\n"),
     ("Host with a space", 400, b"GET /a HTTP/1.1\r\nHost: a b\r\n\r\n"),
     ("Host with a bad port", 400, b"GET /a HTTP/1.1\r\nHost: a:99999\r\n\r\n"),
+    # Without one of them it is a host of the default site here, and `a` to the origin.
+    ("Host with two dots at its end", 400, b"GET /a HTTP/1.1\r\nHost: a..\r\n\r\n"),
     ("Host list", 400, b"GET /a HTTP/1.1\r\nHost: a, b\r\n\r\n"),
     # RFC 9112 section 6: framing
     ("length and coding", 400, GET + b"Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\nx"),

@@ -61,8 +61,9 @@ fn nameLength(text: []const u8) usize {
     return text.len;
 }
 
+/// A second dot at the end would be the first one to an origin, and another site's name there.
 fn hasGoodLabels(host: []const u8) bool {
-    return host[0] != '.' and std.mem.indexOf(u8, host, "..") == null;
+    return host[0] != '.' and host[host.len - 1] != '.' and std.mem.indexOf(u8, host, "..") == null;
 }
 
 /// "[" IPv6 "]": hexadecimal digits, colons and dots only (no zone, no IPvFuture).
