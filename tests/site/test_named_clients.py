@@ -44,6 +44,7 @@ async def test_a_name_is_refused_also_what_is_cached_but_for_robots_txt(
         assert (reply.status, reply.cache_status) == (403, b"NeuroCache; detail=client-refused")
         assert explain(site, "/cached", BOT) == "client-refused"
         assert (await site.ask(b"/robots.txt", BOT)).status == 200
+        assert (await site.ask(b"/robots.txt", BOT, method=b"POST")).status == 403
         assert (await site.ask(b"/cached", BOT, client="192.0.2.7")).status == 200
 
 
@@ -59,6 +60,19 @@ async def test_a_rule_for_paths_holds_for_each_spelling_and_leaves_other_hits_na
             assert (await site.ask(target, BOT)).status == 403
         assert (await site.ask(b"/cached", BOT)).status == 200
         assert site.edge.service.stats()["hits_native"] == 1
+
+
+@pytest.mark.parametrize("milder", [{"action": "slow", "rate": "30/m"}, {"counts": "misses"}])
+async def test_no_detour_leads_through_a_milder_rule(
+    origin: Origin, tmp_path: Path, milder: dict[str, str]
+) -> None:
+    rules = [{"agents": ["GPTBot"], "path": ["/git/*"], **milder}, {"agents": ["GPTBot"]}]
+    detours = (b"/git/../private", b"/git/%2e%2e/private")
+    async with open_crowded(origin, tmp_path, client=rules) as site:
+        for target in (b"/git/a", *detours):
+            origin.gives(target, b"page", b"Cache-Control: max-age=600")
+            await site.browse(target)
+            assert (await site.ask(target, BOT)).status == (403 if target in detours else 200)
 
 
 async def test_a_rule_for_misses_costs_hits_nothing(origin: Origin, tmp_path: Path) -> None:

@@ -61,7 +61,7 @@ class LineConfig:
 class ClientRule:
     """Clients by name, to refuse or to slow down. The first rule whose conditions all hold counts.
 
-    No rule is for `/robots.txt`. Anybody can send any `User-Agent`.
+    No rule is for reading `/robots.txt`. Anybody can send any `User-Agent`.
     """
 
     agents: tuple[str, ...] = setting(

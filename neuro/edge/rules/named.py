@@ -43,6 +43,8 @@ class NamedRule:
         self._agents = tuple(text.lower().encode("ascii") for text in config.agents)
         self._networks = NetworkSet(config.networks)
         self._limit = None if config.rate is None else RateLimit(config.rate, BURST, 1)
+        interval_ms = 0.0 if config.rate is None else config.rate.period_ms / config.rate.events
+        self.severity = (config.action == "refuse", interval_ms, self.counts_hits)
 
     def is_for(self, address: str, agent: bytes, path: bytes) -> bool:
         """Whether all its conditions hold; `agent` is in lower case."""
@@ -60,11 +62,20 @@ class NamedRule:
 
 
 def find_rule(rules: Sequence[NamedRule], facts: AnyRequest, fields: Fields) -> NamedRule | None:
-    """The first that is for a request. Everybody may read what robots are asked to leave alone."""
-    if not rules or facts.target == b"/robots.txt":
+    """The first that is for a request. Everybody may read what robots are asked to leave alone.
+
+    A path with several readings may be another rule's to the origin: it gets the severest of them.
+    """
+    if not rules or (facts.target == b"/robots.txt" and facts.method in (b"GET", b"HEAD")):
         return None
     agent, path = (fields.combined(b"user-agent") or b"").lower(), path_of(facts.target)
-    return next((rule for rule in rules if rule.is_for(facts.client_address, agent, path)), None)
+    met = []
+    for rule in rules:
+        if rule.is_for(facts.client_address, agent, path):
+            met.append(rule)
+            if rule.paths.covers(path, normal_path(path)):
+                break
+    return max(met, key=lambda rule: rule.severity, default=None)
 
 
 class Password:
