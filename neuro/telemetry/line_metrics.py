@@ -5,13 +5,17 @@ Owns names and help texts. Labels are origins of the configuration, and fixed wo
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
+from neuro.telemetry.metrics import ORIGINS_MAX
+from neuro.telemetry.site_metrics import OTHER
+
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from prometheus_client.metrics_core import Metric
 
@@ -29,9 +33,11 @@ class LineCollector(Collector):
         self._describe = describe
 
     def collect(self) -> Iterator[Metric]:
-        """One series for each origin."""
+        """One series for each of the first origins, and one for all others."""
         origins = self._describe()["origins"]
-        text = "1 while an origin has more to do than it can"
+        if len(origins) > ORIGINS_MAX:
+            origins = [*origins[:ORIGINS_MAX], _add_lines(origins[ORIGINS_MAX:])]
+        text = "1 while an origin has more to do than it can; beyond 64 origins any, as `(other)`"
         suffers = GaugeMetricFamily("neurocache_line_suffering", text, labels=["origin"])
         text = "Requests while an origin suffered, by what `neurocache ctl line -o json` counts"
         counts = CounterMetricFamily("neurocache_line_requests", text, labels=["origin", "what"])
@@ -45,3 +51,19 @@ class LineCollector(Collector):
             for origin in origins:
                 family.add_metric([origin["url"]], origin[key] or 0)
             yield family
+
+
+def _add_lines(origins: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """As one, which suffers while any does, and is as slow as the slowest."""
+    counts: Counter[str] = Counter()
+    for origin in origins:
+        counts.update(origin["counts"])
+    times_s = [origin["suffers_for_s"] for origin in origins]
+    return {
+        "url": OTHER,
+        "suffers_for_s": max((each for each in times_s if each is not None), default=None),
+        "quiet_s": max(origin["quiet_s"] or 0 for origin in origins),
+        "places": sum(origin["places"] or 0 for origin in origins),
+        "waiting": sum(origin["waiting"] for origin in origins),
+        "counts": counts,
+    }

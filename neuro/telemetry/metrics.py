@@ -59,6 +59,7 @@ _ENGINE_COUNTERS = (
     ("hits_partial", "native_hits_partial", "Native hits answered with 206"),
     ("handed_over", "requests_handed_over", "Requests given to Python"),
     ("shed", "requests_shed", "Requests answered with 503 because a bound was reached"),
+    ("turned_away", "requests_turned_away", "Requests that a line told to come back, with 503"),
     ("tunnels_joined", "tunnels", "Clients joined to an origin by WebSocket"),
     ("tunnels_dropped", "tunnels_dropped", "WebSocket connections ended for those who had fewer"),
     ("bytes_received", "received_bytes", "Bytes read from clients"),

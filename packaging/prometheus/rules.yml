@@ -10,10 +10,15 @@ groups:
         expr: >
           1 - sum by (instance) (rate(neurocache_origin_received_bytes_total[5m]))
           / sum by (instance) (rate(neurocache_sent_bytes_total[5m]))
+      # Who is told to come back gets 503, and is no error. A node of an older version counts none.
+      - record: instance:neurocache_turned_away:rate5m
+        expr: >
+          sum by (instance) (rate(neurocache_requests_turned_away_total[5m]))
+          or 0 * sum by (instance) (rate(neurocache_responses_total[5m]))
       - record: instance:neurocache_server_error:ratio_rate5m
         expr: >
-          sum by (instance) (rate(neurocache_responses_total{status_class="5xx"}[5m]))
-          / sum by (instance) (rate(neurocache_responses_total[5m]))
+          (sum by (instance) (rate(neurocache_responses_total{status_class="5xx"}[5m])) - instance:neurocache_turned_away:rate5m)
+          / (sum by (instance) (rate(neurocache_responses_total[5m])) - instance:neurocache_turned_away:rate5m > 0)
 
   - name: neurocache-edge
     rules:
@@ -38,6 +43,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} sends nothing to {{ $labels.origin }}"
           command: neurocache ctl status
+      - alert: NeuroCacheOriginSuffers
+        expr: neurocache_line_suffering == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.origin }} has more to do than it can, says {{ $labels.instance }}"
+          command: neurocache ctl line
       - alert: NeuroCacheShedding
         expr: rate(neurocache_requests_shed_total[5m]) > 0
         for: 5m

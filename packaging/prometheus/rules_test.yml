@@ -34,6 +34,33 @@ tests:
               summary: b:9002 answers 20% of requests with 5xx
               command: neurocache ctl log --status 5xx
 
+  - name: who is told to come back is no error, and hides none; a long wave is a warning
+    interval: 15s
+    input_series:
+      - { series: 'neurocache_responses_total{instance="a:9001", status_class="2xx"}', values: "0+1000x80" }
+      - { series: 'neurocache_responses_total{instance="a:9001", status_class="5xx"}', values: "0+9000x80" }
+      - { series: 'neurocache_requests_turned_away_total{instance="a:9001"}', values: "0+9000x80" }
+      - { series: 'neurocache_line_suffering{instance="a:9001", origin="http://o"}', values: "1x80" }
+      - { series: 'neurocache_responses_total{instance="b:9002", status_class="2xx"}', values: "0+1000x80" }
+      - { series: 'neurocache_responses_total{instance="b:9002", status_class="5xx"}', values: "0+9250x80" }
+      - { series: 'neurocache_requests_turned_away_total{instance="b:9002"}', values: "0+9000x80" }
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: NeuroCacheServerErrors
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: "b:9002" }
+            exp_annotations:
+              summary: b:9002 answers 20% of requests with 5xx
+              command: neurocache ctl log --status 5xx
+      - { eval_time: 14m, alertname: NeuroCacheOriginSuffers }
+      - eval_time: 16m
+        alertname: NeuroCacheOriginSuffers
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:9001", origin: "http://o" }
+            exp_annotations:
+              summary: http://o has more to do than it can, says a:9001
+              command: neurocache ctl line
+
   - name: a group without a leader is told by each member that knows none
     interval: 15s
     input_series:

@@ -12,6 +12,8 @@ from neuro.cache.explaining.question import parse_question
 from neuro.edge.line.page import PAGE
 from neuro.edge.line.strain import CALM_AFTER_S
 from neuro.edge.line.visitors import PROOF, prove
+from neuro.server.revisions.rollout import Counts
+from neuro.telemetry.history import COLUMNS, read_counters
 from tests.line.crowded import BROWSER, Crowded, HeldClock, open_crowded
 from tests.nodes.edge import Origin, poll_until
 from tests.nodes.peer_group import run_group
@@ -96,6 +98,18 @@ async def test_a_new_visitor_gets_a_page_that_comes_back_and_is_never_stored(sit
     assert (site.line.counts.sent_away, site.line.counts.came_back) == (1, 1)
     figures = site.edge.service.upstream_stats()[site.origin.url]
     assert (figures["requests"], figures["errors"]) == (len(site.origin.requests), {})
+
+
+async def test_who_is_sent_away_is_no_error_of_node_or_revision(site: Crowded) -> None:
+    site.origin.gives(b"/broken", b"", status=b"500 Broken")
+    await site.browse(b"/broken")
+    await site.fill()
+    await site.outwait(site.browse(b"/page"), 1)
+    await site.ask(b"/page", b"Sec-Purpose: prefetch")
+    await poll_until(lambda: site.edge.service.stats()["status_class"][5] == 3)
+    rates = read_counters(site.edge.service.stats(), {}).rates
+    assert dict(zip(COLUMNS[1:], rates, strict=False))["errors"] == 1
+    assert Counts.from_stats(site.edge.service.stats()) == Counts(requests=1, failures=1)
 
 
 async def test_the_order_of_the_line(site: Crowded) -> None:

@@ -7,12 +7,26 @@ import asyncio
 import pytest
 
 from neuro.edge.line.page import PAGE
-from neuro.edge.line.visitors import DAY_S, RECORDS_MAX, REMEMBERED_MAX, Tickets, Visitors
+from neuro.edge.line.visitors import (
+    DAY_S,
+    HOLDERS_MAX,
+    LATER_S,
+    RECORDS_MAX,
+    REMEMBERED_MAX,
+    Tickets,
+    Visitors,
+)
 from neuro.edge.origin import shares
 from neuro.edge.site.visits import RECORD
 from tests.line.crowded import BROWSER, Crowded
 from tests.manual_clock import ManualClock
 from tests.nodes.edge import OriginRequest, poll_until
+
+
+async def is_served_at_once(site: Crowded) -> bool:
+    count, person = site.line.strain.waiting_count, site.browse(b"/page")
+    await poll_until(lambda: site.line.strain.waiting_count > count or person.done())
+    return person.done() and person.result().status == 200
 
 
 async def test_who_asks_first_for_a_page_does_not_get_others_sent_away(site: Crowded) -> None:
@@ -60,8 +74,67 @@ async def test_a_regular_who_floods_does_not_keep_a_new_visitor_out(
         await site.hold(1, each)
     for index in range(30):
         await site.line_up(site.ask(b"/hold?more%d" % index, client=clients[index % 8]))
+    await site.hold(site.line.strain.places - 1)  # others, who need not wait for him
     person = await site.line_up(site.browse(b"/page?person"))
     assert (await site.serve_all(person))[0] == b"person"
+
+
+@pytest.mark.parametrize("count", [1, 4, 7])
+async def test_a_few_addresses_that_hold_all_places_get_nobody_sent_away(
+    site: Crowded, count: int
+) -> None:
+    """Their pages are dear, and the origin may well have room."""
+    site.suffer()
+    places = site.line.strain.places
+    for index in range(places):
+        await site.hold(1, f"192.0.2.{index % count}")
+    await site.line_up(site.ask(b"/hold?more", client="192.0.2.0"))
+    assert await is_served_at_once(site)
+    await site.hold(places - count)
+    assert (await site.outwait(site.browse(b"/page"), 1)).body == PAGE  # now it is a crowd
+    site.held[0].set()  # those beside the places keep nobody from one that is free
+    await poll_until(lambda: site.origin.counts[b"/hold?more"] == 1)
+
+
+@pytest.mark.parametrize("by_engine", [True, False])
+async def test_who_brings_the_line_about_gets_nobody_sent_away(
+    site: Crowded, by_engine: bool
+) -> None:
+    if not by_engine:
+        site.leave_to_python()
+    await site.ask(b"/page")
+    await site.hold(20, "192.0.2.1")
+    site.suffer()
+    assert await is_served_at_once(site)
+    assert site.line.is_full
+
+
+async def test_one_client_does_not_fill_the_line(
+    site: Crowded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shares, "WAITING_MAX", 8)
+    await site.fill()
+    flood = [site.ask(b"/page?%d" % index, client="192.0.2.1") for index in range(8)]
+    strain = site.line.strain
+    await poll_until(lambda: strain.waiting_count + sum(task.done() for task in flood) == 8)
+    strain.answers_per_s = 100
+    await site.serve_all(await site.line_up(site.browse(b"/page?person")))
+
+
+async def test_a_ticket_that_is_handed_round_gets_nobody_ahead(site: Crowded) -> None:
+    """As crawlers do who have one jar of cookies for all their addresses."""
+    await site.fill()
+    cookie = b"Cookie: " + await site.fetch_ticket()
+    site.clock.pass_s(LATER_S)
+    asking = [
+        await site.line_up(site.ask(b"/page?%d" % index, cookie)) for index in range(HOLDERS_MAX)
+    ]
+    program = await site.line_up(site.ask(b"/page?program"))
+    late = await site.line_up(site.ask(b"/page?late", cookie))
+    assert (await site.serve_all(*asking, program, late))[-2:] == [b"program", b"late"]
+    await site.hold(1)
+    reply = await site.outwait(site.browse(b"/page", cookie), 1)
+    assert reply.get(b"set-cookie") is not None  # a traveller begins anew
 
 
 async def test_a_line_that_is_full_of_others_has_room_for_who_stands_better(
@@ -76,12 +149,13 @@ async def test_a_line_that_is_full_of_others_has_room_for_who_stands_better(
     assert await site.serve_all(person, *crawlers[:2]) == [b"person", b"0", b"1"]
 
 
+@pytest.mark.parametrize("method", [b"DELETE", b"POST"])
 async def test_a_request_that_is_taken_back_keeps_its_place_while_the_origin_works(
-    site: Crowded,
+    site: Crowded, method: bytes
 ) -> None:
     site.suffer()
     for index in range(site.line.strain.places):
-        site.ask(b"/hold?%d" % index, method=b"DELETE")
+        site.ask(b"/hold?%d" % index, method=method)
     await poll_until(lambda: len(site.held) == site.line.strain.places)
     for task in site.tasks:
         task.cancel()

@@ -34,7 +34,7 @@ def engine_stats(**changes: Any) -> dict[str, Any]:
         "timeouts_send timeouts_body access_recorded access_dropped text_dropped requests_in_flight "
         "hit_duration_sum_us other_duration_sum_us handler_failures background_tasks "
         "fetched_alone questions verdicts_checked verdict_differences "
-        "tunnels_open tunnels_joined tunnels_dropped"
+        "tunnels_open tunnels_joined tunnels_dropped turned_away"
     )
     stats: dict[str, Any] = dict.fromkeys(names.split(), 0)
     stats |= {

@@ -14,6 +14,7 @@ import pytest
 from neuro.cli.main import main
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.edge.site.table import OPEN_AT_ONCE
+from neuro.telemetry.line_metrics import LineCollector
 from neuro.telemetry.metrics import ORIGINS_MAX
 from neuro.telemetry.site_metrics import SITES_MAX, SiteCollector
 from neuro.telemetry.site_numbers import (
@@ -28,7 +29,7 @@ from neuro.telemetry.site_numbers import (
 )
 from tests.nodes.serving import request, wait_until
 from tests.revisions.revision_group import revision_group
-from tests.telemetry.samples import make_metrics, upstream_stats
+from tests.telemetry.samples import line_state, make_metrics, upstream_stats
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -116,9 +117,16 @@ def test_metrics_do_not_grow_with_sites_and_origins_and_lose_nothing() -> None:
         origins={f"http://o{n}": upstream_stats(requests=2) for n in range(1_000)}
     )
     metrics.registry.register(SiteCollector(lambda: counts))
+    (line,) = line_state()["origins"]
+    lines = [line | {"url": f"http://o{n}", "suffers_for_s": None} for n in range(999)]
+    metrics.registry.register(LineCollector(lambda: {"origins": [*lines, line]}))
     found = {each.name: [one.value for one in each.samples] for each in metrics.registry.collect()}
     assert found["neurocache_site_requests"] == [1] * SITES_MAX + [1_000 - SITES_MAX]
     assert found["neurocache_origin_requests"] == [2] * ORIGINS_MAX + [2 * (1_000 - ORIGINS_MAX)]
+    assert found["neurocache_line_suffering"] == [0] * ORIGINS_MAX + [1]
+    assert found["neurocache_line_waiting"] == [3] * ORIGINS_MAX + [3 * (1_000 - ORIGINS_MAX)]
+    assert found["neurocache_line_quiet_seconds"] == [0.2] * (ORIGINS_MAX + 1)
+    assert sum(found["neurocache_line_requests"]) == 13 * 1_000
     assert len(metrics.render()) < 600_000
 
 

@@ -6,6 +6,9 @@ connections (edge/origin/shares.py).
 
 A place is held until the answer begins, so that no client holds one by reading slowly. On a quiet
 day nobody is rated and nobody waits: requests are only counted and timed.
+
+A few addresses with dear pages can take all places of an origin that has room. So while fewer
+networks are at it than it has places, any other one gets a request in beside them.
 """
 
 from __future__ import annotations
@@ -75,8 +78,9 @@ class LineCounts:
 @dataclass(slots=True)
 class _Place:
     until_s: float
-    networks: Networks = ()
+    networks: Networks
     is_in_front: bool = False
+    is_beside: bool = False
 
 
 class Line:
@@ -89,7 +93,8 @@ class Line:
         self.counts = LineCounts()
         self._places: dict[Claim, _Place] = {}
         self._held = ClientCounts()
-        self._front_count = 0
+        self._present = ClientCounts()  # the widest networks alone
+        self._front_count = self.beside_count = 0
         self._queues: dict[Shares, None] = {}  # those in which somebody waits
         self._loans: dict[bytes, Rating] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -107,7 +112,21 @@ class Line:
         """Whether it may go now, if it is next."""
         if claim.rating is None or claim in self._places:
             return True
-        return not self.is_full
+        return self.admits(claim.rating, claim.facts.client_address)
+
+    def admits(self, rating: Rating, address: str) -> bool:
+        """Whether a place is free, or there is room beside them for this one."""
+        if not self.is_full:
+            return True
+        is_awaited = rating.is_of_client and rating.patience_s > 0
+        if not (is_awaited and self.has_room_beside):
+            return False
+        return self._present.are_below(networks_of(address)[-1:], 1, 1)
+
+    @property
+    def has_room_beside(self) -> bool:
+        """Whether fewer networks are at the origin than it has places."""
+        return self._present.name_count < self.strain.places
 
     @property
     def is_full(self) -> bool:
@@ -130,18 +149,15 @@ class Line:
         now_s = strain.now_s()
         self._free(claim)
         # A body takes as long as its client likes.
-        place = _Place(now_s + (strain.latency_s if is_upload else strain.lease_s))
+        until_s = now_s + (strain.latency_s if is_upload else strain.lease_s)
+        place = _Place(until_s, networks_of(claim.facts.client_address))
         # Before there is a line, a wait for a connection is the origin's slowness, too.
         claim.sent_s = None if is_upload else now_s if strain.is_in_force else claim.asked_s
+        if rating is not None:
+            place.is_in_front, place.is_beside = rating.is_in_front, self.is_full
         self._places[claim] = place
-        strain.in_flight = len(self._places)
-        if rating is None:
-            return
-        place.networks = networks_of(claim.facts.client_address)
-        place.is_in_front = rating.is_in_front
-        self._held.add(place.networks, 1)
-        self._front_count += place.is_in_front
-        if now_s - claim.asked_s >= TURN_S:
+        self._count(place, 1)
+        if rating is not None and now_s - claim.asked_s >= TURN_S:
             self.counts.waited += 1
             self.counts.regulars_noticed += rating.is_regular and now_s - claim.asked_s > NOTICED_S
             claim.site.note_waited(claim.facts)
@@ -161,10 +177,10 @@ class Line:
         place = self._places.get(claim)
         if place is None:
             return
-        if self.strain.is_in_force and claim.sent_s is not None:
-            place.until_s = min(place.until_s, claim.sent_s + self.strain.latency_s)
-        else:
+        if not self.strain.is_in_force:
             self._free(claim)
+        elif claim.sent_s is not None:  # an upload has no more than that from the start
+            place.until_s = min(place.until_s, claim.sent_s + self.strain.latency_s)
 
     # -------------------------------------------------------------- waits
 
@@ -248,9 +264,14 @@ class Line:
     def _free(self, claim: Claim) -> None:
         place = self._places.pop(claim, None)
         if place is not None:
-            self.strain.in_flight = len(self._places)
-            self._held.add(place.networks, -1)
-            self._front_count -= place.is_in_front
+            self._count(place, -1)
+
+    def _count(self, place: _Place, count: int) -> None:
+        self._held.add(place.networks, count)
+        self._present.add(place.networks[-1:], count)
+        self._front_count += count * place.is_in_front
+        self.beside_count += count * place.is_beside
+        self.strain.in_flight = len(self._places) - self.beside_count
 
     def _note_change(self) -> None:
         strain = self.strain

@@ -148,7 +148,7 @@ class SiteLine:
         said = f"{rating.standing.name.lower()} ({rating.why})"
         if self.is_watching:
             return f"{said}: goes at once, as the line only watches"
-        if not line.is_full:
+        if line.admits(rating, facts.client_address):
             return f"{said}: a place is free"
         wait = f"would wait {line.guess_wait_s(rating.rank):.1f} s"
         end = "told to come back" if rating.is_page else "503 with Retry-After"
@@ -177,6 +177,8 @@ class SiteLine:
         cookies = dict(cookies_of(fields))
         age_s = visitors.tickets.find_age_s(cookies.get(TICKET, b""))
         ticket = b"" if age_s is None else cookies[TICKET]
+        if ticket and not visitors.may_hold(address, ticket, is_noted=is_real):
+            ticket = b""
         due = ticket if age_s is not None and age_s >= EARLIEST_S else b""
         is_back = bool(due) or visitors.is_back(address) or visitors.is_awaited(address, facts.key)
         is_regular = not is_engine and visitors.is_regular(address)

@@ -45,6 +45,8 @@ PAGE_S: Final = 20.0
 HAD_MAX: Final = 7
 SHARING_COUNT: Final = 4
 """So many with tickets may be behind one address before it weighs as one of them does."""
+HOLDERS_MAX: Final = 8
+"""Addresses for which one ticket counts within an hour: a traveller's, and not a crawler's."""
 
 _RECORD: Final = struct.Struct("=24xQ20xH10x")  # client_hash and status of nc_access
 _TICKET: Final = re.compile(rb"([0-9a-f]{1,12})\.[0-9a-f]{16}\.[0-9a-f]{24}")
@@ -137,7 +139,10 @@ class Visitors:
         self._regulars: Recent[bool] = Recent(7 * DAY_S)
         self._told: Recent[float] = Recent(240.0)
         self._back: Recent[bool] = Recent(3_600.0)
+        self._holders: Recent[tuple[int, ...]] = Recent(3_600.0)
         self._light_at: Recent[float] = Recent(2 * (HAD_MAX + 1) * PAGE_S)
+        self.told_count = 0
+        """Requests that were sent away since the start, with the page or without."""
 
     @property
     def regular_count(self) -> int:
@@ -167,6 +172,7 @@ class Visitors:
 
     def note_told(self, address: str, key: bytes) -> None:
         """A client is told to ask for this again. Who asks too early does not begin anew."""
+        self.told_count += 1
         name, now_s = hash((_client_of(address), key)), self._now_s()
         if self._told.get(name, now_s) is None:
             self._told.put(name, now_s, now_s)
@@ -187,6 +193,14 @@ class Visitors:
         is_news = not self._back.get(name, now_s)
         self._back.put(name, True, now_s)
         return is_news
+
+    def may_hold(self, address: str, ticket: bytes, *, is_noted: bool) -> bool:
+        """Whether a client is among the first who show a ticket."""
+        client, now_s = hash(_client_of(address)), self._now_s()
+        holders = self._holders.get(hash(ticket), now_s) or ()
+        if is_noted and client not in holders and len(holders) < HOLDERS_MAX:
+            self._holders.put(hash(ticket), (*holders, client), now_s)
+        return client in holders or len(holders) < HOLDERS_MAX
 
     def weigh(self, address: str, ticket: bytes, pages: float) -> int:
         """How many pages a client has asked for of late, up to HAD_MAX; then it has so many more.

@@ -44,6 +44,8 @@ COUNTED_MAX: Final = 512
 """Of those ahead, when a wait is guessed: that is done for each crawler."""
 LOOKED_AT_MAX: Final = 32
 """Clients among whom one is chosen to give way, when the line is too long."""
+FILLERS_MIN: Final = 16
+"""Clients that it takes to fill a line; each has room for the parts of a page."""
 
 
 @record(frozen=True, slots=True)
@@ -96,6 +98,7 @@ class Shares:
         self.count = 0
         self._upload_count = 0
         self._held = ClientCounts()
+        self._queued = ClientCounts()
         self._waiting: dict[_Rank, _Queue] = {}
         self.waiting_count = 0
 
@@ -147,7 +150,11 @@ class Shares:
         """
         line, claim = self._line, party.claim
         rating = None if claim is None else claim.rating
-        is_hopeless = line is not None and rating is not None and line.is_hopeless(rating)
+        is_hopeless = (
+            line is not None
+            and rating is not None
+            and (line.is_hopeless(rating) or not self._may_queue(party))
+        )
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         waiter = _Waiter(party, turn, self._rank_of(party))
         self._add(waiter)
@@ -252,6 +259,11 @@ class Shares:
         free = self.limit - self.count
         return self._held.are_below(networks, FREE_MULTIPLE * free, NEIGHBOURS_MAX)
 
+    def _may_queue(self, party: Party) -> bool:
+        """In a line, as many as there is still room for: it is not full of one client's."""
+        room = max(WAITING_MAX - self.waiting_count, WAITING_MAX // FILLERS_MIN, 1)
+        return self._queued.are_below(party.networks, room, NEIGHBOURS_MAX)
+
     def _take(self, party: Party) -> bool:
         if not self._has_room(party) or not self._has_share(party.networks):
             return False
@@ -282,6 +294,8 @@ class Shares:
                 if waiter.turn.done():  # cancelled, and about to forget itself
                     continue
                 if not self._has_room(party):
+                    if self._has_connection(party) and self._line and self._line.has_room_beside:
+                        break  # for a network that is not at the origin yet
                     return False
                 if self._line is not None and waiter.is_rated and party.has_left:
                     self._turn_away(waiter, self._line)
@@ -314,7 +328,7 @@ class Shares:
         client, around = _names_of(waiter.party)
         queue = self._waiting.setdefault(waiter.rank, OrderedDict())
         queue.setdefault(around, OrderedDict()).setdefault(client, deque()).append(waiter)
-        self._count_waiting(1)
+        self._count_waiting(waiter, 1)
 
     def _remove(self, waiter: _Waiter) -> bool:
         """Whether it was still there."""
@@ -330,11 +344,12 @@ class Shares:
             del queue[around]
         if not queue:
             del self._waiting[waiter.rank]
-        self._count_waiting(-1)
+        self._count_waiting(waiter, -1)
         return True
 
-    def _count_waiting(self, count: int) -> None:
+    def _count_waiting(self, waiter: _Waiter, count: int) -> None:
         self.waiting_count += count
+        self._queued.add(waiter.party.networks, count)
         if self._line is not None:
             self._line.note_waiting(self, count)
 

@@ -43,6 +43,11 @@ class ClientCounts:
     def __init__(self) -> None:
         self._counts: dict[str, int] = {}
 
+    @property
+    def name_count(self) -> int:
+        """How many clients and networks have any."""
+        return len(self._counts)
+
     def add(self, networks: Networks, count: int) -> None:
         """So many more, or fewer."""
         for name, _ in networks:

@@ -105,7 +105,7 @@ class Explainer:
                 | {"stored": _describe_stored(found, now_s)}
                 | {"freshness": _describe_freshness(site, found, now_s)}
                 | {"verdict": verdict}
-                | {"line": site.line.explain(facts, fields) if needs_origin else None}
+                | {"line": site.line.explain(facts, question.fields) if needs_origin else None}
                 | {"asked_with": [[_text(name), _text(value)] for name, value in question.fields]}
                 | {"advice": self._advise(facts, request, found)}
                 | self._describe_state(request, found)

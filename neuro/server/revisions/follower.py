@@ -45,7 +45,6 @@ AGAIN_S: Final = 10.0
 SILENCE_S: Final = 15.0
 """For so long a node tastes without being heard: nobody could tell it to stop."""
 FAULT_LENGTH_MAX: Final = 1_000
-_FIRST_FAILURE_CLASS: Final = 4
 _log = logging.getLogger("neuro.server")
 
 
@@ -343,8 +342,7 @@ class Follower:
     # ------------------------------------------------------------- helpers
 
     def _read_counts(self) -> Counts:
-        classes = self._parts.edge.stats()["status_class"]
-        return Counts(sum(classes[2:]), sum(classes[_FIRST_FAILURE_CLASS:]))
+        return Counts.from_stats(self._parts.edge.stats())
 
     async def _find_settings(self) -> EdgeSettings:
         return await asyncio.to_thread(self._parts.maker.make, self._reloader.loaded.config)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -36,9 +36,15 @@ class Counts(NamedTuple):
     requests: int = 0
     failures: int = 0
 
+    @classmethod
+    def from_stats(cls, edge: Mapping[str, Any]) -> Counts:
+        """Who is told to come back says nothing about a revision, which may be the remedy."""
+        classes, told = edge["status_class"], edge["turned_away"]
+        return cls(max(0, sum(classes[2:]) - told), max(0, sum(classes[4:]) - told))
+
     def since(self, earlier: Counts) -> Counts:
-        """What came in between."""
-        return Counts(self.requests - earlier.requests, self.failures - earlier.failures)
+        """What came in between; who is told is counted a moment before his answer."""
+        return Counts(*(max(0, now - then) for now, then in zip(self, earlier, strict=True)))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
