@@ -86,8 +86,7 @@ pub const Departed = struct {
     /// Of so many, one hash in a hundred is taken for one of them.
     const crowd_count = 3 * word_count;
     /// Since the last checkpoint began, and before that, until it has ended.
-    newer: [word_count]Atomic(u64) = @splat(.init(0)),
-    older: [word_count]Atomic(u64) = @splat(.init(0)),
+    words: [word_count]struct { newer: Atomic(u64) = .init(0), older: Atomic(u64) = .init(0) } = @splat(.{}),
     count: u64 = 0,
 
     /// Whether a checkpoint would help those who ask.
@@ -97,30 +96,31 @@ pub const Departed = struct {
 
     pub fn note(self: *Departed, hash: u64) void {
         self.count += 1;
-        const word = &self.newer[hash % word_count];
+        const word = &self.words[hash % word_count].newer;
         word.store(word.raw | bitsOf(hash), .release);
     }
 
     pub fn mayHave(self: *const Departed, hash: u64) bool {
-        return (self.newer[hash % word_count].load(.acquire) | self.older[hash % word_count].load(.acquire)) & bitsOf(hash) == bitsOf(hash);
+        const word = &self.words[hash % word_count];
+        return (word.newer.load(.acquire) | word.older.load(.acquire)) & bitsOf(hash) == bitsOf(hash);
     }
 
     /// A process that was killed has left changes that nobody knows.
     pub fn noteAll(self: *Departed) void {
-        self.older = @splat(.init(std.math.maxInt(u64)));
+        for (&self.words) |*word| word.older.store(std.math.maxInt(u64), .release);
         self.count = crowd_count;
     }
 
     pub fn beginCheckpoint(self: *Departed) void {
         self.count = 0;
-        for (&self.newer, &self.older) |*newer, *older| {
-            older.store(older.raw | newer.raw, .release);
-            newer.store(0, .release);
+        for (&self.words) |*word| {
+            word.older.store(word.older.raw | word.newer.raw, .release);
+            word.newer.store(0, .release);
         }
     }
 
     pub fn finishCheckpoint(self: *Departed) void {
-        for (&self.older) |*word| word.store(0, .release);
+        for (&self.words) |*word| word.older.store(0, .release);
     }
 
     fn bitsOf(hash: u64) u64 {

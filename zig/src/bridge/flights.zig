@@ -41,8 +41,7 @@ pub const Flights = struct {
     mark: Atomic(u64) = .init(0),
     places: [place_count]Atomic(Place) = @splat(.init(.{})),
     /// By page: flights of threads; flights and fills of Python.
-    flying: [place_count]Atomic(u16) = @splat(.init(0)),
-    held: [place_count]Atomic(u16) = @splat(.init(0)),
+    pages: [place_count]struct { flying: Atomic(u16) = .init(0), held: Atomic(u16) = .init(0) } = @splat(.{}),
     uncacheable: [place_count]Atomic(Memory) = @splat(.init(.{})),
 
     /// A thread leads the flight of a key, until `land`. False: somebody does already.
@@ -50,32 +49,32 @@ pub const Flights = struct {
         if (self.isHeld(key)) return false;
         const own = Place{ .tag = key.tag(), .mark = @truncate(mark) };
         if (self.places[key.flight % place_count].cmpxchgStrong(.{}, own, .seq_cst, .monotonic) != null) return false;
-        _ = self.flying[key.page % place_count].fetchAdd(1, .seq_cst);
+        _ = self.pages[key.page % place_count].flying.fetchAdd(1, .seq_cst);
         return true;
     }
 
     /// Who leads asks this once more, and lands at once if it is.
     pub fn isHeld(self: *const Flights, key: Key) bool {
-        return self.held[key.page % place_count].load(.seq_cst) != 0;
+        return self.pages[key.page % place_count].held.load(.seq_cst) != 0;
     }
 
     /// Whether Python has to be told.
     pub fn land(self: *Flights, key: Key) bool {
-        _ = self.flying[key.page % place_count].fetchSub(1, .seq_cst);
+        _ = self.pages[key.page % place_count].flying.fetchSub(1, .seq_cst);
         return self.places[key.flight % place_count].swap(.{}, .seq_cst).is_awaited;
     }
 
     pub fn isFlying(self: *const Flights, key: Key) bool {
-        return self.flying[key.page % place_count].load(.seq_cst) != 0;
+        return self.pages[key.page % place_count].flying.load(.seq_cst) != 0;
     }
 
     /// Python: no thread begins a flight for the page until `letGo`.
     pub fn hold(self: *Flights, key: Key) void {
-        _ = self.held[key.page % place_count].fetchAdd(1, .seq_cst);
+        _ = self.pages[key.page % place_count].held.fetchAdd(1, .seq_cst);
     }
 
     pub fn letGo(self: *Flights, key: Key) void {
-        _ = self.held[key.page % place_count].fetchSub(1, .seq_cst);
+        _ = self.pages[key.page % place_count].held.fetchSub(1, .seq_cst);
     }
 
     /// Python: the mark of the flight that a thread leads, whose landing will be told; null: none does.

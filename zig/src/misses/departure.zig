@@ -40,6 +40,7 @@ pub fn depart(errand: *Errand, request: *const Request, route: *const Route) Clo
     try route_of.writeHead(errand, request, route, question, &head);
     try report.chooseForCheck(errand);
     const fetch = errand.fetch.?;
+    try fetch.request.ensureTotalCapacityPrecise(allocator, head.at + errand.upload.items.len);
     try fetch.write(head.written());
     try fetch.write(errand.upload.items);
     const method = request.head.method;

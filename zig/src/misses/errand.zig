@@ -49,7 +49,6 @@ pub const Errands = struct {
     unreported: u32 = 0,
 
     /// Of the errand that takes a step.
-    request: request_of.Request = .{},
     question: [head_bytes_max]u8 = undefined,
     key: [types.key_bytes_max]u8 = undefined,
     /// Lines: what is sent or shown, what is stored and of that what a 304 has, and what was stored before.
@@ -77,6 +76,8 @@ pub const Errand = struct {
     name: u64,
     /// Null: Python has it, or has been told of it.
     blob: ?*events.Blob,
+    /// Good while it has that event.
+    request: request_of.Request = .{},
     stage: enum { asking, fetching, passing, over } = .asking,
     /// For an answer of Python.
     awaited: ?*memory_of.Entry = null,
@@ -84,7 +85,6 @@ pub const Errand = struct {
     upload: std.ArrayList(u8) = .empty,
     is_upload_whole: bool,
     is_handed_over: bool = false,
-    has_own_cookie: bool,
 
     // From its departure on.
     era: u64 = 0,
@@ -117,8 +117,9 @@ pub const Errand = struct {
             .name = blob.event.request,
             .blob = blob,
             .is_upload_whole = blob.event.content_length == 0,
-            .has_own_cookie = exchange.account.access.flags & types.AccessFlag.cookie != 0,
         };
+        events.readRequest(&blob.event, &self.request);
+        self.request.has_own_cookie = exchange.account.access.flags & types.AccessFlag.cookie != 0;
         exchange.errand = self;
         return self;
     }
@@ -156,14 +157,6 @@ pub const Errand = struct {
     /// False: its client has left, and the event that says so is on its way.
     pub fn isPresent(self: *const Errand) bool {
         return self.exchange.request == self.name;
-    }
-
-    /// The request as its event has it; good until another errand takes a step.
-    pub fn readRequest(self: *const Errand) *request_of.Request {
-        const request = &self.errands.request;
-        events.readRequest(&self.blob.?.event, request);
-        request.has_own_cookie = self.has_own_cookie;
-        return request;
     }
 
     pub fn primaryKey(self: *const Errand) []const u8 {

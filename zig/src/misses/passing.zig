@@ -101,13 +101,13 @@ fn isUnknown(errand: *const Errand) Cloud!bool {
         try room.putAll(&.{ if (number < 2) "http" else "https", rest, if (number % 2 == 0) "" else asking.mark });
         key.* = room.written()[start..];
         hash.* = turn.slab.hashKey(key.*);
+        // These loads from memory would be a fiftieth of all, one after the other.
+        @prefetch(&flights.pages[hash.lo % flights.pages.len], .{});
+        @prefetch(&turn.slab.journal.departed.words[hash.lo % turn.slab.journal.departed.words.len], .{});
     }
-    // By itself, so that the loads from memory overlap.
-    var is_busy = false;
-    for (hashes) |hash| {
+    for (keys, hashes) |key, hash| {
         const page = FlightKey{ .flight = hash.lo, .page = hash.lo };
-        is_busy = is_busy or flights.isFlying(page) or flights.isHeld(page);
+        if (flights.isFlying(page) or flights.isHeld(page) or !catalog.isGoneForGood(turn.slab, hash, key)) return false;
     }
-    for (keys, hashes) |key, hash| if (is_busy or !catalog.isGoneForGood(turn.slab, hash, key)) return false;
     return true;
 }

@@ -20,6 +20,8 @@ const allocator = std.heap.c_allocator;
 /// A thread tells of one errand in this time, and of so many at once after a pause: a hundredth of Python's time.
 const report_interval_ms = 20;
 const burst_count = 100;
+/// In a flood, where one stands for many, no more often than this.
+const flood_interval_ms = 100;
 /// What Python has not taken yet; it may be held up.
 const open_count_max = 4096;
 const numbers_bytes = 256;
@@ -52,7 +54,7 @@ pub fn tell(errand: *Errand, answer: *Command, moments: *const Moments, reason: 
     if (turn.shared.report_count.load(.monotonic) >= open_count_max) return;
     blob.ownNote(writeNote(errand, answer, moments, reason, if (is_sampled) errands.unreported else 0) catch return);
     if (is_sampled) {
-        errands.report_debt_ms = debt_ms + report_interval_ms;
+        errands.report_debt_ms = debt_ms + std.math.clamp(errands.unreported, report_interval_ms, flood_interval_ms);
         errands.unreported = 0;
     }
     blob.event.kind = types.EventKind.report;

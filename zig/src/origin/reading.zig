@@ -127,6 +127,8 @@ pub const Reading = struct {
         var rest = bytes;
         while (rest.len > 0 and !self.decoder.isDone()) {
             const step = self.decoder.next(rest, std.math.maxInt(u64)) catch return error.Chunk;
+            // Most come whole, and small ones from the allocator's fastest list.
+            if (self.body.capacity == 0) try self.body.ensureTotalCapacityPrecise(memory, step.data.len);
             try self.body.appendSlice(memory, step.data);
             rest = rest[step.consumed..];
         }
