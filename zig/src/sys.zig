@@ -36,9 +36,6 @@ pub extern "c" fn shutdown(fd: c_int, how: c_int) c_int;
 pub extern "c" fn epoll_wait(fd: c_int, events: [*]EpollEvent, count: c_int, timeout: c_int) c_int;
 extern "c" fn epoll_create1(flags: c_int) c_int;
 extern "c" fn epoll_ctl(fd: c_int, operation: c_int, target: c_int, event: ?*EpollEvent) c_int;
-extern "c" fn recv(fd: c_int, to: [*]u8, count: usize, flags: c_int) isize;
-extern "c" fn send(fd: c_int, from: [*]const u8, count: usize, flags: c_int) isize;
-extern "c" fn sendmsg(fd: c_int, message: *const Message, flags: c_int) isize;
 extern "c" fn socket(family: c_int, kind: c_int, protocol: c_int) c_int;
 extern "c" fn bind(fd: c_int, address: *const anyopaque, length: u32) c_int;
 extern "c" fn listen(fd: c_int, backlog: c_int) c_int;
@@ -134,6 +131,22 @@ pub fn rewatch(epoll: c_int, fd: c_int, events: u32, tag: u64) void {
 
 pub fn unwatch(epoll: c_int, fd: c_int) void {
     _ = epoll_ctl(epoll, EPOLL_CTL_DEL, fd, null);
+}
+
+// Not by the C library's functions of these names: in a process with threads each is a point of cancellation, which
+// costs two atomic operations.
+extern "c" fn syscall(number: usize, ...) isize;
+
+fn recv(fd: isize, to: [*]u8, count: usize, flags: isize) isize {
+    return syscall(@backingInt(std.os.linux.SYS.recvfrom), fd, to, count, flags, @as(usize, 0), @as(usize, 0));
+}
+
+fn send(fd: isize, from: [*]const u8, count: usize, flags: isize) isize {
+    return syscall(@backingInt(std.os.linux.SYS.sendto), fd, from, count, flags, @as(usize, 0), @as(usize, 0));
+}
+
+fn sendmsg(fd: isize, message: *const Message, flags: isize) isize {
+    return syscall(@backingInt(std.os.linux.SYS.sendmsg), fd, message, flags);
 }
 
 pub fn receive(fd: c_int, to: []u8) isize {

@@ -32,6 +32,11 @@ pub const Blob = struct {
         sys.free(self);
     }
 
+    /// Of the first event of an exchange that is the thread's own.
+    pub fn ownRequest(self: *Blob) *Request {
+        return @ptrCast(@alignCast(self.tail(0).ptr));
+    }
+
     /// `note` is of malloc.
     pub fn ownNote(self: *Blob, note: []const u8) void {
         self.event.note = note.ptr;
@@ -80,11 +85,12 @@ pub fn pushRequest(
     const data_bytes = head.bytes.len + key.len + authority.len + outside.len;
     const generation = if (exchange.generation == std.math.maxInt(u32)) 1 else exchange.generation + 1;
     const name = @as(u64, turn.number) << 56 | @as(u64, exchange.index) << 32 | generation;
-    const blob = Blob.create(types.EventKind.request, exchange, fields_bytes + data_bytes) orelse return false;
+    const kept_bytes: usize = if (exchange.is_own) @sizeOf(Request) else 0;
+    const blob = Blob.create(types.EventKind.request, exchange, kept_bytes + fields_bytes + data_bytes) orelse return false;
     exchange.generation = generation;
     exchange.request = name;
     const event = &blob.event;
-    const tail = blob.tail(fields_bytes + data_bytes);
+    const tail = blob.tail(kept_bytes + fields_bytes + data_bytes)[kept_bytes..];
     @memcpy(tail[0..fields_bytes], std.mem.sliceAsBytes(head.fields));
     const data = tail[fields_bytes..];
     const key_at = head.bytes.len;
@@ -122,26 +128,25 @@ pub fn pushRequest(
         .client_family = exchange.client.address.family,
         .client_address = exchange.client.address.bytes,
     };
+    if (exchange.is_own) keepRequest(blob.ownRequest(), request, event);
     exchange.seen.current.store(name, .release);
     send(turn, exchange, blob);
     return true;
 }
 
-/// The request of an event, as far as it can be told from that.
-pub fn readRequest(event: *const types.Event, request: *Request) void {
+/// The request as it was read, with the bytes of its event: those of the client's connection are gone by its next step.
+fn keepRequest(kept: *Request, request: *const Request, event: *const types.Event) void {
     const data = event.data.?;
-    request.head = .{
+    kept.* = request.*;
+    kept.target = data[event.target_offset..][0..event.target_length];
+    kept.head = .{
         .bytes = data[0..event.key_offset],
         .method = data[0..event.method_length],
-        .target = data[event.target_offset..][0..event.target_length],
+        .target = kept.target,
         .is_encoded = true,
         .minor_version = event.minor_version,
         .fields = @constCast(event.fields.?[0..event.field_count]),
     };
-    _ = request_of.interpret(request);
-    request.scheme = @fromBackingInt(event.scheme);
-    request.authority.length = event.authority_length;
-    @memcpy(request.authority.bytes[0..event.authority_length], data[event.authority_offset..][0..event.authority_length]);
 }
 
 fn flagsOf(exchange: *const Exchange, request: *const Request, is_known: bool) u16 {

@@ -77,7 +77,7 @@ pub const Errand = struct {
     /// Null: Python has it, or has been told of it.
     blob: ?*events.Blob,
     /// Good while it has that event.
-    request: request_of.Request = .{},
+    request: *request_of.Request,
     stage: enum { asking, fetching, passing, over } = .asking,
     /// For an answer of Python.
     awaited: ?*memory_of.Entry = null,
@@ -116,9 +116,9 @@ pub const Errand = struct {
             .exchange = exchange,
             .name = blob.event.request,
             .blob = blob,
+            .request = blob.ownRequest(),
             .is_upload_whole = blob.event.content_length == 0,
         };
-        events.readRequest(&blob.event, &self.request);
         self.request.has_own_cookie = exchange.account.access.flags & types.AccessFlag.cookie != 0;
         exchange.errand = self;
         return self;

@@ -102,7 +102,7 @@ fn advance(errand: *Errand) void {
 
 fn ask(errand: *Errand) Cloud!void {
     const errands = errand.errands;
-    const request = &errand.request;
+    const request = errand.request;
     errand.era = errands.era();
     errand.site = errand.turn().sites.find(request.authority.slice());
     const route = try route_of.find(errand, request) orelse return;
@@ -121,7 +121,7 @@ fn judge(errand: *Errand) Cloud!void {
     const turn = errand.turn();
     const fetch = errand.fetch.?;
     if (fetch.phase == .failed or errand.era != errand.errands.era()) return error.Unsure;
-    const request = &errand.request;
+    const request = errand.request;
     // Whole seconds that passed: two readings of a clock of seconds would add one at each tick.
     const elapsed_s = (turn.now_us -| fetch.started_us) / std.time.us_per_s;
     var moments = verdict_of.Moments{ .request_time_s = turn.wall_s - elapsed_s, .response_time_s = turn.wall_s };

@@ -22,7 +22,7 @@ const memory = std.heap.c_allocator;
 pub const never = std.math.maxInt(u64);
 
 /// Steps in one turn, after the clients have been served: a hit waits for no more.
-const steps_max = 8;
+const steps_max = 16;
 /// A walk over all fetches for their time limits comes no sooner than this after the last one.
 const scan_interval_ms_min = 5;
 /// Body bytes that may wait for whoever takes them: until he has shown that he does, and then.
