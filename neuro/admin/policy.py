@@ -1,6 +1,6 @@
 """What a node decides for itself, and what an operator has set.
 
-Owns their paths, who may, and status codes. The state names no URL and no client, so that anybody
+Owns their paths, who may, and status codes. The state names no page and no client, so that anybody
 who reaches the port may read it; to change it takes a token.
 """
 

@@ -11,14 +11,15 @@ from typing import Final
 
 from neuro.cache.audience import includes, is_for_one
 from neuro.cache.key import variant_key, variant_suffix
-from neuro.cache.messages import SOFT_PURGED, CacheRequest, StoredResponse
+from neuro.cache.messages import NEEDS_PYTHON, SOFT_PURGED, CacheRequest, StoredResponse
 from neuro.cache.plans import Fetch, Outcome, PassThrough, Plan, Refuse, Revalidate, Serve
 from neuro.cache.policy import SharedCachePolicy
 from neuro.cache.reply import build_reply
 from neuro.cache.slicing import parts, slices
 from neuro.http.caching.cache_status import CacheStatus
-from neuro.http.caching.directives import Directives, request_directives
+from neuro.http.caching.directives import Directives, request_directives, response_directives
 from neuro.http.caching.freshness import HEURISTIC
+from neuro.http.caching.surrogate import SURROGATE_CONTROL
 from neuro.http.caching.validation import ORIGIN_CONDITIONALS, validators_of
 from neuro.http.caching.vary import fitting_values, is_language_match, is_match
 from neuro.http.fields import FieldLine, Fields
@@ -31,6 +32,8 @@ _CLIENT_CONDITIONALS: Final = frozenset(
     )
 )
 _NO_DIRECTIVES: Final = Directives()
+_NEVER_LENT: Final = (b"must-revalidate", b"proxy-revalidate", b"no-cache", b"no-store", b"private")
+BY_BUDGET: Final = "stale-by-budget"
 
 
 def variant_keys_for(request: CacheRequest, marker: StoredResponse) -> list[bytes]:
@@ -269,6 +272,40 @@ def plan_renewal(
     if stored.meta.must_validate or not stored.is_fresh(now_s) or slices.is_manifest(stored):
         return None
     return replace(_background(request, stored, now_s, policy), reason=reason)
+
+
+def may_be_lent(stored: StoredResponse, policy: SharedCachePolicy) -> bool:
+    """Whether an operator's budget of outdated answers is for this response: a whole page that had
+    a lifetime, and whose origin forbids nothing. Like the grace of a rule it holds beside s-maxage.
+
+    Source: RFC 9111 section 4.2.4 allows stale answers by configuration.
+    """
+    meta, fields = stored.meta, stored.fields
+    if stored.status != 200 or stored.flags & (SOFT_PURGED | NEEDS_PYTHON) or meta.is_marker:
+        return False
+    if stored.expires_s <= stored.born_s or meta.rules_digest != policy.rules_digest:
+        return False
+    if meta.surrogate_control:
+        fields = fields.append(SURROGATE_CONTROL, meta.surrogate_control)
+    directives = response_directives(fields)
+    return not any(name in directives for name in _NEVER_LENT)
+
+
+def plan_loan(
+    request: CacheRequest, plan: Fetch | Revalidate, now_s: int, policy: SharedCachePolicy
+) -> Serve | None:
+    """A stale answer, and its renewal, in the place of a plan to wait for that.
+
+    None: this client may be a person with a page of his own, or he reloads.
+    """
+    stored, fields = plan.stored, request.fields
+    if stored is None or plan.forward != b"stale" or not plan.may_collapse:
+        return None
+    if request.has_own_cookie or b"authorization" in fields or request_directives(fields).members:
+        return None
+    request = request.for_coding_of(stored.meta)
+    refresh = replace(_background(request, stored, now_s, policy), reason=BY_BUDGET)
+    return serve(request, stored, now_s, Outcome.STALE, BY_BUDGET, refresh)
 
 
 def _fetch(

@@ -298,3 +298,20 @@ CONTROL_PLANE = Kind(
     _parse_control_plane,
     _format_control_plane,
 )
+
+
+def _parse_one_in(text: str) -> int:
+    match = re.fullmatch(r"1/([1-9][0-9]{1,6})", text)
+    if match is None and text != "off":
+        raise UnitError(f"expected {ONE_IN.wants}, found `{text}`", text=text)
+    return int(match[1]) if match else 0
+
+
+ONE_IN = Kind(
+    "share",
+    "a share like `1/1000`, at most `1/10`, or `off`",
+    "1/N|off",
+    _parse_one_in,
+    lambda count: f"1/{count}" if count else "off",
+)
+"""Its value is N; 0: off."""

@@ -26,6 +26,7 @@ from neuro.edge.engine.tunnels import Tunnels
 from neuro.edge.fetch.costs import Costs
 from neuro.edge.fetch.fetch import OriginFetcher
 from neuro.edge.fetch.flights import Flights
+from neuro.edge.fetch.lending import Lender, Lending
 from neuro.edge.fetch.notices import FillNotices
 from neuro.edge.fetch.renewals import Renewals
 from neuro.edge.fetch.shelf import Shelf
@@ -133,6 +134,8 @@ class EdgeService:
         self._text_every = settings.access_text_every
         self._checked = self._handler.sites
         self.access = AccessFeed(self._engine.poll_access)
+        self.lending = Lending(store.slab, self.access, clock, lambda: self._handler.sites)
+        self._shelf.on_purge = self.lending.note_purge
         self.prediction = self._make_prediction()
 
     @property
@@ -330,6 +333,7 @@ class EdgeService:
         # The engine first: what it does not answer yet, Python answers by either set of rules.
         self._engine.set_sites(table.encode(self._text_every, settings.trusted_proxies))
         self._handler.sites, self._settings, self._checked = table, settings, table
+        self.lending.keep({handler.rules.title for handler in table.open()})
         used = {id(handler.origins) for handler in table.open()}
         for gone in [each for each in self._origins.values() if id(each) not in used]:
             self._origins.pop(gone.settings).stop_probes()
@@ -361,6 +365,8 @@ class EdgeService:
         if site.guesses_by_requests and self.prediction is not None:
             policy = replace(policy, find_rate=self.prediction.find_rate)
         hints = SiteHints(self.prediction, rules.config)
+        advises = self.prediction is not None
+        lender = Lender(self.lending, rules.config, policy, site.outdated_one_in, advises=advises)
         idle_ms = self._settings.limits.tunnel_idle_ms
         tunnels = Tunnels(self._engine, self._tunnel_places, rules.hosts[0], idle_ms=idle_ms)
         slices = SliceStore(
@@ -386,6 +392,7 @@ class EdgeService:
             set_joinable=self._engine.set_joinable,
             slices=slices,
             hints=hints,
+            lender=lender,
         )
         return SiteHandler(
             fetcher=fetcher,

@@ -173,6 +173,7 @@ class SiteSettings:
     heuristic_percent: int = 10  # of the time since Last-Modified; 0: no guess
     heuristic_max_s: int = 3_600  # a wrong guess is over within the hour
     guesses_by_requests: bool = False  # neuro.http.caching.freshness.guess_by_requests
+    outdated_one_in: int = 0  # answers, where no rule says it; 0: none. neuro.policy.staleness
     stale_when_disconnected_s: int = 86_400
     checks_content_type: bool = False  # neuro.http.caching.deception
     object_bytes_max: int = 100 * MIB  # larger responses are streamed, not stored

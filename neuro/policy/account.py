@@ -94,7 +94,7 @@ class LiveAccount:
 
     def __init__(self, price: float) -> None:
         self.page = Page(price)
-        self.saved = self.unused = self.requests = self.windows = 0
+        self.saved = self.unused = self.fetched = self.requests = self.windows = 0
         self.earned = 0.0
         self._earned_now = 0.0
         self._saved_now = 0
@@ -119,6 +119,7 @@ class LiveAccount:
         self._at_risk -= page.price
         if was_fetched:
             self._note_saved(copy.saved)
+            self.fetched += 1
             self.unused += not copy.saved
             earned = copy.saved * (1 + page.price) - page.price
             page.results.append(Result(copy.reason, copy.margin, earned))
@@ -158,6 +159,7 @@ class LiveAccount:
             "requests": self.requests,
             "saved": self.saved,
             "unused": self.unused,
+            "extra": max(0, self.fetched - self.saved),
             "earned": round(self.earned, 1),
             "earned_ms": round(self.earned * wait_ms),
             "earned_per_request": round(self.earned / self.requests, 4) if self.requests else 0,

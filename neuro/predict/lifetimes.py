@@ -20,6 +20,8 @@ from zlib import crc32
 from neuro.predict.price import Outcomes
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from neuro.predict.price import Copy, Price
 
 OBJECTS_MAX: Final = 16_384
@@ -31,6 +33,9 @@ LIFETIME_S_MAX: Final = 86_400.0
 REQUESTS_MIN: Final = 2
 """In two lifetimes. What was asked for once expires as its origin has said, and is then validated;
 to renew it too gains nothing on public logs."""
+SURE: Final = 0.9
+"""What is asked for again with this chance is renewed although a stale answer would do: that costs
+next to no request more, and risks nothing."""
 LEAD_SHARE: Final = 1 / 32
 LEAD_S_MIN: Final = 1.0
 LEAD_S_MAX: Final = 5.0
@@ -122,6 +127,8 @@ class Lifetimes:
         self.table = table or RefreshTable()
         self._pace = pace
         self.outcomes = Outcomes()
+        self.is_covered: Callable[[bytes], bool] = lambda _: False
+        """Whether nobody would wait for the object at a key, by neuro.policy.staleness."""
         self._objects = objects
         self._price = price
         self._followed: dict[bytes, Followed] = {}
@@ -241,7 +248,8 @@ class Lifetimes:
         is_ending = life.expires_s - now_s <= 2 * LEAD_S_MAX
         if hits and is_popular and share and is_ending and not followed.is_fixed:
             chance = self.table.chance(place) * share
-            copy = self._price.buy(chance, life.size_bytes, would_expire_s)
+            if chance >= SURE or not self.is_covered(life.key):
+                copy = self._price.buy(chance, life.size_bytes, would_expire_s)
         followed.copy = copy
         followed.is_over = True
         # When a lifetime has passed, whoever wanted it has asked.

@@ -63,7 +63,8 @@ class SettingsMaker:
     def make(self, config: Config, tokens: NodeTokens | None = None) -> EdgeSettings:
         """See `make_edge_settings`; any thread may ask."""
         https = (config.https.hsts_ms, sends_to_https(config.https))
-        common = (config.origin, config.cache, config.policy.lifetimes, https)
+        policy = (config.policy.lifetimes, config.policy.outdated_max)
+        common = (config.origin, config.cache, policy, https)
         known = [settings for made_by, settings in self._made if made_by == common]
         sites = (site for settings in known for site in settings.sites)
         settings = make_edge_settings(config, self._name, tokens, sites)
@@ -146,6 +147,7 @@ def _make_site(config: Config, site: SiteConfig) -> SiteSettings:
         negative_ttl_s=inherit("negative_ttl_ms") // _MS_PER_S,
         heuristic_percent=config.cache.heuristic_percent,
         guesses_by_requests=config.policy.lifetimes,
+        outdated_one_in=config.policy.outdated_max,
         stale_when_disconnected_s=inherit("stale_when_disconnected_ms") // _MS_PER_S,
         object_bytes_max=min(inherit("object_bytes_max"), config.cache.object_bytes_max),
         slice_bytes=min(site.cache.slice_bytes, config.cache.object_bytes_max),

@@ -100,7 +100,7 @@ class NodePolicy:
 
     def describe(self) -> dict[str, Any]:
         """The body of `/api/v1/policy`."""
-        return self._policy.describe()
+        return self._policy.describe() | {"stale": self._edge.lending.describe()}
 
     def show_adviser(self) -> dict[str, Any]:
         """The file that training goes on from: what it made last, or what came with this version.

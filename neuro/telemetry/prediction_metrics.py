@@ -141,3 +141,11 @@ class PolicyCollector(Collector):
             "How many times as long as on a quiet day origins take, at least 1",
             value=state["price"]["slowdown"],
         )
+        stale = CounterMetricFamily(
+            "neurocache_policy_stale_answers",
+            "Expired copies given by `outdated_max` (`spared`), and what their renewals found",
+            labels=["fate"],
+        )
+        for fate in ("spared", "confirmed", "outdated"):
+            stale.add_metric([fate], state["stale"]["in_force"][fate])
+        yield stale

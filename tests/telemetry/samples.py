@@ -12,6 +12,7 @@ from prometheus_client.metrics_core import Metric
 
 from neuro.cache.habits.visits import REASONS
 from neuro.policy.policy import Policy, Said
+from neuro.policy.staleness import Tally
 from neuro.predict.own_fetches import OwnFetches
 from neuro.predict.price import Outcomes
 from neuro.telemetry.certificate_metrics import CertificateCollector
@@ -196,7 +197,8 @@ def collect_all() -> list[Metric]:
     registry.register(EtcdCollector(etcd_stats))
     registry.register(CertificateCollector(https_state, GroupFiles))
     registry.register(PurgeCollector(PurgeStats))
-    registry.register(PolicyCollector(lambda: Policy(Said(), 0).describe()))
+    stale = {"stale": {"in_force": Tally().describe()}}
+    registry.register(PolicyCollector(lambda: Policy(Said(), 0).describe() | stale))
     return list(registry.collect())
 
 

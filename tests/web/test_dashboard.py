@@ -71,6 +71,12 @@ async def test_an_operator_finds_what_is_needed(tmp_path: Path) -> None:
             # Who decides what is fetched ahead, and how does a second node join?
             await page.get_by_role("link", name="Prediction").click()
             await page.get_by_text("Who decides how much is fetched ahead: the rule").wait_for()
+            await page.get_by_role("link", name="Learning").click()
+            await page.get_by_text("Nobody was spared a wait yet").wait_for()
+            budgets = page.get_by_role("table", name="Expired copies")
+            assert not await budgets.is_visible()
+            await page.get_by_text("How it decides").click()
+            await budgets.get_by_text("none; with 1 in 1,000").wait_for()
             await page.get_by_role("link", name="Cluster").click()
             await page.get_by_text("neurocache ctl members add 2").wait_for()
             await page.goto(f"{root}#/explain?url={site}/fresh")

@@ -52,6 +52,7 @@ class Account(TypedDict):
     requests: int
     saved: int
     unused: int
+    extra: Annotated[int, "requests that origins would not have got without them"]
     earned: float
     earned_ms: float
     earned_per_request: float | None
@@ -80,6 +81,33 @@ class Guard(TypedDict):
     why: str
 
 
+class StaleTally(TypedDict):
+    """Answers from copies that had expired, by a budget of outdated ones."""
+
+    requests: Annotated[int, "that the budget is for, since it was set"]
+    spared: Annotated[int, "of these, got an expired copy and did not wait"]
+    confirmed: Annotated[int, "of these, the renewal found unchanged"]
+    outdated: Annotated[int, "and changed; the rest is not known"]
+
+
+class StaleBudget(StaleTally):
+    """Of a site, or of some of its paths."""
+
+    site: str
+    rule: Annotated[int, "its place among `[[site.stale]]`, from 1; 0: all other paths"]
+    is_in_force: Annotated[bool, "else the counts say what it would have brought"]
+    one_in: Annotated[int, "one answer in so many may be outdated"]
+
+
+class Stale(TypedDict):
+    """What budgets of outdated answers have brought, and what one would where none is set."""
+
+    in_force: StaleTally
+    advised: StaleTally
+    advised_one_in: int
+    budgets: Annotated[list[StaleBudget], "those that spare most, up to 20"]
+
+
 class Policy(TypedDict):
     """What matters to the operator, who is in force, and who has set what."""
 
@@ -93,6 +121,7 @@ class Policy(TypedDict):
     account: NotRequired[Account]
     advisers: NotRequired[list[Adviser]]
     guard: NotRequired[Guard]
+    stale: NotRequired[Stale]
 
 
 class KnobOrder(TypedDict, total=False):

@@ -16,6 +16,7 @@ _REUSE: Final = (
     Rule("fresh", "RFC 9111 section 4.2", "the stored response is fresh"),
     Rule("stale", "RFC 9111 section 4.2.4", "the stored response is stale, nothing allows that"),
     Rule("stale-while-revalidate", "RFC 5861 section 3", "stale, and renewed in the background"),
+    Rule("stale-by-budget", "RFC 9111 section 4.2.4", "stale, and `outdated_max` bears the risk"),
     Rule("max-stale", "RFC 9111 section 5.2.1.2", "stale, and the client takes it"),
     Rule("request-no-cache", "RFC 9111 section 5.2.1.4", "the client wants it validated"),
     Rule("request-max-age", "RFC 9111 section 5.2.1.1", "the client wants a younger one"),

@@ -201,6 +201,8 @@ def describe(state: dict[str, Any]) -> Iterator[str]:
     yield f"what matters: {state['goal']}"
     yield f"origin work: {state['origin_work']} (price {price['operator']:g}, now {price['now']:g})"
     yield f"in force: {state['in_force']}"
+    if "stale" in state:
+        yield from _describe_stale(state["stale"])
     yield "knobs"
     for knob in state["knobs"]:
         yield f"  {_describe_knob(knob)}"
@@ -216,6 +218,35 @@ def describe(state: dict[str, Any]) -> Iterator[str]:
         yield f"  {one['at']} {one['knob']}: {change}, by the {one['by']}: {one['why']}"
     if not state["decisions"]:
         yield "  none so far"
+
+
+def _describe_stale(stale: dict[str, Any]) -> Iterator[str]:
+    """What each budget has brought, and the lines that set one where it would."""
+    yield "outdated answers"
+    for row in stale["budgets"]:
+        name = f"site {row['site']}" + (f", stale[{row['rule']}]" if row["rule"] else "")
+        requests = row["requests"]
+        if row["is_in_force"]:
+            yield (
+                f"  {name}: {row['spared']:,} of {requests:,} requests did not wait, "
+                f"{row['outdated']:,} got an outdated answer; 1 in {row['one_in']:,} may"
+            )
+        elif more := _count_more(row):
+            yield (
+                f"  {name}: with 1 outdated answer in {row['one_in']:,}, {more} more of 100 "
+                f"requests would not wait ({row['spared']:,} of {requests:,} so far)"
+            )
+    if any(_count_more(row) for row in stale["budgets"] if not row["is_in_force"]):
+        yield "  to allow that, write into the configuration, and `neurocache ctl config reload`:"
+        yield "    [policy]"
+        yield f'    outdated_max = "1/{stale["advised_one_in"]}"'
+    elif not any(row["is_in_force"] for row in stale["budgets"]):
+        requests = stale["advised"]["requests"]
+        yield f"  none are allowed; of {requests:,} requests so far hardly any would have gained"
+
+
+def _count_more(row: dict[str, Any]) -> int:
+    return min(100, round(100 * int(row["spared"]) / max(1, int(row["requests"]))))
 
 
 def _describe_knob(knob: dict[str, Any]) -> str:

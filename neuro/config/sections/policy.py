@@ -12,7 +12,7 @@ import math
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.kinds import BOOLEAN, INTEGER, PATH, SIZE, Kind, choice
+from neuro.config.kinds import BOOLEAN, INTEGER, ONE_IN, PATH, SIZE, Kind, choice
 from neuro.config.option import option
 from neuro.errors import UnitError
 
@@ -60,6 +60,14 @@ class PolicyConfig:
         "`precious`, or its price in waits of visitors (`0.25` is `normal`)",
         reason="to spare one visitor the wait may cost the origin four requests",
         default="normal",
+    )
+    outdated_max: int = option(
+        ONE_IN,
+        "How many answers may be outdated, like `1/1000`: within that, visitors get at once what "
+        "has expired and has hardly changed, while it is renewed; `neurocache ctl policy status` "
+        "says beforehand what it would bring",
+        reason="an origin's lifetimes hold until you say otherwise",
+        default=0,
     )
     lifetimes: bool = option(
         BOOLEAN,

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.kinds import BOOLEAN, DURATION, INTEGER, NAME, PATH, choice
+from neuro.config.kinds import BOOLEAN, DURATION, INTEGER, NAME, ONE_IN, PATH, choice
 from neuro.config.secret import read_secret
 from neuro.config.sites.kinds import (
     COOKIE_NAME,
@@ -96,6 +96,17 @@ class TtlRule:
             value = getattr(self, f"{name}_ms")
             if value is not None and value % 1_000:
                 yield name, "must be whole seconds"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StaleRule:
+    """A budget of outdated answers in the place of `policy.outdated_max`. The first rule whose path
+    matches is applied, and each has an account of its own."""
+
+    path: tuple[str, ...] = setting(_PATHS, "Paths it is for", default=("/*",))
+    outdated_max: int = setting(
+        ONE_IN, "How many of their answers may be outdated", is_required=True, default=0
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -52,6 +52,7 @@ from neuro.config.sites.rules import (
     RedirectRule,
     RewriteRule,
     SignedConfig,
+    StaleRule,
     TtlRule,
 )
 from neuro.config.table import setting, table, tables
@@ -298,6 +299,7 @@ class SiteConfig:
     key: KeyConfig = table(KeyConfig)
     cache: SiteCacheConfig = table(SiteCacheConfig)
     ttl: tuple[TtlRule, ...] = tables(TtlRule)
+    stale: tuple[StaleRule, ...] = tables(StaleRule)
     bypass: tuple[BypassRule, ...] = tables(BypassRule)
     rewrite: tuple[RewriteRule, ...] = tables(RewriteRule)
     redirect: tuple[RedirectRule, ...] = tables(RedirectRule)

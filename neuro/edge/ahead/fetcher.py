@@ -12,12 +12,13 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
-from neuro.cache import EntryMalformed, EntryMeta, Fetch, Revalidate
+from neuro.cache import EntryMalformed, EntryMeta, Fetch, Revalidate, StoredResponse
 from neuro.cache.habits.private_urls import find_secret
 from neuro.cache.key import PLAIN_QUERY, primary_of, site_key, url_of
 from neuro.cache.lifecycle import plan_renewal
 from neuro.edge.fetch.own import PURPOSE, OwnRequest, make_own_request
 from neuro.edge.rules.select import is_stand_in
+from neuro.errors import InvalidFieldError
 from neuro.http.caching.vary import AS_BROWSERS, ENCODING
 from neuro.http.fields import Fields
 from neuro.http.proxying.request_names import names_client
@@ -111,10 +112,27 @@ class AheadFetcher:
         site = self._find_site(own)
         if site is None or not site.decisions.may_be_shared(key):
             return False
-        found, plan = site.look(_make_request(site, own, _AS_BROWSERS))
+        request = _make_request(site, own, _AS_BROWSERS)
+        found, plan = site.look(request)
         if found is not None:
             found.release()
+        plan = site.lender.offer(request, plan) or plan
         return isinstance(plan, Fetch | Revalidate) and plan.may_collapse
+
+    def is_covered(self, key: bytes) -> bool:
+        """Whether its site's budget would give a stored object at once for another lifetime."""
+        site = self._get_sites().find(make_own_request(primary_of(key)).authority)
+        if site is None or not site.lender.is_in_force:
+            return False
+        if (pinned := self._slab.acquire(key, touch=False)) is None:
+            return False
+        try:
+            stored = StoredResponse.from_object(pinned)
+        except (EntryMalformed, InvalidFieldError):
+            return False
+        finally:
+            pinned.release()
+        return site.lender.covers(stored, 2 * stored.expires_s - stored.born_s)
 
     def fetch(self, key: bytes, on_end: OnEnd) -> bool:
         """Asks for what is not stored, or not fresh any more; False: nothing was begun."""

@@ -85,6 +85,7 @@ class Prediction:
         self._objects = StoredObjects(store, self._asked)
         self._price = Price()
         self._lifetimes = Lifetimes(self._objects, self._price, pace=settings.pace)
+        self._lifetimes.is_covered = fetcher.is_covered
         self._turn_s = max(TURN_S_MIN, TURN_S / settings.pace)
         self._next = Outcomes()
         self._parts = Outcomes()

@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from neuro.edge.engine.background import Background
     from neuro.edge.fetch.flights import Flights
     from neuro.edge.fetch.found import Found
+    from neuro.edge.fetch.lending import Lender
     from neuro.edge.fetch.shelf import Shelf
     from neuro.edge.fetch.slice_store import SliceStore
     from neuro.edge.origin.forward import Forwarder
@@ -89,9 +90,11 @@ class OriginFetcher:
         set_joinable: Callable[[int, bool], None],
         slices: SliceStore,
         hints: SiteHints,
+        lender: Lender,
         peers: PeerFetcher | None = None,
     ) -> None:
         self._hints = hints
+        self.lender = lender
         self._peers = peers
         self._slices = slices
         self._set_joinable = set_joinable
@@ -137,6 +140,20 @@ class OriginFetcher:
         leader: int = _ALONE,
     ) -> FetchResult:
         """Asks other nodes, then the origin, and carries out what neuro.cache decides."""
+        result = await self._fetch(facts, request, plan, found, inform, leader)
+        if found is not None and found.stored is plan.stored:
+            self.lender.note_result(facts, request, found, result)
+        return result
+
+    async def _fetch(
+        self,
+        facts: RequestEvent,
+        request: CacheRequest,
+        plan: Fetch | Revalidate,
+        found: Found | None,
+        inform: Callable[[int, list[FieldLine]], None] | None,
+        leader: int,
+    ) -> FetchResult:
         began_ms = self._clock.monotonic_ms()
         if (copied := await self._fetch_from_peer(facts, request, plan, found, leader)) is not None:
             return copied

@@ -122,6 +122,7 @@ class FillRun:
         self._leader_done: asyncio.Future[None] | None = None
         self._set_joinable: Callable[[int, bool], None] | None = None
         self._complete: Object | None = None  # pinned until its first client has its answer
+        self._on_whole: Callable[[Object], None] | None = None
         self._watch: asyncio.TimerHandle | None = None
         self._unread_idle_s_max = unread_idle_s_max
         self._unread_s = self._idle_s = 0.0
@@ -143,6 +144,13 @@ class FillRun:
         self._leader = exchange
         self._leader_done = asyncio.get_running_loop().create_future()
         return self._leader_done
+
+    def when_whole(self, listener: Callable[[Object], None]) -> None:
+        """Before the run is started: who sees the object, if all of it arrives."""
+        if self._complete is not None:
+            listener(self._complete)
+        else:
+            self._on_whole = listener
 
     def spoil(self) -> None:
         """The key was invalidated: who reads along gets the whole, the slab keeps nothing."""
@@ -287,6 +295,8 @@ class FillRun:
         self._is_stored = self._response.is_clean and not self._is_spoiled and self._is_as_stated()
         sealed = self._fill.publish() if self._is_stored else self._fill.complete_unindexed()
         self._is_open = False
+        if self._on_whole is not None:
+            self._on_whole(sealed)
         return sealed
 
     async def _copy(self, source: Object, span: Span) -> None:

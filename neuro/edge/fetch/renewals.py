@@ -88,9 +88,14 @@ class Renewals:
         return True
 
     def refresh(
-        self, facts: RequestEvent, request: CacheRequest, plan: Revalidate, found: Found
-    ) -> None:
-        """One revalidation for all who get the stale answer meanwhile."""
+        self,
+        facts: RequestEvent,
+        request: CacheRequest,
+        plan: Revalidate,
+        found: Found,
+        on_end: Callable[[], None] = lambda: None,
+    ) -> bool:
+        """One revalidation for all who get the stale answer meanwhile; whether it has begun."""
         names = plan.stored.meta.vary_names
         request = request.for_coding_of(plan.stored.meta)
         asked = replace(
@@ -106,6 +111,7 @@ class Renewals:
             error = result.error if isinstance(result, Failed) else None
             if isinstance(error, OwnFetchRefused) and error.is_about_the_url:
                 found.end_grace()
+            on_end()
 
         own = cast("RequestEvent", repeat_for_all(facts))  # it has what a GET is asked for
-        self.start(own, asked, plan, found, end)
+        return self.start(own, asked, plan, found, end)

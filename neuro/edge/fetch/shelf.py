@@ -24,7 +24,7 @@ from neuro.store.head import SECONDS_MAX as TIME_NEVER
 from neuro.store.transfers import EARLY_BYTES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from neuro.cache import CacheRequest, Freshen, MarkerPlan, StorePlan
     from neuro.cache.entry import EntryMeta
@@ -64,6 +64,7 @@ class Shelf:
         self._groups = GroupIndex()
         self.purges = PurgeWindow()
         self.purges_of_late: deque[Purge] = deque(maxlen=PURGES_OF_LATE_MAX)
+        self.on_purge: Callable[[Purge], None] = lambda _: None
         self.refused_rules: bytes | None = None  # the digest of those that were taken back
         self.fill_count = 0  # fills in progress, joinable or not
         self._slab_bytes = store.arena_bytes
@@ -122,6 +123,7 @@ class Shelf:
         """A purge comes into force: nothing that was asked for before it is stored or joined."""
         self.purges.add(purge.selectors)
         self.purges_of_late.append(purge)
+        self.on_purge(purge)
         for key, runs in list(self._runs.items()):
             for run in [run for run in runs if purge.matches(key, run.stored.meta.tags)]:
                 run.spoil()

@@ -109,8 +109,10 @@ class PeerFetcher:
             return UpstreamError("no other node has it") if is_copy else None
         stored = answer.entry.stored
         rules = self._sources.settings.rules
+        # What renews a copy behind the back of clients has no reader but the slab.
+        is_wanted = is_copy or (own is not None and found is not None and found.pinned is not None)
         keeping = judge_keeping(
-            stored.body_length, count, rules, is_owner=answer.is_owner, is_predicted=is_copy
+            stored.body_length, count, rules, is_owner=answer.is_owner, is_predicted=is_wanted
         )
         if b"range" in request.fields and keeping is not Keeping.STORE:
             if stored.body_length is None or stored.body_length > rules.copy_bytes_max:

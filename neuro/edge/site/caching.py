@@ -98,6 +98,7 @@ class SiteHandler:
     ) -> None:
         self.hints = hints
         self.renewals = renewals
+        self.lender = fetcher.lender
         self._answerer = answerer
         self._tunnels = tunnels
         self._slices = slices
@@ -254,6 +255,8 @@ class SiteHandler:
             return Refused(plan.status, plan.reason)
         if isinstance(plan, PassThrough):
             return await self._pass(exchange, request, plan, found)
+        if lent := self.lender.lend(exchange.request, request, plan, found, self.renewals):
+            return Stored(lent, None)
         return await self._join_or_fetch(exchange, request, plan, found, is_last)
 
     async def _join_or_fetch(
@@ -344,6 +347,7 @@ class SiteHandler:
             )
             if isinstance(after, StorePlan | StreamOnly) and (after.delete or after.delete_groups):
                 self._invalidate(after)
+                self.lender.touch(after.delete)
                 mark = self._shelf.purges.mark  # this answer is newer
                 await self._shelf.make_durable()
             if isinstance(after, StorePlan):

@@ -93,6 +93,7 @@ class Explainer:
         )
         request = site.ask(facts, question.fields)
         found, plan = site.look(request)
+        plan = site.lender.offer(request, plan) or plan
         try:
             return (
                 document

@@ -6,6 +6,8 @@ export interface Account {
   requests: number;
   saved: number;
   unused: number;
+  /** requests that origins would not have got without them */
+  extra: number;
   earned: number;
   earned_ms: number;
   earned_per_request: number | null;
@@ -642,6 +644,7 @@ export interface Policy {
   account?: Account;
   advisers?: Adviser[];
   guard?: Guard;
+  stale?: Stale;
 }
 
 /** What is fetched ahead, what came of it, and what it may cost now. */
@@ -1013,6 +1016,46 @@ export interface SlabPages {
   next: number | null;
   /** index of its size class (null: free, or page 0, the superblock), slots taken, and 1 while the page is on its way to another class */
   pages: ([number | null, number, number])[];
+}
+
+/** What budgets of outdated answers have brought, and what one would where none is set. */
+export interface Stale {
+  in_force: StaleTally;
+  advised: StaleTally;
+  advised_one_in: number;
+  /** those that spare most, up to 20 */
+  budgets: StaleBudget[];
+}
+
+/** Of a site, or of some of its paths. */
+export interface StaleBudget {
+  /** that the budget is for, since it was set */
+  requests: number;
+  /** of these, got an expired copy and did not wait */
+  spared: number;
+  /** of these, the renewal found unchanged */
+  confirmed: number;
+  /** and changed; the rest is not known */
+  outdated: number;
+  site: string;
+  /** its place among `[[site.stale]]`, from 1; 0: all other paths */
+  rule: number;
+  /** else the counts say what it would have brought */
+  is_in_force: boolean;
+  /** one answer in so many may be outdated */
+  one_in: number;
+}
+
+/** Answers from copies that had expired, by a budget of outdated ones. */
+export interface StaleTally {
+  /** that the budget is for, since it was set */
+  requests: number;
+  /** of these, got an expired copy and did not wait */
+  spared: number;
+  /** of these, the renewal found unchanged */
+  confirmed: number;
+  /** and changed; the rest is not known */
+  outdated: number;
 }
 
 /** A node, now. New members may come at any time; `schema_version` changes when one goes. */

@@ -2,8 +2,8 @@
 // each adviser would have earned on the same traffic.
 
 import { useState } from "react";
-import type { Knob, Policy } from "../logic/documents.ts";
-import { age, bytes, clock, count, latency, NONE, tick } from "../logic/format.ts";
+import type { Knob, Policy, Stale } from "../logic/documents.ts";
+import { age, bytes, clock, count, latency, NONE, percent, tick } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
 import { Advisers } from "../parts/advisers.tsx";
 import { Command } from "../parts/command.tsx";
@@ -25,7 +25,7 @@ const OWN_FETCHES = ["refresh_caution", "prefetch_caution"];
 
 export function Learning({ live }: PageProps) {
   const policy = live.policy!;
-  const { account, advisers = [], guard } = policy;
+  const { advisers = [], guard, stale } = policy;
   const { may_operate } = useSession();
   const [order, setOrder] = useState<Order | null>(null);
   return (
@@ -39,23 +39,78 @@ export function Learning({ live }: PageProps) {
           Nothing is fetched ahead for {count(guard.windows_left)} more windows of requests: {guard.why}
         </p>
       )}
-      <dl className="tiles">
-        <Tile name="What matters" value={GOALS[policy.goal]} note={GOAL_NOTES[policy.goal]} />
-        <Tile name="An origin's work" value={policy.origin_work} note={`one costs ${policy.price.now.toPrecision(2)} of a visitor's wait`} />
-        <Tile name="Who turns the knobs" value={tellWho(policy.in_force)} note={tellGuard(policy)} />
-        {account && (
-          <>
-            <Tile name="Visitors who did not wait" value={count(account.saved)} note={`${count(account.unused)} fetches were for nobody`} />
-            <Tile name="Waiting that was spared" value={latency(account.earned_ms / 1_000)} note="less what the fetches cost" />
-          </>
-        )}
-      </dl>
+      <p className="lead">{tellGain(policy)}</p>
       <Switch policy={policy} onOrder={may_operate ? setOrder : null} />
       {order && <OrderForm key={order.title} order={order} onEnd={() => setOrder(null)} />}
-      {advisers.length > 0 && <Advisers advisers={advisers} />}
-      <Knobs knobs={policy.knobs} now={live.now} />
-      <Decisions policy={policy} />
+      {stale && <Advice stale={stale} />}
+      <details className="folded">
+        <summary>How it decides</summary>
+        <Account policy={policy} />
+        {stale && <Budgets stale={stale} />}
+        {advisers.length > 0 && <Advisers advisers={advisers} />}
+        <Knobs knobs={policy.knobs} now={live.now} />
+        <Decisions policy={policy} />
+      </details>
     </>
+  );
+}
+
+/** All that it is worth, in one sentence. A renewal behind a stale answer is no request more. */
+function tellGain({ account, stale }: Policy): string {
+  const spared = (account?.saved ?? 0) + (stale?.in_force.spared ?? 0);
+  if (spared === 0) return "Nobody was spared a wait yet: the node looks at some hundred requests first.";
+  const extra = account?.requests ? account.extra / account.requests : 0;
+  const outdated = stale?.in_force.spared ? ` and ${count(stale.in_force.outdated)} outdated answers` : "";
+  const who = spared === 1 ? "1 visitor" : `${count(spared)} visitors`;
+  return `${who} did not wait, for ${count(100 * extra)} more requests to your site in 100${outdated}.`;
+}
+
+/** What a budget of outdated answers would bring where none is set. */
+function Advice({ stale: { advised, advised_one_in } }: { stale: Stale }) {
+  const more = Math.min(100, Math.round((100 * advised.spared) / Math.max(1, advised.requests)));
+  if (more === 0) return null;
+  return (
+    <div className="notice good">
+      With 1 outdated answer in {count(advised_one_in)}, <b>{more} more of 100 requests would not wait</b>. To allow that, write into the configuration:
+      <pre>{`[policy]\noutdated_max = "1/${advised_one_in}"`}</pre>
+      <Command text="neurocache ctl config reload" />
+    </div>
+  );
+}
+
+function Budgets({ stale }: { stale: Stale }) {
+  return (
+    <section className="card knobs">
+      <Table
+        caption="Expired copies that were given at once, or would have been"
+        columns={["Site", "May be outdated", "Requests", "Did not wait", "Outdated"]} texts={[1]} empty="No site"
+        rows={stale.budgets.map((row) => ({
+          key: `${row.site} ${row.rule}`,
+          cells: [
+            row.rule ? `${row.site}, stale[${row.rule}]` : row.site,
+            row.is_in_force ? `1 in ${count(row.one_in)}` : `none; with 1 in ${count(row.one_in)}:`,
+            count(row.requests), percent(row.requests ? row.spared / row.requests : null), count(row.outdated),
+          ],
+        }))}
+      />
+    </section>
+  );
+}
+
+function Account({ policy }: { policy: Policy }) {
+  const { account } = policy;
+  return (
+    <dl className="tiles">
+      <Tile name="What matters" value={GOALS[policy.goal]} note={GOAL_NOTES[policy.goal]} />
+      <Tile name="An origin's work" value={policy.origin_work} note={`one costs ${policy.price.now.toPrecision(2)} of a visitor's wait`} />
+      <Tile name="Who turns the knobs" value={tellWho(policy.in_force)} note={tellGuard(policy)} />
+      {account && (
+        <>
+          <Tile name="Found what was fetched ahead" value={count(account.saved)} note={`${count(account.unused)} fetches were for nobody`} />
+          <Tile name="Waiting that was spared" value={latency(account.earned_ms / 1_000)} note="less what the fetches cost" />
+        </>
+      )}
+    </dl>
   );
 }
 

@@ -1,0 +1,132 @@
+"""The budget of outdated answers is kept whatever happens, and spent where the risk is small."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from neuro.policy.staleness import MEDIA, PAGE, PURSE_MIN, STALE_S_MAX, Budget, Held, Staleness
+
+if TYPE_CHECKING:
+    from collections.abc import Container
+
+LIFETIME_S = 300
+PAGES = 100
+
+
+class Site:
+    """Each page is asked for once a round, after its lifetime; beside it come 50 hits."""
+
+    def __init__(self, one_in: int = 1_000) -> None:
+        self.budget = Budget(Staleness())
+        self.budget.allow(one_in)
+        self.now_s = 1e6
+        self.born_s = [self.now_s] * PAGES
+
+    def hold(self, page: int, kind: int = PAGE) -> Held:
+        return Held(page, kind, self.born_s[page], self.born_s[page] + LIFETIME_S)
+
+    def go_round(self, changed: Container[int] = ()) -> list[int]:
+        """The pages for which nobody waited."""
+        self.now_s += LIFETIME_S
+        lent = []
+        for page in range(PAGES):
+            self.now_s += 1
+            held = self.hold(page)
+            self.budget.note_requests(50, self.now_s)
+            if self.budget.may_lend(held, self.now_s):
+                lent.append(page)
+                self.budget.lend()
+                self.budget.settle(1, is_changed=page in changed)
+            self.budget.learn(held, self.now_s, is_changed=page in changed)
+            self.born_s[page] = self.now_s
+        return lent
+
+
+def make_steady() -> Site:
+    site = Site()
+    assert 0 not in site.go_round(), "nothing is known at first"
+    site.go_round()
+    assert len(site.go_round()) == PAGES
+    return site
+
+
+@given(st.lists(st.tuples(st.integers(0, 40), st.integers(1, 30), st.booleans()), max_size=80))
+def test_outdated_answers_never_exceed_their_share(steps: list[tuple[int, int, bool]]) -> None:
+    site = Site(10)
+    site.go_round()
+    budget, held = site.budget, site.hold(0)
+    for requests, crowd, is_changed in steps:  # it learns nothing, and goes on trusting
+        budget.note_requests(requests, site.now_s)
+        lent = 0
+        while lent < crowd and budget.may_lend(held, site.now_s + LIFETIME_S):
+            budget.lend()
+            lent += 1
+        tally = budget.tally
+        assert tally.outdated + lent <= tally.requests / 10
+        budget.settle(lent, is_changed=is_changed)
+
+
+def test_a_quiet_day_does_not_pay_for_a_bad_hour() -> None:
+    site = make_steady()
+    for _ in range(30):
+        site.go_round()
+    lent = 0
+    while site.budget.may_lend(site.hold(0), site.now_s + LIFETIME_S):
+        site.budget.lend()
+        lent += 1
+    assert 0 < lent <= PURSE_MIN < site.budget.tally.requests / 10_000
+
+
+def test_what_changes_at_every_view_is_left_alone_and_costs_the_others_nothing() -> None:
+    site, restless = make_steady(), range(0, PAGES, 10)
+    for _ in range(4):
+        site.go_round(restless)
+    assert site.go_round(restless) == [page for page in range(PAGES) if page not in restless]
+
+
+def test_a_deploy_is_found_out_by_one_answer_and_trust_comes_back() -> None:
+    site = make_steady()
+    image = Held(-1, MEDIA, site.now_s, site.now_s + LIFETIME_S)
+    assert site.go_round(range(PAGES)) == [0]
+    assert site.budget.may_lend(image, site.now_s)
+    assert len(site.go_round()) > 0.9 * PAGES
+
+
+def test_a_copy_from_before_a_deploy_is_not_lent_however_late_it_is_asked_for() -> None:
+    site = make_steady()
+    forgotten = Held(-1, PAGE, site.now_s, site.now_s + LIFETIME_S)
+    site.go_round(range(PAGES))
+    for _ in range(10):
+        site.go_round()
+    assert not site.budget.may_lend(forgotten, site.now_s)
+
+
+def test_requests_that_change_nothing_all_the_time_leave_most_of_the_gain() -> None:
+    site, lent = make_steady(), 0
+    for step in range(1_000):
+        site.now_s += 400
+        site.budget.touch(None, site.now_s)
+        held = Held(step % PAGES, PAGE, site.now_s - 400, site.now_s - 100)
+        lent += site.budget.may_lend(held, site.now_s)
+        site.budget.learn(held, site.now_s, is_changed=False)
+    assert 800 < lent < 1_000
+
+
+def test_nothing_is_lent_for_more_than_a_day() -> None:
+    site = make_steady()
+    held = site.hold(0)
+    site.budget.learn(held._replace(born_s=site.now_s - 1e9), site.now_s, is_changed=False)
+    assert site.budget.may_lend(held, held.expires_s + STALE_S_MAX)
+    assert not site.budget.may_lend(held, held.expires_s + STALE_S_MAX + 1)
+
+
+def test_another_budget_begins_another_account_and_keeps_what_was_learned() -> None:
+    site = make_steady()
+    site.budget.allow(1_000)
+    assert site.budget.tally.spared
+    site.budget.allow(100)
+    assert not site.budget.may_lend(site.hold(0), site.now_s + LIFETIME_S)
+    assert len(site.go_round()) >= PAGES - 1 == site.budget.tally.spared
