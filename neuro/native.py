@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 from neuro.errors import NativeMismatch, NativeMissing
 
 if TYPE_CHECKING:
-    from neuro._core.ahead import AHEAD_FIGURES, AheadSimulator
     from neuro._core.disk import SyncThread
     from neuro._core.engine import (
         ACCESS_RECORD_BYTES,
@@ -33,8 +32,11 @@ if TYPE_CHECKING:
         AskedTable,
         BodyEvent,
         ClosedEvent,
+        Connection,
         Engine,
         Event,
+        NewsEvent,
+        Origin,
         RequestEvent,
         WritableEvent,
         count_visits,
@@ -73,7 +75,7 @@ if TYPE_CHECKING:
         split_puts,
         tell_puts,
     )
-    from neuro._core.metadata import ENTRY_BYTES, MetadataTable
+    from neuro._core.metadata import ENTRY_BYTES, HOLDINGS_ADDRESS, MetadataTable
     from neuro._core.predict import EXPERTS, INPUT_COUNT, WEIGHT_COUNT, VisitModel, run_weights
     from neuro._core.rows import GroupRows, KeyRows, read_groups, read_keys
     from neuro._core.slab import (
@@ -104,12 +106,11 @@ if TYPE_CHECKING:
         watch_changes,
     )
 
-ABI_VERSION = 9
+ABI_VERSION = 10
 """The NC_ABI_VERSION of zig/include/neurocache.h that this package is written for."""
 
 _LINKED_MODULE = "neuro._core.slab"
 _UNLINKED_MODULES = (
-    "neuro._core.ahead",
     "neuro._core.disk",
     "neuro._core.entries",
     "neuro._core.fields",
@@ -128,13 +129,12 @@ _MODULE_OF_NAME = {
         "policy_defaults purge_enforce purge_sweep watch_changes poll_changes "
         "CHANGE_STORED CHANGE_REMOVED CHANGE_REFRESHED"
     ),
-    "neuro._core.ahead": "AHEAD_FIGURES AheadSimulator",
     "neuro._core.disk": "SyncThread",
     "neuro._core.engine": (
         "ACCESS_RECORD_BYTES OUTCOME_BYPASS OUTCOME_COLLAPSED OUTCOME_ERROR OUTCOME_HIT "
         "OUTCOME_MISS OUTCOME_OBJECT_API OUTCOME_PREFETCHED OUTCOME_REVALIDATED OUTCOME_STALE "
         "WRITE_HIGH_BYTES AskedTable BodyEvent ClosedEvent Engine RequestEvent WritableEvent "
-        "count_visits pick_visits"
+        "Connection NewsEvent Origin count_visits pick_visits"
     ),
     "neuro._core.entries": "encode_entries pack_entries read_entries",
     "neuro._core.fields": "Fields is_field_value is_token split_list",
@@ -147,7 +147,7 @@ _MODULE_OF_NAME = {
         "PutRequest PutResults admit_puts apply_put apply_puts collect_payloads link_state "
         "make_put split_puts tell_puts"
     ),
-    "neuro._core.metadata": "ENTRY_BYTES MetadataTable",
+    "neuro._core.metadata": "ENTRY_BYTES HOLDINGS_ADDRESS MetadataTable",
     "neuro._core.predict": "EXPERTS INPUT_COUNT WEIGHT_COUNT VisitModel run_weights",
     "neuro._core.rows": "GroupRows KeyRows read_groups read_keys",
 }

@@ -38,7 +38,7 @@ class PolicyView(Protocol):
         ...
 
     async def take_adviser(self, data: bytes, *, by: str) -> dict[str, Any]:
-        """A trained adviser looks on from now on; the new state."""
+        """A trained adviser is tried from now on; the new state."""
         ...
 
 
@@ -105,7 +105,7 @@ def _list_adviser_operations(view: PolicyView) -> Iterator[Operation]:
     yield Operation(
         path=path,
         method="POST",
-        text="Gives the node a trained adviser, which looks on at first",
+        text="Gives the node a trained adviser, which is tried in turns with the rule",
         run=take,
         access=Access.OPERATE,
         what="new advisers",

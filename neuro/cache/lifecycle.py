@@ -25,7 +25,7 @@ from neuro.http.caching.vary import fitting_values, is_language_match, is_match
 from neuro.http.fields import FieldLine, Fields
 from neuro.http.semantics import CACHEABLE_METHODS, GATEWAY_STATUSES, SERVER_ERROR_STATUSES
 
-_CLIENT_CONDITIONALS: Final = frozenset(
+CLIENT_CONDITIONALS: Final = frozenset(
     (
         *(b"if-none-match", b"if-modified-since", b"if-match", b"if-unmodified-since"),
         *(b"range", b"if-range"),
@@ -233,7 +233,7 @@ def _revalidate(
 ) -> Plan:
     if not validators:
         return _fetch(request, stored, forward, is_uncacheable, reason)
-    fields = request.fields.without_set(_CLIENT_CONDITIONALS).extend(validators)
+    fields = request.fields.without_set(CLIENT_CONDITIONALS).extend(validators)
     may_collapse = _may_collapse(request, is_uncacheable)
     method = _method(request, is_whole=may_collapse)
     return Revalidate(stored, method, fields, forward, reason, may_collapse)
@@ -251,7 +251,7 @@ def _background(
     request: CacheRequest, stored: StoredResponse, now_s: int, policy: SharedCachePolicy
 ) -> Revalidate:
     # Always a GET for the whole response: it renews what is stored, whoever noticed the need.
-    fields = request.for_all(stored.meta.vary_names).fields.without_set(_CLIENT_CONDITIONALS)
+    fields = request.for_all(stored.meta.vary_names).fields.without_set(CLIENT_CONDITIONALS)
     fields = fields.extend(_validators(stored, now_s, policy))
     plan = Revalidate(stored, b"GET", fields, b"stale", "stale-while-revalidate", True)
     return slices.with_slice(plan, 0) if slices.is_manifest(stored) else plan
@@ -291,17 +291,20 @@ def may_be_lent(stored: StoredResponse, policy: SharedCachePolicy) -> bool:
     return not any(name in directives for name in _NEVER_LENT)
 
 
+def may_borrow(request: CacheRequest) -> bool:
+    """Whether it is for this client: not if he may have a page of his own, or reloads."""
+    is_person = request.has_own_cookie or b"authorization" in request.fields
+    return not is_person and not request_directives(request.fields).members
+
+
 def plan_loan(
     request: CacheRequest, plan: Fetch | Revalidate, now_s: int, policy: SharedCachePolicy
 ) -> Serve | None:
-    """A stale answer, and its renewal, in the place of a plan to wait for that.
-
-    None: this client may be a person with a page of his own, or he reloads.
-    """
-    stored, fields = plan.stored, request.fields
+    """A stale answer by that budget, and its renewal, in the place of a plan to wait for that."""
+    stored = plan.stored
     if stored is None or plan.forward != b"stale" or not plan.may_collapse:
         return None
-    if request.has_own_cookie or b"authorization" in fields or request_directives(fields).members:
+    if not may_borrow(request):
         return None
     request = request.for_coding_of(stored.meta)
     refresh = replace(_background(request, stored, now_s, policy), reason=BY_BUDGET)
@@ -321,7 +324,7 @@ def _fetch(
     fields: Fields = request.fields
     if may_collapse:
         # Others wait for this answer and it is to be stored: ask for the whole response.
-        fields = fields.without_set(_CLIENT_CONDITIONALS)
+        fields = fields.without_set(CLIENT_CONDITIONALS)
     reason = reason or forward.decode("ascii")
     # A part is asked for in slices or as it is (slices.as_sliced); all of it may become slices.
     may_slice = may_slice and b"range" not in request.fields

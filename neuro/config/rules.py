@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 
 _MS_PER_S = 1_000
 _FURTHER_ADDRESSES_MAX = 8  # count_max in zig/src/engine/doors.zig
-_WHOLE_SECONDS = ("cache.default_ttl", "cache.negative_ttl", "cache.stale_when_disconnected")
+_WHOLE_SECONDS = (
+    *("cache.default_ttl", "cache.negative_ttl", "cache.stale_when_disconnected", "zone.ttl"),
+)
 _ETCD_FILES = ("etcd.tls_ca_file", "etcd.tls_certificate_file", "etcd.tls_key_file")
 _PRIVATE_FILES = (
     *("objects.token_file", "cluster.tls_key_file", "etcd.tls_key_file", "etcd.password_file"),
@@ -53,6 +55,13 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
             )
     if len(also) > _FURTHER_ADDRESSES_MAX:
         yield fault("edge.also", f"has more than {_FURTHER_ADDRESSES_MAX} addresses")
+    families = {":" in address.host for address in (edge, *values["edge.also"])}
+    for host in values["dns.addresses"]:
+        if (":" in host) not in families and not values["edge.proxy_protocol"]:
+            wanted = f"{'[::]' if ':' in host else '0.0.0.0'}:{edge.port}"  # noqa: S104
+            yield fault(
+                "dns.addresses", f"nobody is served at `{host}`: add `{wanted}` to `edge.also`"
+            )
     if edge.port and edge == admin:
         yield fault("admin.bind", f"`{admin}` is the address of the edge as well")
     if values["edge.proxy_protocol"] and not values["edge.trusted_proxies"]:

@@ -27,6 +27,7 @@ from neuro.config.kinds import (
 from neuro.config.option import Option, option
 from neuro.config.sections.cache import CacheConfig
 from neuro.config.sections.cluster import ClusterConfig, EtcdConfig, SharingConfig
+from neuro.config.sections.dns import DnsConfig, ZoneConfig
 from neuro.config.sections.https import HOST_NAMES, HttpsConfig
 from neuro.config.sections.log import LogConfig, TracesConfig
 from neuro.config.sections.node import NodeConfig
@@ -118,6 +119,15 @@ class EdgeConfig:
         default=8_192,
         minimum=1,
         maximum=16_384,
+    )
+    check_every: int = option(
+        INTEGER,
+        "Of so many misses that the engine fetches by itself, one is judged again by the rules and "
+        "compared. 0: the engine fetches nothing by itself, and a miss costs ten times as much",
+        reason="a check costs as much as twenty misses",
+        default=1_000,
+        minimum=0,
+        maximum=1_000_000,
     )
     request_line_bytes_max: int = option(
         SIZE,
@@ -317,6 +327,8 @@ class Config:
     node: NodeConfig
     edge: EdgeConfig
     https: HttpsConfig
+    zone: ZoneConfig
+    dns: DnsConfig
     origin: OriginConfig
     cache: CacheConfig
     objects: ObjectsConfig
@@ -336,6 +348,8 @@ SECTIONS: dict[str, type[Any]] = {
     "node": NodeConfig,
     "edge": EdgeConfig,
     "https": HttpsConfig,
+    "zone": ZoneConfig,
+    "dns": DnsConfig,
     "origin": OriginConfig,
     "cache": CacheConfig,
     "objects": ObjectsConfig,

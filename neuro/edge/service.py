@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,11 +19,13 @@ from neuro.cache.purging.purge import Kind, Selector
 from neuro.edge.ahead.fetcher import AheadFetcher
 from neuro.edge.ahead.hints import SiteHints
 from neuro.edge.ahead.prediction import Prediction
+from neuro.edge.alone.errands import Errands
 from neuro.edge.engine.access import AccessFeed
 from neuro.edge.engine.background import Background
-from neuro.edge.engine.bridge import EngineBridge
+from neuro.edge.engine.bridge import POLL_COUNT_MAX, EngineBridge
 from neuro.edge.engine.places import Places
 from neuro.edge.engine.tunnels import Tunnels
+from neuro.edge.engine.words import Word
 from neuro.edge.fetch.costs import Costs
 from neuro.edge.fetch.fetch import OriginFetcher
 from neuro.edge.fetch.flights import Flights
@@ -33,8 +36,10 @@ from neuro.edge.fetch.shelf import Shelf
 from neuro.edge.fetch.slice_sender import SliceSender
 from neuro.edge.fetch.slice_source import SliceSource
 from neuro.edge.fetch.slice_store import SliceStore
+from neuro.edge.line.lines import Lines
 from neuro.edge.objects.api import ObjectApi
 from neuro.edge.objects.files import GroupFiles
+from neuro.edge.origin.exchange import Exchanges
 from neuro.edge.origin.figures import collect_figures
 from neuro.edge.origin.forward import Forwarder
 from neuro.edge.origin.origins import Origins
@@ -53,9 +58,10 @@ from neuro.edge.site.handler import EdgeHandler
 from neuro.edge.site.profiles import make_policy
 from neuro.edge.site.table import SiteTable
 from neuro.http.caching.cache_status import CacheStatus
+from neuro.telemetry.site_numbers import SiteCounts
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from neuro.clock import Clock
     from neuro.edge.engine.access import AccessSubscription
@@ -105,9 +111,11 @@ class EdgeService:
         self._background = Background()
         self.costs = Costs(clock)
         self._shelf = Shelf(store, Decisions(clock), self.costs)
-        self._flights = Flights(
-            CollapseTable(wait_timeout_ms=settings.limits.collapse_wait_ms), clock
-        )
+        self._shelf.purges.on_mark = partial(self._engine.say, Word.MARK, b"")
+        table = CollapseTable(wait_timeout_ms=settings.limits.collapse_wait_ms)
+        self._flights = Flights(table, self._engine, self._shelf.purges, clock)
+        self._exchanges = Exchanges(self._engine)
+        self.lines = Lines(store.slab.hash, clock)
         self._pools: dict[OriginSettings, OriginPool] = {}
         self._origins: dict[OriginsSettings, Origins] = {}
         self.purger: Purger | None = None
@@ -123,6 +131,14 @@ class EdgeService:
             cdn_id=settings.loop_token.encode("ascii"),
             clock=clock,
             purge_method=self._purge_method,
+        )
+        self._errands = Errands(
+            self._exchanges,
+            self._flights,
+            self._handler,
+            costs=self.costs,
+            background=self._background,
+            check_every=settings.limits.check_every,
         )
         self._notices = FillNotices(self._engine.notify_fill)
         self.peers: PeerContent | None = None
@@ -152,6 +168,10 @@ class EdgeService:
         """From now on ACME servers find the proofs that a name is ours."""
         self._handler.find_proof = find_proof
 
+    def tell_readiness(self, find_unready_reasons: Callable[[], Sequence[str]]) -> None:
+        """From now on anybody may ask whether clients should come."""
+        self._handler.find_unready_reasons = find_unready_reasons
+
     def watch_answers(self, listener: Callable[[ClientExchange], None]) -> None:
         """From now on it is told of each request of a site that Python has answered."""
         self._handler.note_answered = listener
@@ -165,7 +185,10 @@ class EdgeService:
             handler=self._handler,
             clock=self._clock,
             flights=self._flights,
+            exchanges=self._exchanges,
         )
+        self._errands.find_nodes = self.peers.sources.find_nodes
+        self.peers.sources.on_epoch = self._errands.note_group
         self.explainer.find_peers = self.peers.sources.find_holders
         if self.purger is not None:
             self._handler.object_api.group = PeerObjects(
@@ -187,9 +210,11 @@ class EdgeService:
         self._bridge = EngineBridge(
             self._engine,
             self._handler,
+            self._errands,
             error_fields=error_fields.without(b"date"),
             notes=self._notes if self._text_every else None,
         )
+        self._errands.start()
         self._bridge.start()
         if self.prediction is not None:
             self.prediction.start()
@@ -227,6 +252,7 @@ class EdgeService:
         """Ends everything now, fills included; every pin is given back. Idempotent."""
         if self._bridge is None:
             self._engine.stop()
+            await self.lines.stop()
             if self.peers is not None:
                 await self.peers.stop()
             return
@@ -236,6 +262,7 @@ class EdgeService:
         if self.peers is not None:
             # The group has been told by now that this node leaves, so nothing new is asked.
             await self.peers.server.drain(PEERS_DRAIN_S)
+        self._errands.stop()
         await self._bridge.stop()
         if self.peers is not None:
             await self.peers.stop()
@@ -244,6 +271,7 @@ class EdgeService:
         await self._background.stop()
         for pool in self._pools.values():
             pool.close()
+        await self.lines.stop()
 
     # ------------------------------------------------------------- figures
 
@@ -251,11 +279,21 @@ class EdgeService:
         """The engine's counters, and what Python counts beside them."""
         figures: dict[str, Any] = dict(self._engine.stats())
         figures["handler_failures"] = 0 if self._bridge is None else self._bridge.failures
+        figures["fetched_alone"] = self._errands.count_answered()
+        figures["questions"] = self._errands.question_count
+        figures["verdicts_checked"] = self._errands.check_count
+        figures["verdict_differences"] = self._errands.difference_count
+        figures["turned_away"] = self.lines.visitors.told_count
         figures["background_tasks"] = self._background.count
         figures["tunnels_open"] = len(self._tunnel_places)
         figures["tunnels_joined"] = self._tunnel_places.taken_count
         figures["tunnels_dropped"] = self._tunnel_places.dropped_count
         return figures
+
+    def read_site_counts(self) -> SiteCounts:
+        """What was answered for each site since the start."""
+        sites = self._handler.sites
+        return SiteCounts(sites.rows, sites.titles, self._engine.read_site_counts(len(sites.rows)))
 
     def upstream_stats(self) -> dict[str, dict[str, Any]]:
         """The counters of each origin and its state, by its URL."""
@@ -282,6 +320,10 @@ class EdgeService:
         """Records, texts and reasons since the last call; see neuro.telemetry.access_log."""
         records = self.poll_access(_LOG_RECORDS_MAX)
         texts = b"".join(islice(iter(self._engine.poll_access_text, b""), _LOG_TEXT_POLLS_MAX))
+        # The reason for what the engine has fetched by itself was told before its record.
+        for _ in range(_LOG_TEXT_POLLS_MAX):
+            if self._bridge is None or self._bridge.take_events() < POLL_COUNT_MAX:
+                break
         notes = dict(self._notes)
         self._notes.clear()
         return records, texts, notes
@@ -333,8 +375,11 @@ class EdgeService:
         # The engine first: what it does not answer yet, Python answers by either set of rules.
         self._engine.set_sites(table.encode(self._text_every, settings.trusted_proxies))
         self._handler.sites, self._settings, self._checked = table, settings, table
-        self.lending.keep({handler.rules.title for handler in table.open()})
-        used = {id(handler.origins) for handler in table.open()}
+        self._errands.begin_era()
+        handlers = table.open()
+        self.lines.install((handler.rules, handler.origins.urls) for handler in handlers)
+        self.lending.keep({handler.rules.title for handler in handlers})
+        used = {id(handler.origins) for handler in handlers}
         for gone in [each for each in self._origins.values() if id(each) not in used]:
             self._origins.pop(gone.settings).stop_probes()
         pools = {id(member.pool) for each in self._origins.values() for member in each.members}
@@ -351,7 +396,8 @@ class EdgeService:
         if (origins := self._origins.get(group)) is None:
             for member in group.members:
                 if member.origin not in self._pools:
-                    self._pools[member.origin] = OriginPool(member.origin)
+                    line = self.lines.find(member.origin.url)
+                    self._pools[member.origin] = OriginPool(member.origin, self._exchanges, line)
             pools = [self._pools[member.origin] for member in group.members]
             origins = self._origins[group] = Origins(group, pools, clock=self._clock)
             origins.start_probes(self._background.spawn)
@@ -360,7 +406,9 @@ class EdgeService:
     def _make_site(
         self, settings: EdgeSettings, site: SiteSettings, rules: SiteRules, origins: Origins
     ) -> SiteHandler:
-        forwarder = Forwarder(settings.loop_token.encode("ascii"), rules, settings.trusted_proxies)
+        line = self.lines.make_site(rules, sorted(origins.urls))
+        cdn_id = settings.loop_token.encode("ascii")
+        forwarder = Forwarder(cdn_id, rules, settings.trusted_proxies, line)
         policy = make_policy(site, rules)
         if site.guesses_by_requests and self.prediction is not None:
             policy = replace(policy, find_rate=self.prediction.find_rate)
@@ -406,6 +454,7 @@ class EdgeService:
             slices=slices,
             tunnels=tunnels,
             hints=hints,
+            is_plain=rules.treats_all_alike and not site.tasted_as and not lender.is_in_force,
             renewals=Renewals(
                 fetcher, self._flights, self._background, self._settings.limits.background_max
             ),
@@ -415,5 +464,6 @@ class EdgeService:
                 sender=SliceSender(slices, self._clock, policy.object_bytes_max),
                 tunnels=tunnels,
                 start_run=fetcher.start_run,
+                line=line,
             ),
         )

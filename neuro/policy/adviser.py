@@ -3,8 +3,9 @@
 Owns the words between a node and its advisers. Pure Python: a node needs neither numpy nor torch to
 be advised. Never decides who is in force (that is the account's business), and never sets a knob.
 
-An own fetch is bought when it is worth `caution * price` (neuro.predict.price): the price follows
-the operator's word and the budgets, the caution is the adviser's, one for each kind of own fetch.
+An own fetch is bought when it is worth `caution * price` (neuro.predict.price), and an expired copy
+is given when its risk is below `daring` times what the purse bears (neuro.policy.staleness). Both
+factors are the adviser's. The budgets behind them are the operator's, and no advice moves them.
 """
 
 from __future__ import annotations
@@ -13,11 +14,15 @@ import math
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-CAUTIONS: Final = (math.inf, 4.0, 2.5, 1.6, 1.0)
-"""What the price of an own fetch may be multiplied by; infinite: nothing is fetched."""
-GOAL_STEPS: Final = (-1, 0, 1)
-GOAL_STEP_PERMILLE: Final = 250
-"""The eviction goal moves by this much around the operator's."""
+from neuro.policy.staleness import KINDS
+
+CAUTIONS: Final = (math.inf, 2.5, 1.6, 1.0, 0.5)
+"""What the price of an own fetch may be multiplied by; infinite: nothing is fetched. At a half one
+fetch just pays the operator's price."""
+DARINGS: Final = (0.3, 1.0, 3.0)
+"""What the risk of a stale answer may be multiplied by."""
+_CHOICES: Final = (CAUTIONS, CAUTIONS, *(DARINGS for _ in KINDS))
+_NONE: Final = (0.0,) * len(KINDS)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,30 +33,24 @@ class Action:
     """One of `CAUTIONS`, for objects that are renewed when they expire."""
     prefetch_caution: float = 1.0
     """One of `CAUTIONS`, for objects that may be asked for next."""
-    goal_step: int = 0
-    """One of `GOAL_STEPS`."""
+    darings: tuple[float, ...] = (1.0,) * len(KINDS)
+    """One of `DARINGS` for each kind of object."""
 
     @classmethod
-    def from_choices(cls, refresh: int, prefetch: int, goal: int) -> Action:
-        """From places in `CAUTIONS`, `CAUTIONS` and `GOAL_STEPS`."""
-        return cls(
-            refresh_caution=CAUTIONS[refresh],
-            prefetch_caution=CAUTIONS[prefetch],
-            goal_step=GOAL_STEPS[goal],
-        )
+    def from_choices(cls, *places: int) -> Action:
+        """From places in `CAUTIONS`, `CAUTIONS`, and in `DARINGS` for each kind."""
+        refresh, prefetch, *darings = (each[at] for each, at in zip(_CHOICES, places, strict=True))
+        return cls(refresh_caution=refresh, prefetch_caution=prefetch, darings=tuple(darings))
 
-    def to_choices(self) -> tuple[int, int, int]:
-        """The places in `CAUTIONS`, `CAUTIONS` and `GOAL_STEPS`."""
-        return (
-            CAUTIONS.index(self.refresh_caution),
-            CAUTIONS.index(self.prefetch_caution),
-            GOAL_STEPS.index(self.goal_step),
-        )
+    def to_choices(self) -> tuple[int, ...]:
+        """Those places."""
+        values = (self.refresh_caution, self.prefetch_caution, *self.darings)
+        return tuple(each.index(value) for each, value in zip(_CHOICES, values, strict=True))
 
 
-CHOICE_COUNTS: Final = (len(CAUTIONS), len(CAUTIONS), len(GOAL_STEPS))
+CHOICE_COUNTS: Final = tuple(map(len, _CHOICES))
 RULE: Final = Action()
-"""What the rule does: the price as it is, the operator's own goal."""
+"""What the rule does: price and risk as they are."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,8 +64,6 @@ class Observation:
     """Latency of the origin in this window over its quiet latency, at least 1."""
     slowdown_peak: float = 1.0
     """The largest of late, decaying by a tenth with each window."""
-    goal: float = 0.5
-    """The operator's eviction goal: 1 minds object hits, 0 byte hits."""
     hits: float
     """Share of clients' requests that were answered from the cache."""
     requests_per_s: float
@@ -81,17 +78,27 @@ class Observation:
     fetched_used: float
     earned: float
     """The live account of the window: misses saved minus what was paid, for each request."""
+    risk_max: float = 0.0
+    """Of a stale answer by the rule, with a full purse; 0: no budget of outdated ones is set."""
+    stale_purse: float = 0.0
+    spared: float = 0.0
+    """Stale answers by that budget, for each request."""
+    lost: float = 0.0
+    """What the outdated ones among them are worth in waits, for each request."""
+    validated: tuple[float, ...] = _NONE
+    """Copies of each kind whose origin was asked again, for each request."""
+    changed: tuple[float, ...] = _NONE
+    """Of these, the share that had changed."""
     action: Action = RULE
     """What was in force."""
 
     def to_vector(self) -> list[float]:
         """`INPUT_COUNT` numbers between about -3 and 3; those without a bound as logarithms."""
-        refresh, prefetch, goal = self.action.to_choices()
+        refresh, prefetch, *_ = self.action.to_choices()
         return [
             math.log(max(self.origin_work, 0.01)),
             min(3.0, math.log(max(self.slowdown, 1.0))),
             min(3.0, math.log(max(self.slowdown_peak, 1.0))),
-            self.goal,
             self.hits,
             math.log10(max(self.requests_per_s, 0.001)),
             self.purse,
@@ -102,11 +109,16 @@ class Observation:
             max(-3.0, min(3.0, self.earned * 10)),
             refresh / (len(CAUTIONS) - 1),
             prefetch / (len(CAUTIONS) - 1),
-            float(GOAL_STEPS[goal]),
+            self.risk_max * 10,
+            self.stale_purse,
+            self.spared,
+            min(3.0, self.lost * 10),
+            *(min(3.0, each * 4) for each in self.validated),
+            *map(math.sqrt, self.changed),
         ]
 
 
-INPUT_COUNT: Final = 15
+INPUT_COUNT: Final = 17 + 2 * len(KINDS)
 
 
 class Adviser(Protocol):
@@ -114,14 +126,14 @@ class Adviser(Protocol):
 
     @property
     def name(self) -> str:
-        """As people see it: `rule`, `linucb`, `ppo`."""
+        """As people see it: `rule`, `ppo`."""
 
     def advise(self, observation: Observation) -> Action:
         """For the next window, after the one that was observed."""
 
 
 class Rule:
-    """The price decides, and the operator's goal."""
+    """The price decides, and the purse."""
 
     name: Final = "rule"
 

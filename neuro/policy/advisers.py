@@ -1,7 +1,7 @@
 """Trained advisers: a small network in a file of this package, evaluated in pure Python.
 
-Owns the format of these files and their limits. A file without hidden layers is LinUCB's, one with
-them PPO's; both are read alike. `python -m neuro.train.policy` makes them. Never learns.
+Owns the format of these files and their limits. `python -m neuro.train.policy` makes them.
+Never learns: that takes torch, and what was learned needs none.
 
 One evaluation is some thousand multiplications, a fraction of a millisecond, once a window.
 """
@@ -24,9 +24,8 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.policy")
 
-SHIPPED: Final = ("ppo", "linucb")
-"""In the order of what they earned on traces that they had not learned from."""
-FORMAT: Final = "neurocache-adviser-1"
+SHIPPED: Final = ("ppo",)
+FORMAT: Final = "neurocache-adviser-2"
 """Another meaning of inputs or choices is another format."""
 FILE_BYTES_MAX: Final = 256 << 10
 LAYERS_MAX: Final = 4
@@ -144,7 +143,7 @@ def read_adviser(data: bytes) -> TrainedAdviser:
 
 
 def load_advisers(own: Path | None = None, own_name: str = "") -> list[Adviser]:
-    """An operator's `own`, then those of this package, the most promising first.
+    """An operator's `own`, then those of this package.
 
     What is missing or damaged is told in the log: a node goes on without it, as it was.
 

@@ -19,7 +19,7 @@ WINDOWS_MAX: Final = 5
 LOSS_MAX: Final = 0.01
 PAUSE_WINDOWS: Final = 5
 """Short at first: after a change of traffic losses are known before gains. Twenty windows cost 1.1
-points more there (docs/benchmarks/learning.md)."""
+points more there."""
 PAUSE_DOUBLINGS_MAX: Final = 5
 LOSS: Final = "own fetches cost more than they saved"
 FORGIVEN_AFTER: Final = 100

@@ -3,27 +3,32 @@
 Owns the order of the decisions: the rule, then an adviser that may be heard, then the guard.
 Figures since the start come in, values of the knobs come out; the shell (neuro.server.policy) reads
 the ones and turns the others. All of it stays inside what RFC 9111 leaves open: what makes room,
-and what is asked for before anybody does.
+what is asked for before anybody does, and for what a budget of stale answers is spent.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import log2
 from typing import Any, Final
 
 from neuro.policy.account import LiveAccount, Window
-from neuro.policy.adviser import GOAL_STEP_PERMILLE, RULE, Action, Adviser, Observation
+from neuro.policy.adviser import RULE, Action, Adviser, Observation
 from neuro.policy.guard import LOSS, Guard
 from neuro.policy.knobs import OFF, By, Knobs
 from neuro.policy.slowdown import Histogram, Slowdown
+from neuro.policy.staleness import KINDS, StaleFigures
 from neuro.policy.trial import Trial
 from neuro.policy.words import budgets_of, eviction_goal_of, price_of
 
 WINDOW_REQUESTS: Final = 250
 WINDOW_S: Final = 5.0
 """A window has at least so many requests, and lasts at least so long."""
+NOT_SPARE: Final = 1.5
+"""An origin that takes so many times as long as when it is quiet has no time to spare."""
+DOUBT_WINDOWS: Final = 200
+"""For which the word `spare` counts as `normal` then."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +76,7 @@ class Figures:
     foreseen: Fetches = Fetches()
     purse: float = 1.0
     """How full the emptiest budget is now."""
+    stale: StaleFigures = field(default_factory=StaleFigures)
 
 
 class Policy:
@@ -81,6 +87,10 @@ class Policy:
         self.account = LiveAccount(price_of(said.origin_work))
         self.guard = Guard()
         self.trials = [Trial(adviser) for adviser in advisers]
+        self.seen: Observation | None = None
+        """The last window."""
+        self._usual = RULE
+        self._doubt_windows = 0
         self._said = said
         self._slowdown = Slowdown()
         self._mean_bytes = 0.0
@@ -107,6 +117,11 @@ class Policy:
             for each in advisers
         ]
 
+    def impose(self, action: Action, now_s: float) -> None:
+        """From now on this stands in the place of the rule: for whoever trains an adviser."""
+        self._usual = action
+        self._decide(now_s)
+
     def observe(self, figures: Figures, monotonic_s: float, now_s: float) -> bool:
         """Looks at a node; whether a window has ended, and everything was decided anew.
 
@@ -121,17 +136,19 @@ class Policy:
         self._before, self._began_s = figures, monotonic_s
         self._mean_bytes = (figures.sent_bytes - before.sent_bytes) / requests
         self._slowdown.observe(figures.first_bytes, passed_s)
+        is_slow = self._slowdown.now >= NOT_SPARE
+        self._doubt_windows = DOUBT_WINDOWS if is_slow else max(0, self._doubt_windows - 1)
         price = self._find_price()
         # By the operator's price: what a slow origin makes dear is not bought, and loses nothing.
-        worth = price_of(self._said.origin_work)
-        window = self.account.end_window(requests, hits, worth, monotonic_s)
+        window = self.account.end_window(requests, hits, self._find_worth(), monotonic_s)
+        stale = figures.stale.since(before.stale)
+        window.page.earned_stale = stale.spared - stale.lost
         renewed = figures.renewed.since(before.renewed)
         foreseen = figures.foreseen.since(before.foreseen)
-        observation = Observation(
+        self.seen = Observation(
             origin_work=price,
             slowdown=self._slowdown.now,
             slowdown_peak=self._slowdown.peak,
-            goal=self._goal / 100,
             hits=hits / requests,
             requests_per_s=requests / passed_s,
             purse=figures.purse,
@@ -140,9 +157,18 @@ class Policy:
             fetched=foreseen.fetched / requests,
             fetched_used=foreseen.used_share,
             earned=window.earned / requests,
+            risk_max=stale.risk_max,
+            stale_purse=stale.fill,
+            spared=stale.spared / requests,
+            lost=stale.lost / requests,
+            validated=tuple(count / requests for count in stale.renewed),
+            changed=tuple(
+                changed / max(1, count)
+                for changed, count in zip(stale.changed, stale.renewed, strict=True)
+            ),
             action=self._action,
         )
-        self._compare(window, observation, monotonic_s)
+        self._compare(window, self.seen, monotonic_s)
         self._decide(now_s)
         return True
 
@@ -172,57 +198,59 @@ class Policy:
 
     def _compare(self, window: Window, observation: Observation, now_s: float) -> None:
         """Who may be heard in the next window."""
-        was_quiet, was_rules = self.guard.pause > 0, self._action is RULE
+        was_quiet = self.guard.pause > 0
         has_lost = self.guard.observe(window.earned, window.borne)
         for trial in self.trials:
             if has_lost and trial.is_heard:
                 trial.send_away()
             if not was_quiet:
-                trial.end_window(window.page, now_s, is_rules=was_rules)
+                trial.end_window(window.page, now_s)
             trial.ask(observation)
         if not any(trial.is_on for trial in self.trials):
             ready = next((trial for trial in self.trials if trial.may_begin), None)
             if ready is not None:
                 ready.begin()
 
+    def _find_worth(self) -> float:
+        """The operator's price, unless he has called an origin spare that is not."""
+        is_doubted = self._doubt_windows and self._said.origin_work == "spare"
+        return price_of("normal" if is_doubted else self._said.origin_work)
+
     def _find_price(self) -> float:
-        """The operator's, doubled as often as the slowness of origins asks for."""
-        price = price_of(self._said.origin_work)
+        """That, doubled as often as the slowness of origins asks for."""
+        price = self._find_worth()
         return float(price * 2 ** round(log2(max(1.0, self._slowdown.price / price))))
 
     def _decide(self, now_s: float) -> None:
         """Turns the knobs that the operator leaves to the node."""
         heard = self._find_heard()
-        self._action = RULE if heard is None else heard.advice
+        self._action = self._usual if heard is None else heard.advice
         by: By = "rule"
         why = "what is worth its price is fetched"
         if heard is not None:
             by, why = "adviser", f"{heard.name} {_HEARD[heard.state]}"
         self._set_price(now_s)
-        self._set_goal(by, why, now_s)
+        self._goal, reason = eviction_goal_of(self._said.goal, self._mean_bytes, self._goal)
+        self.knobs.decide("eviction_goal", self._goal, "rule", reason, now_s)
+        for kind, daring in zip(KINDS, self._action.darings, strict=True):
+            self.knobs.decide(f"{kind}_daring", daring, by, why if heard else _BY_THE_PURSE, now_s)
         if self.guard.pause:
-            self._action = Action(refresh_caution=OFF, prefetch_caution=OFF)
+            self._action = replace(self._action, refresh_caution=OFF, prefetch_caution=OFF)
             by, why = "guard", LOSS
         self.knobs.decide("refresh_caution", self._action.refresh_caution, by, why, now_s)
         self.knobs.decide("prefetch_caution", self._action.prefetch_caution, by, why, now_s)
 
     def _set_price(self, now_s: float) -> None:
         price, why = self._find_price(), f"policy.origin_work is {self._said.origin_work}"
-        extra, wasted = budgets_of(price_of(self._said.origin_work))
+        if self._find_worth() > price_of(self._said.origin_work):
+            why += ", but origins have been slow of late"
+        extra, wasted = budgets_of(self._find_worth())
         self.knobs.decide("extra_requests", extra, "rule", why, now_s)
         self.knobs.decide("wasted_bytes", wasted, "rule", why, now_s)
-        if price > price_of(self._said.origin_work):
+        if price > self._find_worth():
             why = "origins answer much more slowly than when they are quiet"
         self.knobs.decide("origin_price", price, "rule", why, now_s)
 
-    def _set_goal(self, by: By, why: str, now_s: float) -> None:
-        """An adviser moves it around the rule's, where hits of objects say what came of it."""
-        self._goal, reason = eviction_goal_of(self._said.goal, self._mean_bytes, self._goal)
-        step = GOAL_STEP_PERMILLE // 10 * self._action.goal_step
-        if step and self._said.goal != "bytes":
-            self.knobs.decide("eviction_goal", self._goal + step, by, why, now_s)
-        else:
-            self.knobs.decide("eviction_goal", self._goal, "rule", reason, now_s)
 
-
+_BY_THE_PURSE: Final = "what is worth its risk is given stale"
 _HEARD: Final = {"trial": "shows what it earns", "in_force": "earns more than the rule"}

@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from dataclasses import dataclass, replace
 from math import exp, expm1
+from operator import sub
 from typing import Final, NamedTuple
 
 KINDS: Final = ("page", "code", "media", "data")
@@ -107,6 +108,16 @@ class StaleFigures:
     """Of the purse that was used last."""
     risk_max: float = 0.0
     """Of the same."""
+
+    def since(self, before: StaleFigures) -> StaleFigures:
+        """The difference of the counts."""
+        return replace(
+            self,
+            spared=self.spared - before.spared,
+            lost=self.lost - before.lost,
+            renewed=tuple(map(sub, self.renewed, before.renewed)),
+            changed=tuple(map(sub, self.changed, before.changed)),
+        )
 
 
 @dataclass(slots=True)

@@ -19,6 +19,10 @@ if TYPE_CHECKING:
 
 LESSONS_MAX: Final = 8
 """Steps of the networks in one call of `learn`, two milliseconds of one core each."""
+CANDIDATES_MAX: Final = 10
+"""That a node looks at after each request."""
+CLIENTS_MIN: Final = 2
+"""Who must have asked for a candidate before it is fetched for others."""
 
 
 @dataclass(frozen=True, slots=True)

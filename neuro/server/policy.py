@@ -1,8 +1,8 @@
 """The policy's eyes and hands: a node's counters go in, its knobs are turned.
 
-Owns the pace, the log lines of decisions, what each knob moves (eviction in the slab, and what is
-fetched ahead), and the file of an adviser that was trained on. Never decides anything
-(neuro.policy).
+Owns the pace, the log lines of decisions, what each knob moves (eviction in the slab, what is
+fetched ahead, what is given stale), and the file of an adviser that was trained on. Never decides
+anything (neuro.policy).
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from neuro.policy.advisers import (
 )
 from neuro.policy.knobs import KnobInvalid
 from neuro.policy.policy import Fetches, Figures, Policy, Said
+from neuro.policy.staleness import KINDS
 from neuro.store.files import replace_file
 from neuro.tasks import keep_running
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES
@@ -118,7 +119,7 @@ class NodePolicy:
         raise AdviserInvalid("this version has come without an adviser")
 
     async def take_adviser(self, data: bytes, *, by: str) -> dict[str, Any]:
-        """Another file: its adviser looks on from now on, also after a restart; the new state.
+        """Another file: its adviser is tried from now on, also after a restart; the new state.
 
         Raises:
             AdviserInvalid: nothing was changed.
@@ -130,7 +131,7 @@ class NodePolicy:
         async with self._taking:  # two at once would write to one file
             await asyncio.to_thread(replace_file, self._trained_file, data)
             self._policy.consult(self._load_advisers())
-        _log.info("a trained adviser looks on", extra={"by": by})
+        _log.info("a trained adviser will be tried", extra={"by": by})
         return self.describe()
 
     def look(self) -> None:
@@ -172,6 +173,7 @@ class NodePolicy:
             renewed=renewed,
             foreseen=foreseen,
             purse=purse,
+            stale=self._edge.lending.staleness.read(),
             requests=sum(outcomes[name] for name in LOOKUP_OUTCOMES),
             hits=sum(outcomes[name] for name in HIT_OUTCOMES),
             sent_bytes=engine["bytes_sent"],
@@ -188,6 +190,7 @@ class NodePolicy:
         knobs = self._policy.knobs
         if not self._store.slab.closed:
             self._store.set_eviction(self._eviction_policy, round(knobs["eviction_goal"]))
+        self._edge.lending.staleness.darings = tuple(knobs[f"{kind}_daring"] for kind in KINDS)
         if self._edge.prediction is not None:
             self._edge.prediction.steer(
                 AheadTerms(

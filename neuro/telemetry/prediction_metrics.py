@@ -2,7 +2,7 @@
 
 Owns names, help texts and labels. `kind` says why something was fetched: `refresh` for popular
 objects that were about to expire, `next` for what visitors go to, `parts` for what pages are made
-of.
+of, `sequences` for next segments and pages.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from prometheus_client.metrics_core import Metric
 
-_KINDS: Final = ("refresh", "next", "parts")
+_KINDS: Final = ("refresh", "next", "parts", "sequences")
 _RESULTS: Final = ("confirmed", "late", "failed", "used", "wasted", "saved")
 
 

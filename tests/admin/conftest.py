@@ -41,6 +41,9 @@ class FakeView:
     def find_unready_reasons(self) -> list[str]:
         return self.reasons
 
+    def describe_lines(self) -> dict[str, Any]:
+        return {"regulars": 0, "origins": []}
+
     def find_warnings(self) -> list[str]:
         return self.warnings
 
@@ -109,6 +112,9 @@ class FakeView:
 
     def describe_top(self, count: int) -> dict[str, Any]:
         return {"urls": [count]}
+
+    async def describe_numbers(self, span: str, site: str, node: int) -> dict[str, Any]:
+        return {"span": span}
 
     def describe_settings(self) -> dict[str, Any]:
         return {"settings": []}

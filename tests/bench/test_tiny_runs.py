@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import peer
+from bench import growth, peer
 from bench.macro import protocols, watched
 from bench.offload import Trace, compare, render
 from bench.policy import harm
@@ -48,6 +48,14 @@ def test_the_bench_of_offload_runs(tmp_path: Path) -> None:
     assert f"| tiny | 400 | 59 | {row.sharing.origin_requests} |" in render([row])
 
 
+def test_the_bench_of_growth_runs_and_misses_leave_nothing_in_the_log() -> None:
+    real = growth.measure(3, 0.2)
+    assert real.entries == 0
+    large = growth.simulate(10, 1_000_000, real.command_us, popular=500)
+    assert 0 < large.entries <= 1_000_000 * growth.find_large_share() + 10 * 500
+    assert "| 10 nodes, simulated |" in growth.render(real, large)
+
+
 def test_the_bench_of_peers_runs() -> None:
     rows = peer.measure(((1_024, 12), (65_536, 12)))
     assert [row.hits for row in rows] == [12, 12]
@@ -56,7 +64,7 @@ def test_the_bench_of_peers_runs() -> None:
     assert "| 64 KiB |" in peer.render(rows)
 
 
-def test_a_terrible_adviser_costs_nothing_and_a_lying_predictor_little() -> None:
+def test_a_terrible_adviser_costs_nothing_at_first_and_a_lying_predictor_little() -> None:
     found = harm.measure_harm(traces.generated(visits=120))
     costs = found["costs"]
     assert costs["saboteur"] == costs["rule"] < costs["off"]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
+import time
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -11,12 +13,14 @@ import pytest
 from neuro.cache.purging.purge import Kind, Purge, Selector
 from neuro.cli.ctl.policy import describe
 from neuro.config.sites.rules import StaleRule, TtlRule
-from neuro.edge.settings import PredictionSettings
+from neuro.edge.settings import AheadTerms, PredictionSettings
+from neuro.http.dates import format_date
 from neuro.policy.policy import Policy, Said
 from tests.nodes.edge import Edge, Origin, OriginRequest, run_edge
+from tests.nodes.peer_group import run_group
 from tests.site.test_explain import explain
 from tests.site.test_site_rules import site
-from tests.waiting import wait_for
+from tests.waiting import DEADLINE_S, wait_for
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -38,20 +42,23 @@ class Page:
         *,
         has_tag: bool = True,
         media_type: bytes = b"text/html",
+        is_old: bool = True,
     ) -> None:
         self.text = b"first"
         self.status = b"200 OK"
         self.gate = asyncio.Event()
         self.gate.set()
         self._has_tag = has_tag
-        self._lines = [b"Cache-Control: %b, stale-if-error=999" % control, b"Age: 100"]
+        self._lines = [b"Cache-Control: %b, stale-if-error=999" % control]
+        self._lines += [b"Age: 100"] * is_old
         self._lines.append(b"Content-Type: " + media_type)
         origin.on(path)(self._answer)
 
     async def _answer(self, request: OriginRequest) -> None:
         await self.gate.wait()
         tag = b'"%b"' % self.text
-        lines = [*self._lines, *([b"ETag: " + tag] if self._has_tag else [])]
+        date = b"Date: " + format_date(int(time.time()))
+        lines = [date, *self._lines, *([b"ETag: " + tag] if self._has_tag else [])]
         if request.get(b"if-none-match") == tag and self.status == b"200 OK":
             await request.answer(b"", *lines, status=b"304 Not Modified")
         else:
@@ -106,6 +113,7 @@ async def test_nobody_waits_and_the_renewal_says_who_got_an_outdated_answer(
         assert explain(edge, b"/a")["verdict"]["reason"] == "stale-by-budget"
         assert await is_lent(edge, b"/a")
         assert count(edge)["confirmed"] == before["confirmed"] + 1
+        assert count(edge)["requests"] >= 10 * ONE_IN + count(edge)["spared"] - 1
         page.text = b"other"
         page.gate.clear()
         replies = [await edge.get(b"/a") for _ in range(3)]
@@ -198,18 +206,36 @@ async def test_an_edit_ends_trust_in_other_pages_until_some_are_confirmed(
         assert [await is_lent(edge, b"/steady") for _ in range(4)] == [False] * 3 + [True]
 
 
-@pytest.mark.parametrize("has_tag", [True, False])
+@pytest.mark.parametrize(("has_tag", "check_every"), [(True, 1), (False, 1), (False, 0)])
 async def test_without_a_budget_all_wait_and_the_operator_is_told_what_one_would_bring(
-    origin: Origin, has_tag: bool
+    origin: Origin, has_tag: bool, check_every: int
 ) -> None:
-    Page(origin, b"/a", has_tag=has_tag)
-    async with run_edge(origin.url, prediction=PredictionSettings(foresees=False)) as edge:
+    Page(origin, b"/a", b"max-age=1", has_tag=has_tag, is_old=False)
+    prediction = PredictionSettings(AheadTerms(refresh_caution=math.inf), foresees=False)
+    async with run_edge(origin.url, prediction=prediction, check_every=check_every) as edge:
         await fill_purse(edge, origin, 3_000, "advised")
-        for _ in range(150):
-            assert b"; hit" not in (await edge.get(b"/a")).cache_status
-        await wait_for(lambda: count(edge, "advised")["spared"] >= 50)
+        async with asyncio.timeout(DEADLINE_S):
+            while count(edge, "advised")["spared"] < 50:
+                await wait_for(lambda: explain(edge, b"/a?99")["verdict"]["reason"] != "fresh")
+                for number in range(100):
+                    assert LENT not in (await edge.get(b"/a?%d" % number)).cache_status
         assert count(edge, "advised")["outdated"] == count(edge)["spared"] == 0
+        assert (edge.count("fetched_alone") > 150) == bool(check_every), "who has asked"
         state = Policy(Said(), 0).describe() | {"stale": edge.service.lending.describe()}
     text = "\n".join(describe(state))
     assert "site default: with 1 outdated answer in 1,000, " in text
     assert '\n    [policy]\n    outdated_max = "1/1000"\n' in text
+
+
+async def test_in_a_group_what_another_node_renews_is_confirmed_too(origin: Origin) -> None:
+    Page(origin, b"/a", b"max-age=2", is_old=False)
+    async with run_group(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
+        edge = group[1].edge
+        await fill_purse(edge, origin, 10 * ONE_IN)
+        async with asyncio.timeout(DEADLINE_S):
+            while count(edge)["spared"] < 30:
+                await wait_for(lambda: explain(edge, b"/a?29")["verdict"]["reason"] != "fresh")
+                for number in 2 * [*range(30)]:
+                    await is_lent(edge, b"/a?%d" % number)
+        assert count(edge)["confirmed"] == count(edge)["spared"]
+        assert count(group[2].edge)["spared"] == 0, "a node that asks gets nothing stale"

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import socket
 import struct
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_network
 from typing import Any
 
 import pytest
 import pytest_asyncio
 
-from neuro.clock import SystemClock
+from neuro.clock import Clock, SystemClock
 from neuro.edge.peer.content import PeerContentParts
 from neuro.edge.service import EdgeService
 from neuro.edge.settings import (
@@ -34,6 +35,8 @@ from neuro.store import ObjectStore
 MIB = 1 << 20
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
 """For whoever does not test deadlines: origin, node and clients share a loop, which may be held up."""
+CHECK_EVERY = int(os.environ.get("NEUROCACHE_EDGE_CHECK_EVERY", "1"))
+"""All that the engine fetches by itself is judged again; with 0 Python fetches all."""
 Answer = Callable[["OriginRequest"], Awaitable[None]]
 
 
@@ -233,11 +236,19 @@ class Edge:
 
     @property
     def begun_count(self) -> int:
-        """Requests that Python works on: those that the engine has handed over may wait for a turn."""
+        """Requests that are worked on: those that the engine has handed over may wait for a turn."""
         exchanges = self.service._bridge._exchanges.values()  # type: ignore[union-attr]
-        return sum(each is not None and each.task is not None for each in exchanges)
+        alone = sum(pool.alone_count for pool in self.service._pools.values())
+        return alone + sum(each is not None and each.task is not None for each in exchanges)
+
+    def count(self, name: str) -> int:
+        """A counter, with all that the engine has reported until now."""
+        while self.service._bridge.take_events():  # type: ignore[union-attr]
+            pass
+        return int(self.service.stats()[name])
 
     async def connect(self, **options: Any) -> Client:
+        self.service._errands.note_group()  # a test changes it faster than a node looks
         return Client(*await asyncio.open_connection("127.0.0.1", self.service.port, **options))
 
     async def ask(self, method: bytes, target: bytes, *lines: bytes, body: bytes = b"") -> Reply:
@@ -279,6 +290,8 @@ async def run_edge(
     trusted_proxies: tuple[str, ...] = (),
     listen: ListenSettings | None = None,
     prediction: PredictionSettings | None = None,
+    clock: Clock | None = None,
+    check_every: int = CHECK_EVERY,
     **site_options: Any,
 ) -> AsyncIterator[Edge]:
     slab = Slab(arena_bytes, object_bytes_max=object_bytes_max)
@@ -292,18 +305,20 @@ async def run_edge(
     settings = EdgeSettings(
         listen=listen or ListenSettings(port=0),
         sites=sites,
-        limits=limits or EdgeLimits(),
+        limits=replace(limits or EdgeLimits(), check_every=check_every),
         prediction=prediction,
         trusted_proxies=tuple(map(ip_network, trusted_proxies)),
         object_api=object_api
         or ObjectApiSettings(takes_local_writes=True, object_bytes_max=object_bytes_max),
     )
-    service = EdgeService(settings, ObjectStore(slab), clock=SystemClock())
+    service = EdgeService(settings, ObjectStore(slab), clock=clock or SystemClock())
     if peers is not None:
         service.share_content(peers)
     await service.start()
     try:
-        yield Edge(service, slab)
+        edge = Edge(service, slab)
+        yield edge
+        assert edge.count("verdict_differences") == 0, "the engine and the rules differ"
     finally:
         await service.stop()
         slab.close()  # raises where a pin was lost
@@ -317,9 +332,9 @@ async def origin() -> AsyncIterator[Origin]:
     await server.stop()
 
 
-@pytest_asyncio.fixture
-async def edge(origin: Origin) -> AsyncIterator[Edge]:
-    async with run_edge(origin.url) as running:
+@pytest_asyncio.fixture(params=[1, 0], ids=["engine", "python"])
+async def edge(origin: Origin, request: pytest.FixtureRequest) -> AsyncIterator[Edge]:
+    async with run_edge(origin.url, check_every=request.param) as running:
         yield running
 
 

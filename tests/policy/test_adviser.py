@@ -11,7 +11,7 @@ import pytest
 from neuro.policy.adviser import (
     CAUTIONS,
     CHOICE_COUNTS,
-    GOAL_STEPS,
+    DARINGS,
     INPUT_COUNT,
     RULE,
     Action,
@@ -42,11 +42,12 @@ OUTPUTS = sum(CHOICE_COUNTS)
 
 
 def make_file(**changed: Any) -> bytes:
-    """Off for renewals where hits are many, else 1.6; 2.5 for what may come next; the goal up."""
+    """Off for renewals where hits are many, else 1.6; 2.5 for what may come next; bold pages."""
     weights = [[0.0] * INPUT_COUNT for _ in range(OUTPUTS)]
-    weights[0][4] = 1.0  # the share of hits speaks for `off`
+    weights[0][3] = 1.0  # the share of hits speaks for `off`
     biases = [0.0] * OUTPUTS
-    biases[3], biases[5 + 2], biases[10 + 2] = 0.5, 1.0, 1.0
+    biases[2], biases[5 + 1], biases[10 + 2] = 0.5, 1.0, 1.0
+    biases[13 + 1] = biases[16 + 1] = biases[19 + 1] = 1.0
     text = write_adviser(
         "made up", [0.0] * INPUT_COUNT, [1.0] * INPUT_COUNT, [Layer(weights, biases)], {}
     )
@@ -55,23 +56,21 @@ def make_file(**changed: Any) -> bytes:
 
 def test_the_rule_has_no_opinion() -> None:
     assert Rule().advise(SEEN) == RULE
-    assert RULE.goal_step == 0
+    assert set(RULE.darings) == {1}
 
 
 def test_an_action_survives_the_way_through_its_choices() -> None:
     for refresh in range(len(CAUTIONS)):
-        for goal in range(len(GOAL_STEPS)):
-            assert Action.from_choices(refresh, 4 - refresh, goal).to_choices() == (
-                refresh,
-                4 - refresh,
-                goal,
-            )
+        for daring in range(len(DARINGS)):
+            places = (refresh, 4 - refresh, daring, 0, 2 - daring, 1)
+            assert Action.from_choices(*places).to_choices() == places
 
 
 def test_extreme_windows_give_small_numbers() -> None:
     quiet = Observation(
         origin_work=0.0, slowdown=0.0, slowdown_peak=1e9, hits=0.0, requests_per_s=0.0, purse=0.0,
         renewed=1e9, renewed_used=0.0, fetched=1e9, fetched_used=0.0, earned=-1e9,
+        lost=1e9, validated=(1e9,) * 4,
     )  # fmt: skip
     for seen in (SEEN, quiet):
         vector = seen.to_vector()
@@ -83,7 +82,7 @@ def test_a_file_says_what_was_written() -> None:
     adviser = read_adviser(make_file())
     assert adviser.name == "made up"
     assert adviser.advise(SEEN) == Action(
-        refresh_caution=math.inf, prefetch_caution=2.5, goal_step=1
+        refresh_caution=math.inf, prefetch_caution=2.5, darings=(3, 1, 1, 1)
     )
     few_hits = Observation(
         origin_work=0.25, hits=0.1, requests_per_s=12.0, purse=0.5, renewed=0.05, renewed_used=0.8,
@@ -129,5 +128,5 @@ def test_what_is_no_file_of_ours_is_refused() -> None:
 
 
 def test_what_this_package_brings_can_be_used() -> None:
-    for adviser in load_advisers():
-        assert adviser.advise(SEEN).refresh_caution in CAUTIONS
+    (adviser,) = load_advisers()
+    assert adviser.advise(SEEN).refresh_caution in CAUTIONS

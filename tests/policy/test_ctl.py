@@ -24,7 +24,7 @@ def test_who_has_set_what_and_why_is_told() -> None:
     assert "  eviction_goal: 40 %, by the operator: stands in the configuration" in lines
     assert "  extra_requests: 5 %, by the rule: policy.origin_work is precious" in lines
     assert "  own_bytes: 1 GiB/min, by the rule: where every node begins" in lines
-    assert "adviser rule: looks on, 0 of 50 windows; would have changed nothing" in lines
+    assert "adviser rule: waits for its turn, 0 of 50 windows; would have changed nothing" in lines
     told = "1970-01-01T00:01:00Z refresh_caution: 1 -> off, by the operator: set with"
     assert any(told in line for line in lines)
 
@@ -62,7 +62,7 @@ def train(monkeypatch: pytest.MonkeyPatch, last: dict[str, Any], *words: str) ->
 def test_a_node_gets_what_is_no_worse(
     monkeypatch: pytest.MonkeyPatch, sent: list[bytes | None], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for is_kept, said in ((True, "it looks on from now on"), (False, "nothing was changed")):
+    for is_kept, said in ((True, "it is tried from now on"), (False, "nothing was changed")):
         last = {"file": "taught", "report": {**REPORT, "is_kept": is_kept}, "status": 0}
         assert train(monkeypatch, last) == (0, '{"name": "so far"}')
         assert sent == [None, *([b"taught"] if is_kept else [])]

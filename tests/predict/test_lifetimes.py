@@ -15,7 +15,7 @@ from neuro.predict.lifetimes import (
     RefreshTable,
     place_of,
 )
-from neuro.predict.price import Budgets, Price
+from neuro.predict.price import Budgets, Outcomes, Price
 
 TTL_S = 60.0
 
@@ -191,3 +191,18 @@ def test_the_table_follows_a_site_that_changes() -> None:
     for _ in range(2 * SEEN_MAX):
         table.settle(place, was_asked=False)
     assert table.chance(place) < 0.3
+
+
+def test_what_lives_for_a_week_is_settled_soon_after_its_first_client() -> None:
+    site, outcomes = Site(), Outcomes()
+    site.price.note_requests(1_000, 1_000, 1_000)
+    site.stored[7] = Life(b"segment", site.now_s + 7 * 86_400, 1)
+    copy = site.price.buy(0.9, 1, 0, "prefetch")
+    assert copy is not None
+    assert site.lifetimes.adopt(7, copy, outcomes, site.now_s)
+    assert not site.lifetimes.take_due(site.now_s + 6)
+    assert outcomes.used == outcomes.wasted == 0
+    site.counts[7] = 3
+    assert not site.lifetimes.take_due(site.now_s + 13)
+    assert (outcomes.used, outcomes.saved) == (1, 1)
+    assert site.lifetimes.next_due_s > site.now_s + 80_000

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 
@@ -12,13 +13,12 @@ pytest.importorskip("gymnasium", reason="the extra `train` is not installed")
 import numpy as np
 from gymnasium.utils.env_checker import check_env
 
-from neuro.policy.adviser import CHOICE_COUNTS, RULE, Rule
-from neuro.train.policy import linucb
-from neuro.train.policy.drawing import KINDS, draw_scenario
+from neuro.policy.adviser import CHOICE_COUNTS, RULE, Action, Rule
+from neuro.train.policy.drawing import KINDS, draw_scenario, draw_times
 from neuro.train.policy.environment import AdviserEnvironment
-from neuro.train.policy.judge import play
+from neuro.train.policy.judge import play, sum_costs
 from neuro.train.policy.origin import SlowOrigin
-from neuro.train.policy.scenario import OFF, Scenario
+from neuro.train.policy.scenario import OFF, Conditions, Scenario
 from neuro.train.policy.sites import draw_visits
 from neuro.train.policy.traffic import Traffic, foresee
 
@@ -73,23 +73,27 @@ def test_fetching_ahead_pays_where_visitors_have_habits(
     traffic: dict[str, dict[int, Traffic]],
 ) -> None:
     drawn = [draw_scenario(Random(seed), traffic, "steady", 6) for seed in range(8)]
-    rule = sum(sum(play(Rule(), scenario)) for scenario in drawn)
+    rule = sum(sum_costs(play(Rule(), scenario)) for scenario in drawn)
     assert rule < 0.95 * sum(window.cost for each in drawn for window in each.play(OFF))
 
 
-def test_a_slow_origin_raises_the_price() -> None:
-    origin = SlowOrigin()
-    assert origin.price(0.25) == 0.25
-    assert origin.answer(100, 0.1) == pytest.approx(1.1, rel=0.02)
-    origin.end_window(10)
-    assert origin.price(0.25) == 0.25
-    assert origin.answer(100, 0.8) == pytest.approx(5)
-    origin.end_window(10)
-    assert origin.price(0.25) >= 4
-    for _ in range(20):
-        origin.answer(100, 0.1)
-        origin.end_window(10)
-    assert origin.price(0.25) == 0.25
+def test_a_slow_origin_raises_the_price(traffic: dict[str, dict[int, Traffic]]) -> None:
+    steady = draw_scenario(Random(1), traffic, "steady", 4)
+    conditions = {0: Conditions(), 2: Conditions(origin_load=0.85)}
+    windows = replace(steady, conditions=conditions).play()
+    assert windows[1].observation.origin_work == 0.25
+    assert windows[3].observation.origin_work >= 4
+
+
+def test_the_boldest_advice_keeps_the_budget(traffic: dict[str, dict[int, Traffic]]) -> None:
+    drawn = draw_scenario(Random(1), traffic, "steady", 6)
+    count, requests = len(drawn.changes), drawn.traffic.requests
+    begin_s, end_s, random = requests[0].at_s, requests[-1].at_s, Random(1)
+    changes = [tuple(draw_times(random, begin_s, end_s, end_s - begin_s)) for _ in range(count)]
+    conditions = {0: Conditions(one_in=100)}
+    lively = replace(drawn, lifetimes_s=[5] * count, changes=changes, conditions=conditions)
+    windows = lively.play(Action(darings=(10,) * 4))
+    assert 0 < sum(window.outdated for window in windows) <= 1_500 / 100
 
 
 def test_answers_that_take_more_than_twice_as_long_make_an_origin_busy() -> None:
@@ -101,20 +105,7 @@ def test_answers_that_take_more_than_twice_as_long_make_an_origin_busy() -> None
     assert busy == [False, True, False]
 
 
-def test_linucb_finds_the_better_choice() -> None:
-    learner, random = linucb.LinUcb(0.5), np.random.default_rng(1)
-    for _ in range(600):
-        seen = random.normal(size=15)
-        action = learner.choose(seen)
-        is_right = (action[0] == 0) == (seen[3] > 0)
-        learner.learn(seen, action, float(is_right) + 0.1 * random.normal())
-    learner.exploration = 0
-    tests = random.normal(size=(200, 15))
-    right = [(learner.choose(seen)[0] == 0) == (seen[3] > 0) for seen in tests]
-    assert np.mean(right) > 0.85
-
-
-# -- The command that makes the shipped advisers again, tiny.
+# -- The command that makes the shipped adviser again, tiny.
 
 
 def test_it_writes_files_that_a_node_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,12 +13,13 @@ import numpy as np
 import torch
 
 from neuro.predict.model_card import ModelCard, ModelInvalid, read_card
-from neuro.predict.onnx_expert import OnnxExpert
+from neuro.predict.onnx_expert import SPECIAL_COUNT, OnnxExpert
 from neuro.predict.trained import TrainedExpert
-from neuro.train.gpt.contest import Score, Verdict
+from neuro.train.gpt.contest import Hits, Score, Verdict, count_hits
 from neuro.train.gpt.job import cut_windows, fit
 from neuro.train.gpt.network import Gpt2, GptConfig
 from neuro.train.gpt.onnx_file import write_model
+from neuro.train.policy.traffic import Visit
 
 REFERENCE = json.loads((Path(__file__).parent / "gpt2_reference.json").read_text())
 """Made by gpt2_reference.py beside it, with `transformers`."""
@@ -121,17 +122,37 @@ def test_it_learns_what_counts_of_pairs_cannot_see() -> None:
 
 
 @pytest.mark.parametrize(
-    ("node", "both", "is_won"),
+    ("gains", "is_won"),
     [
-        ((0.50, 0.70), (0.51, 0.70), True),
-        ((0.50, 0.70), (0.502, 0.75), False),  # less than half a point
-        ((0.50, 0.70), (0.55, 0.69), False),  # worse among ten
+        ([0.01, 0.02, 0.01, 0.02, 0.01], True),
+        ([0.09, -0.05, 0.04, -0.02, 0.0], False),  # as much on average, but by chance
+        ([0.0] * 5, False),
+        ([0.3, 0.3], False),  # too few to say
     ],
 )
-def test_a_model_has_to_add_something(
-    node: tuple[float, float], both: tuple[float, float], is_won: bool
-) -> None:
-    assert Verdict(1, Score(*node), Score(0.9, 0.9), Score(*both)).is_won == is_won
+def test_a_model_has_to_spare_waits_beyond_chance(gains: list[float], is_won: bool) -> None:
+    hits = Hits.compare([0.5] * len(gains), [0.5 + gain for gain in gains])
+    assert Verdict(1, Score(0.1, 0.1), Score(0.9, 0.9), Score(0.9, 0.9), hits).is_won == is_won
+    json.dumps(hits, allow_nan=False)
+
+
+def test_a_model_that_knows_what_counting_cannot_wins_by_hits() -> None:
+    """The exit is the one of the door, with three rooms between them that say nothing."""
+    random = np.random.default_rng(1)
+    ways = []
+    for _ in range(900):
+        door = int(random.integers(8))
+        ways.append([door, *random.integers(8, 40, 3).tolist(), 40 + door])
+    config = GptConfig(vocab_size=48 + SPECIAL_COUNT, n_positions=8, n_embd=32, dropout=0.0)
+    known = [np.array([0, *(SPECIAL_COUNT + page for page in way)]) for way in ways[:500]]
+    card = ModelCard(tuple(f"/{page}" for page in range(48)), 8, {})
+    expert = TrainedExpert(OnnxExpert(write_model(fit(known, config, epochs=25), card)))
+    visits = [
+        Visit(400.0 * client + 5 * step, str(client), f"http://a.test/{page}", 1, True)
+        for client, way in enumerate(ways[500:], 1)
+        for step, page in enumerate(way)
+    ]
+    assert count_hits(visits, 500, expert).lower > 0
 
 
 @pytest.mark.parametrize("length", [1, 2, 8, 9, 10, 13, 40])

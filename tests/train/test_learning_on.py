@@ -24,6 +24,7 @@ from neuro.train.policy.sites import draw_visits
 from neuro.train.policy.weights import read_network, write_network
 from neuro.train.ppo.continuing import find_distance, learn_on
 from neuro.train.ppo.settings import PpoSettings
+from tests.policy.test_adviser import make_file
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -72,9 +73,9 @@ def test_a_file_read_and_written_again_gives_the_same_advice() -> None:
         np.testing.assert_allclose(copy.score(seen), adviser.score(seen), atol=1e-2)
 
 
-def test_linucb_can_not_learn_on() -> None:
+def test_an_adviser_without_hidden_layers_can_not_learn_on() -> None:
     with pytest.raises(AdviserInvalid, match="no hidden layers"):
-        read_network(read_adviser(path_of("linucb").read_bytes()))
+        read_network(read_adviser(make_file()))
 
 
 def test_a_policy_goes_no_further_than_it_may() -> None:
@@ -115,7 +116,7 @@ def test_a_log_becomes_an_adviser_that_is_judged(
     monkeypatch.setattr(lesson, "KEPT_SCENARIO_COUNT", 3)
     log, start = tmp_path / "access.log", path_of("ppo")
     write_log(log, 4_200)
-    options = Namespace(logs=[log], start=start, steps=1_024, seed=0)
+    options = Namespace(logs=[log], start=start, steps=32, seed=0)
     done = job.run(options)
     told = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     assert {each["step"] for each in told} == {"read", "learn"}

@@ -60,7 +60,7 @@ class Account(TypedDict):
 
 
 class Adviser(TypedDict):
-    """One who would turn the knobs: watched first, then tried, then in force if he earns more."""
+    """One who would turn the knobs: tried in turns with the rule, in force if he earns more."""
 
     name: str
     state: str

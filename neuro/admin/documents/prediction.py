@@ -76,6 +76,7 @@ class Prediction(TypedDict):
     next: NotRequired[Next]
     requests: NotRequired[RequestCounts]
     parts: NotRequired[Annotated[Outcomes, "what pages name and browsers will ask for"]]
+    sequences: NotRequired[Annotated[Outcomes, "next segments and pages, by name or number"]]
     queue: NotRequired[FetchQueue]
 
 

@@ -207,6 +207,7 @@ def run_add(options: argparse.Namespace) -> int:
 
 def run_remove(options: argparse.Namespace) -> int:
     """`members remove`."""
+    inviting.tell_of_glue(options, options.node)
     return _change(options, {"kind": "remove", "node": options.node})
 
 
@@ -217,6 +218,7 @@ def run_promote(options: argparse.Namespace) -> int:
 
 def run_replace(options: argparse.Namespace) -> int:
     """`members replace`."""
+    inviting.tell_of_glue(options, options.old)
     if options.node is None:
         return inviting.run_invite(options, replaces=options.old)
     if options.raft_address is None:

@@ -31,7 +31,7 @@ PATH: Final = "/api/v1/policy"
 _OK: Final = 200
 _SHOWN_MAX: Final = 10
 _STATES: Final = {
-    "shadow": "looks on",
+    "waiting": "waits for its turn",
     "trial": "is tried in turns with the rule",
     "in_force": "is in force",
     "failed": "has failed, and is not asked any more",
@@ -39,8 +39,8 @@ _STATES: Final = {
 _TRAINING_STEPS: Final = {"read": "1/2 reading", "learn": "2/2 learning"}
 _TRAIN_EPILOG: Final = (
     "Logs of nginx, Apache, Caddy and NeuroCache, also compressed; without any: from what\n"
-    "the nodes have seen, see `neurocache ctl patterns`. Takes a minute or two.\n"
-    "The node keeps the result where it is no worse, and watches it before it is heard.\n"
+    "the nodes have seen, see `neurocache ctl patterns`. Takes some minutes.\n"
+    "The node keeps the result where it is no worse, and tries it in turns with the rule.\n"
     "Needs torch: docs/guides/models.md says how to install it."
 )
 _SET_EPILOG: Final = (
@@ -168,13 +168,13 @@ def _ask_adviser(options: argparse.Namespace, body: bytes | None) -> dict[str, A
 def _describe_training(report: dict[str, Any], file: Path | None) -> Iterator[str]:
     yield f"learned     from {report['learned']:,} requests"
     yield f"judged      by the {report['judged']:,} after them"
-    yield "cost saved  beyond the rule, in per cent of that without fetching ahead"
+    yield "cost saved  beyond the rule, in per cent of that with everything off"
     yield f"  before    {report['gain_before']:+.3f}"
     yield f"  after     {report['gain_after']:+.3f}"
     if not report["is_kept"]:
         yield "verdict     worse than before: nothing was changed"
     elif file is None:
-        yield "verdict     no worse: it looks on from now on, see `neurocache ctl policy status`"
+        yield "verdict     no worse: it is tried from now on, see `neurocache ctl policy status`"
     else:
         yield f"verdict     no worse: written to {file}"
 

@@ -95,8 +95,7 @@ class PolicyConfig:
     )
     adviser_file: Path | None = option(
         PATH,
-        "A file with an adviser of your own, beside those that came with this version; it looks on "
-        "until `neurocache ctl policy status` says that it would earn more than the rule, and a "
-        "reload reads the file again",
+        "A file with an adviser of your own, beside the one that came with this version; it is "
+        "tried in turns with the rule, and a reload reads the file again",
         default_text="`adviser.json` in `node.data_dir`, once `ctl policy train` has made it",
     )

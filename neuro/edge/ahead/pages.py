@@ -4,7 +4,8 @@ Owns which visits count. They have passed the rules of the access patterns
 (neuro.cache.habits.visits): no credentials, no cookies that matter, no robots, a stored answer, and
 a URL without signs of a secret. A URL is fetched for others only when several clients have asked
 for it, so that nobody can make the node fetch what he has invented, nor what one person was given;
-or when it is a part of a page that a client was given as it is now.
+or when it is a part of a page that a client was given as it is now, or its successor
+(neuro.predict.sequences).
 """
 
 from __future__ import annotations
@@ -17,7 +18,9 @@ from neuro.cache.habits.private_urls import find_secret
 from neuro.cache.key import primary_of
 from neuro.edge.rules.compress import decode_start
 from neuro.http.fields import Fields
-from neuro.predict.links import HTML_BYTES_MAX, find_parts
+from neuro.predict.links import HTML_BYTES_MAX, find_next, find_parts
+from neuro.predict.predictor import CLIENTS_MIN
+from neuro.predict.sequences import Sequences, read_manifest
 from neuro.store.transfers import is_at_hand
 
 if TYPE_CHECKING:
@@ -25,10 +28,11 @@ if TYPE_CHECKING:
 
 PAGES_MAX: Final = 16_384
 """About 6 MB; the longest unseen goes."""
-CLIENTS_MIN: Final = 2
 NEW_PARTS_MAX: Final = 512
 HANDLES_MAX: Final = 4
 _HTML: Final = b"text/html"
+_MANIFEST_TYPES: Final = (b"mpegurl", b"dash+xml")
+_MANIFEST_ENDS: Final = (b".m3u8", b".mpd")
 
 
 @dataclass(slots=True)
@@ -53,6 +57,7 @@ class Pages:
     """Those of one node."""
 
     def __init__(self, slab: Slab, excluded: tuple[str, ...]) -> None:
+        self.sequences = Sequences()
         self._slab = slab
         self._excluded = excluded
         self._by_hash: OrderedDict[bytes, Page] = OrderedDict()
@@ -100,6 +105,7 @@ class Pages:
 
     def forget(self, prefix: str) -> None:
         """They are unknown again."""
+        self.sequences.forget(prefix)
         for page_hash, page in list(self._by_hash.items()):
             if page.url.startswith(prefix):
                 del self._by_hash[page_hash]
@@ -128,9 +134,12 @@ class Pages:
             size_bytes, lifetime_s = pinned.body_length or 0, pinned.expires - pinned.born
             media_type = fields.get(b"content-type") or b""
             is_document = media_type.lower().startswith(_HTML)
-            if is_document and not is_at_hand(pinned, 0, HTML_BYTES_MAX):
+            is_manifest = any(name in media_type.lower() for name in _MANIFEST_TYPES)
+            is_manifest = is_manifest or key.partition(b"?")[0].endswith(_MANIFEST_ENDS)
+            is_read = is_document or is_manifest
+            if is_read and not is_at_hand(pinned, 0, HTML_BYTES_MAX):
                 return None
-            start = _read_start(pinned) if is_document and size_bytes else b""
+            start = _read_start(pinned) if is_read and size_bytes else b""
         finally:
             pinned.release()
         if find_secret(key, self._excluded):
@@ -138,6 +147,12 @@ class Pages:
         url = key.decode("latin-1")
         html = start and decode_start(start, fields.get(b"content-encoding"), HTML_BYTES_MAX)
         links = [value.decode("latin-1") for value in fields.get_all(b"link")]
+        if is_manifest and not is_document:
+            chains, html = read_manifest(url, html), b""
+        else:
+            chains = [[url, following]] if (following := find_next(url, links, html)) else []
+        for chain in chains if is_given else ():
+            self.sequences.name(chain)
         parts = tuple(
             part
             for part in find_parts(url, links, html)

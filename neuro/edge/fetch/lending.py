@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from neuro import native
-from neuro.cache import Fetch, Revalidate
+from neuro.cache import EntryMalformed, Fetch, Outcome, Revalidate, StoredResponse
 from neuro.cache.key import SITE_PREFIXES, primary_of, url_of
-from neuro.cache.lifecycle import may_be_lent, plan_loan
+from neuro.cache.lifecycle import may_be_lent, may_borrow, plan_loan, variant_keys_for
 from neuro.cache.purging.purge import Kind
 from neuro.edge.engine.access import RECORD_BYTES
 from neuro.edge.engine.facts import asker_of, is_for_everybody
@@ -24,6 +24,7 @@ from neuro.edge.fetch.own import OwnFetchRefused
 from neuro.edge.fetch.result import Failed, Filling, Freshened, Streaming
 from neuro.edge.rules.match import PathSet, normal_path, path_of
 from neuro.edge.site.visits import RECORD
+from neuro.errors import InvalidFieldError
 from neuro.policy.staleness import (
     ADVISED_ONE_IN,
     CODE,
@@ -40,7 +41,7 @@ from neuro.store.transfers import is_at_hand
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from neuro.cache import CacheRequest, Plan, Serve, SharedCachePolicy, StoredResponse
+    from neuro.cache import CacheRequest, Plan, Serve, SharedCachePolicy
     from neuro.cache.purging.purge import Purge
     from neuro.clock import Clock
     from neuro.config.sites.schema import SiteConfig
@@ -155,6 +156,23 @@ class Lending:
         site = self._get_sites().find(key.partition(b"://")[2].partition(b"/")[0])
         return None if site is None else site.lender
 
+    def peek(self, request: CacheRequest) -> tuple[StoredResponse, Version] | None:
+        """What is stored for a request; eviction does not take that for a use."""
+        keys = [request.key]
+        while keys:
+            if (pinned := self._slab.acquire(keys.pop(0), touch=False)) is None:
+                continue
+            try:
+                stored = StoredResponse.from_object(pinned)
+                if not stored.meta.is_marker:
+                    return stored, Version.read(pinned)
+                keys = variant_keys_for(request, stored)
+            except (EntryMalformed, InvalidFieldError):
+                return None
+            finally:
+                pinned.release()
+        return None
+
     def note_purge(self, purge: Purge) -> None:
         """What is like the purged may have changed with it; a tag may be of any site."""
         is_anywhere = False
@@ -187,12 +205,15 @@ class Lending:
         }
 
     def _count(self, block: bytes) -> bytes:
-        """Fills the purses. What was not stored or is gone counts for none."""
+        """Fills the purses. What was not stored or is gone counts for none; a stale copy soon is,
+        so `Lender.lend` counts its own."""
         count, now_s = len(block) // RECORD_BYTES, self.now_s
         looked = min(count, LOOKED_MAX)
         for index in range(looked):
-            handle = RECORD.unpack_from(block, index * count // looked * RECORD_BYTES)[4]
-            if handle and (pinned := self._slab.pin(handle)) is not None:
+            at = index * count // looked * RECORD_BYTES
+            *_, handle, _, _, outcome, _, _ = RECORD.unpack_from(block, at)
+            pinned = self._slab.pin(handle) if handle and outcome != Outcome.STALE else None
+            if pinned is not None:
                 key = pinned.key
                 pinned.release()
                 lender = self.find_lender(key)
@@ -275,12 +296,14 @@ class Lender:
                 return None
             _note(self._lending.loans, stored.key, loan)
         loan.count += 1
+        budget.note_requests(1, self._lending.now_s)
         budget.lend()
         return serve
 
     def touch(self, keys: Iterable[bytes]) -> None:
         """These URLs were purged or changed, or some that have no names."""
-        for name in [hash(key) for key in keys] or [None]:
+        names: list[int | None] = [hash(key) for key in keys]
+        for name in names or [None]:
             for budget in filter(None, self._budgets):
                 budget.touch(name, self._lending.now_s)
 
@@ -291,10 +314,8 @@ class Lender:
         stored, budget = found.stored, self.find_budget(found.stored.key)
         if budget is None or found.pinned is None or not may_be_lent(stored, self._policy):
             return
-        asked = Fetch(b"GET", request.fields, b"stale", "", True, stored)
-        now_s = self._lending.clock.wall_s()
-        has_waited = not (budget.is_in_force or is_for_everybody(facts) or asker_of(facts))
-        has_waited = has_waited and plan_loan(request, asked, now_s, self._policy) is not None
+        is_client = not is_for_everybody(facts) and not asker_of(facts)
+        has_waited = is_client and not budget.is_in_force and may_borrow(request)
         key, held = stored.key, _hold(stored)
 
         def learn(*, is_changed: bool) -> None:
@@ -311,18 +332,19 @@ class Lender:
         elif _is_other(result) and not request.unkeyed:
             learn(is_changed=True)
 
-    def note_alone(self, found: Found, weight: int, *, was_stale: bool) -> None:
-        """The engine has stored or renewed this by itself, and so many others that it does not tell
-        of. What it has replaced is known only if it was told, too."""
-        stored, budget = found.stored, self.find_budget(found.stored.key)
-        if budget is None or found.pinned is None or not may_be_lent(stored, self._policy):
+    def note_alone(self, request: CacheRequest, weight: int, *, was_stale: bool) -> None:
+        """The engine has stored or renewed the answer to this by itself, and so many others that it
+        does not tell of. What it has replaced is known only if that was told, too."""
+        budget, seen = self.find_budget(request.key), self._lending.peek(request)
+        if budget is None or seen is None or not may_be_lent(seen[0], self._policy):
             return
-        now = _hold(stored), Version.read(found.pinned)
-        before = self._lending.fetched_alone.get(hash(stored.key))
-        _note(self._lending.fetched_alone, stored.key, now)
+        (stored, version), known = seen, self._lending.fetched_alone
+        before = known.get(hash(stored.key))
+        _note(known, stored.key, (_hold(stored), version))
         if before is not None and was_stale:
-            is_changed = now[1].differs(before[1])
-            self._learn(budget, stored.key, before[0], weight, is_changed=is_changed)
+            waited = weight * may_borrow(request)
+            is_changed = version.differs(before[1])
+            self._learn(budget, stored.key, before[0], waited, is_changed=is_changed)
 
     # ------------------------------------------------------------- helpers
 

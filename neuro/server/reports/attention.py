@@ -56,20 +56,26 @@ _STORE_REASONS: Final = {
 
 
 def find_attention(
-    status: Mapping[str, Any], minutes: Sequence[Mapping[str, float]]
+    status: Mapping[str, Any],
+    minutes: Sequence[Mapping[str, float]],
+    lines: Sequence[Mapping[str, Any]] = (),
 ) -> list[dict[str, str]]:
     """Rows of `level` (`error` or `warning`), `text` and `command`.
 
     Args:
         status: The document of `/api/v1/status`.
         minutes: Points of the history by column, the newest minutes.
+        lines: `origins` of `/api/v1/line`.
     """
     rows = [*_judge_node(status), *_judge_answers(minutes)]
+    rows += [_judge_line(line) for line in lines if line["suffers_for_s"] is not None]
     for origin in status["origins"]:
         rows += _judge_origin(origin)
     if behind := (status.get("revision") or {}).get("behind"):
         text = f"the group's configuration is not in force here: {behind}"
         rows.append(("error", text, "neurocache ctl config history"))
+    if (dns := status.get("dns")) is not None:
+        rows += _judge_dns(dns)
     if status.get("https") is not None:
         rows += _judge_https(status["https"])
     rows += [
@@ -99,6 +105,15 @@ def _judge_https(https: Mapping[str, Any]) -> Iterator[Row]:
         if certificate["ends_soon"]:
             whose = f"the certificate of {', '.join(certificate['names'])}"
             yield _judge_end(whose, certificate["days_left"], "neurocache ctl status -o json")
+
+
+def _judge_dns(dns: Mapping[str, Any]) -> Iterator[Row]:
+    if dns["fault"]:
+        yield "error", f"the name server: {dns['fault']}", "neurocache doctor"
+    for node in dns["nodes"]:
+        if node["state"] == "unreached":
+            text = f"node {node['node']} runs, but others cannot connect where its clients do"
+            yield "error", text, "neurocache doctor"
 
 
 def _judge_end(whose: str, days_left: float, command: str) -> Row:
@@ -136,6 +151,11 @@ def _judge_answers(minutes: Sequence[Mapping[str, float]]) -> Iterator[Row]:
     if requests >= REQUESTS_MIN and errors > ERRORS_SHARE_MAX * requests:
         share = f"{100 * errors / requests:.1f} % of answers are server errors (5xx)"
         yield "error", share, "neurocache ctl log --status 5xx"
+
+
+def _judge_line(line: Mapping[str, Any]) -> Row:
+    done = "requests stand in a line" if line["is_in_force"] else "the line only watches"
+    return "warning", f"{line['url']} has more to do than it can: {done}", "neurocache ctl line"
 
 
 def _judge_origin(origin: Mapping[str, Any]) -> Iterator[Row]:

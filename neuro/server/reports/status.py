@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from neuro.server.models.keeper import ModelKeeper
     from neuro.server.policy import NodePolicy
     from neuro.server.reload import Reloader
+    from neuro.server.reports.numbers import SiteNumbers
     from neuro.server.reports.room import RoomWatch
     from neuro.server.reports.store_status import StoreStatus
     from neuro.server.reports.watch import NodeWatch
@@ -91,7 +92,9 @@ class NodeStatus:
         policy: NodePolicy | None = None,
         costs: Costs | None = None,
         room: RoomWatch | None = None,
+        describe_lines: Callable[[], dict[str, Any]] = lambda: {"regulars": 0, "origins": []},
     ) -> None:
+        self.describe_lines = describe_lines
         self._room = room
         self._policy = policy
         self._costs = costs
@@ -116,6 +119,8 @@ class NodeStatus:
         self.models: ModelKeeper | None = None
         self.revisions: Orders | None = None
         self.describe_https: Callable[[], Mapping[str, Any] | None] = lambda: None
+        self.numbers: SiteNumbers | None = None
+        self.describe_dns: Callable[[], Mapping[str, Any] | None] = lambda: None
         self.describe_failures: Callable[[], Mapping[str, Any] | None] = lambda: None
         self._started_wall_ms = clock.wall_ms()
         self._started_ms = clock.monotonic_ms()
@@ -234,7 +239,7 @@ class NodeStatus:
         return {} if self._policy is None else self._policy.show_adviser()
 
     async def take_adviser(self, data: bytes, *, by: str) -> dict[str, Any]:
-        """A trained adviser looks on from now on; errors as those of the policy."""
+        """A trained adviser is tried from now on; errors as those of the policy."""
         return {} if self._policy is None else await self._policy.take_adviser(data, by=by)
 
     def describe_config(self) -> dict[str, str]:
@@ -298,11 +303,13 @@ class NodeStatus:
 
     def describe_live(self) -> dict[str, Any]:
         """What the dashboard is told every second."""
-        status = self.describe()
+        status, lines = self.describe(), self.describe_lines()
+        minutes = self._watch.history.minutes(ATTENTION_MINUTES)
         return {
             "now": self._clock.wall_ms() / 1_000,
             "points": self._watch.history.newest(),
-            "attention": find_attention(status, self._watch.history.minutes(ATTENTION_MINUTES)),
+            "attention": find_attention(status, minutes, lines["origins"]),
+            "line": lines,
             "status": status,
             "prediction": self.describe_prediction(),
             "policy": self.describe_policy(),
@@ -318,6 +325,11 @@ class NodeStatus:
         costly = [] if self._costs is None else self._costs.describe(count)
         missed = [] if self._costs is None else self._costs.describe_misses(count)
         return {"schema_version": SCHEMA_VERSION, **found, "costly": costly, "missed": missed}
+
+    async def describe_numbers(self, span: str, site: str, node: int) -> dict[str, Any]:
+        """What all nodes have answered, or one, for all sites or one."""
+        assert self.numbers is not None
+        return {"schema_version": SCHEMA_VERSION, **await self.numbers.describe(span, site, node)}
 
     def describe_settings(self) -> dict[str, Any]:
         """What is in force, and where each value comes from."""
@@ -349,6 +361,8 @@ class NodeStatus:
                 **{key: engine[key] for key in _EDGE_KEYS},
             },
             "https": self.describe_https(),
+            "dns": self.describe_dns(),
+            "site_count": len(self._reloader.loaded.config.sites),
             "certificates": [] if control is None else control.describe_certificates(),
             "admin": {"address": self.admin_address},
             "cache": describe_cache(engine, slab),

@@ -1,21 +1,28 @@
 """Is a trained model worth having? It competes on the last day, which it has not seen.
 
 Owns the rules: every request is predicted from what came before it, then revealed. The opponent is
-the predictor that every node has, and it learns while it predicts, as it does there.
+the predictor that every node has, and it learns while it predicts, as it does there. What counts is
+how many requests do not wait in a cache that fetches ahead by each, with the same budget
+(neuro.train.policy.scenario); how often the next URL is guessed is only told.
 """
 
 from __future__ import annotations
 
+from statistics import fmean
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
+from neuro.policy.trial import find_bounds
 from neuro.predict.onnx_expert import OTHER, SPECIAL_COUNT
 from neuro.predict.predictor import Predictor
+from neuro.predict.trained import TrainedExpert
 from neuro.train.logs import is_page
+from neuro.train.policy.scenario import WINDOW, Conditions, Scenario
+from neuro.train.policy.traffic import Traffic, Visit, foresee
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from neuro.predict.onnx_expert import OnnxExpert
     from neuro.train.gpt.sequences import History
@@ -24,8 +31,9 @@ JUDGED_MAX: Final = 20_000
 """Requests; with as many, a difference of one point is no luck."""
 LEARNED_MAX: Final = 200_000
 """Requests that the node's predictor sees before. It remembers no more, and takes a minute."""
-MARGIN: Final = 0.005
-"""By which both together must be better than the node alone at the first guess: half a point."""
+LIFETIME_S: Final = 300
+WARM_WINDOWS: Final = 20
+"""Played before those that count, so that the cache and its purses are as on any day."""
 _BATCH: Final = 256
 _LESSON_EVERY: Final = 8
 
@@ -37,6 +45,21 @@ class Score(NamedTuple):
     hit_at_10: float
 
 
+class Hits(NamedTuple):
+    """Shares of requests that did not wait; the bounds of their difference, in 95 of 100 cases."""
+
+    node: float
+    both: float
+    lower: float
+    upper: float
+
+    @classmethod
+    def compare(cls, node: Sequence[float], both: Sequence[float]) -> Hits:
+        """Of the same windows. With fewer than three anything may be."""
+        lower, upper = find_bounds([with_it - own for own, with_it in zip(node, both, strict=True)])
+        return cls(fmean(node or [0]), fmean(both or [0]), max(-1.0, lower), min(1.0, upper))
+
+
 class Verdict(NamedTuple):
     """The result of a contest."""
 
@@ -44,12 +67,12 @@ class Verdict(NamedTuple):
     node: Score
     model: Score
     both: Score
+    hits: Hits
 
     @property
     def is_won(self) -> bool:
-        """Whether the model adds something: better first guesses, and no worse ten."""
-        gained = self.both.hit_at_1 - self.node.hit_at_1
-        return gained >= MARGIN and self.both.hit_at_10 >= self.node.hit_at_10
+        """Whether fewer wait with the model, beyond chance."""
+        return self.hits.lower > 0
 
 
 class _Question(NamedTuple):
@@ -82,7 +105,7 @@ def compete(
     )
     begin = sum(time_s < since_s for time_s, _, _ in requests)
     requests = requests[max(0, begin - LEARNED_MAX) : begin + JUDGED_MAX]
-    predictor = Predictor()
+    predictor, seen = Predictor(), list[Visit]()
     waiting: list[_Question] = []
     places: list[tuple[int, int, int]] = []
     for count, (time_s, number, at) in enumerate(requests, 1):
@@ -94,6 +117,7 @@ def compete(
         if at and time_s >= since_s:
             waiting.append(_Question(tokens[visit.urls[:at]].tolist(), url, chances))
         predictor.observe(client, url, time_s, 1, is_page(url))
+        seen.append(Visit(time_s, str(client), url, 1, is_page(url)))
         if count % _LESSON_EVERY == 0:
             predictor.learn()
         if len(waiting) == _BATCH or count == len(requests):
@@ -101,11 +125,36 @@ def compete(
             for question, row in zip(waiting, rows, strict=True):
                 places.append(_place_all(question, row, token_of, names))
             waiting.clear()
-            on_progress(count / len(requests))
+            on_progress(count / len(requests) / 2)
     found = np.array(places or [(1_000,) * 3]).T
-    return Verdict(
-        len(places), *(Score(float((row < 1).mean()), float((row < 10).mean())) for row in found)
-    )
+    node, model, both = (Score(float((row < 1).mean()), float((row < 10).mean())) for row in found)
+    hits = count_hits(seen, min(begin, LEARNED_MAX), TrainedExpert(expert))
+    on_progress(1.0)
+    return Verdict(len(places), node, model, both, hits)
+
+
+def count_hits(visits: Sequence[Visit], first: int, expert: TrainedExpert) -> Hits:
+    """Of the visits from the `first` on, with what a node fetches ahead by itself and advised."""
+    alone = foresee(visits, (LIFETIME_S,))[LIFETIME_S]
+    advised = Traffic(list(alone.requests), alone.things)
+    numbers = {thing.url: number for number, thing in enumerate(alone.things)}
+    for at, visit in enumerate(visits):
+        expert.observe(int(visit.client), visit.url, visit.at_s, visit.size_bytes)
+        if at >= first:
+            offers = dict(alone.requests[at].offers)
+            for client, each in expert.candidates():
+                if client == int(visit.client):
+                    offers[numbers[each.url]] = max(each.p, offers.get(numbers[each.url], 0.0))
+            likeliest = tuple(sorted(offers.items(), key=lambda offer: -offer[1]))
+            advised.requests[at] = alone.requests[at]._replace(offers=likeliest)
+    warm = min(WARM_WINDOWS, first // WINDOW)
+
+    def play(traffic: Traffic) -> list[float]:
+        part, count = traffic.cut(first - warm * WINDOW, len(visits)), len(traffic.things)
+        scenario = Scenario("", part, [LIFETIME_S] * count, [()] * count, {0: Conditions()})
+        return [1 - window.waits / WINDOW for window in scenario.play()[warm:]]
+
+    return Hits.compare(play(alone), play(advised))
 
 
 def _place_all(

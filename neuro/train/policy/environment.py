@@ -23,8 +23,9 @@ class AdviserEnvironment(gymnasium.Env[np.ndarray, np.ndarray]):
     """Each episode is one of the scenarios, drawn by the seed.
 
     Observation: `neuro.policy.adviser.Observation` as numbers, float32 [INPUT_COUNT].
-    Action: places in `CAUTIONS` (renewals), `CAUTIONS` (what may come next) and `GOAL_STEPS`.
-    Reward: waits of visitors spared for each request, against the rule.
+    Action: places in `CAUTIONS` (renewals), `CAUTIONS` (what may come next), and in `DARINGS` for
+        each kind of object.
+    Reward: waits spared less outdated answers and origin work, a request, against the rule.
     """
 
     metadata = {"render_modes": []}

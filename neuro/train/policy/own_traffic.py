@@ -60,7 +60,7 @@ class VisitReader:
 
 def divide(whole: Mapping[int, Traffic]) -> tuple[dict[int, Traffic], dict[int, Traffic]]:
     """The part to learn from and the later one to judge by, each by horizon."""
-    count = len(next(iter(whole.values())).times)
+    count = len(next(iter(whole.values())).requests)
     first = round(count * (1 - KEPT_SHARE))
     return (
         {horizon_s: each.cut(0, first) for horizon_s, each in whole.items()},

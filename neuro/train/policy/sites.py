@@ -42,7 +42,8 @@ class Site:
         while True:
             urls = [f"/page{page}"]
             urls += [
-                f"/part{page * 7 // (part + 1)}.{part}.png" for part in range(self._part_count)
+                f"/part{page * 7 // (part + 1)}.{part}.{'png' if part % 3 else 'css'}"
+                for part in range(self._part_count)
             ]
             for place, url in enumerate(url for url in urls if url not in had):
                 size_bytes = int(self._sizes[page] * (1 + place) / 2) + 100

@@ -34,7 +34,7 @@ export interface Advice {
   lines: string[];
 }
 
-/** One who would turn the knobs: watched first, then tried, then in force if he earns more. */
+/** One who would turn the knobs: tried in turns with the rule, in force if he earns more. */
 export interface Adviser {
   name: string;
   state: string;
@@ -169,6 +169,85 @@ export interface Costly {
   kept: number;
 }
 
+/** Finished answers. */
+export interface Counted {
+  requests: number;
+  /** of bodies */
+  bytes: number;
+  hits: number;
+  /** answers that the cache could have given */
+  lookups: number;
+  status_2xx: number;
+  status_3xx: number;
+  status_4xx: number;
+  status_5xx: number;
+  /** from the request's head to the last byte */
+  mean_s: number | null;
+  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
+  durations: number[];
+}
+
+/** Those of one node. */
+export interface CountedNode {
+  requests: number;
+  /** of bodies */
+  bytes: number;
+  hits: number;
+  /** answers that the cache could have given */
+  lookups: number;
+  status_2xx: number;
+  status_3xx: number;
+  status_4xx: number;
+  status_5xx: number;
+  /** from the request's head to the last byte */
+  mean_s: number | null;
+  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
+  durations: number[];
+  node: number;
+}
+
+/** Those of a minute, an hour, or a day or month of UTC. */
+export interface CountedPeriod {
+  requests: number;
+  /** of bodies */
+  bytes: number;
+  hits: number;
+  /** answers that the cache could have given */
+  lookups: number;
+  status_2xx: number;
+  status_3xx: number;
+  status_4xx: number;
+  status_5xx: number;
+  /** from the request's head to the last byte */
+  mean_s: number | null;
+  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
+  durations: number[];
+  /** its start, in seconds since 1970 */
+  time: number;
+}
+
+/** Those of one site. */
+export interface CountedSite {
+  requests: number;
+  /** of bodies */
+  bytes: number;
+  hits: number;
+  /** answers that the cache could have given */
+  lookups: number;
+  status_2xx: number;
+  status_3xx: number;
+  status_4xx: number;
+  status_5xx: number;
+  /** from the request's head to the last byte */
+  mean_s: number | null;
+  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
+  durations: number[];
+  /** empty: of no site in force, or of sites that are too quiet to be kept */
+  name: string;
+  /** its first */
+  host: string;
+}
+
 /** One that was made about the key. */
 export interface Decision {
   at_ms: number;
@@ -185,6 +264,16 @@ export interface Difference {
   old: number;
   new: number;
   lines: string[];
+}
+
+/** The zone, and this node's name server. */
+export interface Dns {
+  zone: string;
+  is_listening: boolean;
+  fault: string | null;
+  nodes: ZoneNode[];
+  /** by `udp`, by `tcp`, and `limited` */
+  questions: Record<string, number>;
 }
 
 /** Whether this node is out of rotation. */
@@ -230,6 +319,8 @@ export interface Explained {
   node: string;
   now: number;
   verdict: Verdict;
+  /** where it would stand, while its origin suffers */
+  line?: string | null;
   /** the fields that were supposed */
   asked_with?: ([string, string])[];
   advice?: Advice | null;
@@ -457,6 +548,33 @@ export interface Leader {
   leader: number;
 }
 
+/** Requests of clients since the start, of the times when the origin suffered. */
+export interface LineCounts {
+  /** came to the line; hits never do */
+  asked: number;
+  /** got a place after a wait */
+  waited: number;
+  /** got the page that comes back by itself */
+  sent_away: number;
+  /** clients that did, programs too */
+  came_back: number;
+  /** got 503 without a page: of programs, and what belongs to pages */
+  refused: number;
+  /** of clients that were here before */
+  regulars: number;
+  /** of these: waited for more than a second, or got 503 */
+  regulars_noticed: number;
+  /** where the line only watches: new visitors without a place */
+  would_send_away: number;
+}
+
+/** Of one node. */
+export interface Lines {
+  /** clients that it knows from quiet times */
+  regulars: number;
+  origins: OriginLine[];
+}
+
 /** What the dashboard is told every second. */
 export interface LiveEvent {
   /** seconds since 1970 */
@@ -466,6 +584,7 @@ export interface LiveEvent {
   attention: Attention[];
   status: Status;
   prediction: Prediction;
+  line?: Lines;
   /** null or absent: the node decides nothing */
   policy?: Policy | null;
 }
@@ -573,6 +692,19 @@ export interface Next {
   experts?: Expert[];
 }
 
+/** What the nodes of the group have answered; the others' newest minute is not in it yet. */
+export interface Numbers {
+  schema_version: number;
+  span: string;
+  total: Counted;
+  /** all of them, the busiest first; of `node` if one is named */
+  sites: CountedSite[];
+  /** all of them; for `site` if one is named */
+  nodes: CountedNode[];
+  /** the oldest first; the last one is running */
+  points: CountedPeriod[];
+}
+
 /** A session that has begun. */
 export interface Opened {
   /** the value of `X-NeuroCache-Action` that the cookie needs beside it */
@@ -594,6 +726,25 @@ export interface Origin {
   connections_open: number;
   connections_idle: number;
   first_byte_mean_s: number | null;
+}
+
+/** Before one origin. */
+export interface OriginLine {
+  url: string;
+  mode: "auto" | "watch" | "off";
+  /** null: it does not */
+  suffers_for_s: number | null;
+  is_in_force: boolean;
+  /** until an answer begins on a quiet day; null: not known yet */
+  quiet_s: number | null;
+  /** the same of late */
+  latency_s: number | null;
+  answers_per_s: number;
+  /** requests that it gets at once; null: no line is in force */
+  places: number | null;
+  in_flight: number;
+  waiting: number;
+  counts: LineCounts;
 }
 
 /** What became of one kind of fetches ahead, since the start. */
@@ -659,6 +810,8 @@ export interface Prediction {
   requests?: RequestCounts;
   /** what pages name and browsers will ask for */
   parts?: Outcomes;
+  /** next segments and pages, by name or number */
+  sequences?: Outcomes;
   queue?: FetchQueue;
 }
 
@@ -1071,6 +1224,9 @@ export interface Status {
   failures?: Failures | null;
   edge: Edge;
   https?: Https | null;
+  /** null without a zone */
+  dns?: Dns | null;
+  site_count?: number;
   /** of the group */
   certificates: CertificateFile[];
   admin: Admin;
@@ -1237,4 +1393,16 @@ export interface Verdict {
   status?: number | null;
   /** what else happens */
   then?: string | null;
+}
+
+/** A node as the zone has it. */
+export interface ZoneNode {
+  node: number;
+  name: string;
+  addresses: string[];
+  region: string | null;
+  /** it is named as a name server of the zone */
+  is_server: boolean;
+  /** `live`; `silent`: no lease; `unready`; `unreached` by its neighbours */
+  state: string;
 }

@@ -1,5 +1,5 @@
 // What the node decides for itself: what matters to its operator, who turns the knobs, why, and what
-// each adviser would have earned on the same traffic.
+// each adviser has earned in turns with the rule.
 
 import { useState } from "react";
 import type { Knob, Policy, Stale } from "../logic/documents.ts";
@@ -115,7 +115,7 @@ function Account({ policy }: { policy: Policy }) {
 }
 
 export function tellWho(name: string): string {
-  return { rule: "the rule", guard: "nobody", ppo: "PPO", linucb: "LinUCB" }[name] ?? name;
+  return { rule: "the rule", guard: "nobody", ppo: "PPO" }[name] ?? name;
 }
 
 function tellGuard({ guard, in_force }: Policy): string {

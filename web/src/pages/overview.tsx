@@ -8,6 +8,7 @@ import { RANGES, pick, quantile, ratio, spared, total } from "../logic/series.ts
 import type { Range } from "../logic/series.ts";
 import { Chart } from "../parts/chart.tsx";
 import { Command } from "../parts/command.tsx";
+import { Line } from "../parts/line.tsx";
 import { Share, Table } from "../parts/table.tsx";
 import { Url } from "../parts/url.tsx";
 import { usePoll } from "../parts/use_poll.ts";
@@ -22,16 +23,17 @@ export function Overview({ live, history, query }: PageProps) {
     <>
       <h1 className="hidden">Overview</h1>
       <Health rows={live.attention} />
+      {live.line?.origins.map((origin) => <Line key={origin.url} origin={origin} />)}
       <Figures live={live} history={history} range={range} />
       <Charts history={history} range={range} />
       <div className="columns wide">
-        <MostAsked live={live} />
+        <MostAsked live={live} host={query.get("host") ?? ""} />
       </div>
     </>
   );
 }
 
-function Health({ rows }: { rows: Attention[] }) {
+export function Health({ rows }: { rows: Attention[] }) {
   if (rows.length === 0) {
     return <p className="notice good"><b>Healthy.</b> Nothing needs attention.</p>;
   }
@@ -116,14 +118,15 @@ function Charts({ history, range }: Pick<PageProps, "history"> & { range: Range 
   );
 }
 
-function MostAsked({ live }: { live: LiveEvent }) {
+function MostAsked({ live, host }: { live: LiveEvent; host: string }) {
+  const isShown = ({ name }: { name: string }) => name.includes(host);
   const { data, fault } = usePoll<Top>("top", 5000);
   return (
     <>
       {fault && !data && <p className="notice">{fault}</p>}
       <div className="stack">
-        {data && <Ranking caption="Top cached URLs, last 5 minutes" rows={data.urls} />}
-        {data && <CostlyUrls rows={data.costly} />}
+        {data && <Ranking caption="Top cached URLs, last 5 minutes" rows={data.urls.filter(isShown)} />}
+        {data && <CostlyUrls rows={data.costly.filter(isShown)} />}
       </div>
       <div className="stack">
         {data && <Ranking caption="Top sites, last 5 minutes" rows={data.hosts} />}

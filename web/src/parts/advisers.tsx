@@ -1,13 +1,13 @@
-// What each adviser would have earned beside the rule, on the same traffic: a point with the bounds
+// What each adviser has earned beside the rule, in turns with it: a point with the bounds
 // between which it lies in 95 of 100 cases. A table behind it says the same.
 
 import type { Adviser } from "../logic/documents.ts";
 import { count, NONE, percent } from "../logic/format.ts";
 import { Table } from "./table.tsx";
 
-const NAMES: Record<string, string> = { ppo: "PPO", linucb: "LinUCB" };
+const NAMES: Record<string, string> = { ppo: "PPO" };
 const STATES: Record<string, string> = {
-  shadow: "watches", trial: "is tried", in_force: "is in force", failed: "failed", idle: "is switched off",
+  waiting: "waits for its turn", trial: "is tried", in_force: "is in force", failed: "failed", idle: "is switched off",
 };
 const MARGIN = 1.15;
 
@@ -18,9 +18,9 @@ export function Advisers({ advisers }: { advisers: Adviser[] }) {
   const place = (value: number) => `${50 + (50 * value) / reach}%`;
   return (
     <section className="card advisers">
-      <h2>What each adviser would have earned beside the rule, on the same traffic</h2>
+      <h2>What each adviser has earned beside the rule, in turns with it</h2>
       {known.length === 0 && (
-        <p className="muted">Nobody was tried yet. An adviser watches first, then decides in some windows of requests, and is in force only once it earns more than the rule.</p>
+        <p className="muted">Nobody was tried yet. An adviser waits first, then decides in some windows of requests, and is in force only once it earns more than the rule. On public logs PPO has not: it has learned to do as the rule does.</p>
       )}
       {known.length > 0 && (
         <div className="gains" aria-hidden="true">

@@ -47,6 +47,8 @@ pub const Exchange = struct {
     /// Who asks: the peer, or whom a trusted proxy names for this request. See client.zig.
     client: peer_of.Client = .{},
     is_relayed: bool = false,
+    /// Where its request counts: bridge/site_counts.zig.
+    row: u16 = 0,
     decoder: body.Decoder = .{},
     credit: u64 = 0,
     source: Source = .{},
@@ -54,6 +56,9 @@ pub const Exchange = struct {
     tunnel: ?*Pipe = null,
     /// Its name while Python has it; else 0.
     request: u64 = 0,
+    /// Its events stay on its thread, where `errand` takes them; without one they go on to Python from there.
+    is_own: bool = false,
+    errand: ?*anyopaque = null,
     place: Place = .{},
     account: Account = .{},
     /// Free list of the table, or the follower list of a filling object.
@@ -83,6 +88,12 @@ pub const Exchange = struct {
             self.link.is_broken = true;
             return;
         };
+    }
+
+    /// At the end of an answer: the next request may be refused before its site is known.
+    pub fn takeRow(self: *Exchange) u16 {
+        defer self.row = 0;
+        return self.row;
     }
 
     pub fn isOpen(self: *const Exchange) bool {

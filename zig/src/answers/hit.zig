@@ -48,7 +48,9 @@ pub fn answerRequest(turn: *Turn, exchange: *Exchange, request: *Request) void {
     exchange.sequel = sequelOf(turn, request);
     exchange.decoder = .{};
     client_of.identify(turn.sites.trusted, turn.slab, exchange, request);
-    const site = turn.sites.find(request.authority.slice());
+    const host = turn.sites.findHost(request.authority.slice());
+    const site = host.site;
+    exchange.row = if (request.is_object_api) 0 else host.row;
     request.has_own_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
     const serial = account.noteTexts(turn, exchange, request);
     const key_length = site.writeKey(request, &turn.key) orelse return refuse(turn, exchange, 414);
@@ -238,7 +240,7 @@ fn writeHitHead(
     }
     const start = writer.length;
     if (decision == .partial) writer.fieldsOfPart(fields) else writer.text(fields);
-    if (object.bodyLength() > copied_body_bytes_max) {
+    if (object.bodyLength() > moment.moved_body_bytes) {
         moment.move(writer.buffer[start..writer.length], object.born(), turn.wall_s);
     }
     writer.text("Age: ");
@@ -273,7 +275,7 @@ fn sendHitBody(turn: *Turn, exchange: *Exchange, object: *Object, access: *types
             at += count;
         }
         access.body_bytes = end - first;
-        return turn.addToBatch(access, .hit);
+        return turn.addToBatch(access, .hit, exchange.takeRow());
     }
     exchange.account = .{ .access = access.*, .started_us = turn.now_us, .timed_as = .hit };
     exchange.move(.answer);
@@ -305,7 +307,7 @@ pub fn refuse(turn: *Turn, exchange: *Exchange, status: u16) void {
         .status = status,
         .serial = serial,
     };
-    turn.addToBatch(&access, .nothing);
+    turn.addToBatch(&access, .nothing, exchange.takeRow());
 }
 
 fn countRefusal(stats: *types.Stats, status: u16) void {
@@ -359,7 +361,7 @@ fn shed(turn: *Turn, exchange: *Exchange, request: *const Request, hash: Hash, s
         .flags = if (exchange.is_head_method) types.AccessFlag.head else 0,
         .serial = serial,
     };
-    turn.addToBatch(&access, .nothing);
+    turn.addToBatch(&access, .nothing, exchange.takeRow());
 }
 
 // ---------------------------------------------------------------- hand-over
@@ -380,7 +382,8 @@ fn handOver(
         body.Decoder.initChunked()
     else
         body.Decoder.initLength(request.content_length);
-    exchange.credit = 0;
+    exchange.is_own = mayFetchAlone(turn, site, request);
+    exchange.credit = if (exchange.is_own) request.content_length else 0;
     exchange.upload = if (request.expects_continue) .expecting else .flowing;
     const access = types.Access{
         .hash = .{ hash.lo, hash.hi },
@@ -394,5 +397,13 @@ fn handOver(
         exchange.place.giveBack();
         return refuse(turn, exchange, 503);
     }
-    types.bump(&turn.stats.handed_over, 1);
+}
+
+/// Whether its events go to this thread's errands first (misses/steps.zig).
+fn mayFetchAlone(turn: *const Turn, site: *const Site, request: *const Request) bool {
+    if (turn.shared.check_every.load(.monotonic) == 0 or request.is_object_api or request.is_upgrade) return false;
+    if (request.content_length > types.body_chunk_bytes_max or request.expects_continue or !request.head.is_encoded) return false;
+    // Below `/.` are the paths that the node answers itself.
+    if (request.target[0] != '/' or std.mem.startsWith(u8, request.target, "/.") or request.authority.length == 0) return false;
+    return !isPythons(turn, site, request);
 }

@@ -4,9 +4,11 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
+const site_counts = @import("../bridge/site_counts.zig");
 const types = @import("../bridge/types.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 const Engine = @import("core.zig").Engine;
+const origins = @import("origins_abi.zig");
 const tables = @import("tables.zig");
 
 const Status = types.Status;
@@ -160,6 +162,14 @@ export fn nc_engine_read_stats(engine: *Engine, out: *types.Stats) void {
     engine.readStats(out);
 }
 
+export fn nc_engine_read_site_counts(engine: *Engine, out: [*]site_counts.Row, count: u32) void {
+    @memset(out[0..count], std.mem.zeroes(site_counts.Row));
+    const known = @min(count, site_counts.row_count);
+    for (engine.threads) |thread| {
+        for (out[0..known], thread.worker.turn.site_rows[0..known]) |*sum, *row| sum.add(row);
+    }
+}
+
 export fn nc_engine_poll_access_text(engine: *Engine, out: [*]u8, capacity: u64) u64 {
     return engine.pollAccessText(out[0..@intCast(capacity)]);
 }
@@ -213,6 +223,17 @@ const Api = extern struct {
     tunnel: *const @TypeOf(nc_request_tunnel) = nc_request_tunnel,
     set_credentials: *const @TypeOf(nc_engine_set_credentials) = nc_engine_set_credentials,
     listen: *const @TypeOf(nc_engine_listen) = nc_engine_listen,
+    origin_create: *const @TypeOf(origins.nc_origin_create) = origins.nc_origin_create,
+    origin_secure: *const @TypeOf(origins.nc_origin_secure) = origins.nc_origin_secure,
+    origin_allow: *const @TypeOf(origins.nc_origin_allow) = origins.nc_origin_allow,
+    origin_close: *const @TypeOf(origins.nc_origin_close) = origins.nc_origin_close,
+    origin_read_stats: *const @TypeOf(origins.nc_origin_read_stats) = origins.nc_origin_read_stats,
+    connection_create: *const @TypeOf(origins.nc_connection_create) = origins.nc_connection_create,
+    connection_shake: *const @TypeOf(origins.nc_connection_shake) = origins.nc_connection_shake,
+    connection_destroy: *const @TypeOf(origins.nc_connection_destroy) = origins.nc_connection_destroy,
+    fetch_command: *const @TypeOf(origins.nc_fetch_command) = origins.nc_fetch_command,
+    flights_say: *const @TypeOf(origins.nc_flights_say) = origins.nc_flights_say,
+    read_site_counts: *const @TypeOf(nc_engine_read_site_counts) = nc_engine_read_site_counts,
 };
 
 const api = Api{};

@@ -1,0 +1,126 @@
+"""Public logs as the traffic of scenarios: none of them has taught an adviser.
+
+Owns which logs, how much of each, when their objects changed, a made-up blog, and a clock for logs
+that have none (invented: six times as many visitors by day as by night, pauses of about 20
+seconds). Never: how a log is read, that is bench.prediction.traces.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from itertools import accumulate, groupby
+from pathlib import Path
+from random import Random
+
+from bench.prediction import traces
+from neuro.train.policy.drawing import draw_times
+from neuro.train.policy.traffic import Visit
+
+COUNTS = {
+    "nasa": 10_000,
+    "epa": 15_000,
+    "cran": 20_000,
+    "worldcup98": 20_000,
+    "bms": 20_000,
+    "youtube": 10_000,
+}
+"""Requests of each log, from its beginning: those it has, or what takes seconds to foresee."""
+_DAYS = {"worldcup98": 1, "bms": 2}
+_DAY_S = 86_400
+_POSTS = 500
+
+Changed = dict[str, list[float]]
+"""When each URL did."""
+
+
+def load(name: str, folder: Path) -> list[Visit]:
+    """One of `COUNTS` from the folder of traces.
+
+    Raises:
+        OSError: the file is not there.
+    """
+    count = COUNTS[name]
+    visits = [Visit(*request) for request in traces.load(name, folder).requests[:count]]
+    return _give_clock(visits, _DAYS[name]) if name in _DAYS else _spread(visits)
+
+
+def find_changes(name: str, folder: Path) -> Changed:
+    """By sizes: one that is seen twice in a row is another version, and one alone a download that
+    broke off. It came halfway between the last request that showed the old one and its first."""
+    seen: dict[str, list[tuple[int, int]]] = defaultdict(list)
+    for request in traces.SOURCES[name].read(folder):
+        if request.size_bytes:
+            seen[request.url].append((request.at_s, request.size_bytes))
+    changed: Changed = defaultdict(list)
+    for url, rows in seen.items():
+        rows.sort()
+        last_s, current = rows[0]
+        for (at_s, size), (_, following) in zip(rows, [*rows[1:], (0, 0)], strict=True):
+            if size != current and size == following:
+                changed[url].append((last_s + at_s) / 2)
+                current = size
+            last_s = at_s if size == current else last_s
+    return changed
+
+
+def make_blog(days: int = 7, visits_a_day: int = 3_000) -> tuple[list[Visit], Changed]:
+    """500 posts that lead to each other. The front page changes twice a day, a post once a month,
+    and on the last day but one a deploy changes all of them."""
+    random = Random(1)
+    shares = list(accumulate(rank**-0.9 for rank in range(1, _POSTS + 1)))
+
+    def draw_post() -> str:
+        return f"/post/{random.choices(range(_POSTS), cum_weights=shares)[0]}"
+
+    related = {f"/post/{number}": [draw_post() for _ in range(4)] for number in range(_POSTS)}
+    visits = []
+    for number in range(days * visits_a_day):
+        at_s = random.uniform(0, days * _DAY_S)
+        while random.random() > 0.575 - 0.425 * math.cos(2 * math.pi * at_s / _DAY_S):
+            at_s = random.uniform(0, days * _DAY_S)
+        client = f"once {number}" if random.random() < 0.8 else f"often {random.randrange(400)}"
+        url = "/" if random.random() < 0.25 else draw_post()
+        while True:
+            visits.append(Visit(at_s, client, url, 30_000, True))
+            if random.random() < (0.5 if url == "/" else 0.65):
+                break
+            at_s += min(900.0, random.lognormvariate(3.3, 1))
+            if random.random() >= 0.75:
+                url = "/" if random.random() < 0.5 else draw_post()
+            elif url == "/":
+                url = f"/post/{min(_POSTS - 1, int(random.expovariate(1 / 5)))}"
+            else:
+                url = random.choice(related[url])
+    deployed_s = (days - 1.5) * _DAY_S
+    changed = {
+        url: sorted([deployed_s, *draw_times(random, 0, days * _DAY_S, mean_days * _DAY_S)])
+        for url, mean_days in (("/", 0.5), *((url, 30) for url in related))
+    }
+    return sorted(visits), changed
+
+
+def _spread(visits: list[Visit]) -> list[Visit]:
+    """A log has whole seconds: what came in one of them is spread over it."""
+    seconds = (list(group) for _, group in groupby(visits, key=lambda visit: visit.at_s))
+    return [
+        visit._replace(at_s=visit.at_s + place / len(second))
+        for second in seconds
+        for place, visit in enumerate(second)
+    ]
+
+
+def _give_clock(visits: list[Visit], days: int) -> list[Visit]:
+    random = Random(1)
+    sessions: dict[str, list[Visit]] = defaultdict(list)
+    for visit in visits:
+        sessions[visit.client].append(visit)
+    timed = []
+    for session in sessions.values():
+        at_s = random.uniform(0, days * _DAY_S)
+        while random.random() > 0.58 + 0.42 * math.sin(2 * math.pi * (at_s / _DAY_S - 0.25)):
+            at_s = random.uniform(0, days * _DAY_S)
+        for visit in session:
+            timed.append(visit._replace(at_s=at_s))
+            at_s += min(900.0, random.lognormvariate(3, 1.1))
+    return sorted(timed, key=lambda visit: visit.at_s)
