@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 LENT = b"detail=stale-by-budget"
 ONE_IN = 10
+UNCOUNTED_MAX = 20
+"""The first answer may come from another node, and stands for some others where many are."""
 RENEWALS = 40
 """Without a change: then the risk of one answer is small enough for any budget here."""
 
@@ -83,11 +85,11 @@ async def is_lent(edge: Edge, path: bytes, *lines: bytes) -> bool:
 async def fill_purse(edge: Edge, origin: Origin, requests: int, account: str = "in_force") -> None:
     origin.gives(b"/fresh", b"fresh", b"Cache-Control: max-age=999")
     client = await edge.connect()
-    for _ in range(requests):
+    for _ in range(requests + UNCOUNTED_MAX):
         client.send(b"GET", b"/fresh")
         await client.read()
     client.close()
-    await wait_for(lambda: count(edge, account)["requests"] >= requests - 1)
+    await wait_for(lambda: count(edge, account)["requests"] >= requests)
 
 
 @contextlib.asynccontextmanager
