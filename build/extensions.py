@@ -45,8 +45,8 @@ COMPILE_FLAGS = ("-std=c11", "-O2", "-g0", "-fvisibility=hidden", "-ffile-prefix
 IS_DRAFT = os.environ.get("NEUROCACHE_DRAFT") == "1"
 """Set by `make serve`: what is not built yet is compiled without optimising, in a third of the
 time. Hits do not notice, they are Zig's alone. Any other build replaces what was made so."""
-NOT_IN_DRAFTS = ("ahead", "load")
-"""Trainings and `neurocache test` load them, no node does."""
+NOT_IN_DRAFTS = ("load",)
+"""`neurocache test` loads it, no node does."""
 VERSION_SCRIPT = ROOT / "build" / "exports.map"
 """Leaves PyInit_* as the only dynamic symbols; gcc's linker and Zig's both obey it."""
 LINK_FLAGS = ("-Wl,--as-needed", f"-Wl,--version-script={VERSION_SCRIPT.relative_to(ROOT)}")

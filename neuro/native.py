@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 from neuro.errors import NativeMismatch, NativeMissing
 
 if TYPE_CHECKING:
-    from neuro._core.ahead import AHEAD_FIGURES, AheadSimulator
     from neuro._core.disk import SyncThread
     from neuro._core.engine import (
         ACCESS_RECORD_BYTES,
@@ -112,7 +111,6 @@ ABI_VERSION = 10
 
 _LINKED_MODULE = "neuro._core.slab"
 _UNLINKED_MODULES = (
-    "neuro._core.ahead",
     "neuro._core.disk",
     "neuro._core.entries",
     "neuro._core.fields",
@@ -131,7 +129,6 @@ _MODULE_OF_NAME = {
         "policy_defaults purge_enforce purge_sweep watch_changes poll_changes "
         "CHANGE_STORED CHANGE_REMOVED CHANGE_REFRESHED"
     ),
-    "neuro._core.ahead": "AHEAD_FIGURES AheadSimulator",
     "neuro._core.disk": "SyncThread",
     "neuro._core.engine": (
         "ACCESS_RECORD_BYTES OUTCOME_BYPASS OUTCOME_COLLAPSED OUTCOME_ERROR OUTCOME_HIT "

@@ -74,7 +74,7 @@ class Way(NamedTuple):
     name: str
     advisers: Sequence[Adviser] = ()
     is_tried_at_once: bool = False
-    """Without having shown anything in the shadow, as no node does it."""
+    """Without the wait that a node begins with."""
     is_lied_to: bool = False
     is_off: bool = False
 

@@ -74,9 +74,9 @@ What a request costs while somebody advises the node badly on purpose (`python -
 bench.policy.harm --traces DIR --write`): waits of clients, and a quarter of one for each request to
 the origin. Objects live five minutes, and the cache holds a tenth of their bytes.
 
-- **saboteur**: an adviser that never lets anything be fetched ahead. It looks on first, as each
-  adviser does.
-- **saboteur in charge**: the same one, tried without having shown anything, which no node does. A
+- **saboteur**: an adviser that never lets anything be fetched ahead. It is tried after 50 windows,
+  as each adviser is.
+- **saboteur in charge**: the same one, tried from the first request on, which no node does. A
   twelfth of the time is his until he is out: the first five windows of 250 requests, then five of
   sixty. A short log has more of the first.
 - **liar**: the predictor itself is sure of everything (0.99). It is compared with fetching nothing.

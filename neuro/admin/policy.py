@@ -1,6 +1,6 @@
 """What a node decides for itself, and what an operator has set.
 
-Owns their paths, who may, and status codes. The state names no URL and no client, so that anybody
+Owns their paths, who may, and status codes. The state names no page and no client, so that anybody
 who reaches the port may read it; to change it takes a token.
 """
 
@@ -38,7 +38,7 @@ class PolicyView(Protocol):
         ...
 
     async def take_adviser(self, data: bytes, *, by: str) -> dict[str, Any]:
-        """A trained adviser looks on from now on; the new state."""
+        """A trained adviser is tried from now on; the new state."""
         ...
 
 
@@ -105,7 +105,7 @@ def _list_adviser_operations(view: PolicyView) -> Iterator[Operation]:
     yield Operation(
         path=path,
         method="POST",
-        text="Gives the node a trained adviser, which looks on at first",
+        text="Gives the node a trained adviser, which is tried in turns with the rule",
         run=take,
         access=Access.OPERATE,
         what="new advisers",

@@ -29,6 +29,7 @@ from neuro.edge.engine.words import Word
 from neuro.edge.fetch.costs import Costs
 from neuro.edge.fetch.fetch import OriginFetcher
 from neuro.edge.fetch.flights import Flights
+from neuro.edge.fetch.lending import Lender, Lending
 from neuro.edge.fetch.notices import FillNotices
 from neuro.edge.fetch.renewals import Renewals
 from neuro.edge.fetch.shelf import Shelf
@@ -149,6 +150,8 @@ class EdgeService:
         self._text_every = settings.access_text_every
         self._checked = self._handler.sites
         self.access = AccessFeed(self._engine.poll_access)
+        self.lending = Lending(store.slab, self.access, clock, lambda: self._handler.sites)
+        self._shelf.on_purge = self.lending.note_purge
         self.prediction = self._make_prediction()
 
     @property
@@ -375,6 +378,7 @@ class EdgeService:
         self._errands.begin_era()
         handlers = table.open()
         self.lines.install((handler.rules, handler.origins.urls) for handler in handlers)
+        self.lending.keep({handler.rules.title for handler in handlers})
         used = {id(handler.origins) for handler in handlers}
         for gone in [each for each in self._origins.values() if id(each) not in used]:
             self._origins.pop(gone.settings).stop_probes()
@@ -409,6 +413,8 @@ class EdgeService:
         if site.guesses_by_requests and self.prediction is not None:
             policy = replace(policy, find_rate=self.prediction.find_rate)
         hints = SiteHints(self.prediction, rules.config)
+        advises = self.prediction is not None
+        lender = Lender(self.lending, rules.config, policy, site.outdated_one_in, advises=advises)
         idle_ms = self._settings.limits.tunnel_idle_ms
         tunnels = Tunnels(self._engine, self._tunnel_places, rules.hosts[0], idle_ms=idle_ms)
         slices = SliceStore(
@@ -434,6 +440,7 @@ class EdgeService:
             set_joinable=self._engine.set_joinable,
             slices=slices,
             hints=hints,
+            lender=lender,
         )
         return SiteHandler(
             fetcher=fetcher,
@@ -447,7 +454,7 @@ class EdgeService:
             slices=slices,
             tunnels=tunnels,
             hints=hints,
-            is_plain=rules.treats_all_alike and not site.tasted_as,
+            is_plain=rules.treats_all_alike and not site.tasted_as and not lender.is_in_force,
             renewals=Renewals(
                 fetcher, self._flights, self._background, self._settings.limits.background_max
             ),

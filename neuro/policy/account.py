@@ -20,7 +20,7 @@ Never: what a copy is, or what is bought (neuro.predict.price).
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Protocol
 
 SHOWN: Final = 60
@@ -32,15 +32,6 @@ CREDIT_START: Final = 50.0
 LOSS_MAX: Final = 0.01
 CREDIT_WINDOWS: Final = 200
 """For which what was earned remains a credit; it fades."""
-
-
-class Result(NamedTuple):
-    """What came of one copy."""
-
-    reason: str
-    margin: float
-    """How many times its price it was said to be worth."""
-    earned: float
 
 
 @dataclass(slots=True, eq=False)
@@ -57,13 +48,8 @@ class Page:
     """Copies whose end is not known."""
     earned: float = 0.0
     """By the copies that were bought in this window."""
-    results: list[Result] = field(default_factory=list)
-    """Of each of them."""
-
-    def find_earned(self, refresh_caution: float, prefetch_caution: float) -> float:
-        """What it would have earned, had the node bought with so much caution; at least 1."""
-        least = {"refresh": refresh_caution, "prefetch": prefetch_caution}
-        return sum(each.earned for each in self.results if each.margin >= least[each.reason])
+    earned_stale: float = 0.0
+    """By its stale answers: waits spared, less what the outdated ones are worth."""
 
     def is_known(self, now_s: float) -> bool:
         """Whether hardly anything will be added."""
@@ -85,8 +71,6 @@ class OwnCopy(Protocol):
 
     page: Any
     saved: int
-    reason: Any
-    margin: float
 
 
 class LiveAccount:
@@ -94,7 +78,7 @@ class LiveAccount:
 
     def __init__(self, price: float) -> None:
         self.page = Page(price)
-        self.saved = self.unused = self.requests = self.windows = 0
+        self.saved = self.unused = self.fetched = self.requests = self.windows = 0
         self.earned = 0.0
         self._earned_now = 0.0
         self._saved_now = 0
@@ -119,10 +103,9 @@ class LiveAccount:
         self._at_risk -= page.price
         if was_fetched:
             self._note_saved(copy.saved)
+            self.fetched += 1
             self.unused += not copy.saved
-            earned = copy.saved * (1 + page.price) - page.price
-            page.results.append(Result(copy.reason, copy.margin, earned))
-            self._enter(page, earned)
+            self._enter(page, copy.saved * (1 + page.price) - page.price)
 
     def note_lost(self, count: int) -> None:
         """Clients missed what they would have found, had the node not fetched it earlier."""
@@ -158,6 +141,7 @@ class LiveAccount:
             "requests": self.requests,
             "saved": self.saved,
             "unused": self.unused,
+            "extra": max(0, self.fetched - self.saved),
             "earned": round(self.earned, 1),
             "earned_ms": round(self.earned * wait_ms),
             "earned_per_request": round(self.earned / self.requests, 4) if self.requests else 0,

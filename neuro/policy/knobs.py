@@ -20,6 +20,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from neuro.errors import NeuroCacheError
+from neuro.policy.staleness import KINDS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -83,12 +84,20 @@ KNOBS: Final = {
         Knob(
             "refresh_caution",
             "how much more than its price the renewal of a popular object must be worth",
-            *("x", 1, 100, 1, True),
+            *("x", 0.5, 100, 1, True),
         ),
         Knob(
             "prefetch_caution",
             "the same for what visitors may ask for next",
-            *("x", 1, 100, 1, True),
+            *("x", 0.5, 100, 1, True),
+        ),
+        *(
+            Knob(
+                f"{kind}_daring",
+                f"how many times the rule's risk a stale answer may take: {kind}",
+                *("x", 0, 10, 1),
+            )
+            for kind in KINDS
         ),
         Knob(
             "extra_requests",

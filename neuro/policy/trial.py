@@ -1,16 +1,14 @@
-"""Whether an adviser earns more than the rule: reckoned first, then tried, then believed.
+"""Whether an adviser earns more than the rule: tried in turns with it, then believed.
 
-Owns the way of one adviser, and the comparison. It can only ask for more caution than the rule has,
-never for less, so that what it would have bought is a part of what the rule has bought. Hence
+Owns the way of one adviser, and the comparison:
 
-    shadow     it is asked once a window, and nothing is done: the account says what its advice
-               would have earned, without any risk
-    trial      where that is more than the rule's, pairs of blocks, one by each, in changing order
+    waiting    it is asked once a window, and nothing is done
+    trial      pairs of blocks, one by the rule and one by it, in changing order
     in force   the adviser decides, and the pairs go on
 
-Each step takes a lower 95 % bound above 0 for its gain over the rule, in at least 50 windows; it is
-taken back as soon as that is not so any more. A pair counts when its fetches have ended, and only
-then comes the next: what an adviser breaks is small, and known before it may go on.
+The last step takes a lower 95 % bound above 0 for its gain over the rule, in at least 50 windows of
+each; it is taken back as soon as that is not so any more. A pair counts when its fetches have
+ended, and only then comes the next: what an adviser breaks is small, and known before it may go on.
 
 Never: what an account says (account.py).
 """
@@ -24,8 +22,7 @@ from dataclasses import dataclass, field
 from statistics import fmean, stdev
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.policy.adviser import RULE, Action
-from neuro.policy.knobs import to_json
+from neuro.policy.adviser import RULE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -36,12 +33,10 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.policy")
 
 WINDOWS_NEEDED: Final = 50
-SHADOWS_KEPT: Final = 200
-"""Older windows are of another season."""
 BLOCK_WINDOWS: Final = 5
 PAIRS_NEEDED: Final = WINDOWS_NEEDED // BLOCK_WINDOWS
 PAIRS_KEPT: Final = 40
-"""Who has not convinced by then goes back into the shadow, too."""
+"""Who has not convinced by then is sent away, too."""
 PAIRS_TO_REFUSE: Final = 3
 APART_WINDOWS: Final = 20
 """Between two pairs, while an adviser is in force."""
@@ -58,7 +53,6 @@ class Pair:
     """Two blocks next to each other, one of each."""
 
     starts_with_rule: bool
-    moves_eviction: bool = False
     by_rule: list[Page] = field(default_factory=list)
     by_adviser: list[Page] = field(default_factory=list)
 
@@ -83,10 +77,8 @@ class Pair:
         return self._earned(self.by_adviser) - self._earned(self.by_rule)
 
     def _earned(self, pages: Sequence[Page]) -> float:
-        """For each request. Who moves eviction answers for the hits that it keeps, too."""
-        earned = sum(page.earned for page in pages)
-        if self.moves_eviction:
-            earned += sum(page.kept * (1 + page.price) for page in pages)
+        """For each request."""
+        earned = sum(page.earned + page.earned_stale for page in pages)
         return earned / max(1, sum(page.requests for page in pages))
 
 
@@ -95,15 +87,14 @@ class Trial:
 
     def __init__(self, adviser: Adviser) -> None:
         self.adviser = adviser
-        self.state = "shadow"
+        self.state = "waiting"
         self.advice = RULE
         """For the window that passes."""
         self._asked = self._differed = 0
-        self._shadows: deque[tuple[Page, Action]] = deque()
-        self._gains: deque[float] = deque(maxlen=SHADOWS_KEPT)
+        self._gains: deque[float] = deque(maxlen=PAIRS_KEPT)
         self._pair: Pair | None = None
         self._pair_count = 0
-        self._waits = 0
+        self._waits = SPARED_WINDOWS  # a node learns its site first
         self._refusals = 0
 
     @property
@@ -118,9 +109,8 @@ class Trial:
 
     @property
     def may_begin(self) -> bool:
-        """Whether it would have earned more than the rule."""
-        is_known = self.state == "shadow" and len(self._gains) >= WINDOWS_NEEDED
-        return is_known and not self._waits and find_bounds(self._gains)[0] > 0
+        """Whether it has waited long enough, and has something else to say than the rule."""
+        return self.state == "waiting" and not self._waits and self._differed > 0
 
     @property
     def is_heard(self) -> bool:
@@ -132,7 +122,7 @@ class Trial:
     def begin(self) -> None:
         """It may show what it earns."""
         self.state = "trial"
-        self._gains = deque(maxlen=PAIRS_KEPT)
+        self._gains.clear()
         self._begin_pair()
 
     def ask(self, observation: Observation) -> None:
@@ -149,26 +139,19 @@ class Trial:
         self._asked += 1
         self._differed += self.advice != RULE
 
-    def end_window(self, page: Page, now_s: float, *, is_rules: bool) -> None:
-        """A window has ended.
-
-        Args:
-            is_rules: Nobody but the rule was in force.
-        """
+    def end_window(self, page: Page, now_s: float) -> None:
+        """A window has ended."""
         self._waits = max(0, self._waits - 1)
-        if self.state == "shadow":
-            self._reckon(page, now_s, is_rules=is_rules)
-        elif self.is_on and self._pair is not None:
+        if self.is_on and self._pair is not None:
             self._compare(self._pair, page, now_s)
         elif self.is_on and not self._waits:
             self._begin_pair()
 
     def send_away(self) -> None:
         """It has lost; it may try again much later."""
-        self.state, self._pair = "shadow", None
+        self.state, self._pair = "waiting", None
         self._waits = AWAY_WINDOWS * 2 ** min(self._refusals, _AWAY_DOUBLINGS_MAX)
         self._refusals += 1
-        self._gains = deque(maxlen=SHADOWS_KEPT)
 
     def describe(self) -> dict[str, Any]:
         """Plain JSON."""
@@ -176,30 +159,15 @@ class Trial:
         return {
             "name": self.name,
             "state": self.state,
-            "windows": len(self._gains) * (BLOCK_WINDOWS if self.is_on else 1),
+            "windows": len(self._gains) * BLOCK_WINDOWS,
             "windows_needed": WINDOWS_NEEDED,
             "differs": round(self._differed / self._asked, 3) if self._asked else 0,
             "gain": round(fmean(self._gains), 4) if self._gains else None,
             "lower": None if lower == -math.inf else round(lower, 4),
             "upper": None if upper == math.inf else round(upper, 4),
-            "would": {
-                "refresh_caution": to_json(self.advice.refresh_caution),
-                "prefetch_caution": to_json(self.advice.prefetch_caution),
-                "goal_step": self.advice.goal_step,
-            },
         }
 
     # ------------------------------------------------------------- helpers
-
-    def _reckon(self, page: Page, now_s: float, *, is_rules: bool) -> None:
-        """What its advice would have earned more in those windows of the rule that are known."""
-        if is_rules:
-            self._shadows.append((page, self.advice))
-        while self._shadows and self._shadows[0][0].is_known(now_s):
-            known, advice = self._shadows.popleft()
-            cautions = advice.refresh_caution, advice.prefetch_caution
-            gain = known.find_earned(*cautions) - known.find_earned(1, 1)
-            self._gains.append(gain / known.requests)
 
     def _begin_pair(self) -> None:
         self._pair_count += 1
@@ -207,9 +175,7 @@ class Trial:
 
     def _compare(self, pair: Pair, page: Page, now_s: float) -> None:
         if not pair.is_complete:
-            is_rules = pair.is_rules_turn
-            (pair.by_rule if is_rules else pair.by_adviser).append(page)
-            pair.moves_eviction |= not is_rules and self.advice.goal_step != 0
+            (pair.by_rule if pair.is_rules_turn else pair.by_adviser).append(page)
             return
         gain = pair.find_gain(now_s)
         if gain is not None:

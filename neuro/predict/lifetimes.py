@@ -13,13 +13,15 @@ from __future__ import annotations
 
 import heapq
 from dataclasses import dataclass, field
-from math import log2
+from math import inf, log2
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from zlib import crc32
 
 from neuro.predict.price import Outcomes
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from neuro.predict.price import Copy, Price
 
 OBJECTS_MAX: Final = 16_384
@@ -31,6 +33,13 @@ LIFETIME_S_MAX: Final = 86_400.0
 REQUESTS_MIN: Final = 2
 """In two lifetimes. What was asked for once expires as its origin has said, and is then validated;
 to renew it too gains nothing on public logs."""
+LONG_S: Final = 600.0
+LOOK_S: Final = 5.0
+"""What was fetched ahead and lives longer than the first is looked at after the second, then ever
+more seldom: until its use is known it counts as lost, and keeps others from being bought."""
+SURE: Final = 0.9
+"""What is asked for again with this chance is renewed although a stale answer would do: that costs
+next to no request more, and risks nothing."""
 LEAD_SHARE: Final = 1 / 32
 LEAD_S_MIN: Final = 1.0
 LEAD_S_MAX: Final = 5.0
@@ -99,6 +108,8 @@ class Followed:
     """Where the copy's end is counted; None: among the renewals."""
     is_over: bool = False
     """It was not renewed; if clients want it again, they have fetched it by themselves."""
+    is_watched: bool = False
+    """It is due for a look at its copy, and not at its end."""
     is_fixed: bool = False
     """Its origin names the moment at which it expires, and does not move it."""
 
@@ -122,6 +133,8 @@ class Lifetimes:
         self.table = table or RefreshTable()
         self._pace = pace
         self.outcomes = Outcomes()
+        self.is_covered: Callable[[bytes], bool] = lambda _: False
+        """Whether nobody would wait for the object at a key, by neuro.policy.staleness."""
         self._objects = objects
         self._price = price
         self._followed: dict[bytes, Followed] = {}
@@ -163,8 +176,7 @@ class Lifetimes:
             self._make_room()
         followed = Followed(life, handle, now_s, 0, copy=copy, account=account)
         self._followed[life.key] = followed
-        until_s = min(life.expires_s, now_s + LIFETIME_S_MAX)
-        self._schedule(followed, until_s - self._lead_s(life, now_s))
+        self._watch(followed, now_s)
         return True
 
     def find_rate(self, key: bytes, now_s: float) -> float:
@@ -173,6 +185,11 @@ class Lifetimes:
         if followed is None or not followed.is_over or now_s <= followed.begins_s:
             return 0.0
         return followed.hits_before / (now_s - followed.begins_s)
+
+    @property
+    def next_due_s(self) -> float:
+        """Before then `take_due` has nothing to do."""
+        return self._order[0][0] if self._order else inf
 
     def take_due(self, now_s: float) -> list[Due]:
         """The objects to be renewed now. Call it often: every half second or so."""
@@ -186,6 +203,8 @@ class Lifetimes:
                 self._begin_again(followed, life, now_s)
             elif followed.is_over or life is None:
                 self._drop(followed)
+            elif followed.is_watched:
+                self._watch(followed, now_s)
             elif self._end_lifetime(followed, now_s):
                 due.append(Due(life.key, followed.handle, followed))
         return due
@@ -222,6 +241,18 @@ class Lifetimes:
         self._entered += 1
         heapq.heappush(self._order, (due_s, self._entered, followed))
 
+    def _watch(self, followed: Followed, now_s: float) -> None:
+        """What was fetched for clients who may come has saved all that it can with the first."""
+        life, age_s = followed.life, now_s - followed.begins_s
+        followed.hits = self._take_hits(followed)
+        if followed.hits and age_s:
+            self._settle(followed, 1, now_s)
+        end_s = min(life.expires_s, followed.begins_s + LIFETIME_S_MAX) - self._lead_s(life, now_s)
+        look_s = now_s + max(LOOK_S, age_s)
+        is_long = life.expires_s - followed.begins_s > LONG_S
+        followed.is_watched = is_long and followed.copy is not None and look_s < end_s
+        self._schedule(followed, look_s if followed.is_watched else end_s)
+
     def _end_lifetime(self, followed: Followed, now_s: float) -> bool:
         """Whether the next one is bought."""
         hits = self._take_hits(followed)
@@ -241,7 +272,8 @@ class Lifetimes:
         is_ending = life.expires_s - now_s <= 2 * LEAD_S_MAX
         if hits and is_popular and share and is_ending and not followed.is_fixed:
             chance = self.table.chance(place) * share
-            copy = self._price.buy(chance, life.size_bytes, would_expire_s)
+            if chance >= SURE or not self.is_covered(life.key):
+                copy = self._price.buy(chance, life.size_bytes, would_expire_s)
         followed.copy = copy
         followed.is_over = True
         # When a lifetime has passed, whoever wanted it has asked.
@@ -251,7 +283,7 @@ class Lifetimes:
     def _enter_lifetime(self, followed: Followed, life: Life, now_s: float) -> None:
         followed.life = life
         followed.begins_s = now_s
-        followed.is_over = False
+        followed.is_over = followed.is_watched = False
         self._schedule(followed, life.expires_s - self._lead_s(life, now_s))
 
     def _begin_again(self, followed: Followed, life: Life, now_s: float) -> None:

@@ -29,6 +29,7 @@ _URL_LENGTH_MAX: Final = 512
 _LINK: Final = re.compile(r"<([^<>]{1,512})>([^<]*)")
 _RELATIONS: Final = re.compile(r';\s*rel="?([^";,]+)', re.IGNORECASE)
 _WANTED: Final = frozenset(("stylesheet", "preload", "modulepreload", "prefetch"))
+_NEXT: Final = frozenset(("next",))
 # None looks at a letter more than a few times, whatever a page holds: the event loop waits. So each
 # tag has an end, be it where the next one begins or where the page was cut off.
 _INSIDE: Final = r"""(?:[^<>=]++|=\s*+(?:"[^"]*+(?:"|\Z)|'[^']*+(?:'|\Z))?+)*+(?:>|(?=<)|\Z)"""
@@ -59,7 +60,7 @@ def find_parts(url: str, link_fields: list[str], html: bytes) -> list[str]:
         html: The beginning of its body.
     """
     parts: dict[str, None] = {}
-    for base, target in islice(_find_targets(link_fields, html), TARGETS_MAX):
+    for base, target in islice(_find_targets(link_fields, html, _WANTED), TARGETS_MAX):
         part = _resolve(url, base, target)
         if part and part != url:
             parts[part] = None
@@ -68,10 +69,19 @@ def find_parts(url: str, link_fields: list[str], html: bytes) -> list[str]:
     return list(parts)
 
 
-def _find_targets(link_fields: list[str], html: bytes) -> Iterator[tuple[str, str]]:
+def find_next(url: str, link_fields: list[str], html: bytes) -> str:
+    """The URL that a page calls its next one, if any. Its text may be anybody's: `a` counts not."""
+    html = html if b"next" in html else b""
+    found = next(_find_targets(link_fields, html, _NEXT), None)
+    return "" if found is None else _resolve(url, *found)
+
+
+def _find_targets(
+    link_fields: list[str], html: bytes, relations: frozenset[str]
+) -> Iterator[tuple[str, str]]:
     """As they are written, one after another, each with the base that the page gives itself."""
     for value in link_fields:
-        yield from (("", target) for target in _find_links(value))
+        yield from (("", target) for target in _find_links(value, relations))
     text, base = html[:HTML_BYTES_MAX].decode("utf-8", errors="replace"), ""
     for markup in _MARKUP.finditer(text):
         found = _TAG.fullmatch(markup[1] or markup[3] or "")
@@ -85,18 +95,18 @@ def _find_targets(link_fields: list[str], html: bytes) -> Iterator[tuple[str, st
         if tag.lower() == "base":
             base = base or attributes.get("href", "")
         elif tag.lower() == "link":
-            if _WANTED.intersection(attributes.get("rel", "").lower().split()):
+            if relations.intersection(attributes.get("rel", "").lower().split()):
                 yield base, attributes.get("href", "")
-        elif attributes.get("loading", "").lower() != "lazy":
+        elif relations is _WANTED and attributes.get("loading", "").lower() != "lazy":
             yield base, attributes.get("src", "")
 
 
-def _find_links(value: str) -> list[str]:
+def _find_links(value: str, relations: frozenset[str]) -> list[str]:
     return [
         target
         for target, parameters in _LINK.findall(value)
         if (relation := _RELATIONS.search(parameters))
-        and _WANTED.intersection(relation[1].lower().split())
+        and relations.intersection(relation[1].lower().split())
     ]
 
 

@@ -58,9 +58,6 @@ class Copy:
     was_used: bool = False
     saved: int = 0
     """Requests that would have gone to the origin without us."""
-    reason: Reason = "refresh"
-    margin: float = 1.0
-    """How many times its price it was worth."""
     page: Any = None
     """For the ledger."""
 
@@ -225,8 +222,7 @@ class Price:
         self._requests.pay(p, 1)
         self._growth.pay(p, 1)
         self._bytes.pay(p, size)
-        margin = self.worth(p, size_bytes) / self.value
-        copy = Copy(p, size, size_bytes, would_expire_s, reason=reason, margin=margin)
+        copy = Copy(p, size, size_bytes, would_expire_s)
         if self.ledger is not None:
             self.ledger.note_bought(copy)
         return copy

@@ -1,8 +1,9 @@
-"""The bench of PPO runs, tiny."""
+"""The benches of PPO and of stale answers run, tiny."""
 
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,9 @@ import pytest
 pytest.importorskip("torch", reason="the extra `train` is not installed")
 pytest.importorskip("gymnasium")
 
-from bench.learning import classic, run, visitors
+from bench.freshness import __main__ as freshness
+from bench.freshness import live, visitors
+from bench.learning import classic
 from neuro.train.policy.sites import draw_visits
 from neuro.train.policy.traffic import foresee
 
@@ -25,19 +28,24 @@ def test_known_problems_are_played(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert classic.main([*words, "--judge"]) == 1
 
 
-def test_advisers_are_compared(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+def test_budgets_and_advisers_are_compared(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(run, "WINDOWS", 8)
-    monkeypatch.setattr(run, "FIXED", run.FIXED[::16])
-    assert run.main(["--count", "1", "--json", str(tmp_path / "out.json")]) == 0
-    rows = json.loads((tmp_path / "out.json").read_text())
-    assert [row["kind"] for row in rows] == ["steady", "changing", "slow"]
-    for row in rows:
-        assert row["saved"]["worst advice"] <= row["saved"]["rule"] < 100
+    monkeypatch.setattr(freshness, "WINDOWS", 4)
+    assert freshness.main(["--count", "3"]) == 0
     page = capsys.readouterr().out
-    assert "| rule - fixed |" in page
-    assert "learned from: 6 of 6. Copies that it\nkept of a compressed page: 1." in page
+    assert "| PPO, against the rule |" in page
+    assert re.search(r"\| the most of a budget that was spent \| <= 1 \| [0-9.]+ \| met", page)
+    assert "learned from:\n6 of 6. Copies that it kept of a compressed page: 1." in page
+
+
+def test_real_nodes_are_played_a_changing_site(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(live, "HOUR_S", 100)
+    monkeypatch.setattr(live, "EDIT_EVERY_S", 40)
+    assert live.main(["--pace", "100"]) == 0
+    assert capsys.readouterr().out.count("'edits': 2, 'edits not seen': 0") == 2
 
 
 def test_a_node_that_keeps_visitors_apart_shows_in_the_traffic() -> None:
@@ -45,5 +53,6 @@ def test_a_node_that_keeps_visitors_apart_shows_in_the_traffic() -> None:
     apart = {kind: visitors.Treatment(copy, False) for copy, kind in enumerate(kinds)}
     visits = draw_visits(10_000, 300)
     right, wrong = (foresee(visitors.treat(visits, each))[60] for each in (kinds, apart))
-    assert len(right.sizes) == len({visit.url for visit in visits}) < len(wrong.sizes)
-    assert len(right.offered) > len(wrong.offered) == 0
+    assert len(right.things) == len({visit.url for visit in visits}) < len(wrong.things)
+    assert any(each.offers for each in right.requests)
+    assert not any(each.offers for each in wrong.requests)

@@ -64,7 +64,7 @@ def test_the_bench_of_peers_runs() -> None:
     assert "| 64 KiB |" in peer.render(rows)
 
 
-def test_a_terrible_adviser_costs_nothing_and_a_lying_predictor_little() -> None:
+def test_a_terrible_adviser_costs_nothing_at_first_and_a_lying_predictor_little() -> None:
     found = harm.measure_harm(traces.generated(visits=120))
     costs = found["costs"]
     assert costs["saboteur"] == costs["rule"] < costs["off"]

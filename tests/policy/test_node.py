@@ -29,7 +29,7 @@ OUTPUTS = sum(CHOICE_COUNTS)
 def make_saboteur() -> str:
     """An adviser that would have nothing fetched ahead, whatever it sees: the first choices."""
     biases = [0.0] * OUTPUTS
-    biases[0] = biases[CHOICE_COUNTS[0]] = biases[-2] = 1.0
+    biases[0] = biases[CHOICE_COUNTS[0]] = 1.0
     layer = Layer([[0.0] * INPUT_COUNT for _ in range(OUTPUTS)], biases)
     return write_adviser("any", [0.0] * INPUT_COUNT, [1.0] * INPUT_COUNT, [layer], {})
 
@@ -75,19 +75,18 @@ def find_own(node: ServedNode) -> dict[str, Any]:
     return next((each for each in look(node)["advisers"] if each["name"] == "saboteur"), {})
 
 
-def test_an_adviser_is_asked_and_looks_on(node: ServedNode) -> None:
+def test_an_adviser_is_asked_and_waits_for_its_turn(node: ServedNode) -> None:
     def has_reckoned() -> bool:
         visit(node)
-        return bool(find_own(node)["windows"])
+        return bool(find_own(node)["differs"])
 
     wait(has_reckoned, "a window that the adviser would have decided otherwise")
     adviser = find_own(node)
-    assert adviser["would"] == {"refresh_caution": None, "prefetch_caution": None, "goal_step": 0}
-    assert (adviser["state"], adviser["differs"]) == ("shadow", 1)
+    assert (adviser["state"], adviser["differs"]) == ("waiting", 1)
     text = ctl(node, "policy", "status")
     assert "\nin force: rule\n" in text
     assert "\n  refresh_caution: 1 x, by the rule: " in text
-    assert "\nadviser saboteur: looks on, " in text
+    assert "\nadviser saboteur: waits for its turn, " in text
 
 
 def test_a_file_that_a_trainer_has_left_half_written_changes_nothing(node: ServedNode) -> None:
@@ -103,7 +102,7 @@ def test_a_file_that_a_trainer_has_left_half_written_changes_nothing(node: Serve
     visit(node)
     file.write_text(make_saboteur())
     ctl(node, "config", "reload")
-    assert find_own(node)["state"] == "shadow"
+    assert find_own(node)["state"] == "waiting"
 
 
 def test_whoever_configures_an_adviser_keeps_it(node: ServedNode) -> None:
@@ -111,7 +110,7 @@ def test_whoever_configures_an_adviser_keeps_it(node: ServedNode) -> None:
         ask_adviser(node)
 
 
-def test_a_trained_adviser_looks_on_also_after_a_restart(tmp_path: Path) -> None:
+def test_a_trained_adviser_is_kept_also_after_a_restart(tmp_path: Path) -> None:
     trained = json.loads(make_saboteur())
     with running_origin() as origin:
         with served(tmp_path, "--origin", origin.url) as node:
@@ -122,3 +121,21 @@ def test_a_trained_adviser_looks_on_also_after_a_restart(tmp_path: Path) -> None
         with served(tmp_path, "--origin", origin.url) as node:
             assert look(node)["advisers"][0]["name"] == "trained"
             assert ask_adviser(node) == trained
+
+
+def test_a_reload_sets_a_budget_of_outdated_answers_and_names_what_is_none(tmp_path: Path) -> None:
+    file = tmp_path / "neurocache.toml"
+    file.write_text("")
+    with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:
+        assert "\n  none are allowed; " in ctl(node, "policy", "status")
+        rule = '[[site.stale]]\npath = ["/fresh"]\noutdated_max = "1/100"\n'
+        file.write_text('[policy]\noutdated_max = "1/1000"\n' + rule)
+        ctl(node, "config", "reload")
+        visit(node)
+        wait(lambda: look(node)["stale"]["in_force"]["requests"] >= WINDOW_REQUESTS - 9, "counts")
+        rows = {row["rule"]: row for row in look(node)["stale"]["budgets"]}
+        assert (rows[1]["one_in"], rows[0]["one_in"], rows[0]["requests"]) == (100, 1_000, 0)
+        assert "site default, stale[1]: 0 of 2" in ctl(node, "policy", "status")
+        file.write_text('[policy]\noutdated_max = "0.1%"\n')
+        with pytest.raises(AssertionError, match="a share like `1/1000`"):
+            ctl(node, "config", "reload")

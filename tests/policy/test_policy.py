@@ -10,7 +10,7 @@ import pytest
 from neuro.policy.account import CREDIT_START, KNOWN_AFTER_S, LiveAccount
 from neuro.policy.guard import FORGIVEN_AFTER, PAUSE_WINDOWS, Guard
 from neuro.policy.knobs import KNOBS, OFF, KnobInvalid, Knobs
-from neuro.policy.policy import Figures, Policy, Said
+from neuro.policy.policy import DOUBT_WINDOWS, Figures, Policy, Said
 from neuro.policy.slowdown import find_median
 from neuro.predict.price import Copy, Price
 
@@ -91,6 +91,19 @@ def test_an_origin_that_stays_slow_has_become_a_slower_one() -> None:
     assert node.policy.knobs["origin_price"] == 0.25
 
 
+def test_an_origin_that_was_slow_is_not_spare_for_a_while() -> None:
+    node = Node(Said(origin_work="spare"))
+    knobs = node.policy.knobs
+    node.pass_window(latency_ms=200)
+    assert (knobs["origin_price"], knobs["extra_requests"]) == (0.1, 25)
+    node.pass_window(latency_ms=400)
+    assert "slow of late" in node.policy.describe()["decisions"][0]["why"]
+    for _ in range(DOUBT_WINDOWS):
+        assert (knobs["origin_price"], knobs["extra_requests"]) == (0.25, 10)
+        node.pass_window(latency_ms=200)
+    assert (knobs["origin_price"], knobs["extra_requests"]) == (0.1, 25)
+
+
 def test_a_site_may_be_asked_for_nothing_for_months() -> None:
     node = Node()
     node.pass_window()
@@ -158,7 +171,7 @@ def test_the_operators_word_wins_and_what_was_learned_meanwhile_is_not_lost() ->
         "operator": None,
         "is_off_by_operator": True,
         "set_here": True,
-        "minimum": 1,
+        "minimum": 0.5,
         "maximum": 100,
         "may_be_off": True,
         "set_by": "operator",
@@ -194,7 +207,7 @@ def test_a_program_cannot_leave_the_bounds() -> None:
     knobs = Knobs(0)
     knobs.decide("eviction_goal", 1_000, "adviser", "", 1)
     knobs.decide("refresh_caution", -math.inf, "adviser", "", 1)
-    assert (knobs["eviction_goal"], knobs["refresh_caution"]) == (100, 1)
+    assert (knobs["eviction_goal"], knobs["refresh_caution"]) == (100, 0.5)
 
 
 @pytest.mark.parametrize(
@@ -203,7 +216,7 @@ def test_a_program_cannot_leave_the_bounds() -> None:
         ({"eviction_goal": 101}, "from 0 to 100, not `101`"),
         ({"eviction_goal": "off"}, "from 0 to 100, not `off`"),
         ({"eviction_goal": 10**400}, "from 0 to 100, not `1000"),
-        ({"refresh_caution": math.nan}, "from 1 to 100, or `off`, not `nan`"),
+        ({"refresh_caution": math.nan}, "from 0.5 to 100, or `off`, not `nan`"),
         ({"refresh_caution": math.inf}, "not `inf`"),
         ({"refresh_caution": True}, "not `True`"),
         ({"refresh": 1}, "there is no knob `refresh`; there are `eviction_goal`"),
@@ -226,8 +239,8 @@ def test_a_name_from_outside_that_is_none_is_refused(name: Any) -> None:
 # -- What own fetches have earned, who gets the credit, and how much may be lost.
 
 
-def buy(account: LiveAccount, *, margin: float = 1.0) -> Copy:
-    copy = Copy(0.5, 1, 100, 0, margin=margin)
+def buy(account: LiveAccount) -> Copy:
+    copy = Copy(0.5, 1, 100, 0)
     account.note_bought(copy)
     return copy
 
@@ -260,17 +273,6 @@ def test_what_was_never_fetched_cost_nothing() -> None:
     account = LiveAccount(PRICE)
     account.note_ended(buy(account), was_fetched=False)
     assert (account.earned, account.unused) == (0, 0)
-
-
-def test_more_caution_would_have_earned_what_the_bolder_half_did_not_lose() -> None:
-    account = LiveAccount(PRICE)
-    for margin, saved in ((1.2, 0), (3.0, 1)):
-        copy = buy(account, margin=margin)
-        copy.saved = saved
-        account.note_ended(copy, was_fetched=True)
-    assert account.page.find_earned(1, 1) == 1 - PRICE
-    assert account.page.find_earned(2.5, 1) == 1
-    assert account.page.find_earned(4, 1) == 0
 
 
 def test_a_price_without_credit_buys_nothing_until_something_was_earned() -> None:

@@ -7,9 +7,17 @@ import random
 
 import pytest
 
-from neuro.policy.account import Page, Result
+from neuro.policy.account import Page
 from neuro.policy.adviser import RULE, Action, Observation
-from neuro.policy.trial import AWAY_WINDOWS, PAIRS_NEEDED, WINDOWS_NEEDED, Trial, find_bounds
+from neuro.policy.trial import (
+    AWAY_WINDOWS,
+    BLOCK_WINDOWS,
+    PAIRS_NEEDED,
+    PAIRS_TO_REFUSE,
+    SPARED_WINDOWS,
+    Trial,
+    find_bounds,
+)
 from tests.policy.simulated_node import SimulatedNode
 
 CAREFUL = Action(refresh_caution=2.5)
@@ -40,7 +48,7 @@ class Stubborn:
 
 
 class Traffic:
-    """Windows in which careful purchases earn `careful`, and the bold ones beside them `bold`."""
+    """Windows in which the rule earns 20 waits, and the adviser `more`: by stale answers."""
 
     def __init__(self, trial: Trial) -> None:
         self.trial = trial
@@ -48,62 +56,59 @@ class Traffic:
         self.heard: list[bool] = []
         trial.ask(SEEN)
 
-    def run(self, windows: int, *, careful: float, bold: float) -> None:
+    def run(self, windows: int, *, more: float) -> None:
         for _ in range(windows):
             is_heard = self.trial.is_heard
-            noise = self.luck.gauss(0, 1)
-            page = Page(0.25, requests=250, ended_s=1)
-            page.results = [Result("refresh", 3, careful + noise), Result("refresh", 1, bold)]
-            caution = self.trial.advice.refresh_caution if is_heard else 1.0
-            page.earned = page.find_earned(caution, 1)
+            page = Page(0.25, requests=250, ended_s=1, earned=self.luck.gauss(20, 1))
+            page.earned_stale = more * is_heard
             self.heard.append(is_heard)
-            self.trial.end_window(page, 1, is_rules=not is_heard)
+            self.trial.end_window(page, 1)
             self.trial.ask(SEEN)
             if self.trial.may_begin:
                 self.trial.begin()
 
 
-def test_it_is_reckoned_then_tried_then_believed_and_taken_back() -> None:
+def test_it_waits_is_tried_then_believed_and_taken_back() -> None:
     traffic = Traffic(Trial(Stubborn(CAREFUL)))
     trial = traffic.trial
-    traffic.run(WINDOWS_NEEDED, careful=20, bold=-5)
+    traffic.run(SPARED_WINDOWS, more=5)
     assert (trial.state, any(traffic.heard)) == ("trial", False)
-    traffic.run(PAIRS_NEEDED * 62, careful=20, bold=-5)
+    traffic.run(PAIRS_NEEDED * 62, more=5)
     assert trial.state == "in_force"
-    tried = traffic.heard[WINDOWS_NEEDED:]
+    tried = traffic.heard[SPARED_WINDOWS:]
     assert 0.07 < sum(tried[:400]) / 400 < 0.1, "little is lost if it was wrong"
-    traffic.run(300, careful=20, bold=10)
+    traffic.run(300, more=-10)
     assert trial.state == "trial"
-    traffic.run(2_600, careful=20, bold=10)
-    assert trial.state == "shadow"
+    traffic.run(1_000, more=-10)
+    assert trial.state == "waiting"
     assert not any(traffic.heard[-100:])
 
 
-def test_who_would_have_lost_is_never_heard() -> None:
+def test_who_loses_is_out_after_three_turns() -> None:
     traffic = Traffic(Trial(Stubborn(OFF)))
-    traffic.run(500, careful=20, bold=10)
-    assert not any(traffic.heard)
+    traffic.run(500, more=-10)
+    assert sum(traffic.heard) == PAIRS_TO_REFUSE * BLOCK_WINDOWS
     assert traffic.trial.describe()["upper"] < 0
 
 
 def test_who_has_nothing_to_say_is_never_heard() -> None:
     traffic = Traffic(Trial(Stubborn(RULE)))
-    traffic.run(500, careful=20, bold=-5)
+    traffic.run(500, more=5)
     assert not any(traffic.heard)
     assert traffic.trial.describe()["differs"] == 0
 
 
 def test_who_was_sent_away_waits() -> None:
     traffic = Traffic(Trial(Stubborn(CAREFUL)))
-    traffic.run(WINDOWS_NEEDED + 5, careful=20, bold=-5)
+    traffic.run(SPARED_WINDOWS + 5, more=5)
     traffic.trial.send_away()
-    traffic.run(AWAY_WINDOWS - 1, careful=20, bold=-5)
-    assert traffic.trial.state == "shadow"
-    traffic.run(2, careful=20, bold=-5)
+    traffic.run(AWAY_WINDOWS - 1, more=5)
+    assert traffic.trial.state == "waiting"
+    traffic.run(2, more=5)
     assert traffic.trial.state == "trial"
 
 
-@pytest.mark.parametrize("action", [None, Action(refresh_caution=0.1), Action(goal_step=9)])
+@pytest.mark.parametrize("action", [None, Action(refresh_caution=0.1), Action(darings=(9,))])
 def test_an_adviser_that_fails_is_not_asked_again(action: Action | None) -> None:
     trial = Trial(Stubborn(action))  # type: ignore[arg-type]
     trial.ask(SEEN)
@@ -117,10 +122,14 @@ def test_the_bounds_are_students() -> None:
     assert upper == pytest.approx(3 + 1.963, abs=0.02)
 
 
-def test_a_terrible_adviser_costs_nothing_and_a_predictor_that_lies_little() -> None:
+def test_a_terrible_adviser_costs_little_and_so_does_a_predictor_that_lies() -> None:
     requests = 15_000
     rule, advised = SimulatedNode(), SimulatedNode([Stubborn(OFF)])
-    assert rule.play(requests) == advised.play(requests)
+    never = SimulatedNode()
+    never.policy.impose(OFF, 0)
+    never.steer()
+    best, tried, worst = (node.play(2 * requests) for node in (rule, advised, never))
+    assert best < tried < best + (worst - best) / 4, "two turns, and what follows from them"
     without = SimulatedNode(forgotten_after_s=30)  # nobody wants anything for long
     lied_to = SimulatedNode(believes=0.99, forgotten_after_s=30)
     without.policy.knobs.change({"refresh_caution": "off"}, [], 0)

@@ -51,6 +51,7 @@ def test_a_log_becomes_a_model_that_is_judged_and_can_be_used(tmp_path: Path) ->
     assert report["active"] is False, "with a directory of its own no node is told"
     # Ten of fifteen rooms and all exits can be named; who has learned nothing finds ten of 25.
     assert report["scores"]["model"]["hit_at_10"] > 0.6
+    assert report["is_won"] == (report["hits"]["lower"] > 0)
 
     model = Path(report["file"]).read_bytes()
     assert name_model(model) == report["model"]

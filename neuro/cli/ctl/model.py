@@ -199,7 +199,10 @@ def _print_report(model: dict[str, Any]) -> None:
     print("next URL    first guess / among ten")
     for who, score in report["scores"].items():
         print(f"  {who:9} {_show_score(score)}")
+    if hits := report.get("hits"):
+        print(f"no wait     {hits['node']:.1%} without it, {hits['both']:.1%} with it, same budget")
+        print(f"  gain      {100 * hits['lower']:+.1f} to {100 * hits['upper']:+.1f} points")
     if report["is_won"]:
-        print("verdict     the node predicts better with it")
+        print("verdict     fewer visitors wait with it")
     else:
-        print("verdict     the node predicts as well without it on this site: leave it out")
+        print("verdict     no fewer wait with it on this site, but by chance: leave it out")

@@ -31,7 +31,7 @@ PATH: Final = "/api/v1/policy"
 _OK: Final = 200
 _SHOWN_MAX: Final = 10
 _STATES: Final = {
-    "shadow": "looks on",
+    "waiting": "waits for its turn",
     "trial": "is tried in turns with the rule",
     "in_force": "is in force",
     "failed": "has failed, and is not asked any more",
@@ -39,8 +39,8 @@ _STATES: Final = {
 _TRAINING_STEPS: Final = {"read": "1/2 reading", "learn": "2/2 learning"}
 _TRAIN_EPILOG: Final = (
     "Logs of nginx, Apache, Caddy and NeuroCache, also compressed; without any: from what\n"
-    "the nodes have seen, see `neurocache ctl patterns`. Takes a minute or two.\n"
-    "The node keeps the result where it is no worse, and watches it before it is heard.\n"
+    "the nodes have seen, see `neurocache ctl patterns`. Takes some minutes.\n"
+    "The node keeps the result where it is no worse, and tries it in turns with the rule.\n"
     "Needs torch: docs/guides/models.md says how to install it."
 )
 _SET_EPILOG: Final = (
@@ -168,13 +168,13 @@ def _ask_adviser(options: argparse.Namespace, body: bytes | None) -> dict[str, A
 def _describe_training(report: dict[str, Any], file: Path | None) -> Iterator[str]:
     yield f"learned     from {report['learned']:,} requests"
     yield f"judged      by the {report['judged']:,} after them"
-    yield "cost saved  beyond the rule, in per cent of that without fetching ahead"
+    yield "cost saved  beyond the rule, in per cent of that with everything off"
     yield f"  before    {report['gain_before']:+.3f}"
     yield f"  after     {report['gain_after']:+.3f}"
     if not report["is_kept"]:
         yield "verdict     worse than before: nothing was changed"
     elif file is None:
-        yield "verdict     no worse: it looks on from now on, see `neurocache ctl policy status`"
+        yield "verdict     no worse: it is tried from now on, see `neurocache ctl policy status`"
     else:
         yield f"verdict     no worse: written to {file}"
 
@@ -201,6 +201,8 @@ def describe(state: dict[str, Any]) -> Iterator[str]:
     yield f"what matters: {state['goal']}"
     yield f"origin work: {state['origin_work']} (price {price['operator']:g}, now {price['now']:g})"
     yield f"in force: {state['in_force']}"
+    if "stale" in state:
+        yield from _describe_stale(state["stale"])
     yield "knobs"
     for knob in state["knobs"]:
         yield f"  {_describe_knob(knob)}"
@@ -216,6 +218,35 @@ def describe(state: dict[str, Any]) -> Iterator[str]:
         yield f"  {one['at']} {one['knob']}: {change}, by the {one['by']}: {one['why']}"
     if not state["decisions"]:
         yield "  none so far"
+
+
+def _describe_stale(stale: dict[str, Any]) -> Iterator[str]:
+    """What each budget has brought, and the lines that set one where it would."""
+    yield "outdated answers"
+    for row in stale["budgets"]:
+        name = f"site {row['site']}" + (f", stale[{row['rule']}]" if row["rule"] else "")
+        requests = row["requests"]
+        if row["is_in_force"]:
+            yield (
+                f"  {name}: {row['spared']:,} of {requests:,} requests did not wait, "
+                f"{row['outdated']:,} got an outdated answer; 1 in {row['one_in']:,} may"
+            )
+        elif more := _count_more(row):
+            yield (
+                f"  {name}: with 1 outdated answer in {row['one_in']:,}, {more} more of 100 "
+                f"requests would not wait ({row['spared']:,} of {requests:,} so far)"
+            )
+    if any(_count_more(row) for row in stale["budgets"] if not row["is_in_force"]):
+        yield "  to allow that, write into the configuration, and `neurocache ctl config reload`:"
+        yield "    [policy]"
+        yield f'    outdated_max = "1/{stale["advised_one_in"]}"'
+    elif not any(row["is_in_force"] for row in stale["budgets"]):
+        requests = stale["advised"]["requests"]
+        yield f"  none are allowed; of {requests:,} requests so far hardly any would have gained"
+
+
+def _count_more(row: dict[str, Any]) -> int:
+    return min(100, round(100 * int(row["spared"]) / max(1, int(row["requests"]))))
 
 
 def _describe_knob(knob: dict[str, Any]) -> str:

@@ -29,6 +29,7 @@ _KINDS: Final = (
     ("refresh", "renewed before they expired"),
     ("next", "fetched because visitors go there next"),
     ("parts", "fetched because a page names them"),
+    ("sequences", "fetched because they are next in a sequence"),
 )
 _LEFT_OUT: Final = (
     ("cookie", "had a cookie that may mean a login; `site.key.harmless_cookies` names others"),

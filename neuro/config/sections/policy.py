@@ -12,7 +12,7 @@ import math
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.kinds import BOOLEAN, INTEGER, PATH, SIZE, Kind, choice
+from neuro.config.kinds import BOOLEAN, INTEGER, ONE_IN, PATH, SIZE, Kind, choice
 from neuro.config.option import option
 from neuro.errors import UnitError
 
@@ -61,6 +61,14 @@ class PolicyConfig:
         reason="to spare one visitor the wait may cost the origin four requests",
         default="normal",
     )
+    outdated_max: int = option(
+        ONE_IN,
+        "How many answers may be outdated, like `1/1000`: within that, visitors get at once what "
+        "has expired and has hardly changed, while it is renewed; `neurocache ctl policy status` "
+        "says beforehand what it would bring",
+        reason="an origin's lifetimes hold until you say otherwise",
+        default=0,
+    )
     lifetimes: bool = option(
         BOOLEAN,
         "Where an origin states no lifetime, guess it for each object by how often it is asked for "
@@ -87,8 +95,7 @@ class PolicyConfig:
     )
     adviser_file: Path | None = option(
         PATH,
-        "A file with an adviser of your own, beside those that came with this version; it looks on "
-        "until `neurocache ctl policy status` says that it would earn more than the rule, and a "
-        "reload reads the file again",
+        "A file with an adviser of your own, beside the one that came with this version; it is "
+        "tried in turns with the rule, and a reload reads the file again",
         default_text="`adviser.json` in `node.data_dir`, once `ctl policy train` has made it",
     )

@@ -23,7 +23,7 @@ from neuro import native
 from neuro.edge.ahead.pages import Pages
 from neuro.edge.site.visits import RECORD, ClientShare
 from neuro.predict.model_folder import ModelFolder
-from neuro.predict.predictor import Predictor, PredictorOptions
+from neuro.predict.predictor import CANDIDATES_MAX, Predictor, PredictorOptions
 from neuro.predict.trained import ModelInUse
 
 if TYPE_CHECKING:
@@ -38,7 +38,6 @@ clients are looked at, each of them whole; what many ask for is renewed without 
 SLICE: Final = 8
 """Visits before the thread rests: less than half a millisecond."""
 REST_S: Final = 0.0005
-CANDIDATES_MAX: Final = 10
 ADDRESS_BYTES: Final = 16
 DAY_S: Final = 24 * 3_600.0
 LEARN_S: Final = 1.0
@@ -86,6 +85,7 @@ class Forecast:
         self._slab = slab
         self.pages = Pages(slab, settings.excluded)
         self.ways = Ways()
+        self._successors: list[Visit] = []
         self.horizon_s = self._horizon_s_max = settings.horizon_s
         self._pace = settings.pace
         self._feed = feed
@@ -125,6 +125,11 @@ class Forecast:
                 await asyncio.sleep(0)  # a page that is new is read: up to a millisecond
         return await asyncio.get_running_loop().run_in_executor(self._thread, self._work, visits)
 
+    def take_successors(self) -> list[Visit]:
+        """What follows the visits of the last turn by its name, each in the place of their URL."""
+        found, self._successors = self._successors, []
+        return found
+
     def count_requests(self) -> dict[str, int]:
         """How many were `learned` from since the start, and why not the others."""
         counts = {name: self._requests[name] for name in _FATES}
@@ -154,6 +159,7 @@ class Forecast:
         named = self._slab.hash(packed.ljust(ADDRESS_BYTES, b"\0") if is_short else packed[:8])[0]
         number = self._number(named)
         self.ways.forget_client(number)
+        self.pages.sequences.forget_client(number)
 
         def forget() -> bool:
             expert = None if self._trained is None else self._trained.expert
@@ -185,7 +191,10 @@ class Forecast:
         now_s = time_us / _US_PER_S * self._pace
         if page.is_document:
             self.ways.note(number, page.url, now_s)
-        return Visit(number, page.url, now_s, page.size_bytes, page.is_document)
+        visit = Visit(number, page.url, now_s, page.size_bytes, page.is_document)
+        if successor := self.pages.sequences.follow(number, page.url, now_s):
+            self._successors.append(visit._replace(url=successor))
+        return visit
 
     def _follow_lifetime(self, lifetime_s: float) -> None:
         """What is fetched ahead must be asked for while it lives, so the horizon goes to the median

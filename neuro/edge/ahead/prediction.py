@@ -35,12 +35,14 @@ if TYPE_CHECKING:
     from neuro.cache.explaining.question import Question
     from neuro.clock import Clock
     from neuro.edge.ahead.fetcher import AheadFetcher, OnEnd
+    from neuro.edge.ahead.forecast import Visit
     from neuro.edge.engine.access import AccessFeed
     from neuro.edge.fetch.own import OwnRequest
     from neuro.edge.fetch.result import FetchResult
     from neuro.edge.settings import AheadTerms, PredictionSettings
     from neuro.predict.lifetimes import Due
     from neuro.predict.price import Copy, Ledger
+    from neuro.predict.sequences import Sequences
     from neuro.store import ObjectStore
 
 _log = logging.getLogger("neuro.edge")
@@ -85,9 +87,11 @@ class Prediction:
         self._objects = StoredObjects(store, self._asked)
         self._price = Price()
         self._lifetimes = Lifetimes(self._objects, self._price, pace=settings.pace)
+        self._lifetimes.is_covered = fetcher.is_covered
         self._turn_s = max(TURN_S_MIN, TURN_S / settings.pace)
         self._next = Outcomes()
         self._parts = Outcomes()
+        self._successors = Outcomes()
         self.hints = HintCounts()
         self._queue = OwnFetches(settings.pace)
         self._jobs: dict[bytes, Job] = {}
@@ -116,7 +120,8 @@ class Prediction:
 
     def count(self) -> tuple[Outcomes, tuple[Outcomes, ...], float]:
         """What was renewed, what was foreseen, and how full the emptiest purse is."""
-        return self._lifetimes.outcomes, (self._next, self._parts), min(self._price.fills)
+        foreseen = self._next, self._parts, self._successors
+        return self._lifetimes.outcomes, foreseen, min(self._price.fills)
 
     def start(self) -> None:
         """Begins to look."""
@@ -156,6 +161,7 @@ class Prediction:
             state["next"] = {**self._next.describe(), **self.forecast.report}
             state["requests"] = self.forecast.count_requests()
             state["parts"] = self._parts.describe()
+            state["sequences"] = self._successors.describe()
             state["hints"] = self.hints.describe()
         return state | {"queue": self._queue.describe(self._now_s())}
 
@@ -239,6 +245,10 @@ class Prediction:
                     self._consider(client, candidate, self._next)
                 if index % CONSIDERED_AT_ONCE == 0:
                     await asyncio.sleep(0)
+            for index, visit in enumerate(forecast.take_successors(), 1):
+                self._consider_successor(visit, forecast.pages.sequences)
+                if index % CONSIDERED_AT_ONCE == 0:
+                    await asyncio.sleep(0)
             for index, url in enumerate(forecast.pages.take_new_parts(), 1):
                 part = self._make_part(self._fetcher.normalise(url))
                 self._consider(0, part, self._parts)
@@ -252,6 +262,13 @@ class Prediction:
         used, wasted = self._parts.used, self._parts.wasted
         chance = (used + PART_CHANCE * PART_WEIGHT) / (used + wasted + PART_WEIGHT)
         return Candidate(url, chance, round(self._price.mean_bytes), "links")
+
+    def _consider_successor(self, visit: Visit, sequences: Sequences) -> None:
+        url = self._fetcher.normalise(visit.url)
+        if self._fetcher.is_missing(url.encode("latin-1")):
+            chance = sequences.expect(url, visit.at_s, is_document=visit.is_document)
+            candidate = Candidate(url, chance, visit.size_bytes, "sequences")
+            self._consider(visit.client, candidate, self._successors)
 
     def _consider(self, client: int, candidate: Candidate, account: Outcomes) -> None:
         """Buys what may be asked for next, if it is not here."""

@@ -95,6 +95,7 @@ class Explainer:
         fields = site.rules.without_password(question.fields)
         request = site.ask(facts, fields)
         found, plan = site.look(request)
+        plan = site.lender.offer(request, plan) or plan
         try:
             verdict = self._judge(site, facts, question.fields, request, plan)
             needs_origin = verdict["word"] in _FORWARDED and "status" not in verdict

@@ -239,7 +239,7 @@ class NodeStatus:
         return {} if self._policy is None else self._policy.show_adviser()
 
     async def take_adviser(self, data: bytes, *, by: str) -> dict[str, Any]:
-        """A trained adviser looks on from now on; errors as those of the policy."""
+        """A trained adviser is tried from now on; errors as those of the policy."""
         return {} if self._policy is None else await self._policy.take_adviser(data, by=by)
 
     def describe_config(self) -> dict[str, str]:

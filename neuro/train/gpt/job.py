@@ -102,6 +102,7 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
             "model": verdict.model._asdict(),
             "both": verdict.both._asdict(),
         },
+        "hits": verdict.hits._asdict(),
         "is_won": verdict.is_won,
     }
     name = ModelFolder(options.models).add(write_model(network, card._replace(report=report)))

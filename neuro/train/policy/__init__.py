@@ -1,13 +1,13 @@
-"""Advisers of the rule, trained offline: `python -m neuro.train.policy` makes the shipped ones.
+"""Advisers of the rule: `python -m neuro.train.policy` makes the shipped one.
 
-    sites.py, traffic.py   made-up visitors; requests as arrays, with what would be foreseen
-    drawing.py             scenarios: prices, lifetimes, changes, an origin that slows down
-    origin.py              an origin that slows down, as a node sees it
-    scenario.py            what a window costs, by the product's own rules
+    sites.py, traffic.py   made-up visitors; requests with what would be foreseen
+    drawing.py             scenarios: prices, budgets, lifetimes, changes, a slow origin
+    origin.py, cache.py    such an origin; a cache around the product's own rules
+    scenario.py            what a window costs, with a node's policy in charge
     episodes.py            windows as steps; the reward is the difference to the rule
     environment.py         the same for gymnasium
-    linucb.py, neuro.train.ppo   the two that learn in it
+    neuro.train.ppo        what learns in it
     job.py, lesson.py      learning on from a site's own log: `neurocache ctl policy train`
 
-docs/internals/advisers.md says what they have learned.
+docs/internals/advisers.md says what it has learned.
 """

@@ -1,7 +1,7 @@
-"""Trains both advisers and writes their files: `python -m neuro.train.policy [--write]`.
+"""Trains the adviser and writes its file: `python -m neuro.train.policy [--write]`.
 
-Owns the amount of training and the choice among seeds. It takes a few minutes of one slow core, and
-gives the same files for the same seed and versions. Without `--write` it only says what it got.
+Owns the amount of training and the choice among seeds. It takes five minutes of one slow core, and
+gives the same file for the same seed and versions. Without `--write` it only says what it got.
 """
 
 from __future__ import annotations
@@ -15,9 +15,8 @@ from typing import TYPE_CHECKING
 
 import torch
 
-from neuro.policy.adviser import CHOICE_COUNTS, INPUT_COUNT
-from neuro.policy.advisers import path_of, read_adviser, write_adviser
-from neuro.train.policy import linucb
+from neuro.policy.adviser import CHOICE_COUNTS, INPUT_COUNT, RULE
+from neuro.policy.advisers import path_of, read_adviser
 from neuro.train.policy.drawing import KINDS, draw_scenario
 from neuro.train.policy.environment import AdviserEnvironment
 from neuro.train.policy.judge import gain
@@ -32,20 +31,18 @@ if TYPE_CHECKING:
 
 SITE_COUNT = 12
 SITE_REQUESTS = 6_000
-SCENARIO_COUNT = 75
+SCENARIO_COUNT = 60
 """To learn from; a fifth as many choose among the seeds."""
 ENVIRONMENT_COUNT = 16
 PPO = PpoSettings(
-    steps=25_000,
-    horizon=32,
+    steps=12_000,
+    horizon=16,
     epochs=6,
     minibatch_size=128,
     learning_rate=1e-3,
-    discount=0.9,
-    entropy_coefficient=0.005,
+    discount=0.95,
     hidden_size=32,
 )
-LINUCB_STEPS = 8_000
 
 
 def make_sites(count: int) -> dict[str, dict[int, Traffic]]:
@@ -56,8 +53,8 @@ def make_sites(count: int) -> dict[str, dict[int, Traffic]]:
 def main(arguments: list[str] | None = None) -> int:
     """Entry point."""
     parser = argparse.ArgumentParser(prog="neuro.train.policy", description=__doc__)
-    parser.add_argument("--write", action="store_true", help="replace the files of this package")
-    parser.add_argument("--seeds", type=int, default=2, help="trainings of each; the best is kept")
+    parser.add_argument("--write", action="store_true", help="replace the file of this package")
+    parser.add_argument("--seeds", type=int, default=1, help="trainings; the best is kept")
     parser.add_argument("--share", type=float, default=1.0, help="of sites, scenarios and steps")
     options = parser.parse_args(arguments)
     torch.set_num_threads(1)
@@ -72,31 +69,22 @@ def main(arguments: list[str] | None = None) -> int:
     count = max(len(KINDS), round(SCENARIO_COUNT * share))
     pool = [draw_scenario(random, traffic, KINDS[at % len(KINDS)]) for at in range(count * 6 // 5)]
     learned, kept = pool[:count], pool[count:] or pool
-    found: dict[str, list[tuple[float, str]]] = {"linucb": [], "ppo": []}
+    files: list[tuple[float, str]] = []
     for seed in range(options.seeds):
         made = {"by": "python -m neuro.train.policy", "seed": seed, "from": "made-up sites"}
-        bandit = linucb.train(
-            AdviserEnvironment(learned),
-            steps=round(LINUCB_STEPS * share),
-            exploration=0.5,
-            seed=seed,
-        )
-        flat = [0.0] * INPUT_COUNT, [1.0] * INPUT_COUNT
-        found["linucb"].append((0.0, write_adviser("linucb", *flat, [bandit.make_layer()], made)))
         policy = train(
             [AdviserEnvironment(learned) for _ in range(ENVIRONMENT_COUNT)],
             observation_size=INPUT_COUNT,
             choice_counts=CHOICE_COUNTS,
             settings=replace(PPO, steps=round(PPO.steps * share)),
             seed=100 * seed,
+            favoured=RULE.to_choices(),
         )
-        found["ppo"].append((0.0, write_network(policy, made)))
-        for name, files in found.items():
-            gained = gain(read_adviser(files[-1][1].encode()), kept)
-            files[-1] = gained, files[-1][1]
-            tell(f"{name}, seed {seed}: {gained:+.2f} points over the rule")
-            if options.write:
-                path_of(name).write_text(max(files)[1], encoding="ascii")
+        file = write_network(policy, made)
+        files.append((gain(read_adviser(file.encode()), kept), file))
+        tell(f"seed {seed}: {files[-1][0]:+.2f} points over the rule")
+        if options.write:
+            path_of("ppo").write_text(max(files)[1], encoding="ascii")
     return 0
 
 

@@ -15,24 +15,27 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from neuro.policy.adviser import Adviser
-    from neuro.train.policy.scenario import Scenario
+    from neuro.train.policy.scenario import Scenario, Window
 
 
-def play(adviser: Adviser, scenario: Scenario) -> list[float]:
-    """The cost of each window with the adviser in force; the rule has the first."""
+def play(adviser: Adviser, scenario: Scenario) -> list[Window]:
+    """Each window with the adviser in force; the rule has the first."""
     going = Play(scenario)
-    window = going.step(RULE)
-    costs = [window.cost]
-    while len(costs) < scenario.window_count:
-        window = going.step(adviser.advise(window.observation))
-        costs.append(window.cost)
-    return costs
+    windows = [going.step(RULE)]
+    while len(windows) < scenario.window_count:
+        windows.append(going.step(adviser.advise(windows[-1].observation)))
+    return windows
+
+
+def sum_costs(windows: Iterable[Window]) -> float:
+    """Of a whole play."""
+    return sum(window.cost for window in windows)
 
 
 def gain(adviser: Adviser, scenarios: Iterable[Scenario]) -> float:
-    """Cost saved beyond the rule, in per cent of what it costs to fetch nothing ahead."""
+    """Cost saved beyond the rule, in per cent of what it costs with everything off."""
     gains = []
     for scenario in scenarios:
-        rule, off = (sum(each.cost for each in scenario.play(action)) for action in (RULE, OFF))
-        gains.append(100 * (rule - sum(play(adviser, scenario))) / off)
+        rule, off = (sum_costs(scenario.play(action)) for action in (RULE, OFF))
+        gains.append(100 * (rule - sum_costs(play(adviser, scenario))) / off)
     return statistics.fmean(gains)

@@ -1,6 +1,6 @@
 """An adviser learns on from a site's own traffic, and shows whether that was good for it.
 
-Owns how much it learns: a minute of a slow core, in steps a tenth as long as those that made it.
+Owns how much it learns: three minutes of a core, in steps a tenth as long as those that made it.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ if TYPE_CHECKING:
     from neuro.train.policy.scenario import Scenario
     from neuro.train.policy.traffic import Traffic, Visit
 
-STEPS: Final = 30_000
+STEPS: Final = 6_000
 DISTANCE_MAX: Final = 0.1
-"""KL divergence; on public logs it goes a third of that way at most."""
-SCENARIO_COUNT: Final = 60
-KEPT_SCENARIO_COUNT: Final = 48
+"""KL divergence."""
+SCENARIO_COUNT: Final = 30
+KEPT_SCENARIO_COUNT: Final = 36
 """To be judged by: with fewer, it is luck which of two similar advisers is better."""
-_ENVIRONMENT_COUNT: Final = 16
+_ENVIRONMENT_COUNT: Final = 8
 
 
 class Lesson(NamedTuple):
     """What came of it, on the last requests, which it has not learned from.
 
-    Gains are over the rule, in per cent of the cost of fetching nothing ahead.
+    Gains are over the rule, in per cent of the cost with everything off.
     """
 
     file: str
@@ -74,7 +74,7 @@ def teach(
 
     scenarios, tests = draw(learned, SCENARIO_COUNT), draw(kept, KEPT_SCENARIO_COUNT)
     settings = PpoSettings(
-        steps=steps, horizon=32, epochs=6, minibatch_size=128, learning_rate=1e-4, discount=0.9
+        steps=steps, horizon=16, epochs=6, minibatch_size=128, learning_rate=1e-4, discount=0.9
     )
     distance = learn_on(
         policy,
@@ -91,5 +91,5 @@ def teach(
     }
     file = write_network(policy, made)
     taught = read_adviser(file.encode("ascii"))
-    judged = len(next(iter(kept.values())).times)
+    judged = len(next(iter(kept.values())).requests)
     return Lesson(file, judged, gain(adviser, tests), gain(taught, tests), distance)

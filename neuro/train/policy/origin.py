@@ -1,50 +1,38 @@
-"""An origin that slows down with what it is asked, and what a node makes of that.
+"""An origin that slows down with what it is asked.
 
 Owns the model: a queue with one server. With a share u of its time taken, answers take 1 / (1 - u)
-times as long as on a quiet day, at most twenty times. What a node sees of it, and how its price
-rises, is the product's own code.
+times as long as on a quiet day, at most twenty times.
 """
 
 from __future__ import annotations
 
-from math import exp, log2
+from math import exp
 
-from neuro.policy.slowdown import Slowdown
 from neuro.predict.own_fetches import SLOWER_BY_S, SLOWER_THAN
 
-QUIET_US = 100_000.0
+QUIET_S = 0.1
 """How long answers take that nobody competes with."""
 _LOAD_MAX = 0.95
 _BITS = 32
 
 
 class SlowOrigin:
-    """One, with the node's view of it."""
+    """One, and what a node measures of it."""
 
     def __init__(self) -> None:
-        self.seen = Slowdown()
-        self.is_busy = False
-        """Whether its last answers were so slow that a node asks for nothing of its own."""
-        self._answers = [0.0] * _BITS
+        self.factor = 1.0
+        """How many times as long as usual its last answers took."""
+        self.answers = [0] * _BITS
+        """By the bit length of their microseconds, in hundredths of an answer."""
 
-    def price(self, origin_work: float) -> float:
-        """The operator's price, doubled as often as neuro.policy.policy doubles it."""
-        return float(origin_work * 2 ** round(log2(max(1.0, self.seen.price / origin_work))))
+    @property
+    def is_busy(self) -> bool:
+        """Whether they were so slow that a node asks for nothing of its own."""
+        return QUIET_S * self.factor > SLOWER_THAN * QUIET_S + SLOWER_BY_S
 
-    def answer(self, fetches: float, load: float) -> float:
-        """So many requests to it; how many times as long as usual they took.
-
-        Args:
-            load: Share of its time that is taken.
-        """
-        factor = 1 / (1 - min(_LOAD_MAX, load))
-        mean_us = QUIET_US * factor
-        self.is_busy = mean_us > SLOWER_THAN * QUIET_US + 1e6 * SLOWER_BY_S
-        slower = [exp(-(2.0**bits) / mean_us) for bits in range(-1, _BITS)]
+    def answer(self, fetches: int, load: float) -> None:
+        """So many requests to it, while a share `load` of its time is taken."""
+        self.factor = 1 / (1 - min(_LOAD_MAX, load))
+        slower = [exp(-(2.0**bits) / (1e6 * QUIET_S * self.factor)) for bits in range(-1, _BITS)]
         for bits in range(_BITS):
-            self._answers[bits] += fetches * (slower[bits] - slower[bits + 1])
-        return factor
-
-    def end_window(self, passed_s: float) -> None:
-        """What the node sees of it."""
-        self.seen.observe({"": self._answers}, passed_s)  # type: ignore[dict-item]
+            self.answers[bits] += round(100 * fetches * (slower[bits] - slower[bits + 1]))

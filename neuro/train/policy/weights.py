@@ -26,6 +26,11 @@ def write_network(policy: ActorCritic, made: dict[str, Any]) -> str:
     linear = [layer for layer in policy.actor if isinstance(layer, nn.Linear)]
     layers = [Layer(each.weight.tolist(), each.bias.tolist()) for each in linear]
     means, deviations = policy.moments.mean.tolist(), policy.moments.deviation().tolist()
+    for at, deviation in enumerate(deviations):
+        if deviation < 2 * DEVIATION_MIN:  # it never changed, so nothing was learned about it
+            deviations[at] = 1.0
+            for row in layers[0].weights:
+                row[at] = 0.0
     return write_adviser("ppo", means, deviations, layers, made)
 
 
@@ -34,7 +39,7 @@ def read_network(adviser: TrainedAdviser) -> ActorCritic:
     none.
 
     Raises:
-        AdviserInvalid: it is LinUCB's. Its numbers are gains, and would be read as certainties.
+        AdviserInvalid: it has no hidden layers, so PPO has not made it.
     """
     if len(adviser.layers) == 1:
         raise AdviserInvalid(

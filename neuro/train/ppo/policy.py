@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 _OBSERVATION_MAX = 10.0
 """In standard deviations; what is rarer tells no more than this."""
+_FAVOUR = 1.5
 DEVIATION_MIN: Final = 1e-4
 """Some inputs never change."""
 
@@ -68,6 +69,12 @@ class ActorCritic(nn.Module):
         # Small last weights: the first policy tries everything alike.
         self.actor = _make_network(observation_size, hidden, sum(choice_counts), gain=0.01)
         self.critic = _make_network(observation_size, hidden, 1, gain=1.0)
+
+    @torch.no_grad()
+    def favour(self, choices: Sequence[int]) -> None:
+        """Makes one choice of each knob about four times as likely as another."""
+        for knob, choice in enumerate(choices):
+            self.actor[-1].bias[sum(self.choice_counts[:knob]) + choice] += _FAVOUR
 
     def normalise(self, observations: Tensor) -> Tensor:
         """In standard deviations from the mean, clipped: float32 [..., observation_size]."""

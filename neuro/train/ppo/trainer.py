@@ -33,6 +33,7 @@ def train(
     choice_counts: Sequence[int],
     settings: PpoSettings,
     seed: int = 0,
+    favoured: Sequence[int] = (),
     on_progress: Callable[[int, Sequence[float]], None] = lambda *_: None,
 ) -> ActorCritic:
     """Plays and learns in turns, until all steps are used.
@@ -40,11 +41,13 @@ def train(
     Args:
         environments: each a world of its own; they are seeded with `seed`, `seed` + 1, ...
         choice_counts: possible choices for each knob; one number for a plain discrete action.
+        favoured: for each knob a choice that is known to be good; it is tried most at first.
         on_progress: gets the steps so far, and the returns of the latest 100 episodes.
     Source: arXiv 1707.06347, algorithm 1.
     """
     torch.manual_seed(seed)
     policy = ActorCritic(observation_size, choice_counts, settings.hidden_size)
+    policy.favour(favoured)
     optimiser = Adam(
         policy.parameters(), epsilon=1e-5, gradient_norm_max=settings.gradient_norm_max
     )

@@ -13,6 +13,7 @@ import tempfile
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
+from zlib import crc32
 
 from neuro.testbed.asking import ask
 from neuro.testbed.cluster import running_cluster
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
 
 SAMPLE = 200
 """Clients among whom every kind is found."""
+PERSONS_ONE_IN = 25
+"""Clients who have signed in: they share what the origin calls fresh, and get nothing stale."""
 DEADLINE_S = 60.0
 
 
@@ -66,7 +69,8 @@ def treat(visits: Iterable[Visit], treatments: Mapping[Kind, Treatment]) -> list
     for visit in visits:
         copy, is_learned = treatments[_find_kind(visit.client)]
         url = f"{visit.url}#{copy}" if copy else visit.url
-        treated.append(visit._replace(url=url, is_learned=is_learned))
+        is_person = crc32(b"person " + visit.client.encode()) % PERSONS_ONE_IN == 0
+        treated.append(visit._replace(url=url, is_learned=is_learned, is_person=is_person))
     return treated
 
 

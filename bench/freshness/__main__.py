@@ -1,0 +1,158 @@
+"""Who waits, with a budget of outdated answers and without: on logs that nothing has learned from.
+
+Run: `python -m bench.freshness --traces DIR [--judge] [--write]`. Owns what is compared and on
+which scenarios; they are the same in each run. Never: training (`python -m neuro.train.policy`), or
+the words of the page (report.py). Without `--traces` it plays a day of the made-up blog, which
+proves that it runs.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from pathlib import Path
+from random import Random
+from typing import TYPE_CHECKING, Any, Final
+
+from bench.figures import PAGES, keep_figures
+from bench.freshness import logs, report, visitors
+from neuro.policy.adviser import RULE, Action
+from neuro.policy.advisers import load_advisers
+from neuro.policy.staleness import ADVISED_ONE_IN
+from neuro.train.policy.drawing import KINDS, draw_scenario
+from neuro.train.policy.judge import play, sum_costs
+from neuro.train.policy.scenario import NOT_AHEAD, OFF, WINDOW, Conditions, Play, Scenario
+from neuro.train.policy.traffic import HORIZONS_S, foresee
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from neuro.policy.adviser import Adviser
+    from neuro.train.policy.scenario import Window
+    from neuro.train.policy.traffic import Traffic
+
+LIFETIME_S: Final = 300
+COUNT: Final = 120
+WINDOWS: Final = 24
+NOT_STALE: Final = Action(darings=OFF.darings)
+
+
+def measure_site(
+    name: str, traffic: Traffic, changed: logs.Changed, advisers: Sequence[Adviser]
+) -> dict[str, Any]:
+    """A whole log with its own changes; shares of the requests of its last third, in per cent."""
+    changes = [tuple(changed.get(thing.url.partition("#")[0], ())) for thing in traffic.things]
+    lifetimes_s = [LIFETIME_S] * len(changes)
+    unset, budget = (
+        Scenario(name, traffic, lifetimes_s, changes, {0: Conditions(one_in=one_in)})
+        for one_in in (0, ADVISED_ONE_IN)
+    )
+    today = Play(unset)
+    plays = {
+        "off": unset.play(OFF),
+        "ahead": [today.step() for _ in range(unset.window_count)],
+        "budget": budget.play(NOT_AHEAD),
+        "both": budget.play(RULE),
+        **{adviser.name: play(adviser, budget) for adviser in advisers},
+    }
+    first = unset.window_count * 2 // 3
+
+    def share(windows: Sequence[Window], count: str) -> float:
+        total: int = sum(getattr(window, count) for window in windows)
+        return 100 * total / (WINDOW * len(windows))
+
+    ways = {
+        way: {
+            "hits": 100 - share(windows[first:], "waits"),
+            "extra": share(windows[first:], "fetches") - share(plays["off"][first:], "fetches"),
+            "outdated": share(windows[first:], "outdated"),
+            "outdated_ever": share(windows, "outdated"),
+        }
+        for way, windows in plays.items()
+    }
+    advice = today.cache.budget.tally
+    return {
+        "name": name,
+        "requests": len(traffic.requests),
+        "ways": ways,
+        "advised": 100 * advice.spared / advice.requests,
+        "gained": share(plays["ahead"], "waits") - share(plays["both"], "waits"),
+    }
+
+
+def measure_scenario(scenario: Scenario, advisers: Sequence[Adviser]) -> dict[str, Any]:
+    """Cost and hits of each way, and whether the budget was kept."""
+    one_in = scenario.conditions[0].one_in
+    plays = {
+        "off": scenario.play(OFF),
+        "ahead": scenario.play(NOT_STALE if one_in else RULE),
+        "both": scenario.play(RULE),
+        **{adviser.name: play(adviser, scenario) for adviser in advisers},
+    }
+    requests = WINDOW * scenario.window_count
+    return {
+        "one_in": one_in,
+        "cost": {way: sum_costs(windows) for way, windows in plays.items()},
+        "hits": {
+            way: 100 - 100 * sum(window.waits for window in windows) / requests
+            for way, windows in plays.items()
+        },
+        "spent": max(
+            one_in * sum(window.outdated for window in windows) / requests
+            for windows in plays.values()
+        ),
+    }
+
+
+def measure_scenarios(
+    traffic: Mapping[str, Mapping[int, Traffic]], count: int, advisers: Sequence[Adviser]
+) -> list[dict[str, Any]]:
+    """As many of each kind."""
+    random, rows = Random(2), []
+    for number in range(count):
+        kind = KINDS[number % len(KINDS)]
+        scenario = draw_scenario(random, traffic, kind, WINDOWS)
+        rows.append({"kind": kind, "name": scenario.name, **measure_scenario(scenario, advisers)})
+        if len(rows) % 20 == 0:
+            print(f"{len(rows)} scenarios", file=sys.stderr, flush=True)
+    return rows
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Entry point."""
+    parser = argparse.ArgumentParser(prog="bench.freshness", description=__doc__)
+    parser.add_argument("--traces", type=Path, help="folder with the public traces")
+    parser.add_argument("--count", type=int, default=COUNT, help="drawn scenarios")
+    parser.add_argument("--judge", action="store_true", help="exit code 1 where a must is missed")
+    parser.add_argument("--write", action="store_true", help="writes docs/benchmarks/freshness.md")
+    options = parser.parse_args(arguments)
+    sites = {"blog": logs.make_blog() if options.traces else logs.make_blog(2, 500)}
+    for name in ("epa", "nasa") if options.traces else ():
+        sites[name] = logs.load(name, options.traces), logs.find_changes(name, options.traces)
+    drawn_from = list(logs.COUNTS) if options.traces else ["blog"]
+    drawn_from = drawn_from if options.count else []
+    treatments, advisers = visitors.find_treatments(), load_advisers()
+    traffic = {}
+    for name in dict.fromkeys([*sites, *drawn_from]):
+        visits = sites[name][0] if name in sites else logs.load(name, options.traces)
+        horizons_s = HORIZONS_S if name in drawn_from else (LIFETIME_S,)
+        traffic[name] = foresee(visitors.treat(visits, treatments), horizons_s)
+    figures = {
+        "sites": [
+            measure_site(name, traffic[name][LIFETIME_S], changed, advisers)
+            for name, (_, changed) in sites.items()
+        ],
+        "scenarios": measure_scenarios(
+            {name: traffic[name] for name in drawn_from}, options.count, advisers
+        ),
+    }
+    text = report.render(figures, treatments.values())
+    print(text)
+    if options.write:
+        keep_figures("freshness", figures)
+        (PAGES / "freshness.md").write_text(text)
+    return int(options.judge and report.MISSED in text)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

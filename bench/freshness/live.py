@@ -1,0 +1,164 @@
+"""Is the budget of outdated answers kept by a real node? `python -m bench.freshness.live`.
+
+Owns an hour of a site whose pages change at known times, with a deploy and an editor who purges,
+played `--pace` times as fast to two nodes: one with a budget and one without. What is outdated is
+told by the clients, from the bodies that they get, and not by the nodes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import sys
+import tempfile
+import time
+from bisect import bisect, insort
+from collections import Counter
+from itertools import accumulate
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from neuro.http.dates import format_date
+from neuro.train.policy.drawing import draw_times
+from tests.nodes.edge import Client, Origin, OriginRequest, Reply
+from tests.nodes.serving import ServedNode, served
+
+HOUR_S: Final = 3_600
+LIFETIME_S: Final = 300
+REQUESTS_PER_S: Final = 5
+PAGES: Final = 2_000
+UNCHANGED_S: Final = 86_400
+FRONT_UNCHANGED_S: Final = 600
+DEPLOY_S: Final = 2_200
+EDIT_EVERY_S: Final = 400
+LATENCY_S: Final = 0.02
+ONE_IN: Final = 1_000
+TOLERANCE: Final = 1.5
+_AGENT: Final = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Firefox/140.0"
+
+
+class Site:
+    """The origin; times are those of the site, from its start. Odd pages have no validator."""
+
+    def __init__(self, pace: int) -> None:
+        self.origin = Origin()
+        self.origin.on(b"/page")(self._answer)
+        self.began_s = time.monotonic()
+        self.pace = pace
+        random = Random(1)
+        means_s = [FRONT_UNCHANGED_S, *[UNCHANGED_S] * (PAGES - 1)]
+        self.changes = [sorted([DEPLOY_S, *draw_times(random, 0, HOUR_S, s)]) for s in means_s]
+
+    @property
+    def now_s(self) -> float:
+        return (time.monotonic() - self.began_s) * self.pace
+
+    def find_version(self, page: int) -> int:
+        return bisect(self.changes[page], self.now_s)
+
+    async def _answer(self, request: OriginRequest) -> None:
+        await asyncio.sleep(LATENCY_S)
+        page = int(request.target.partition(b"?")[2])
+        version = self.find_version(page)
+        lines = [
+            b"Cache-Control: max-age=%d" % (LIFETIME_S // self.pace),
+            b"Content-Type: text/html",
+        ]
+        lines += [b"Date: " + format_date(int(time.time()))]
+        lines += [] if page % 2 else [b'ETag: "%d"' % version]
+        if request.get(b"if-none-match") == b'"%d"' % version:
+            await request.answer(b"", *lines, status=b"304 Not Modified")
+        else:
+            await request.answer(b"%-500d" % version, *lines)
+
+
+class Audience:
+    """The clients of one node."""
+
+    def __init__(self, node: ServedNode, site: Site) -> None:
+        self.node = node
+        self.counts = Counter[str]()
+        self._site = site
+        self._idle: list[Client] = []
+
+    async def visit(self, page: int) -> None:
+        current = self._site.find_version(page)
+        reply = await self._ask(b"GET", page)
+        is_expired = int(reply.get(b"age") or 0) >= LIFETIME_S // self._site.pace
+        self.counts["requests"] += 1
+        self.counts["at once"] += b"; hit" in reply.cache_status
+        self.counts["outdated"] += is_expired and int(reply.body) < current
+
+    async def purge_and_look(self, page: int) -> None:
+        current = self._site.find_version(page)
+        await self._ask(b"PURGE", page)
+        self.counts["edits"] += 1
+        self.counts["edits not seen"] += int((await self._ask(b"GET", page)).body) < current
+
+    def close(self) -> None:
+        for client in self._idle:
+            client.close()
+
+    async def _ask(self, method: bytes, page: int) -> Reply:
+        edge = self.node.edge
+        client = self._idle.pop(0) if self._idle else None
+        client = client or Client(*await asyncio.open_connection(edge.host, edge.port))
+        client.send(method, b"/page?%d" % page, [_AGENT])
+        reply = await client.read()
+        if reply.get(b"connection") == b"close":
+            client.close()
+        else:
+            self._idle.append(client)
+        return reply
+
+
+async def play(site: Site, audiences: list[Audience]) -> None:
+    """The same requests to all nodes."""
+    random = Random(2)
+    shares = list(accumulate(rank**-0.9 for rank in range(1, PAGES + 1)))
+    site.began_s, edit_s = time.monotonic(), EDIT_EVERY_S
+    async with asyncio.TaskGroup() as tasks:
+        for at_s in draw_times(random, 0, HOUR_S, 1 / REQUESTS_PER_S):
+            await asyncio.sleep(max(0.0, at_s - site.now_s) / site.pace)
+            page = random.choices(range(PAGES), cum_weights=shares)[0]
+            if is_edit := at_s >= edit_s:
+                edit_s += EDIT_EVERY_S
+                insort(site.changes[page], site.now_s)
+            for each in audiences:
+                tasks.create_task(each.purge_and_look(page) if is_edit else each.visit(page))
+
+
+async def measure(pace: int) -> bool:
+    """Prints what came of it; whether the promises were kept."""
+    site = Site(pace)
+    await site.origin.start()
+    words = ("--origin", site.origin.url, "--purge-from", "127.0.0.1", "--policy-outdated-max")
+    with contextlib.ExitStack() as stack:
+        audiences = {}
+        for allowed in ("off", f"1/{ONE_IN}"):
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            node = stack.enter_context(served(directory, *words, allowed))
+            audiences[allowed] = Audience(node, site)
+            stack.callback(audiences[allowed].close)
+        await play(site, list(audiences.values()))
+        for allowed, each in audiences.items():
+            print(f"{allowed}: the clients count {dict(each.counts)}")
+            print(f"  the node: {each.node.get_json('/api/v1/policy')[1]['stale']['budgets']}")
+    await asyncio.sleep(10 * LATENCY_S)  # what it was still answering
+    await site.origin.stop()
+    counts = audiences[f"1/{ONE_IN}"].counts
+    is_kept = counts["outdated"] <= TOLERANCE * counts["requests"] / ONE_IN
+    return is_kept and not counts["edits not seen"]
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Entry point; exit code 1 where a promise was broken."""
+    parser = argparse.ArgumentParser(prog="bench.freshness.live", description=__doc__)
+    parser.add_argument("--pace", type=int, default=30, help="1: it takes the whole hour")
+    return int(not asyncio.run(measure(parser.parse_args(arguments).pace)))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,197 @@
+"""What comes next by its name, or because a manifest says so: nobody need have asked for it before.
+
+Owns the two ways to know a successor, and the chance that it is asked for. A manifest or a page
+that a client was given names it (HLS, DASH, `rel=next`); or the client has just gone from 6 to 7,
+so 8 is next. Chances are counted for each site and ending, and only of successors that were
+missing: the image after the last one of a gallery never comes. Never fetches.
+
+Source: RFC 8216 sections 4.1 and 4.3.2.5; ISO/IEC 23009-1 section 5.3.9.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import OrderedDict
+from itertools import islice, pairwise
+from typing import TYPE_CHECKING, Final, TypeVar
+from urllib.parse import urljoin
+from xml.etree import ElementTree
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+NAMED_MAX: Final = 16_384
+"""Successors that are remembered, about 5 MB; and as many steps of clients."""
+SEGMENTS_MAX: Final = 1_024
+"""Read of one manifest; numbers lead on from there."""
+URL_LENGTH_MAX: Final = 512
+HORIZON_S: Final = 300.0
+"""A successor that nobody has asked for by then was none."""
+_GUESS_WEIGHT: Final = 4
+_GUESSES: Final = {False: 0.85, True: 0.4}
+"""Before anything is known: a player goes on, a reader may not."""
+_SEEN_MAX: Final = 256
+_NUMBER: Final = re.compile(r"[0-9]{1,18}")
+_MAP: Final = re.compile(r'#EXT-X-MAP:.*?URI="([^"]+)"')
+_IDENTIFIER: Final = re.compile(r"\$(\w+)(?:%0([0-9]{1,2})d)?\$")
+_NUMBERED_FIRST: Final = 2
+KeyT = TypeVar("KeyT")
+ValueT = TypeVar("ValueT")
+
+
+class Sequences:
+    """Those of one node; one thread owns it."""
+
+    def __init__(self) -> None:
+        self._named: OrderedDict[str, str] = OrderedDict()
+        self._steps: OrderedDict[tuple[int, int], tuple[str, ...]] = OrderedDict()
+        self._expected: OrderedDict[int, tuple[float, int]] = OrderedDict()
+        self._counts: OrderedDict[int, tuple[float, float]] = OrderedDict()
+
+    def name(self, chain: list[str]) -> None:
+        """These follow each other."""
+        for url, successor in pairwise(chain):
+            if url != successor:
+                _note(self._named, url, successor)
+
+    def follow(self, client: int, url: str, now_s: float) -> str:
+        """A client has got this; what he will ask for next, or nothing."""
+        while self._expected and next(iter(self._expected.values()))[0] < now_s:
+            self._count(self._expected.popitem(last=False)[1][1], was_asked=False)
+        if (expected := self._expected.pop(hash(url), None)) is not None:
+            self._count(expected[1], was_asked=True)
+        counted = self._count_on(client, url) if len(url) <= URL_LENGTH_MAX else ""
+        return self._named.get(url, counted)
+
+    def expect(self, url: str, now_s: float, *, is_document: bool) -> float:
+        """A successor is missing; the chance that it is asked for. 0: it is expected already."""
+        if hash(url) in self._expected:
+            return 0.0
+        host, _, path = url.partition("://")[2].partition("?")[0].partition("/")
+        name = path.rpartition("/")[2]
+        group = hash((host, name.rpartition(".")[2] if "." in name else "", is_document))
+        _note(self._expected, hash(url), (now_s + HORIZON_S, group))
+        asked, seen = self._counts.get(group, (0.0, 0.0))
+        return (asked + _GUESSES[is_document] * _GUESS_WEIGHT) / (seen + _GUESS_WEIGHT)
+
+    def forget(self, prefix: str) -> None:
+        """URLs that begin so are unknown again."""
+        for url, successor in list(self._named.items()):
+            if url.startswith(prefix) or successor.startswith(prefix):
+                del self._named[url]
+
+    def forget_client(self, client: int) -> None:
+        """Forgets where a client is."""
+        for key in [key for key in self._steps if key[0] == client]:
+            del self._steps[key]
+
+    def _count_on(self, client: int, url: str) -> str:
+        """The URL with the next number, where this client's last one like it had the one before."""
+        found = list(_NUMBER.finditer(url, url.find("/", len("https://"))))
+        if not found:
+            return ""
+        key, numbers = (client, hash(_NUMBER.sub("0", url))), tuple(each[0] for each in found)
+        before = self._steps.get(key, numbers)
+        _note(self._steps, key, numbers)
+        moved = [pair for pair in zip(found, before, strict=False) if pair[0][0] != pair[1]]
+        if len(moved) != 1 or int(moved[0][0][0]) != int(moved[0][1]) + 1:
+            return ""
+        number = moved[0][0]
+        following = str(int(number[0]) + 1).zfill(len(number[0]))
+        return url[: number.start()] + following + url[number.end() :]
+
+    def _count(self, group: int, *, was_asked: bool) -> None:
+        asked, seen = self._counts.get(group, (0.0, 0.0))
+        kept = 1 - (seen >= _SEEN_MAX) / 2
+        _note(self._counts, group, (asked * kept + was_asked, seen * kept + 1))
+
+
+def read_manifest(url: str, text: bytes) -> list[list[str]]:
+    """The URLs of a playlist of HLS or DASH, as chains of what follows each other; those of its own
+    host only. What cannot be read has none."""
+    try:
+        if text.startswith(b"#EXTM3U"):
+            chains = [_read_playlist(url, text.decode("latin-1"))]
+        else:
+            chains = [] if b"<!" in text.replace(b"<!--", b"") else list(_read_dash(url, text))
+    except (ValueError, LookupError, ElementTree.ParseError):
+        return []
+    site = url[: url.index("/", len("https://")) + 1]
+    return [[each for each in chain if _is_plain(each, site)] for chain in chains]
+
+
+def _is_plain(url: str, site: str) -> bool:
+    is_visible = url.isascii() and url.isprintable() and " " not in url and "#" not in url
+    return is_visible and url.startswith(site) and len(url) <= URL_LENGTH_MAX
+
+
+def _read_playlist(url: str, text: str) -> list[str]:
+    if "#EXTINF" not in text:
+        return []  # a list of qualities, among which the player chooses
+    # Who watches live begins near the end. The last line may have been cut.
+    chain = [url] if "#EXT-X-ENDLIST" in text or "#EXT-X-PLAYLIST-TYPE:VOD" in text else []
+    for line in islice(text.split("\n")[:-1], 4 * SEGMENTS_MAX):
+        begin = _MAP.match(line)
+        target = begin[1] if begin else line.strip()
+        if target and not target.startswith("#") and len(chain) < SEGMENTS_MAX:
+            chain.append(_join(url, target))
+    return chain
+
+
+def _read_dash(url: str, text: bytes) -> Iterator[list[str]]:
+    root, left = ElementTree.fromstring(text), SEGMENTS_MAX  # noqa: S314 (it declares no entity)
+    for period in root.iterfind("{*}Period"):
+        for group in period.iterfind("{*}AdaptationSet"):
+            qualities = group.findall("{*}Representation")
+            for quality in qualities:
+                base = url
+                for level in (root, period, group, quality):
+                    base = _join(base, (level.findtext("{*}BaseURL") or "").strip())
+                targets = islice(_find_segments(group, quality), left // 2)
+                chain = [_join(base, target) for target in targets if target]
+                yield chain
+                if (left := left - len(chain) - 1) <= 1:
+                    return
+
+
+def _find_segments(group: ElementTree.Element, quality: ElementTree.Element) -> Iterator[str]:
+    for each in quality.iterfind("{*}SegmentList/*"):
+        yield each.get("sourceURL") or each.get("media") or ""
+    template = next((t for at in (quality, group) for t in at.iterfind("{*}SegmentTemplate")), None)
+    if template is None:
+        return
+    values = {"RepresentationID": quality.get("id", ""), "Bandwidth": quality.get("bandwidth", "")}
+
+    def fill(pattern: str) -> str:
+        short = pattern[:URL_LENGTH_MAX]
+        return _IDENTIFIER.sub(lambda found: values[found[1]].zfill(int(found[2] or 0)), short)
+
+    yield fill(template.get("initialization", ""))
+    for number, time in enumerate(_find_times(template), int(template.get("startNumber", "1"))):
+        values |= {"Number": str(number), "Time": str(time)}
+        yield fill(template.get("media", ""))
+
+
+def _find_times(template: ElementTree.Element) -> Iterator[int]:
+    """When each segment begins; without a timeline there are at least the first ones."""
+    time, runs = 0, template.findall("{*}SegmentTimeline/{*}S")
+    yield from () if runs else range(_NUMBERED_FIRST)
+    for run in runs:
+        time = int(run.get("t", time))
+        for _ in range(max(0, int(run.get("r", "0"))) + 1):
+            yield time
+            time += int(run.attrib["d"])
+
+
+def _join(base: str, target: str) -> str:
+    """Most are plain names, and a manifest has a thousand."""
+    if target and target[0] not in "/.?" and ":" not in target and "./" not in target:
+        return base.partition("?")[0].rpartition("/")[0] + "/" + target
+    return target if target.startswith(("http://", "https://")) else urljoin(base, target)
+
+
+def _note(table: OrderedDict[KeyT, ValueT], key: KeyT, value: ValueT) -> None:
+    table[key] = value
+    table.move_to_end(key)
+    if len(table) > NAMED_MAX:
+        table.popitem(last=False)

@@ -1,0 +1,87 @@
+"""What follows a URL by its number, or because a page or a manifest says so."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from neuro.predict.links import find_next
+from neuro.predict.sequences import HORIZON_S, SEGMENTS_MAX, Sequences, read_manifest
+
+SITE = "http://a1.test:80"
+DASH = b"""<?xml version="1.0"?><!-- made by hand -->
+<MPD xmlns="urn:mpeg:dash:schema:mpd:2011"><Period><BaseURL>media/</BaseURL>
+<AdaptationSet><SegmentTemplate initialization="$RepresentationID$.mp4" media="$Time$.m4s">
+<SegmentTimeline><S t="100" d="50" r="%b"/><S d="7"/></SegmentTimeline></SegmentTemplate>
+<Representation id="hd"/></AdaptationSet>
+<AdaptationSet><Representation><SegmentTemplate startNumber="9" media="s$Number%%03d$.m4s"/>
+</Representation><Representation><SegmentList><Initialization sourceURL="i.mp4"/>
+<SegmentURL media="x.m4s"/></SegmentList></Representation></AdaptationSet></Period></MPD>"""
+
+
+@pytest.mark.parametrize(
+    ("paths", "successor"),
+    [
+        (["/v/3/seg-00008.ts", "/v/3/sound-1.ts", "/v/3/seg-00009.ts"], "/v/3/seg-00010.ts"),
+        (["/list?page=8&n=20", "/list?page=9&n=20"], "/list?page=10&n=20"),
+        (["/post/7"], ""),
+        (["/post/7", "/post/9"], ""),
+        (["/post/7", "/post/6"], ""),
+        (["/v/3/seg-1.ts", "/v/4/seg-2.ts"], ""),
+    ],
+)
+def test_after_seven_comes_eight_for_who_has_come_from_six(
+    paths: list[str], successor: str
+) -> None:
+    sequences = Sequences()
+    found = [sequences.follow(1, SITE + path, 0) for path in paths]
+    assert found[-1].removeprefix(SITE) == successor
+    assert not sequences.follow(2, SITE + paths[-1], 0), "another client has come from nowhere"
+
+
+def test_chances_follow_what_came_of_missing_successors_of_the_same_kind() -> None:
+    sequences, chances = Sequences(), list[float]()
+    for number in range(30):
+        now_s = number * 2 * HORIZON_S
+        image, segment = f"{SITE}/{number}.png", f"{SITE}/{number}.ts"
+        chances = [sequences.expect(url, now_s, is_document=False) for url in (image, segment)]
+        assert not sequences.expect(image, now_s, is_document=False)
+        sequences.follow(1, segment, now_s + 1)
+    assert chances[0] < 0.15 < 0.95 < chances[1]
+
+
+def test_a_playlist_names_what_follows_on_its_own_host() -> None:
+    url = f"{SITE}/v/list.m3u8?x=1"
+    live = b'#EXTM3U\n#EXT-X-MAP:URI="i.mp4"\n#EXTINF:6,\nb.ts\r\n#EXTINF:6,\n../a.ts\n'
+    live += b"#EXTINF:6,\nhttp://other.test/c.ts\n#EXTINF:6,\n//other.test/d.ts\n"
+    chain = [f"{SITE}/v/i.mp4", f"{SITE}/v/b.ts", f"{SITE}/a.ts"]
+    assert read_manifest(url, live) == [chain]
+    assert read_manifest(url, live + b"#EXT-X-ENDLIST\n") == [[url, *chain]]
+    assert read_manifest(url, b"#EXTM3U\n#EXT-X-STREAM-INF:BANDWIDTH=1\nhd.m3u8\n") == [[]]
+
+
+def test_dash_names_segments_by_time_number_and_list_and_not_without_end() -> None:
+    chains = read_manifest(f"{SITE}/film.mpd", DASH % b"1")
+    assert [[url.removeprefix(f"{SITE}/media/") for url in chain] for chain in chains] == [
+        ["hd.mp4", "100.m4s", "150.m4s", "200.m4s"],
+        ["s009.m4s", "s010.m4s"],
+        ["i.mp4", "x.m4s"],
+    ]
+    endless = read_manifest(f"{SITE}/film.mpd", DASH % b"99999999999")
+    assert 100 < sum(map(len, endless)) <= SEGMENTS_MAX
+    assert not read_manifest(f"{SITE}/film.mpd", b'<!DOCTYPE MPD [<!ENTITY a "b">]>' + DASH[21:])
+
+
+@given(st.integers(0, len(DASH)), st.integers(0, 9), st.binary(max_size=9))
+def test_a_damaged_manifest_names_nothing_of_other_hosts(at: int, cut: int, put: bytes) -> None:
+    whole = DASH % b"1"
+    chains = read_manifest(f"{SITE}/film.mpd", whole[:at] + put + whole[at + cut :])
+    assert all(url.startswith(f"{SITE}/") for chain in chains for url in chain)
+
+
+def test_a_page_names_its_next_one_but_not_in_its_text() -> None:
+    url = f"{SITE}/one"
+    assert find_next(url, ['</two>; rel="next"'], b"") == f"{SITE}/two"
+    assert find_next(url, [], b'<img src="a.png"><link rel="next" href="b">') == f"{SITE}/b"
+    assert not find_next(url, [], b'<a rel="next" href="b"><!-- <link rel="next" href="c"> -->')
