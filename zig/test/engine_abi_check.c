@@ -23,5 +23,5 @@ static_assert(sizeof(nc_site_counts) == 128, "nc_site_counts");
 static_assert(sizeof(nc_engine_stats) == 89 * 8, "nc_engine_stats");
 static_assert(offsetof(nc_engine_stats, outcomes) == 24 * 8, "nc_engine_stats.outcomes");
 static_assert(sizeof(nc_origin_options) == 48, "nc_origin_options");
-static_assert(sizeof(nc_origin_stats) == 45 * 8, "nc_origin_stats");
+static_assert(sizeof(nc_origin_stats) == 44 * 8, "nc_origin_stats");
 static_assert(sizeof(nc_engine_api) == 39 * sizeof(void *), "nc_engine_api");
