@@ -249,7 +249,16 @@ pub const address_text_bytes = 46;
 /// `family` is 4 or 6. Of the first libc makes a call of sprintf.
 pub fn writeAddress(family: u8, address: *const [16]u8, out: *[address_text_bytes]u8) []const u8 {
     if (family == 6) return std.mem.span(inet_ntop(Address.family_inet6, address, out, out.len));
-    return std.fmt.bufPrint(out, "{d}.{d}.{d}.{d}", .{ address[0], address[1], address[2], address[3] }) catch unreachable;
+    var at: usize = 0;
+    for (address[0..4]) |part| {
+        for ([_]u8{ 100, 10, 1 }) |unit| if (part >= unit or unit == 1) {
+            out[at] = '0' + part / unit % 10;
+            at += 1;
+        };
+        out[at] = '.';
+        at += 1;
+    }
+    return out[0 .. at - 1];
 }
 
 pub fn isLoopback(family: u8, address: *const [16]u8) bool {

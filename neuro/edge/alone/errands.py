@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.edge")
 
-GROUP_POLL_S: Final = 0.05
+GROUP_POLL_S: Final = 0.2
 """How soon the engine learns that other nodes own other keys."""
 _SUBJECT_AT: Final = 8  # behind the era
 _SERVER_ERRORS: Final = 500

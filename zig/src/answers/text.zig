@@ -73,14 +73,15 @@ pub const Text = struct {
     out: []u8,
     at: usize = 0,
 
-    pub fn put(self: *Text, bytes: []const u8) Unsure!void {
+    pub inline fn put(self: *Text, bytes: []const u8) Unsure!void {
         if (self.out.len - self.at < bytes.len) return error.Unsure;
         @memcpy(self.out[self.at..][0..bytes.len], bytes);
         self.at += bytes.len;
     }
 
-    pub fn putAll(self: *Text, parts: []const []const u8) Unsure!void {
-        for (parts) |part| try self.put(part);
+    /// `parts` points to a tuple of texts. Those that are constants become a few stores each.
+    pub inline fn putAll(self: *Text, parts: anytype) Unsure!void {
+        inline for (parts.*) |part| try self.put(part);
     }
 
     pub fn putLine(self: *Text, name: []const u8, value: []const u8) Unsure!void {

@@ -42,6 +42,8 @@ pub const Command = struct {
     /// write: the body ends with it.
     is_last: bool = false,
     answer: types.Answer = undefined,
+    /// answer to a socket, by its own thread: all of a short body, which is copied behind the head.
+    whole_body: []const u8 = "",
     /// answer, and a write of stored bytes: pinned by the caller's thread.
     object: ?*Object = null,
     handle: u64 = 0,

@@ -123,6 +123,9 @@ fn begin(worker: *Worker, exchange: *Exchange, command: *Command) void {
     writeHead(worker, exchange, command, length, is_chunked);
     if (is_bodiless or length == 0) {
         if (command.object) |object| worker.turn.slab.unpin(object);
+    } else if (command.whole_body.len > 0) {
+        worker.turn.emit(exchange.link, command.whole_body);
+        exchange.source = .{ .sent = length };
     } else if (command.object) |object| {
         exchange.source = .{
             .kind = .object,

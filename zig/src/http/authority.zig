@@ -63,7 +63,12 @@ fn nameLength(text: []const u8) usize {
 
 /// A second dot at the end would be the first one to an origin, and another site's name there.
 fn hasGoodLabels(host: []const u8) bool {
-    return host[0] != '.' and host[host.len - 1] != '.' and std.mem.indexOf(u8, host, "..") == null;
+    var before: u8 = '.';
+    for (host) |c| {
+        if (c == '.' and before == '.') return false;
+        before = c;
+    }
+    return before != '.';
 }
 
 /// "[" IPv6 "]": hexadecimal digits, colons and dots only (no zone, no IPvFuture).

@@ -127,7 +127,10 @@ pub fn equalsIgnoringCase(bytes: []const u8, wanted: []const u8) bool {
 
 /// Without spaces and tabs at both ends (OWS, RFC 9110 section 5.6.3).
 pub fn trim(bytes: []const u8) []const u8 {
-    return std.mem.trim(u8, bytes, " \t");
+    var rest = bytes;
+    while (rest.len > 0 and (rest[0] == ' ' or rest[0] == '\t')) rest = rest[1..];
+    while (rest.len > 0 and (rest[rest.len - 1] == ' ' or rest[rest.len - 1] == '\t')) rest.len -= 1;
+    return rest;
 }
 
 /// A number of 1 to 18 decimal digits; null for anything else (sign, space, prefix, underscore).

@@ -30,7 +30,7 @@ pub fn putNumber(out: *Text, number: u64) Cloud!void {
     var bytes: [8]u8 = undefined;
     std.mem.writeInt(u64, &bytes, number, .big);
     if (number < 0x80) return out.put(bytes[7..]);
-    try out.putAll(if (number >> 32 == 0) &.{ "\xce", bytes[4..] } else &.{ "\xcf", &bytes });
+    try if (number >> 32 == 0) out.putAll(&.{ "\xce", bytes[4..] }) else out.putAll(&.{ "\xcf", &bytes });
 }
 
 pub fn putCount(out: *Text, count: usize) Cloud!void {
@@ -41,7 +41,7 @@ pub fn putCount(out: *Text, count: usize) Cloud!void {
 pub fn putBytes(out: *Text, value: ?[]const u8) Cloud!void {
     const bytes = value orelse return out.put("\xc0");
     const length = std.mem.toBytes(std.mem.nativeToBig(u16, std.math.cast(u16, bytes.len) orelse return error.Unsure));
-    try out.putAll(if (bytes.len < 256) &.{ "\xc4", length[1..], bytes } else &.{ "\xc5", &length, bytes });
+    try if (bytes.len < 256) out.putAll(&.{ "\xc4", length[1..], bytes }) else out.putAll(&.{ "\xc5", &length, bytes });
 }
 
 /// The meta of a response that is stored.

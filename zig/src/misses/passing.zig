@@ -17,11 +17,13 @@ const Errand = errand_of.Errand;
 const FlightKey = @import("../bridge/flights.zig").Key;
 const Hash = @import("../slab/object.zig").Hash;
 const Request = @import("../http/request.zig").Request;
+const Socket = @import("../edge/socket.zig").Socket;
 const Text = @import("../answers/text.zig").Text;
 
 /// A client that keeps an origin waiting for longer has its connection only while nobody else needs one.
 const dawdle_ms = 2000;
 const look_interval_ms = 500;
+const short_bytes_max = 16384;
 
 pub fn begin(errand: *Errand, request: *const Request, verdict: *const verdict_of.Verdict, case: verdict_of.Case, moments: *const verdict_of.Moments) Cloud!void {
     const turn = errand.turn();
@@ -43,12 +45,27 @@ pub fn begin(errand: *Errand, request: *const Request, verdict: *const verdict_o
     if (case.kind == .pass_uncacheable) turn.shared.flights.rememberUncacheable(errand.key, turn.now_ms);
     errand.land(.fetch_alone);
     report.tell(errand, answer, moments, case.reason);
+    if (isShort(errand)) {
+        var body = fetch.reading.body;
+        defer body.deinit(std.heap.c_allocator);
+        fetch.reading.body = .empty;
+        answer.whole_body = body.items;
+        errand.retire();
+        return errand.give(answer);
+    }
     errand.stage = .passing;
     fetch.window = fetch_of.window_bytes;
     fetch.alarm_ms = fetch_of.never;
     errand.give(answer);
     goOn(errand);
     if (errand.fetch) |going| going.wake();
+}
+
+/// Most pages: all of it is here, and leaves in one piece with its head.
+fn isShort(errand: *const Errand) bool {
+    const reading = &errand.fetch.?.reading;
+    const is_whole = errand.fetch.?.phase == .done and reading.head.content_length == reading.body.items.len;
+    return is_whole and reading.body.items.len <= short_bytes_max and Socket.of(errand.exchange.link) != null;
 }
 
 /// More of the body has come, or its end, or the client has had its time.

@@ -24,7 +24,7 @@ pub const Outcome = enum(u8) {
 pub fn makeAnswer(errand: *const Errand, lines: *Text, status: u16, outcome: Outcome, last: []const []const u8) Cloud!*Command {
     try lines.putAll(&.{ "Cache-Status: NeuroCache; fwd=", @tagName(errand.forward), "; fwd-status=" });
     try lines.putNumber(errand.fetch.?.reading.head.status);
-    try lines.putAll(last);
+    for (last) |part| try lines.put(part);
     try lines.put("\r\n");
     if (errand.site.flags & SiteFlag.x_cache != 0) try lines.putLine("X-Cache", @tagName(outcome));
     const command = try errand.command(.answer, lines.written());

@@ -141,10 +141,12 @@ pub const Verdict = struct {
 
 pub fn putChosen(out: *Text, lines: []const u8, actions: []const u8, wanted: Action) Cloud!void {
     const mask: u8 = @bitCast(wanted);
-    var walk = Lines{ .rest = lines };
+    var start: usize = 0;
     for (actions) |action| {
-        const line = walk.next() orelse return;
-        if (action & mask == mask) try out.put(line.whole);
+        const end = scan.valueEnd(lines, start) + "\r\n".len;
+        if (end > lines.len) return;
+        if (action & mask == mask) try out.put(lines[start..end]);
+        start = end;
     }
 }
 
