@@ -2,8 +2,9 @@
 
 Owns the two ways to know a successor, and the chance that it is asked for. A manifest or a page
 that a client was given names it (HLS, DASH, `rel=next`); or the client has just gone from 6 to 7,
-so 8 is next. Chances are counted for each site and ending, and only of successors that were
-missing: the image after the last one of a gallery never comes. Never fetches.
+so 8 is next. Only segments, images and the pages of a list are counted on: after /delete/4 comes
+nothing. Chances are counted for each site and ending, and only of successors that were missing:
+the image after the last one of a gallery never comes. Never fetches.
 
 Source: RFC 8216 sections 4.1 and 4.3.2.5; ISO/IEC 23009-1 section 5.3.9.
 """
@@ -12,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections import OrderedDict
-from itertools import islice, pairwise
+from itertools import islice, pairwise, takewhile
 from typing import TYPE_CHECKING, Final, TypeVar
 from urllib.parse import urljoin
 from xml.etree import ElementTree
@@ -24,6 +25,9 @@ NAMED_MAX: Final = 16_384
 """Successors that are remembered, about 5 MB; and as many steps of clients."""
 SEGMENTS_MAX: Final = 1_024
 """Read of one manifest; numbers lead on from there."""
+QUALITIES_MAX: Final = 16
+TAGS_MAX: Final = 4 * SEGMENTS_MAX
+"""For each quality all of them may be looked at, while the event loop waits."""
 URL_LENGTH_MAX: Final = 512
 HORIZON_S: Final = 300.0
 """A successor that nobody has asked for by then was none."""
@@ -32,6 +36,12 @@ _GUESSES: Final = {False: 0.85, True: 0.4}
 """Before anything is known: a player goes on, a reader may not."""
 _SEEN_MAX: Final = 256
 _NUMBER: Final = re.compile(r"[0-9]{1,18}")
+_MEDIA: Final = re.compile(
+    r"[^?]*\.(?:ts|m4[sav]|mp[34]|cmf[vat]|aac|[ae]c3|webm|(?:web)?vtt|jpe?g|png|gif|webp|avif)"
+    r"(?=\?|\Z)",
+    re.IGNORECASE,
+)
+_PAGE: Final = re.compile(r"/page[/-]?([0-9]+)(?:/|\.html)?(?=\?|\Z)|[?&]paged?=([0-9]+)(?=&|\Z)")
 _MAP: Final = re.compile(r'#EXT-X-MAP:.*?URI="([^"]+)"')
 _IDENTIFIER: Final = re.compile(r"\$(\w+)(?:%0([0-9]{1,2})d)?\$")
 _NUMBERED_FIRST: Final = 2
@@ -97,6 +107,8 @@ class Sequences:
         if len(moved) != 1 or int(moved[0][0][0]) != int(moved[0][1]) + 1:
             return ""
         number = moved[0][0]
+        if not _may_count(url, number):
+            return ""
         following = str(int(number[0]) + 1).zfill(len(number[0]))
         return url[: number.start()] + following + url[number.end() :]
 
@@ -106,23 +118,40 @@ class Sequences:
         _note(self._counts, group, (asked * kept + was_asked, seen * kept + 1))
 
 
+def _may_count(url: str, number: re.Match[str]) -> bool:
+    """Whether it is in the path of a segment or an image, or that of a page in a list."""
+    if (media := _MEDIA.match(url)) is not None:
+        return number.end() < media.end()
+    return any(number.span() in (page.span(1), page.span(2)) for page in _PAGE.finditer(url))
+
+
 def read_manifest(url: str, text: bytes) -> list[list[str]]:
-    """The URLs of a playlist of HLS or DASH, as chains of what follows each other; those of its own
-    host only. What cannot be read has none."""
+    """The URLs of a playlist of HLS or DASH, as chains of what follows each other; segments of its
+    own host only, for anybody may have uploaded it. What cannot be read has none."""
     try:
         if text.startswith(b"#EXTM3U"):
             chains = [_read_playlist(url, text.decode("latin-1"))]
         else:
-            chains = [] if b"<!" in text.replace(b"<!--", b"") else list(_read_dash(url, text))
+            chains = list(_read_dash(url, text.decode())) if _is_tame(text) else []
     except (ValueError, LookupError, ElementTree.ParseError):
         return []
     site = url[: url.index("/", len("https://")) + 1]
-    return [[each for each in chain if _is_plain(each, site)] for chain in chains]
+    return [[one for one in chain if one == url or _is_segment(one, site)] for chain in chains]
 
 
-def _is_plain(url: str, site: str) -> bool:
+def _is_tame(text: bytes) -> bool:
+    """XML that declares no entity; in UTF-16, which has zeros, that could not be seen."""
+    is_plain = b"\0" not in text and b"<!" not in text.replace(b"<!--", b"")
+    return is_plain and text.count(b"<") <= TAGS_MAX
+
+
+def _is_segment(url: str, site: str) -> bool:
     is_visible = url.isascii() and url.isprintable() and " " not in url and "#" not in url
-    return is_visible and url.startswith(site) and len(url) <= URL_LENGTH_MAX
+    return is_visible and url.startswith(site) and _is_short(url) and bool(_MEDIA.match(url))
+
+
+def _is_short(url: str) -> bool:
+    return len(url) <= URL_LENGTH_MAX
 
 
 def _read_playlist(url: str, text: str) -> list[str]:
@@ -138,20 +167,22 @@ def _read_playlist(url: str, text: str) -> list[str]:
     return chain
 
 
-def _read_dash(url: str, text: bytes) -> Iterator[list[str]]:
+def _read_dash(url: str, text: str) -> Iterator[list[str]]:
     root, left = ElementTree.fromstring(text), SEGMENTS_MAX  # noqa: S314 (it declares no entity)
-    for period in root.iterfind("{*}Period"):
-        for group in period.iterfind("{*}AdaptationSet"):
-            qualities = group.findall("{*}Representation")
-            for quality in qualities:
-                base = url
-                for level in (root, period, group, quality):
-                    base = _join(base, (level.findtext("{*}BaseURL") or "").strip())
-                targets = islice(_find_segments(group, quality), left // 2)
-                chain = [_join(base, target) for target in targets if target]
-                yield chain
-                if (left := left - len(chain) - 1) <= 1:
-                    return
+    qualities = (
+        (period, group, quality)
+        for period in root.iterfind("{*}Period")
+        for group in period.iterfind("{*}AdaptationSet")
+        for quality in group.iterfind("{*}Representation")
+    )
+    for period, group, quality in islice(qualities, QUALITIES_MAX):
+        base = url
+        for level in (root, period, group, quality):
+            base = _join(base, (level.findtext("{*}BaseURL") or "").strip())
+        targets = filter(None, islice(_find_segments(group, quality), left // 2))
+        chain = list(takewhile(_is_short, (_join(base, target) for target in targets)))
+        left -= len(chain)
+        yield chain
 
 
 def _find_segments(group: ElementTree.Element, quality: ElementTree.Element) -> Iterator[str]:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.predict.links import find_next
-from neuro.predict.sequences import HORIZON_S, SEGMENTS_MAX, Sequences, read_manifest
+from neuro.predict.sequences import HORIZON_S, QUALITIES_MAX, SEGMENTS_MAX, Sequences, read_manifest
 
 SITE = "http://a1.test:80"
 DASH = b"""<?xml version="1.0"?><!-- made by hand -->
@@ -25,9 +27,17 @@ DASH = b"""<?xml version="1.0"?><!-- made by hand -->
     [
         (["/v/3/seg-00008.ts", "/v/3/sound-1.ts", "/v/3/seg-00009.ts"], "/v/3/seg-00010.ts"),
         (["/list?page=8&n=20", "/list?page=9&n=20"], "/list?page=10&n=20"),
-        (["/post/7"], ""),
-        (["/post/7", "/post/9"], ""),
-        (["/post/7", "/post/6"], ""),
+        (["/blog/page/2/", "/blog/page/3/"], "/blog/page/4/"),
+        (["/img/7.jpg?w=80", "/img/8.jpg?w=80"], "/img/9.jpg?w=80"),
+        (["/page/7"], ""),
+        (["/page/7", "/page/9"], ""),
+        (["/page/7", "/page/6"], ""),
+        (["/delete/3", "/delete/4"], ""),
+        (["/page/3/delete", "/page/4/delete"], ""),
+        (["/delete_page/3", "/delete_page/4"], ""),
+        (["/unsubscribe?id=122&page=1", "/unsubscribe?id=123&page=1"], ""),
+        (["/opened.png?letter=3", "/opened.png?letter=4"], ""),
+        (["/invoice/3.pdf", "/invoice/4.pdf"], ""),
         (["/v/3/seg-1.ts", "/v/4/seg-2.ts"], ""),
     ],
 )
@@ -57,6 +67,7 @@ def test_a_playlist_names_what_follows_on_its_own_host() -> None:
     live += b"#EXTINF:6,\nhttp://other.test/c.ts\n#EXTINF:6,\n//other.test/d.ts\n"
     chain = [f"{SITE}/v/i.mp4", f"{SITE}/v/b.ts", f"{SITE}/a.ts"]
     assert read_manifest(url, live) == [chain]
+    assert read_manifest(url, live + b"/\n/delete/5\n/delete/6?.ts\n") == [chain], "segments only"
     assert read_manifest(url, live + b"#EXT-X-ENDLIST\n") == [[url, *chain]]
     assert read_manifest(url, b"#EXTM3U\n#EXT-X-STREAM-INF:BANDWIDTH=1\nhd.m3u8\n") == [[]]
 
@@ -71,6 +82,23 @@ def test_dash_names_segments_by_time_number_and_list_and_not_without_end() -> No
     endless = read_manifest(f"{SITE}/film.mpd", DASH % b"99999999999")
     assert 100 < sum(map(len, endless)) <= SEGMENTS_MAX
     assert not read_manifest(f"{SITE}/film.mpd", b'<!DOCTYPE MPD [<!ENTITY a "b">]>' + DASH[21:])
+
+
+def test_a_hostile_manifest_costs_little() -> None:
+    url, whole = f"{SITE}/film.mpd", (DASH % b"1").decode()
+    declared = '<!DOCTYPE MPD [<!ENTITY a "b">]>' + whole[21:]
+    for coding in ("utf-16", "utf-16-le", "utf-16-be"):
+        assert not read_manifest(url, declared.encode(coding)), coding
+    many = whole.replace('<Representation id="hd"/>', '<Representation id="hd"/>' * 500)
+    assert len(read_manifest(url, many.encode())) == QUALITIES_MAX
+    assert not read_manifest(url, whole.replace("<Period>", "<Period>" + "<a/>" * 9_000).encode())
+    long = (DASH % b"999").replace(b"hd", b"h" * 9_000).replace(b"$Time$", b"$RepresentationID$")
+    tracemalloc.start()
+    try:
+        read_manifest(url, long)
+        assert tracemalloc.get_traced_memory()[1] < 1 << 20
+    finally:
+        tracemalloc.stop()
 
 
 @given(st.integers(0, len(DASH)), st.integers(0, 9), st.binary(max_size=9))
