@@ -276,7 +276,7 @@ def plan_renewal(
 
 def may_be_lent(stored: StoredResponse, policy: SharedCachePolicy) -> bool:
     """Whether an operator's budget of outdated answers is for this response: a whole page that had
-    a lifetime, and whose origin forbids nothing. Like the grace of a rule it holds beside s-maxage.
+    a lifetime, and whose origin forbids nothing. Beside s-maxage it takes the grace of a rule.
 
     Source: RFC 9111 section 4.2.4 allows stale answers by configuration.
     """
@@ -284,6 +284,8 @@ def may_be_lent(stored: StoredResponse, policy: SharedCachePolicy) -> bool:
     if stored.status != 200 or stored.flags & (SOFT_PURGED | NEEDS_PYTHON) or meta.is_marker:
         return False
     if stored.expires_s <= stored.born_s or meta.rules_digest != policy.rules_digest:
+        return False
+    if not meta.may_serve_stale:
         return False
     if meta.surrogate_control:
         fields = fields.append(SURROGATE_CONTROL, meta.surrogate_control)

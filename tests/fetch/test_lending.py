@@ -144,12 +144,14 @@ async def test_a_crowd_gets_no_more_than_the_purse_holds(origin: Origin) -> None
 
 
 async def test_what_the_origin_or_the_client_forbids_is_never_lent(origin: Origin) -> None:
-    ttl = (TtlRule(path=("/forced*",), ttl_ms=10_000, mode="force"),)
+    forced = TtlRule(path=("/forced*",), ttl_ms=10_000, mode="force")
+    ttl = (forced, TtlRule(path=("/graced",), ttl_ms=10_000, stale_if_error_ms=10_000))
     stale = (StaleRule(path=("/cart/*",), outdated_max=0),)
     kept_out = {
         b"/must": b"max-age=10, must-revalidate",
         b"/proxy": b"max-age=10, proxy-revalidate",
         b"/no-cache": b"max-age=10, no-cache",
+        b"/shared": b"s-maxage=10",
         b"/no-time": b"max-age=0",
         b"/forced-private": b"private",
         b"/forced-no-cache": b"no-cache",
@@ -158,7 +160,7 @@ async def test_what_the_origin_or_the_client_forbids_is_never_lent(origin: Origi
         b"/CART/1": b"max-age=10",
     }
     async with trusting(origin, rules=site(ttl=ttl, stale=stale)) as edge:
-        for path, control in {**kept_out, b"/shared": b"s-maxage=10"}.items():
+        for path, control in {**kept_out, b"/graced": b"s-maxage=10"}.items():
             Page(origin, path, control)
             await edge.get(path)
             assert await is_lent(edge, path) == (path not in kept_out), path
@@ -189,6 +191,23 @@ async def test_after_a_renewal_that_came_to_nothing_the_next_client_asks(
         assert [await is_lent(edge, b"/a") for _ in range(2)] == [True, False]
         assert count(edge)["confirmed"] == confirmed
         assert count(edge)["outdated"] == status.startswith(b"404")
+
+
+async def test_what_the_node_has_found_gone_by_itself_is_not_lent(origin: Origin) -> None:
+    page = Page(origin, b"/a")
+    async with trusting(origin) as edge:
+        for _ in range(RENEWALS):
+            await is_lent(edge, b"/a")
+        page.status = b"410 Gone"
+        assert edge.service.make_own_fetcher(()).fetch(b"http://site.test/a", lambda *_: None)
+        await settle(edge)
+        for _ in range(RENEWALS):
+            await is_lent(edge, b"/steady")
+        assert (await edge.get(b"/a")).status == 410
+
+
+def test_a_rule_without_paths_is_refused() -> None:
+    assert [key for key, _ in StaleRule(path=(), outdated_max=ONE_IN).find_faults()] == ["path"]
 
 
 @pytest.mark.parametrize("how", ["post", "purge"])
@@ -241,3 +260,33 @@ async def test_in_a_group_what_another_node_renews_is_confirmed_too(origin: Orig
                     await is_lent(edge, b"/a?%d" % number)
         assert count(edge)["confirmed"] == count(edge)["spared"]
         assert count(group[2].edge)["spared"] == 0, "a node that asks gets nothing stale"
+
+
+async def test_what_another_node_has_given_stale_is_not_lent(origin: Origin) -> None:
+    """It may have been purged softly, of which a copy has no mark."""
+    Page(origin, b"/steady")
+    page = Page(origin, b"/a", b"max-age=10, stale-while-revalidate=999")
+    async with run_group(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
+        owner, edge = group[1].edge, group[2].edge
+        steady, path = find_own(edge, b"/steady"), find_own(owner, b"/a")
+        await fill_purse(edge, origin, 10 * ONE_IN)
+        for _ in range(RENEWALS):
+            await is_lent(edge, steady)
+        assert await is_lent(edge, steady)
+        await owner.get(path)
+        page.gate.clear()
+        for _ in range(RENEWALS):
+            await is_lent(edge, path)
+        copy = edge.service._shelf.acquire(b"http://site.test" + path, None)
+        assert copy is not None
+        copy.end_grace()
+        copy.release()
+        was_lent = await is_lent(edge, path)
+        page.gate.set()
+        assert not was_lent
+
+
+def find_own(edge: Edge, path: bytes) -> bytes:
+    peers, targets = edge.service.peers, (path + b"?%d" % number for number in range(99))
+    assert peers is not None
+    return next(each for each in targets if peers.sources.is_owner(b"http://site.test" + each))

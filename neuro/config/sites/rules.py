@@ -109,6 +109,11 @@ class StaleRule:
         ONE_IN, "How many of their answers may be outdated", is_required=True, default=0
     )
 
+    def find_faults(self) -> Iterator[Fault]:
+        """Without paths it would have the account of the whole site."""
+        if not self.path:
+            yield "path", "names no path: write one, or leave `path` out for all"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BypassRule:

@@ -233,6 +233,8 @@ class OriginFetcher:
             if not isinstance(begun, StreamOnly):
                 if answer.plan.may_share:
                     self._flights.share(request.flight_key, leader)
+                else:  # it came stale, perhaps after a soft purge
+                    self.lender.withhold(begun.stored)
                 return Filling(begun, begun.stored.fields, answer.plan.status, peer=answer.node)
             answer = Relaying(answer.node, answer.plan.as_stored(), answer.body)
         is_uncacheable = isinstance(answer, PeerPlain) and answer.is_uncacheable

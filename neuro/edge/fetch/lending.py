@@ -259,15 +259,14 @@ class Lender:
         budget = self.find_budget(stored.key) if self.is_in_force else None
         if budget is None or not budget.is_in_force or not may_be_lent(stored, self._policy):
             return False
+        if (loan := self._find_loan(stored)) is not None and not loan.is_renewing:
+            return False  # its renewal has come to nothing: the next client asks by himself
         return budget.may_lend(_hold(stored), at_s)
 
     def offer(self, request: CacheRequest, plan: Plan) -> Serve | None:
         """The stale answer that a client would get instead of waiting; nothing is changed."""
         if not self.is_in_force or not isinstance(plan, Fetch | Revalidate) or plan.stored is None:
             return None
-        loan = self._find_loan(plan.stored)
-        if loan is not None and not loan.is_renewing:
-            return None  # its renewal has come to nothing: the next client asks by himself
         if not self.covers(plan.stored, self._lending.now_s):
             return None
         return plan_loan(request, plan, self._lending.clock.wall_s(), self._policy)
@@ -300,6 +299,13 @@ class Lender:
         budget.lend()
         return serve
 
+    def withhold(self, stored: StoredResponse) -> None:
+        """This copy is not lent until it has been confirmed."""
+        budget = self.find_budget(stored.key) if self.is_in_force else None
+        loan = self._lending.loans.get(hash(stored.key))
+        if budget is not None and (loan is None or not (loan.is_renewing and loan.count)):
+            _note(self._lending.loans, stored.key, _Loan(stored.born_s, budget.tally, 0, False))
+
     def touch(self, keys: Iterable[bytes]) -> None:
         """These URLs were purged or changed, or some that have no names."""
         names: list[int | None] = [hash(key) for key in keys]
@@ -326,11 +332,14 @@ class Lender:
             learn(is_changed=False)
         elif request.has_own_cookie or b"authorization" in request.fields:
             return  # he may have got a page of his own
-        elif isinstance(result, Filling) and result.run.stored.born_s >= stored.born_s:
+        elif isinstance(result, Filling):
+            if result.run.stored.born_s < stored.born_s + bool(result.peer):
+                return  # another node, or a cache before the origin, knows no more than this one
             before = Version.read(found.pinned)
             result.run.when_whole(lambda new: learn(is_changed=before.differs(Version.read(new))))
         elif _is_other(result) and not request.unkeyed:
             learn(is_changed=True)
+            self.withhold(stored)
 
     def note_alone(self, request: CacheRequest, weight: int, *, was_stale: bool) -> None:
         """The engine has stored or renewed the answer to this by itself, and so many others that it
