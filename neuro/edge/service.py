@@ -112,6 +112,7 @@ class EdgeService:
         self.costs = Costs(clock)
         self._shelf = Shelf(store, Decisions(clock), self.costs)
         self._shelf.purges.on_mark = partial(self._engine.say, Word.MARK, b"")
+        self._shelf.purges.on_pending = partial(self._engine.say, Word.PURGING, b"")
         table = CollapseTable(wait_timeout_ms=settings.limits.collapse_wait_ms)
         self._flights = Flights(table, self._engine, self._shelf.purges, clock)
         self._exchanges = Exchanges(self._engine)

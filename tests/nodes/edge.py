@@ -18,6 +18,7 @@ import pytest_asyncio
 
 from neuro.clock import Clock, SystemClock
 from neuro.edge.peer.content import PeerContentParts
+from neuro.edge.purge.log import LocalPurgeLog
 from neuro.edge.service import EdgeService
 from neuro.edge.settings import (
     EdgeLimits,
@@ -292,6 +293,7 @@ async def run_edge(
     prediction: PredictionSettings | None = None,
     clock: Clock | None = None,
     check_every: int = CHECK_EVERY,
+    purge_log: LocalPurgeLog | None = None,
     **site_options: Any,
 ) -> AsyncIterator[Edge]:
     slab = Slab(arena_bytes, object_bytes_max=object_bytes_max)
@@ -311,7 +313,9 @@ async def run_edge(
         object_api=object_api
         or ObjectApiSettings(takes_local_writes=True, object_bytes_max=object_bytes_max),
     )
-    service = EdgeService(settings, ObjectStore(slab), clock=clock or SystemClock())
+    service = EdgeService(
+        settings, ObjectStore(slab), clock=clock or SystemClock(), purge_log=purge_log
+    )
     if peers is not None:
         service.share_content(peers)
     await service.start()

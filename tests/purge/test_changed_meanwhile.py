@@ -3,9 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import threading
+import time
+from pathlib import Path
 from typing import Any
 
 import pytest
+
+from neuro.cache.purging.purge import Kind, Selector
+from neuro.edge.purge.log import LocalPurgeLog
+from neuro.http.dates import format_date
 
 FRESH = b"Cache-Control: max-age=600"
 
@@ -64,3 +71,36 @@ async def test_a_file_that_another_was_moved_over_is_fetched_anew(
     await edge.get(b"/file")
     await edge.ask(method, b"/file.tmp", b"Destination: http://site.test/file")
     assert (await edge.get(b"/file")).body == expected
+
+
+@pytest.mark.parametrize("check_every", [1, 0], ids=["engine", "python"])
+async def test_what_is_confirmed_while_its_purge_waits_for_the_disk_is_purged_too(
+    start_edge: Any, origin: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, check_every: int
+) -> None:
+    """People purge what has changed under the same tag."""
+    text = [b"old"]
+
+    @origin.on(b"/page")
+    async def answer(request: Any) -> None:
+        date = b"Date: " + format_date(int(time.time()) - len(origin.requests))  # always another
+        lines = (b"Cache-Control: no-cache", b'ETag: "same"', date)
+        is_known = request.get(b"if-none-match") is not None
+        await request.answer(
+            b"" if is_known else text[0], *lines, status=b"304" if is_known else b"200"
+        )
+
+    log, has_written = LocalPurgeLog(tmp_path / "purges"), threading.Event()
+    append = log.append
+    monkeypatch.setattr(log, "append", lambda *words: has_written.wait(60) and append(*words))
+    async with start_edge(origin.url, purge_log=log, check_every=check_every) as edge:
+        for _ in range(2):
+            assert (await edge.get(b"/page")).body == b"old"
+        text[0] = b"new"
+        page = Selector(Kind.URL, b"http://site.test/page")
+        purging = asyncio.create_task(edge.service.purger.purge([page], is_soft=False, actor=""))
+        await asyncio.sleep(0)
+        await edge.get(b"/page")
+        has_written.set()
+        await purging
+        assert (await edge.get(b"/page")).body == b"new"
+    log.close()

@@ -737,6 +737,7 @@ enum { /* what threads that fetch by themselves and Python tell each other: brid
     NC_WORD_GO_ALONE,  /* number: they do, and one of so many is reported for a check; 0: they do not */
     NC_WORD_BEGIN_ERA, /* all answers to questions are void; gives the new era's number */
     NC_WORD_MARK,      /* number: of the newest purge */
+    NC_WORD_PURGING,   /* number 1: a purge has its mark, and does not strike in the slab yet */
     NC_WORD_HOLDINGS,  /* number: the address of NC_HOLDING_COUNT bytes that last, see bridge/shared.zig */
     /* Of the key of a flight: */
     NC_WORD_HOLD, NC_WORD_LET_GO, /* its page, which no thread fetches in between */

@@ -29,6 +29,24 @@ class PurgeWindow:
         self.mark = 0
         self.on_mark: Callable[[int], object] = lambda _mark: None
         """Is told of each new one, before anything is done about its purge."""
+        self._pending: deque[int] = deque()
+        self.on_pending: Callable[[bool], object] = lambda _is_so: None
+
+    @property
+    def settled_mark(self) -> int:
+        """For what is found in the slab now: purges after it may not have struck there yet."""
+        return self._pending[0] if self._pending else self.mark
+
+    def begin_pending(self) -> None:
+        """The next purge strikes in the slab only when it is on the disk."""
+        self._pending.append(self.mark)
+        self.on_pending(True)
+
+    def end_pending(self, count: int) -> None:
+        """So many of those, the oldest, strike now, or never will."""
+        for _ in range(count):
+            self._pending.popleft()
+        self.on_pending(bool(self._pending))
 
     def add(self, selectors: tuple[Selector, ...]) -> None:
         """A purge comes into force."""

@@ -27,7 +27,7 @@ class Found:
         marker: StoredResponse | None,
         mark: int,
     ) -> None:
-        self.mark = mark  # the newest purge when it was found
+        self.mark = mark  # the newest purge that had struck when it was found
         self.stored = stored
         self.handle = handle
         self.pinned = pinned  # None: a fill in progress, or a marker

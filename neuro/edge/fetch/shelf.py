@@ -330,7 +330,7 @@ class Shelf:
             _log.warning("dropped an object that cannot be read: %s", error)
             return None
         own_marker = stored if stored.meta.is_marker else None
-        return Found(stored, pinned.handle, pinned, marker or own_marker, self.purges.mark)
+        return Found(stored, pinned.handle, pinned, marker or own_marker, self.purges.settled_mark)
 
     async def _begin(
         self, stored: StoredResponse | StorePlan, body_length: int | None, last_modified_s: int

@@ -206,7 +206,8 @@ class Purger:
         """Begins to carry a purge out in this node. `shared`: see LocalPurgeLog.append."""
         # A soft one ends freshness at its time, which another node's clock may put ahead of now.
         purge = replace(purge, at_s=min(purge.at_s, self._clock.wall_s()))
-        # From here on nothing that was asked for before is stored.
+        # From here on nothing that was asked for before is stored, nor an old body stored anew.
+        self._shelf.purges.begin_pending()
         self._shelf.note_purge(purge)
         self._flights.restart(lambda key: purge.matches(primary_of(key), ()))
         entry = LoggedPurge(purge, self._store.slab.generation() or 1)
@@ -278,6 +279,7 @@ class Purger:
                 async with self._holds_log:
                     logged = await asyncio.to_thread(self._log.append, entries, shared)
             except Exception as error:
+                self._shelf.purges.end_pending(len(jobs))
                 for job in jobs:
                     job.in_force.set_exception(error)
                 if not isinstance(error, OSError):
@@ -287,6 +289,7 @@ class Purger:
             self.is_refused = False
             self._standing += logged
             self._enforce()
+            self._shelf.purges.end_pending(len(jobs))
             for job, entry in zip(jobs, logged, strict=True):
                 job.in_force.set_result(entry)
                 _note_in_audit(entry.purge, job.shared)

@@ -39,6 +39,8 @@ pub const Key = struct {
 
 pub const Flights = struct {
     mark: Atomic(u64) = .init(0),
+    /// What a purge up to `mark` means may still be found.
+    is_purging: Atomic(bool) = .init(false),
     places: [place_count]Atomic(Place) = @splat(.init(.{})),
     /// By page: flights of threads; flights and fills of Python.
     pages: [place_count]struct { flying: Atomic(u16) = .init(0), held: Atomic(u16) = .init(0) } = @splat(.{}),

@@ -67,6 +67,7 @@ pub const Word = enum(u32) {
     go_alone,
     begin_era,
     mark,
+    purging,
     holdings,
     hold,
     let_go,

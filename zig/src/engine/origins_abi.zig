@@ -93,6 +93,7 @@ pub export fn nc_flights_say(engine: *Engine, word: u32, number: u64, key_start:
         .go_alone => shared.check_every.store(number, .monotonic),
         .begin_era => return shared.era.fetchAdd(1, .release) +% 1,
         .mark => flights.mark.store(number, .seq_cst),
+        .purging => flights.is_purging.store(number != 0, .seq_cst),
         .holdings => shared.holdings.store(@ptrFromInt(number), .release),
         .hold => flights.hold(key),
         .let_go => flights.letGo(key),

@@ -60,7 +60,10 @@ fn plan(errand: *Errand, request: *const Request, route: *const Route) Cloud!rou
     errand.flight = try allocator.dupe(u8, try writeFlightKey(errand, request, route));
     const page = errand.blob.?.event.hash[0];
     errand.key = .{ .page = page, .flight = if (errand.flight.len == key.len) page else turn.slab.hashKey(errand.flight).lo };
+    // After the mark was read and before the look: a renewed copy would be too young for that purge.
+    const is_purging = flights.is_purging.load(.seq_cst);
     const stale = try findStale(errand, request, route);
+    if (is_purging and stale != null) return error.Unsure;
     errand.may_collapse = !request.has(.authorization) and flights.uncacheableForMs(errand.key, turn.now_ms) == 0;
     if (errand.may_collapse) {
         if (route.nodes.len > 0) try checkGroup(errand, route.nodes, stale != null);
