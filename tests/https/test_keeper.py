@@ -10,6 +10,7 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -300,3 +301,16 @@ async def test_a_key_is_replaced_twice_a_day_and_forgotten_a_day_later(
         assert engine.keys == seen[:KEY_COUNT]
         await node.close()
         now += ROTATE_S
+
+
+async def test_a_start_gives_the_engine_no_keys_after_the_first(tmp_path: Path) -> None:
+    """Each time it would load all certificates again."""
+    for _ in ("the first start", "the next"):
+        engine, vault = KeyEngine(), FileVault(tmp_path)
+        node = TicketKeys(FileVault(tmp_path), engine)
+        node.give_first()
+        first = engine.keys
+        node.start(vault)
+        await wait_for(partial(vault.items, "tickets"))
+        await node.close()
+        assert first and engine.keys is first

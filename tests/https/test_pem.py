@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import base64
+import cProfile
 from pathlib import Path
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import rsa
-from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from neuro.errors import ConfigError
 from neuro.server.https.pem import read_certificates
@@ -116,3 +118,32 @@ def test_what_clients_will_refuse_is_served_with_a_remark(tmp_path: Path) -> Non
     nameless = issue("n.example", MIDDLE)
     assert "subjectAltName" in remarks_of(nameless.pem, MIDDLE.pem, nameless.key_pem())
     assert "chmod 600" in remarks_of(SERVER.pem, MIDDLE.pem, SERVER.key_pem(), mode=0o644)
+
+
+def test_twice_the_certificates_are_twice_the_work(tmp_path: Path) -> None:
+    def count_calls(count: int) -> int:
+        for number in range(count):  # one key for all, and two issuers of which each has a copy
+            issuer = (MIDDLE, ROOT)[2 * number // count]
+            server = issue("s", issuer, names=(f"s{number}.test",), key=SERVER.key)
+            write(tmp_path / f"{number:03}.pem", server.pem, issuer.pem, SERVER.key_pem())
+        with cProfile.Profile() as profile:
+            assert len(read_certificates([tmp_path])) == count
+        return sum(each.callcount for each in profile.getstats())
+
+    assert 2.05 * count_calls(60) > count_calls(120)
+
+
+def test_an_rsa_key_is_refused_whichever_of_its_numbers_is_damaged(tmp_path: Path) -> None:
+    key = rsa.generate_private_key(65_537, 2_048)
+    certificate = write(tmp_path / "a.pem", issue("a", names=("a.test",), key=key).pem)
+    der = key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
+
+    def write_key(data: bytes) -> Path:
+        pem = b"-----BEGIN PRIVATE KEY-----\n%b-----END PRIVATE KEY-----\n"
+        return write(tmp_path / "a.key", pem % base64.encodebytes(data))
+
+    assert read_certificates([certificate, write_key(der)])
+    own = key.private_numbers()
+    for number in (own.p, own.q, own.d, own.dmp1, own.dmq1, own.iqmp):
+        damaged = der.replace(number.to_bytes(256)[-64:], (number ^ 2).to_bytes(256)[-64:])
+        assert "is damaged" in fault_of(certificate, write_key(damaged))

@@ -24,10 +24,13 @@ from neuro.edge.settings import Certificate
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
-    from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
+    from cryptography.hazmat.primitives.asymmetric.types import (
+        CertificatePublicKeyTypes,
+        PrivateKeyTypes,
+    )
 
 FILE_BYTES_MAX: Final = 1 << 20
 """Some hundred certificates; a bundle of all public authorities is a quarter of that."""
@@ -71,7 +74,8 @@ class _Block:
 @dataclass(slots=True)
 class _Found:
     leaves: list[tuple[_Block, x509.Certificate]] = field(default_factory=list)
-    issuers: list[x509.Certificate] = field(default_factory=list)
+    issuers: dict[x509.Name, list[x509.Certificate]] = field(default_factory=dict)  # by subject
+    seen: set[bytes] = field(default_factory=set)  # certificates: each chain repeats its issuers
     keys: list[tuple[_Block, ServerKey]] = field(default_factory=list)
     faults: list[str] = field(default_factory=list)
 
@@ -191,9 +195,12 @@ def _split(file: Path, data: bytes, faults: list[str], *, is_public: bool) -> It
 def _read_block(block: _Block, found: _Found) -> None:
     try:
         if block.label in ("CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE"):
+            if block.pem in found.seen:
+                return
             certificate = x509.load_pem_x509_certificate(block.pem)
+            found.seen.add(block.pem)
             if _is_authority(certificate):
-                found.issuers.append(certificate)
+                found.issuers.setdefault(certificate.subject, []).append(certificate)
             else:
                 found.leaves.append((block, certificate))
         elif "PRIVATE KEY" in block.label:
@@ -203,7 +210,7 @@ def _read_block(block: _Block, found: _Found) -> None:
                     "passphrase; write it without one: `openssl pkey -in OLD.key -out NEW.key`"
                 )
                 return
-            key = serialization.load_pem_private_key(block.pem, password=None)
+            key = _load_key(block.pem)
             if isinstance(key, rsa.RSAPrivateKey) and key.key_size < RSA_BITS_MIN:
                 found.faults.append(
                     f"`{block.place}`: an RSA key of {key.key_size} bits is too weak: get a new "
@@ -216,6 +223,28 @@ def _read_block(block: _Block, found: _Found) -> None:
     except (ValueError, TypeError) as error:
         reason = str(error).partition("\n")[0][:200]
         found.faults.append(f"`{block.place}`: this {block.label.lower()} is damaged: {reason}")
+
+
+def _load_key(pem: bytes) -> PrivateKeyTypes:
+    """The whole check of an RSA key tests its primes, for 70 ms. Damage shows without that: its
+    numbers no longer fit each other."""
+    key = serialization.load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True)
+    if isinstance(key, rsa.RSAPrivateKey) and not _do_numbers_fit(key.private_numbers()):
+        return serialization.load_pem_private_key(pem, None)
+    return key
+
+
+def _do_numbers_fit(key: rsa.RSAPrivateNumbers) -> bool:
+    """Source: RFC 8017 section 3.2."""
+    public = key.public_numbers
+    return (
+        key.p * key.q == public.n
+        and all(
+            prime > 2 and key.d % (prime - 1) == exponent and public.e * exponent % (prime - 1) == 1
+            for prime, exponent in ((key.p, key.dmp1), (key.q, key.dmq1))
+        )
+        and key.q * key.iqmp % key.p == 1
+    )
 
 
 def _is_authority(certificate: x509.Certificate) -> bool:
@@ -234,6 +263,7 @@ def _is_authority(certificate: x509.Certificate) -> bool:
 def _join(found: _Found) -> list[ServerCertificate]:
     """Each certificate with its key and issuers; of several for one key and host the newest."""
     served: dict[bytes, list[ServerCertificate]] = {}
+    hosts: dict[bytes, set[str]] = {}
     keys = {_name_key(key.public_key()): (block, key) for block, key in found.keys}
     for block, leaf in found.leaves:
         name = _name_key(leaf.public_key())
@@ -247,17 +277,22 @@ def _join(found: _Found) -> list[ServerCertificate]:
             file = key_block.place.rpartition(":")[0]
             text = f"the key in `{file}` can be read by everybody: run `chmod 600 {file}`"
             one = replace(one, remarks=(*one.remarks, text))
-        _add_newer(served.setdefault(name, []), one)
+        _add_newer(served.setdefault(name, []), hosts.setdefault(name, set()), one)
     for block, key in found.keys:
         if _name_key(key.public_key()) not in served and not found.faults:
             found.faults.append(f"`{block.place}`: there is no certificate for this key")
     return [each for certificates in served.values() for each in certificates]
 
 
-def _add_newer(known: list[ServerCertificate], one: ServerCertificate) -> None:
-    """Adds a certificate for the same key, in the place of an older one for a host of its own."""
+def _add_newer(known: list[ServerCertificate], hosts: set[str], one: ServerCertificate) -> None:
+    """Adds a certificate for the same key, in the place of an older one for a host of its own.
+
+    `hosts` are those that the key has been seen with: thousands of sites may share one.
+    """
     names = set(one.served.names)
-    for at, old in enumerate(known):
+    is_new = bool(names) and hosts.isdisjoint(names)
+    hosts.update(names)
+    for at, old in enumerate(() if is_new else known):
         if names.intersection(old.served.names) or not names:
             if old.not_after < one.not_after:
                 known[at] = one
@@ -285,13 +320,14 @@ def _name_key(key: CertificatePublicKeyTypes) -> bytes:
 
 
 def _find_chain(
-    leaf: x509.Certificate, issuers: Sequence[x509.Certificate]
+    leaf: x509.Certificate, issuers: Mapping[x509.Name, Sequence[x509.Certificate]]
 ) -> list[x509.Certificate]:
     """The certificate and its issuers as far as they are there; roots are left out."""
     chain = [leaf]
     while len(chain) < CHAIN_LENGTH_MAX:
         last = chain[-1]
-        issuer = next((each for each in issuers if _has_issued(each, last)), None)
+        named = issuers.get(last.issuer, ())
+        issuer = next((each for each in named if _has_issued(each, last)), None)
         if issuer is None or issuer.subject == issuer.issuer:
             break
         chain.append(issuer)
@@ -299,7 +335,7 @@ def _find_chain(
 
 
 def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
-    if certificate.issuer != issuer.subject or certificate.subject == certificate.issuer:
+    if certificate.subject == certificate.issuer:
         return False
     try:
         certificate.verify_directly_issued_by(issuer)

@@ -44,7 +44,11 @@ class Control(Protocol):
 
 
 class HttpsService:
-    """`prepare` and `install` a configuration, then `start`; at the end `close`."""
+    """`prepare` and `install` a configuration, then `start`; at the end `close`.
+
+    Raises:
+        StartError: the node's own secrets cannot be read.
+    """
 
     def __init__(self, edge: EdgeService, config: Config) -> None:
         self._edge = edge
@@ -54,7 +58,9 @@ class HttpsService:
         self._common: CommonVault | None = None  # the same, where there is a way to a group
         self._notice: asyncio.Task[None] | None = None
         self._proofs: Proofs | None = None
-        self._tickets: TicketKeys | None = None
+        self._own = _open_own_vault(config)
+        self._tickets = TicketKeys(self._own, edge.tls, edge.lines.visitors.tickets.set_keys)
+        self._tickets.give_first()
         self._acme: AcmeKeeper | None = None
         self._order: asyncio.Task[None] | None = None  # of a keeper that a reload has replaced
 
@@ -84,22 +90,11 @@ class HttpsService:
         Args:
             control: the node's way to its group, if there is any.
             dns: shows proofs in the zone.
-
-        Raises:
-            StartError: the secrets of a node alone cannot be read.
         """
-        try:
-            self._vault = self._open_vault(control)
-        except OSError as error:
-            raise StartError(
-                f"the secrets of https in `{error.filename}` cannot be read: {error.strerror}",
-                hint="let the node's user read them, or move them away to have new ones made",
-            ) from error
+        self._vault = self._open_vault(control)
         self._proofs = Proofs(self._vault, self._edge.tls, dns)
         self._edge.answer_authorities(self._proofs.find)
-        of_lines = self._edge.lines.visitors.tickets
-        self._tickets = TicketKeys(self._vault, self._edge.tls, of_lines.set_keys)
-        self._tickets.start()
+        self._tickets.start(self._vault)
         self._keeper.start()
         await self._run_acme()
 
@@ -113,14 +108,13 @@ class HttpsService:
                     await self._vault.wait_current()
 
     def _open_vault(self, control: Control | None) -> Vault:
-        own = FileVault(self._config.node.data_dir)
         if control is None or control.plane is None:
-            return own
+            return self._own
         company = control.company
         if not is_way_private(self._config):
             self._notice = asyncio.create_task(_tell_of_clear_ways(company))
             company = asyncio.Event()  # never set: each keeps its secrets as if it were alone
-        self._common = CommonVault(own, control.plane.secrets, company)
+        self._common = CommonVault(self._own, control.plane.secrets, company)
         self._common.start()
         return self._common
 
@@ -158,6 +152,16 @@ class HttpsService:
         self._acme = AcmeKeeper(https, names, vault, proofs, deliver, self._order, zone)
         self._order = None
         self._acme.start()
+
+
+def _open_own_vault(config: Config) -> FileVault:
+    try:
+        return FileVault(config.node.data_dir)
+    except OSError as error:
+        raise StartError(
+            f"the secrets of https in `{error.filename}` cannot be read: {error.strerror}",
+            hint="let the node's user read them, or move them away to have new ones made",
+        ) from error
 
 
 async def _tell_of_clear_ways(company: asyncio.Event | None) -> None:

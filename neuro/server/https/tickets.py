@@ -49,11 +49,20 @@ class TicketKeys:
         self._engine = engine
         self._records: list[tuple[int, bytes]] = []  # as the vault has them
         self._spare: tuple[int, bytes] | None = None  # made, and not kept yet
+        self._given: list[bytes] = []  # as the engine has them
         self._leave: Callable[[], None] | None = None
         self._task: asyncio.Task[None] | None = None
 
-    def start(self) -> None:
-        """Uses the keys that there are, and replaces them in time."""
+    def give_first(self) -> None:
+        """Best before it has certificates: with other keys the engine loads them all again."""
+        self._note()
+        if not self._records:
+            # Until the group is there, this node can at least take up its own sessions.
+            self._give([self._find_spare(_now_s())[1]])
+
+    def start(self, vault: Vault | None = None) -> None:
+        """Uses the keys that there are, and replaces them in time; in `vault` from now on."""
+        self._vault = vault or self._vault
         self._leave = self._vault.watch(self._note)
         self._note()
         self._task = keep_running(self._run, "rotate ticket keys")
@@ -71,13 +80,16 @@ class TicketKeys:
         records = list(_RECORD.iter_unpack(stored)) if len(stored) % _RECORD.size == 0 else []
         if records and records != self._records:
             self._records = records
-            self._engine.set_ticket_keys([key for _, key in records])
+            self._give([key for _, key in records])
             self._share([key for _, key in records])
 
+    def _give(self, keys: list[bytes]) -> None:
+        if keys != self._given:
+            self._engine.set_ticket_keys(keys)
+            self._given = keys
+
     async def _run(self) -> None:
-        if not self._records:
-            # Until the group is there, this node can at least take up its own sessions.
-            self._engine.set_ticket_keys([self._find_spare(_now_s())[1]])
+        self.give_first()
         # What the group has is not replaced by a node that has not heard of it yet.
         await self._vault.wait_current()
         while True:
