@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import socket
 import subprocess
@@ -15,6 +16,8 @@ from typing import Any
 
 import pytest
 
+from neuro.cli.machine.home import write_file
+from neuro.cli.machine.service import let_group_read
 from neuro.cli.main import main
 from neuro.testbed.process import find_strays
 from neuro.units import Address
@@ -139,12 +142,16 @@ def test_nothing_that_can_be_found_out_spends_an_invitation(
     with socket.create_server(("127.0.0.1", second.port + 2)):
         assert "--port" in second.run("join", token, code=1)
     assert "the same on all machines" in second.run("join", token, "--tls", "off", code=2)
+    exposed = rent()
+    exposed.words[exposed.words.index("--admin") + 1] = f"0.0.0.0:{exposed.admin.port}"
+    assert "`--insecure`" in exposed.run("join", token, code=2)
     said = second.run("join", token[:-3], code=1)
     assert "no whole token" in said
     assert token[10:30] not in said
     assert "taken an invitation" not in (first.place / "data/node.log").read_text()
     assert not second.file.exists()
     assert "ctl config push" in first.up("http://127.0.0.1:2", code=1)
+    assert (first.place / "first.toml").stat().st_mode & 0o777 == 0o600
     assert (second.place / "data").stat().st_mode & 0o777 == 0o700
     assert (second.place / "data/tls/node.key").stat().st_mode & 0o777 == 0o600
 
@@ -156,8 +163,20 @@ def test_up_writes_nothing_where_it_is_wrong_and_nothing_over_another_node(
     words = ("up", "--address", "127.0.0.1", "--site")
     assert "public internet" in machine.run(*words, "shop.internal=http://10.0.0.9", code=2)
     assert "chosen for you" in machine.run(*words, f"{HOST}=http://a", "--id", "2", code=2)
+    machine.words[machine.words.index("--edge") + 1] = f"0.0.0.0:{machine.edge.port}"
+    for source in ("auto", "off"):
+        said = machine.run(*words, f"{HOST}=http://a", "--tls", source, code=2)
+        assert "`--tls acme`" in said and "`--insecure`" in said
     assert not machine.place.exists()
     machine.place.mkdir()
     machine.file.write_text(text := '[origin]\nurl = "http://127.0.0.1:9000"\n')
     assert "of another node" in machine.up("http://127.0.0.1:1", code=1)
     assert machine.file.read_text() == text
+
+
+def test_the_group_of_the_service_may_read_a_secret_file_and_not_write_it(tmp_path: Path) -> None:
+    group = 54_321 if os.geteuid() == 0 else os.getegid()
+    write_file(file := tmp_path / "first.toml", b"", 0o600)
+    let_group_read(file, group)
+    found = file.stat()
+    assert (found.st_uid, found.st_gid, found.st_mode & 0o777) == (os.geteuid(), group, 0o640)

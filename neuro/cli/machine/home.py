@@ -185,14 +185,17 @@ def find_own_address(values: Mapping[str, Any]) -> Address:
 
 
 def check(settings: Settings, sites: str = "") -> Config:
-    """What a node would make of them, its certificate aside.
+    """What a node would make of them, its certificate and keys aside.
 
     Raises:
         ConfigError: they have faults.
     """
     with tempfile.TemporaryDirectory() as place:
         file = Path(place, "settings")
-        file.write_text(render(settings | {"node.insecure": "true"}) + sites, encoding="utf-8")
+        file.touch(0o600)
+        # It stands in for them: that they are files is all that is looked at.
+        tls = {f"cluster.tls_{name}_file": str(file) for name in ("ca", "certificate", "key")}
+        file.write_text(render(settings | tls) + sites, encoding="utf-8")
         return load_config({}, {}, config_file=file, directory=Path(place)).config
 
 

@@ -112,7 +112,7 @@ def _enrol(home: Home, host: str, token: Token) -> int:
     host = host or (seen.own_host if is_public else homes.read_host(seen.fields["seen"]))
     is_witness = seen.fields["witness"]
     settings = home.make_settings(host, is_witness=is_witness)
-    config = homes.check(settings)
+    config = homes.check(settings if is_witness else settings | {"cluster.shared_config": "true"})
     stop_idle_node(home.file)
     homes.probe(config)
 

@@ -57,6 +57,12 @@ def stop_idle_node(file: Path) -> None:
         print(f"stopped {UNIT}, which had no site")
 
 
+def let_group_read(file: Path, group: int) -> None:
+    """It stays its owner's, and closed to all others."""
+    os.chown(file, -1, group)
+    file.chmod(0o640)
+
+
 class Service:
     """The node of one configuration file."""
 
@@ -175,6 +181,8 @@ class Service:
             print_warnings([f"{UNIT} needs {needs}"])
             return False
         self._file.parent.chmod(0o755)  # whatever root's umask is
+        if (first := self.values["cluster.first_config"]) is not None:
+            let_group_read(first, user.pw_gid)
         os.chown(STATE, user.pw_uid, user.pw_gid)
         # Never by a link: who has taken the node over may have put one there.
         _run("chown", "-hR", f"{user.pw_uid}:{user.pw_gid}", str(data_dir))

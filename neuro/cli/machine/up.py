@@ -102,7 +102,7 @@ def _found(home: Home, host: str, shared: Settings, sites: str, first: str) -> N
     files.certificate.replace(home.tls.certificate)
     files.key.replace(home.tls.key)
     first_file = home.file.with_name(_FIRST_NAME)
-    homes.write_file(first_file, first.encode(), 0o644)
+    homes.write_file(first_file, first.encode(), 0o600)  # secrets may be written into it
     settings |= {"cluster.shared_config": "true", "cluster.first_config": str(first_file)}
     home.write("up", settings, 1, f"1={format_address(host, home.port)}/{home.port + 1}")
 
