@@ -130,11 +130,14 @@ class Book:
                 due[_KEPT[tier]] = _pack(dict(ended[-_COUNTS[tier] - 1 :]), self._bytes_max)
         return due
 
+    def find_open_minute(self) -> int:
+        """The start of the earliest one that can still be added to."""
+        return max([max(self._read_kept(1), default=0) + HOUR_S, *self.read(0)])
+
     def add_minute(self, time_s: int, sites: Sites) -> tuple[str, bytes]:
         """The value with these counts. After a clock has gone back they count later: what has
         ended stays as it is."""
-        closed_s = max(self._read_kept(1), default=0) + HOUR_S
-        start_s = max(find_start(0, time_s), closed_s, *self.read(0))
+        start_s = max(find_start(0, time_s), self.find_open_minute())
         name = str(start_s // MINUTE_S % _COUNTS[0])
         before = _unpack(self._values.get(name, b"")).get(start_s, {})
         return name, _pack({start_s: add_sites(before, sites)}, self._bytes_max // _MINUTES_SHARE)

@@ -27,8 +27,9 @@ from neuro.telemetry.site_numbers import (
     list_starts,
     number_site,
 )
-from tests.nodes.serving import request, wait_until
+from tests.nodes.serving import request, served, wait_until
 from tests.revisions.revision_group import revision_group
+from tests.server.test_stepped_clock import clock, step  # noqa: F401  (a fixture)
 from tests.telemetry.samples import line_state, make_metrics, upstream_stats
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ def add_up(values: dict[str, bytes], tier: int) -> Counter[tuple[int, int]]:
 def test_every_span_has_the_plain_sums_whenever_a_node_is_away_or_cut_short() -> None:
     chance, time_s, values = random.Random(1), START_S, dict[str, bytes]()
     told: list[tuple[int, int, int]] = []
-    for step in range(500):
+    for turn in range(500):
         time_s += chance.choice((0, 60, 60, 60, 600, HOUR_S, HOUR_S, 5 * HOUR_S, 9 * DAY_S))
         due = list(Book(values, SECRET_BYTES_MAX).close_periods(time_s).items())
         if chance.random() < 0.2:  # it dies between two writes
@@ -62,7 +63,7 @@ def test_every_span_has_the_plain_sums_whenever_a_node_is_away_or_cut_short() ->
         else:
             told.append((time_s, chance.randrange(3), chance.randrange(1, 99)))
             write(values, time_s, {told[-1][1]: (told[-1][2],) * 16})
-        for tier in range(4) if step % 10 == 0 else ():
+        for tier in range(4) if turn % 10 == 0 else ():
             first_s, wanted = list_starts(tier, time_s)[0], Counter[tuple[int, int]]()
             for at_s, site, count in told:
                 if at_s >= first_s:
@@ -197,3 +198,23 @@ def test_each_node_has_the_sums_of_all_access_logs(
             b'site_requests_total{site="s0.test"} %d.0' % count
             in group.nodes[1].get("/metrics", admin=True)[2]
         )
+
+
+def test_a_clock_that_was_far_ahead_or_behind_moves_no_other_count(
+    tmp_path: Path,
+    clock: Path,  # noqa: F811
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    words = ("--origin", "http://127.0.0.1:1", "--no-cluster", "--no-prediction")
+    for count, wall_s in ((1, 800 * DAY_S), (2, 0), (3, -800 * DAY_S)):
+        step(clock, wall_s=wall_s)
+        with served(tmp_path, *words) as node:
+            for _ in range(count):
+                request(node.edge, "GET", "/")
+            node.signal(signal.SIGTERM)  # it tells its last minute
+            assert node.wait() == 0
+    step(clock, wall_s=3 * HOUR_S)
+    with served(tmp_path, *words) as node:
+        for span, count in (("hour", 0), ("day", 2)):
+            assert main(["ctl", "top", "--all", "--admin", str(node.admin), "--span", span]) == 0
+            assert capsys.readouterr().out.startswith(f"all\t{count}\t")

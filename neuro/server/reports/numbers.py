@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.errors import NeuroCacheError, StartError
@@ -33,10 +33,24 @@ PREFIX: Final = "count/"
 NAMES_MAX: Final = 2_048
 """Half of the group's: all minutes of 32 nodes. More nodes have fewer and longer ones."""
 VALUES_BYTES: Final = 1 << 20
-"""Shared out among the nodes. A book is five such values at most, so all are 5 MiB."""
+"""Shared out among the books. A book is five such values at most, so all are 5 MiB."""
 SITES_SHOWN_MAX: Final = 1_000
+_VOLUMES: Final = ("", "b/", "c/")
+"""A node's books. One only goes forward, so a clock that goes far back begins the next: nobody
+knows which of the two times is wrong, and the first book is taken up again when its time comes."""
+_BACK_S_MAX: Final = 10 * MINUTE_S
 _LAST_WORD_S: Final = 3.0
 _log = logging.getLogger("neuro.server")
+
+
+class _Place(NamedTuple):
+    """Of a book."""
+
+    node: int
+    volume: str = ""
+
+    def name(self, value: str) -> str:
+        return f"{PREFIX}{self.node}/{self.volume}{value}"
 
 
 class SiteNumbers:
@@ -80,13 +94,13 @@ class SiteNumbers:
         """The document of `/api/v1/numbers`; this node's are of now, the others' a minute old."""
         async with self._turn:  # however many look, one thread works for them
             counts, books = self._edge.read_site_counts(), self._open_books()
-            idle = dict.fromkeys(self._find_there(), Book({}, 0))
+            idle = dict.fromkeys(map(_Place, self._find_there()), Book({}, 0))
             books = dict(sorted((idle | books).items()))
             is_in_book = self._telling is not None and self._has_landed(*self._telling[:2])
             told = self._telling[2] if self._telling is not None and is_in_book else self._told
             view = _View(span, self._clock.wall_s(), counts.hosts, site, node)
             return await asyncio.to_thread(
-                lambda: view.describe(books, self._node, counts.since(told))
+                lambda: view.describe(books, _Place(self._node), counts.since(told))
             )
 
     async def _run(self) -> None:
@@ -106,12 +120,21 @@ class SiteNumbers:
         counts = self._edge.read_site_counts()
         if not (sites := counts.since(self._told)):
             return
-        await self._close_periods(self._node, time_s)
-        name, value = await asyncio.to_thread(self._open(self._node).add_minute, time_s, sites)
-        name, names = f"{PREFIX}{self._node}/{name}", self._values.items(PREFIX)
+        place = await self._choose_book(time_s)
+        await self._close_periods(place, time_s)
+        name, value = await asyncio.to_thread(self._open(place).add_minute, time_s, sites)
+        name, names = place.name(name), self._values.items(PREFIX)
         if name in names or len(names) < NAMES_MAX:
             self._telling = name, value, counts.data
             await self._finish_telling()
+
+    async def _choose_book(self, time_s: int) -> _Place:
+        """The first that is not far beyond this moment, or else the last."""
+        for volume in _VOLUMES:
+            place = _Place(self._node, volume)
+            if await asyncio.to_thread(self._open(place).find_open_minute) <= time_s + _BACK_S_MAX:
+                break
+        return place
 
     async def _finish_telling(self) -> None:
         """The same value until it is known to be there: so nothing counts twice."""
@@ -120,20 +143,20 @@ class SiteNumbers:
             await self._values.put(name, value)
             self._told, self._telling = counters, None
 
-    async def _close_periods(self, node: int, time_s: int) -> None:
-        due = await asyncio.to_thread(self._open(node).close_periods, time_s)
+    async def _close_periods(self, place: _Place, time_s: int) -> None:
+        due = await asyncio.to_thread(self._open(place).close_periods, time_s)
         for name, value in due.items():
-            await self._values.put(f"{PREFIX}{node}/{name}", value)
+            await self._values.put(place.name(name), value)
 
     async def _tidy(self, now_s: int) -> None:
         """Once an hour the first node gives back the room of books whose nodes are gone."""
         there = self._find_there()
         is_heard = self._control is None or not self._control.find_faults()
         if now_s // MINUTE_S % 60 == 1 and is_heard and self._node == min(there):
-            for node in self._open_books().keys() - there:
-                await self._close_periods(node, now_s - numbers.HOUR_S)
-                for name in await asyncio.to_thread(self._open(node).list_stale, now_s):
-                    await self._values.put(f"{PREFIX}{node}/{name}", None)
+            for place in [each for each in self._open_books() if each.node not in there]:
+                await self._close_periods(place, now_s - numbers.HOUR_S)
+                for name in await asyncio.to_thread(self._open(place).list_stale, now_s):
+                    await self._values.put(place.name(name), None)
 
     def _find_there(self) -> set[int]:
         return {self._node, *(node.id for node in (self._plane.nodes() if self._plane else ()))}
@@ -141,16 +164,17 @@ class SiteNumbers:
     def _has_landed(self, name: str, value: bytes) -> bool:
         return self._values.items(name).get(name) == value
 
-    def _open(self, node: int) -> Book:
-        return self._open_books().get(node) or Book({}, SECRET_BYTES_MAX)
+    def _open(self, place: _Place) -> Book:
+        return self._open_books().get(place) or Book({}, SECRET_BYTES_MAX)
 
-    def _open_books(self) -> dict[int, Book]:
-        values: dict[int, dict[str, bytes]] = {self._node: {}}
+    def _open_books(self) -> dict[_Place, Book]:
+        values: dict[_Place, dict[str, bytes]] = {_Place(self._node): {}}
         for path, value in self._values.items(PREFIX).items():
-            _, node, name = path.split("/", 2)
-            values.setdefault(int(node), {})[name] = value
+            _, node, rest = path.split("/", 2)
+            volume, slash, name = rest.rpartition("/")
+            values.setdefault(_Place(int(node), volume + slash), {})[name] = value
         bytes_max = min(SECRET_BYTES_MAX, VALUES_BYTES // len(values))
-        return {node: Book(found, bytes_max) for node, found in sorted(values.items())}
+        return {place: Book(found, bytes_max) for place, found in sorted(values.items())}
 
 
 class _View:
@@ -164,17 +188,20 @@ class _View:
         self._starts = numbers.list_starts(self._tier, now_s)
         self._site = numbers.number_site(site) if site else None
 
-    def describe(self, books: Mapping[int, Book], own: int, untold: Sites) -> dict[str, Any]:
+    def describe(self, books: Mapping[_Place, Book], own: _Place, untold: Sites) -> dict[str, Any]:
         by_site: Sites = {}
-        by_node: dict[int, list[Counts]] = {node: [] for node in books}
+        by_node: dict[int, list[Counts]] = {place.node: [] for place in books}
         by_time: dict[int, list[Counts]] = {start_s: [] for start_s in self._starts}
-        for node, book in books.items():
+        last = {place.node: place for place in books}
+        for place, book in books.items():
+            node = place.node
             periods = [
                 *book.read(self._tier).items(),
-                (self._starts[-1], untold if node == own else {}),
+                (self._starts[-1], untold if place == own else {}),
             ]
             for start_s, sites in periods:
-                if start_s < self._starts[0]:
+                is_left_ahead = start_s > self._starts[-1] and place != last[node]
+                if start_s < self._starts[0] or is_left_ahead:
                     continue
                 rows = [row for site, row in sites.items() if self._site in (None, site)]
                 by_node[node] += rows
