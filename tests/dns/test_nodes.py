@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import signal
 import socket
 import socketserver
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli.main import main
+from neuro.cluster.log.snapshot_format import SnapshotReader
 from neuro.dns import messages
 from neuro.server.dns.listener import STREAMS_MAX
 from tests.certificate_files import write
@@ -172,3 +174,33 @@ def test_a_node_alone_answers_once_it_has_a_zone_and_its_port(tmp_path: Path) ->
         file.write_text("")
         node.signal(signal.SIGHUP)
         wait_until(lambda: not describe() and ask(server, pack_query()) is None, "silence")
+
+
+def test_the_report_of_a_removed_node_leaves_the_store_and_the_serial_grows(tmp_path: Path) -> None:
+    port, file = reserve_port(), tmp_path / "snapshot"
+    write(tmp_path / "first.toml", f'[zone]\nname = "{ZONE}"\n'.encode())
+    with revision_group(tmp_path, 2) as group:
+        for node in (1, 2):
+            own = 'first_config = "../first.toml"\n' if node == 1 else ""
+            own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
+            group.spawn(node, own + "answers_per_s = 0", "--edge", f"127.0.0.{node}:0")
+        wait_for_named(port, (1, 2), (1, 2))
+        link = ("--endpoints", group.find_door(1), "--timeout", "60s")
+
+        def list_reports() -> set[bytes]:
+            file.unlink(missing_ok=True)
+            assert main(["ctl", "snapshot", "save", str(file), *link]) == 0
+            reader = SnapshotReader("", lambda at, size: file.read_bytes()[at : at + size])
+            reader.read_head()
+            return set(re.findall(rb"dns/node/(\d)", b"".join(reader.read_chunks())))
+
+        def read_serial() -> int:
+            answer = ask(("127.0.0.1", port), pack_query(ZONE, messages.SOA), DEADLINE_S)
+            assert answer is not None
+            return int.from_bytes(answer[-20:-16])
+
+        wait_until(lambda: list_reports() == {b"1", b"2"}, "both reports")
+        before = read_serial()
+        assert main(["ctl", "members", "remove", "2", *link]) == 0
+        wait_until(lambda: list_reports() == {b"1"}, "one report")
+        wait_until(lambda: read_serial() > before, "a later serial")

@@ -103,6 +103,10 @@ class RevisionGroup:
                 f"revision {number} on all",
             )
 
+    def find_door(self, node: int) -> str:
+        """Where it hears clients of the store."""
+        return f"127.0.0.1:{self._ports[node][1]}"
+
     def kill(self, node: int) -> None:
         """kill -9."""
         process = self.nodes.pop(node).process

@@ -304,10 +304,21 @@ class DnsService:
             await self._has_zone.wait()
             if (own := self._reports.get(self._node)) is not None and self._hears_group():
                 value = msgpack.packb(astuple(own))
-                if self._plane.secrets.find(name)[1] != value:
+                removed = self._find_removed()
+                if removed or self._plane.secrets.find(name)[1] != value:
                     with contextlib.suppress(NeuroCacheError):  # the next turn tries again
+                        # Its own first: the newest report is the serial, which must not go back.
                         await self._plane.secrets.put(name, value)
+                        for other in removed:
+                            await self._plane.secrets.put(other, None)
             await asyncio.sleep(TURN_S)
+
+    def _find_removed(self) -> set[str]:
+        """Reports of nodes that are no members any more, for the first node that lives."""
+        members = () if self._control is None else self._control.list_members()
+        if self._node not in members or self._node != min(self._find_leased() & {*self._reports}):
+            return set()
+        return self._read(_REPORTS)[1].keys() - {f"{_REPORTS}{node}" for node in members}
 
     async def _watch(self) -> None:
         while self._plane is not None:
