@@ -130,11 +130,11 @@ class SiteNumbers:
 
     async def _choose_book(self, time_s: int) -> _Place:
         """The first that is not far beyond this moment, or else the last."""
-        for volume in _VOLUMES:
+        for volume in _VOLUMES[:-1]:
             place = _Place(self._node, volume)
             if await asyncio.to_thread(self._open(place).find_open_minute) <= time_s + _BACK_S_MAX:
-                break
-        return place
+                return place
+        return _Place(self._node, _VOLUMES[-1])
 
     async def _finish_telling(self) -> None:
         """The same value until it is known to be there: so nothing counts twice."""
