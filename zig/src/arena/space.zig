@@ -30,7 +30,7 @@ const reclaims_per_move = 3;
 const ahead_share = 64;
 const ahead_max = 2048;
 /// Unused pages that are left to those who need one now.
-const pool_kept = 2;
+const pool_kept = 16;
 
 /// Whether the calling thread may wait: for readers to leave, or for the disk.
 pub const Patience = enum { none, waits };

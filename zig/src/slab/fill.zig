@@ -323,6 +323,7 @@ pub fn publish(slab: *Slab, fill: *Object, copy: ?*Object) EndError!*Object {
         slab.unpin(fill);
         close(slab);
     }
+    _ = space.reclaim(slab, 64);
     return stored;
 }
 
@@ -332,6 +333,7 @@ pub fn publishUnless(slab: *Slab, fill: *Object, guard: catalog.Guard) bool {
     slab.lock();
     const holds = guard.holds();
     if (holds) enter(slab, fill);
+    _ = space.reclaim(slab, 64);
     slab.unlock();
     if (!holds) abort(slab, fill) catch unreachable;
     return holds;
@@ -343,7 +345,6 @@ fn enter(slab: *Slab, stored: *Object) void {
     catalog.insert(slab, stored);
     close(slab);
     slab.counters.fills.add(1);
-    _ = space.reclaim(slab, 64);
 }
 
 /// Complete for its followers, never in the index. The filler's pin remains.
