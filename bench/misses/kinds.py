@@ -166,7 +166,12 @@ def measure(
 def _count_unstored(server: Server, column: Column, path: str, load: Load) -> int:
     """Of a sample from the last quarter of the run, which no full cache has evicted yet."""
     last = load.requests - CONNECTIONS
-    _, before = count_nginx(server.origin_port)
+    before = -1
+    # In a group the last requests of the run are still on their way. Each look counts itself.
+    while (asked := count_nginx(server.origin_port)[1]) != before + 1:
+        before = asked
+        time.sleep(0.05)
+    before = asked
     for step in range(SAMPLE):
         number = last - step * last // (4 * SAMPLE)
         fetch(server.port, f"{path}{number}", fields=column.fields)

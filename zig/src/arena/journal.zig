@@ -83,8 +83,8 @@ pub const Verdict = union(enum) { nothing, remove, keep: struct { ref: u32, gene
 /// may still be whole. Written under the slab's lock, and read without it.
 pub const Departed = struct {
     const word_count = 1 << 14;
-    /// Of so many, one hash in a hundred is taken for one of them.
-    const crowd_count = 3 * word_count;
+    /// Of so many, one hash in some thousands is taken for one of them.
+    const crowd_count = word_count / 2;
     /// Since the last checkpoint began, and before that, until it has ended.
     words: [word_count]struct { newer: Atomic(u64) = .init(0), older: Atomic(u64) = .init(0) } = @splat(.{}),
     count: u64 = 0,
@@ -124,7 +124,8 @@ pub const Departed = struct {
     }
 
     fn bitsOf(hash: u64) u64 {
-        return @as(u64, 1) << @truncate(hash >> 58) | @as(u64, 1) << @truncate(hash >> 52);
+        const one: u64 = 1;
+        return one << @truncate(hash >> 58) | one << @truncate(hash >> 52) | one << @truncate(hash >> 46);
     }
 };
 

@@ -119,6 +119,7 @@ fn isUnknown(errand: *const Errand) Cloud!bool {
         key.* = room.written()[start..];
         hash.* = turn.slab.hashKey(key.*);
         // These loads from memory would be a fiftieth of all, one after the other.
+        turn.slab.index.prefetch(hash.lo);
         @prefetch(&flights.pages[hash.lo % flights.pages.len], .{});
         @prefetch(&turn.slab.journal.departed.words[hash.lo % turn.slab.journal.departed.words.len], .{});
     }
