@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 
 import pytest
 
-from neuro.tasks import keep_running
+from neuro.tasks import finish_in_thread, keep_running
 
 
 async def test_a_loop_that_fails_is_logged_and_begins_again(
@@ -34,5 +35,17 @@ async def test_a_loop_ends_when_it_is_cancelled() -> None:
     task = keep_running(work, "work")
     await begun.wait()
     task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+async def test_a_task_that_is_cancelled_ends_only_with_its_thread() -> None:
+    may_end = threading.Event()
+    task = asyncio.create_task(finish_in_thread(lambda: may_end.wait(30)))
+    await asyncio.sleep(0)
+    task.cancel()
+    ended, _ = await asyncio.wait((task,), timeout=0.05)
+    may_end.set()
+    assert not ended
     with pytest.raises(asyncio.CancelledError):
         await task

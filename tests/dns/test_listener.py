@@ -24,6 +24,7 @@ from tests.ports import reserve_port
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+AS_JOINED = {"cluster.shared_config": "true"}
 COSTLY = pack_query(options=b"\0\x63\0\0" * 290)
 
 
@@ -100,8 +101,8 @@ async def test_doctor_knows_a_name_server_of_the_zone_from_others_and_from_none(
 
 
 async def test_the_world_is_not_sent_to_what_the_hosts_file_calls_this_machine() -> None:
-    config = check({"cluster.peers": "1=localhost:7001/7002", "edge.bind": "192.0.2.7:443"})
-    assert await find_public_hosts(config) == ("192.0.2.7",)
+    settings = {"cluster.peers": "1=localhost:7001/7002", "edge.bind": "192.0.2.7:443"}
+    assert await find_public_hosts(check(settings | AS_JOINED)) == ("192.0.2.7",)
 
 
 def test_no_address_is_named_at_which_the_edge_cannot_be() -> None:
@@ -110,5 +111,5 @@ def test_no_address_is_named_at_which_the_edge_cannot_be() -> None:
         check(both)
     assert "2001:db8::7" in refused.value.faults[0]
     home = Home.find(["--dns-addresses", both["dns.addresses"]], "7001")
-    also = check(home.make_settings("192.0.2.7")).edge.also
+    also = check(home.make_settings("192.0.2.7") | AS_JOINED).edge.also
     assert sorted(map(str, also)) == ["0.0.0.0:80", "[::]:443", "[::]:80"]

@@ -313,9 +313,8 @@ async def run_edge(
         object_api=object_api
         or ObjectApiSettings(takes_local_writes=True, object_bytes_max=object_bytes_max),
     )
-    service = EdgeService(
-        settings, ObjectStore(slab), clock=clock or SystemClock(), purge_log=purge_log
-    )
+    store = ObjectStore(slab)
+    service = EdgeService(settings, store, clock=clock or SystemClock(), purge_log=purge_log)
     if peers is not None:
         service.share_content(peers)
     await service.start()
@@ -325,7 +324,7 @@ async def run_edge(
         assert edge.count("verdict_differences") == 0, "the engine and the rules differ"
     finally:
         await service.stop()
-        slab.close()  # raises where a pin was lost
+        store.close()  # raises where a pin was lost
 
 
 @pytest_asyncio.fixture

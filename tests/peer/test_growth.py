@@ -53,6 +53,21 @@ async def test_nodes_that_come_get_their_keys_from_who_owned_them_before(
         assert {origin.counts[target] for target in targets} == {1}
 
 
+async def test_a_node_that_has_just_heard_of_others_does_not_fetch_their_keys(
+    start_edge: Any, origin: Any
+) -> None:
+    async with run_group(start_edge, origin.url, count=2) as group:
+        (target,) = find_targets(group, 2, 1)
+        origin.gives(target, b"once", FRESH)
+        await group[2].edge.get(target)
+        with away(group, 2):
+            client = await group[1].edge.connect()
+        with contextlib.closing(client):
+            client.send(b"GET", target)
+            assert (await client.read()).body == b"once"
+        assert origin.counts[target] == 1
+
+
 async def test_former_owners_are_left_alone_once_they_do_not_help(
     start_edge: Any, origin: Any
 ) -> None:

@@ -103,7 +103,7 @@ async def test_the_verdict_is_what_the_node_then_does(
 async def settle(edge: Any, target: bytes) -> None:
     """Until a renewal in the background is over."""
     async with asyncio.timeout(30):
-        while explain(edge, target)["flight"]["is_fetching"]:
+        while explain(edge, target)["flight"]["is_fetching"] or edge.count("background_tasks"):
             await asyncio.sleep(0.005)
 
 

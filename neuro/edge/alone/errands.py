@@ -197,6 +197,7 @@ class Errands:
 
     def _answer(self, note: bytes) -> bytes:
         self.question_count += 1
+        self.note_group()  # a node that has just begun was alone at the last look
         subject, question = note[_SUBJECT_AT : _SUBJECT_AT + 1], note[_SUBJECT_AT + 1 :]
         try:
             asked = Way.from_bytes(question) if subject == b"r" else Question.from_bytes(question)

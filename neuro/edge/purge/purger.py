@@ -16,6 +16,7 @@ import asyncio
 import contextlib
 import logging
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cache.key import primary_of
@@ -30,7 +31,7 @@ from neuro.cache.purging.purge import (
 )
 from neuro.edge.purge.log import GENERATION_ANY, LoggedPurge, PurgeJob
 from neuro.edge.purge.shared import SharedPurges
-from neuro.tasks import keep_running
+from neuro.tasks import finish_in_thread, keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -255,7 +256,7 @@ class Purger:
         self._check(selectors)
         purge = Purge(0, self._clock.wall_s(), is_soft, "", tuple(map(self._normalise, selectors)))
         rules = pack_rules([(purge, self._store.slab.generation() or 1)])
-        count, size, sample = await asyncio.to_thread(self._sweep, rules, is_dry_run=True)
+        count, size, sample = await finish_in_thread(partial(self._sweep, rules, is_dry_run=True))
         return PurgeReport(0, is_soft, True, count, size, tuple(sample))
 
     @staticmethod
@@ -277,7 +278,7 @@ class Purger:
                 entries = [job.entry for job in jobs]
                 shared = max((job.shared for job in jobs if job.shared), default=None)
                 async with self._holds_log:
-                    logged = await asyncio.to_thread(self._log.append, entries, shared)
+                    logged = await finish_in_thread(partial(self._log.append, entries, shared))
             except Exception as error:
                 self._shelf.purges.end_pending(len(jobs))
                 for job in jobs:
@@ -306,7 +307,7 @@ class Purger:
                     break
             try:
                 async with self._holds_log:
-                    await asyncio.to_thread(self._mend)
+                    await finish_in_thread(self._mend)
             except OSError:
                 continue
             self.is_refused = False
@@ -326,7 +327,7 @@ class Purger:
             # Only now: whatever fails from here on is done again.
             swept, count = list(self._standing), len(self._waiting)
             if swept:
-                found = await asyncio.to_thread(self._sweep, _pack(swept), is_dry_run=False)
+                found = await finish_in_thread(partial(self._sweep, _pack(swept), is_dry_run=False))
                 jobs, self._waiting = self._waiting[:count], self._waiting[count:]
                 # Others may have come into force meanwhile: those stay.
                 self._standing = self._standing[len(swept) :]
@@ -335,7 +336,7 @@ class Purger:
                     job.swept.set_result(found)
                 try:
                     async with self._holds_log:
-                        await asyncio.to_thread(self._finish, swept[-1].purge.sequence)
+                        await finish_in_thread(partial(self._finish, swept[-1].purge.sequence))
                 except OSError as error:
                     self._note_refusal(error)
                     self._wakes_logger.set()
