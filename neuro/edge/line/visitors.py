@@ -14,6 +14,7 @@ import ipaddress
 import re
 import secrets
 import struct
+from collections import Counter
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from neuro.edge.rules.clients import networks_of
@@ -152,13 +153,14 @@ class Visitors:
     def note_answers(self, records: bytes, *, is_quiet: bool) -> None:
         """Learns from access records, hits included. Nobody becomes a regular in a wave."""
         now_s = self._now_s()
-        for client, status in _RECORD.iter_unpack(records[: RECORDS_MAX * _RECORD.size]):
+        answers = Counter(_RECORD.iter_unpack(records[: RECORDS_MAX * _RECORD.size]))
+        for (client, status), times in answers.items():
             if status >= _REFUSALS:
                 continue
             if self._regulars.get(client, now_s):
                 self._regulars.put(client, True, now_s)
             elif is_quiet:
-                count = (self._seen.get(client, now_s) or 0) + 1
+                count = (self._seen.get(client, now_s) or 0) + times
                 self._seen.put(client, count, now_s)
                 if count >= REGULAR_COUNT:
                     self._regulars.put(client, True, now_s)

@@ -1,7 +1,7 @@
 //! One thread of the engine: its event loop.
 //!
 //! Owns: the turn, who is called for which event, the begin and the end of a thread. Never: the Python C API, locks,
-//! blocking calls other than epoll_wait.
+//! blocking calls other than epoll_wait and the nap below.
 //!
 //! A turn: epoll_wait, two clock reads, enter the slab's epoch, serve what is ready, leave. Objects named
 //! inside a turn need a pin only when their bytes outlive it.
@@ -37,6 +37,10 @@ const tag_commands = 1;
 const tag_datagrams = 2;
 const tag_alarm = 3;
 const event_count_max = 256;
+/// In a torrent of fetches a turn with fewer events is followed by a nap, as a network card gathers its interrupts: to be
+/// woken for each answer costs both ends a fifth more. The system makes about 100 us of it.
+const event_count_few = 8;
+const nap = std.c.timespec{ .sec = 0, .nsec = 50 * std.time.ns_per_us };
 const scan_interval_ms_max = 500;
 const scan_interval_ms_min = 10;
 
@@ -89,6 +93,7 @@ pub const Thread = struct {
                 session_of.flushAll(worker);
             }
             turn.slab.leave(self.reader);
+            if (count < event_count_few and self.fetches.isTorrent()) _ = std.c.nanosleep(&nap, null);
         }
         turn.slab.enter(self.reader);
         self.closeAll();

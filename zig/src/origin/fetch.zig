@@ -23,6 +23,9 @@ pub const never = std.math.maxInt(u64);
 
 /// Steps in one turn, after the clients have been served: a hit waits for no more.
 const steps_max = 16;
+/// So many steps in a millisecond, with so many fetches under way, are a torrent.
+const torrent_steps = 8;
+const torrent_fetches = 8;
 /// A walk over all fetches for their time limits comes no sooner than this after the last one.
 const scan_interval_ms_min = 5;
 /// Body bytes that may wait for whoever takes them: until he has shown that he does, and then.
@@ -100,6 +103,7 @@ pub const Fetch = struct {
         if (self.name != 0) _ = fetches.named.remove(self.name);
         if (self.is_due) fetches.due.remove(&self.in_due);
         fetches.all.remove(&self.in_all);
+        fetches.count -= 1;
         self.request.deinit(memory);
         self.reading.deinit();
         memory.destroy(self);
@@ -320,7 +324,11 @@ pub const Fetches = struct {
     turn: *Turn,
     pool: pool_of.Pool,
     all: std.DoublyLinkedList = .{},
+    count: usize = 0,
     due: std.DoublyLinkedList = .{},
+    /// Steps in the millisecond before `counted_ms`, and in that one.
+    step_counts: [2]u32 = .{ 0, 0 },
+    counted_ms: u64 = 0,
     named: std.AutoHashMapUnmanaged(u64, *Fetch) = .empty,
     name_count: u48 = 0,
     next_scan_ms: u64 = never,
@@ -338,6 +346,7 @@ pub const Fetches = struct {
         const fetch = try memory.create(Fetch);
         fetch.* = .{ .fetches = self, .origin = origin, .listener = listener };
         self.all.append(&fetch.in_all);
+        self.count += 1;
         return fetch;
     }
 
@@ -365,14 +374,25 @@ pub const Fetches = struct {
     }
 
     pub fn work(self: *Fetches) void {
+        const now_ms = self.turn.now_ms;
+        if (now_ms != self.counted_ms) {
+            const before = if (now_ms == self.counted_ms + 1) self.step_counts[1] else 0;
+            self.step_counts = .{ before, 0 };
+            self.counted_ms = now_ms;
+        }
         for (0..steps_max) |_| {
             const fetch: *Fetch = @fieldParentPtr("in_due", self.due.popFirst() orelse break);
             fetch.is_due = false;
+            self.step_counts[1] += 1;
             fetch.step();
         }
-        const now_ms = self.turn.now_ms;
         if (now_ms >= self.next_scan_ms) self.scan(now_ms);
         if (now_ms >= self.next_sweep_ms) self.next_sweep_ms = if (self.pool.sweep(now_ms)) now_ms + pool_of.sweep_interval_ms else never;
+    }
+
+    /// Whether the next answers are microseconds away, and nothing is left to do until then.
+    pub fn isTorrent(self: *const Fetches) bool {
+        return self.due.first == null and self.count >= torrent_fetches and self.step_counts[0] >= torrent_steps;
     }
 
     /// How long the thread may sleep for all that they care; null: for ever.
