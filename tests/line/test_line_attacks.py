@@ -109,6 +109,84 @@ async def test_who_brings_the_line_about_gets_nobody_sent_away(
     assert site.line.is_full
 
 
+async def ask_for_dear_pages(site: Crowded, target: str, client: str, first: int) -> None:
+    """Forty requests; returns when each is at the origin, or waits."""
+    strain = site.line.strain
+    known = len(site.held) + strain.waiting_count
+    for index in range(first, first + 40):
+        site.ask(target.format(index).encode(), client=client.format(index % 40, index))
+    await poll_until(lambda: len(site.held) + strain.waiting_count == known + 40)
+
+
+async def bring_line_about(site: Crowded, target: str, client: str) -> None:
+    """By a page that takes 3 s however many ask for it; then as many ask again."""
+    site.leave_to_python()  # the engine's clock cannot be held
+    site.line.strain.quiet_s = 0.2
+    first = site.ask(b"/hold")  # from then on nobody waits for another one's answer
+    await poll_until(lambda: bool(site.held))
+    site.held[0].set()
+    await first
+    await ask_for_dear_pages(site, target, client, 0)
+    site.clock.pass_s(3)
+    for event in site.held:
+        event.set()
+    await asyncio.gather(*site.tasks)
+    await ask_for_dear_pages(site, target, client, 40)
+
+
+@pytest.mark.parametrize(
+    ("target", "client"),
+    [("/hold", "192.0.2.{0}"), ("/hold?{}", "192.0.2.{0}"), ("/hold", "192.0.2.{1}")],
+)
+async def test_a_crowd_at_a_dear_page_gets_nobody_else_sent_away(
+    site: Crowded, target: str, client: str
+) -> None:
+    await bring_line_about(site, target, client)
+    assert await is_served_at_once(site)
+    await site.hold(site.line.strain.places)
+    assert (await site.browse(b"/page")).body == PAGE  # others pile up, too
+
+
+@pytest.mark.parametrize(("took_s", "has_grown"), [(0.2, True), (1.0, False)])
+async def test_places_follow_what_the_pages_of_others_take(
+    site: Crowded, took_s: float, has_grown: bool
+) -> None:
+    await bring_line_about(site, "/hold?{}", "192.0.2.{0}")
+    strain = site.line.strain
+    places, known = strain.places, len(site.held)
+    people = [site.browse(b"/hold?person%d" % index) for index in range(3)]
+    await poll_until(lambda: len(site.held) == known + 3 and strain._was_full)
+    site.clock.pass_s(took_s)
+    for event in site.held[known:]:
+        event.set()
+    await asyncio.gather(*people)
+    site.clock.pass_s(7)
+    strain.note(20 * 3.0, 20)  # the rest of a round
+    assert (strain.places > places, strain.is_slow_for_all) == (has_grown, not has_grown)
+
+
+async def test_who_takes_requests_back_gets_neither_others_nor_their_page_sent_away(
+    site: Crowded,
+) -> None:
+    async def take_all_places() -> None:
+        known = len(site.held)
+        for index in range(places):
+            site.ask(b"/hold", b"Authorization: made up", client=f"192.0.2.{index}")
+        await poll_until(lambda: len(site.held) == known + places)
+
+    site.suffer()
+    places = site.line.strain.places
+    await take_all_places()
+    for task in site.tasks:
+        task.cancel()
+    site.clock.pass_s(1)
+    await poll_until(lambda: not site.line.strain.in_flight)
+    await take_all_places()
+    site.browse(b"/hold")
+    await poll_until(lambda: len(site.held) + site.line.strain.waiting_count > 2 * places)
+    assert not site.line.strain.waiting_count
+
+
 async def test_one_client_does_not_fill_the_line(
     site: Crowded, monkeypatch: pytest.MonkeyPatch
 ) -> None:

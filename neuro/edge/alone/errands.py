@@ -157,7 +157,7 @@ class Errands:
         self._costs.note_miss(key, status, is_kept=is_kept)
         site.origins.note_alone(Fields.from_bytes(report.lines), report.weight)
         if status < _SERVER_ERRORS and not facts.has_body:
-            pool.note_alone(taken_ms / 1_000, report.weight)
+            pool.note_alone(facts, taken_ms / 1_000, report.weight)
         if is_kept and site.lender.find_budget(key) is not None:
             request = site.ask(facts, Fields(facts.fields))
             site.lender.note_alone(request, report.weight, was_stale=reason == "stale")

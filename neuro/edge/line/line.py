@@ -7,8 +7,10 @@ connections (edge/origin/shares.py).
 A place is held until the answer begins, so that no client holds one by reading slowly. On a quiet
 day nobody is rated and nobody waits: requests are only counted and timed.
 
-A few addresses with dear pages can take all places of an origin that has room. So while fewer
-networks are at it than it has places, any other one gets a request in beside them.
+Dear pages can take all places of an origin that has room. So while fewer networks are at it than it
+has places, any other one gets a request in beside them. Clients and URLs that have held a place for
+long are remembered as dear; all others are bystanders. Until those are slow as well, the dear ones
+take none of that room from them, however many they are.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from neuro.edge.line.strain import Strain
+from neuro.edge.line.visitors import Recent
 from neuro.edge.rules.clients import ClientCounts, networks_of
 from neuro.errors import TurnedAway
 
@@ -40,6 +43,10 @@ SHARE: Final = 4
 NEIGHBOURS_MAX: Final = 2
 NOTICED_S: Final = 1.0
 """A wait that a visitor feels."""
+DEAR_S: Final = 600.0
+"""For which a client or a URL counts as dear: longer than thousands take for a turn each."""
+KNOWN_WEIGHT: Final = 4
+"""Of the time of a page, where its client is no stranger: new addresses cost a crawler nothing."""
 _SERVER_ERRORS: Final = 500
 
 
@@ -81,6 +88,7 @@ class _Place:
     networks: Networks
     is_in_front: bool = False
     is_beside: bool = False
+    is_dear: bool = False
 
 
 class Line:
@@ -94,7 +102,8 @@ class Line:
         self._places: dict[Claim, _Place] = {}
         self._held = ClientCounts()
         self._present = ClientCounts()  # the widest networks alone
-        self._front_count = self.beside_count = 0
+        self._front_count = self._dear_count = 0
+        self._dear: Recent[bool] = Recent(DEAR_S)
         self._queues: dict[Shares, None] = {}  # those in which somebody waits
         self._loans: dict[bytes, Rating] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -119,14 +128,18 @@ class Line:
         if not self.is_full:
             return True
         is_awaited = rating.is_of_client and rating.patience_s > 0
-        if not (is_awaited and self.has_room_beside):
+        if not (is_awaited and self.has_room_beside(is_dear=rating.is_dear)):
             return False
         return self._present.are_below(networks_of(address)[-1:], 1, 1)
 
-    @property
-    def has_room_beside(self) -> bool:
-        """Whether fewer networks are at the origin than it has places."""
-        return self._present.name_count < self.strain.places
+    def has_room_beside(self, *, is_dear: bool) -> bool:
+        """Whether fewer networks are at the origin than it has places, or fewer bystanders."""
+        places = self.strain.places
+        if self._present.name_count < places:
+            return True
+        if is_dear or self.strain.is_slow_for_all:
+            return False
+        return len(self._places) - self._dear_count < places
 
     @property
     def is_full(self) -> bool:
@@ -155,6 +168,7 @@ class Line:
         claim.sent_s = None if is_upload else now_s if strain.is_in_force else claim.asked_s
         if rating is not None:
             place.is_in_front, place.is_beside = rating.is_in_front, self.is_full
+            place.is_dear = rating.is_dear
         self._places[claim] = place
         self._count(place, 1)
         if rating is not None and now_s - claim.asked_s >= TURN_S:
@@ -164,12 +178,30 @@ class Line:
 
     def note_head(self, claim: Claim, status: int) -> None:
         """Its answer has begun."""
-        strain = self.strain
+        strain, rating = self.strain, claim.rating
         self._free(claim)
         if claim.sent_s is not None and status < _SERVER_ERRORS:
-            strain.note(strain.now_s() - claim.sent_s)
+            elapsed_s = strain.now_s() - claim.sent_s
+            if rating is not None and not rating.is_dear:
+                weight = 1 if rating.is_stranger else KNOWN_WEIGHT
+                strain.note_bystander(elapsed_s, weight * rating.is_page)
+            self.note_answers(claim.facts, elapsed_s, 1)
+        elif claim.sent_s is not None and strain.is_dear(strain.now_s() - claim.sent_s):
+            self._note_dear(_name_client(claim.facts))
         if self._queues:
             self.serve()
+
+    def note_answers(self, facts: AnyRequest, elapsed_s: float, count: int) -> None:
+        """That of this request has begun after so long, and stands for so many."""
+        if self.strain.is_dear(elapsed_s):
+            self._note_dear(_name_client(facts), _name_url(facts))
+        self.strain.note(elapsed_s * count, count)
+
+    def add_past(self, rating: Rating, facts: AnyRequest) -> Rating:
+        """With what is known here of its client and its URL."""
+        if rating.is_dear or not self._is_dear(facts):
+            return rating
+        return replace(rating, is_dear=True)
 
     def leave(self, claim: Claim) -> None:
         """Its exchange is over. Most origins work on when a request is taken back, so in a line one
@@ -225,6 +257,8 @@ class Line:
         """Of one who waits: he may have come before the line, or others may wait for his answer."""
         if claim.rating is None and claim.site.has_line:
             self._rate(claim)
+        if claim.rating is not None:
+            claim.rating = self.add_past(claim.rating, claim.facts)
         rating = claim.rating
         loan = self._loans.get(claim.facts.key) if is_for_others and self._loans else None
         if rating is not None and loan is not None:
@@ -256,10 +290,18 @@ class Line:
             is_full = strain.count_taken(strain.now_s()) >= strain.places
             counts.would_send_away += is_full and site.would_send_away(claim)
         elif site.has_line:
-            rating = claim.rating = site.rate(claim)
+            rating = claim.rating = self.add_past(site.rate(claim), claim.facts)
             counts.asked += rating.is_of_client
             counts.regulars += rating.is_regular
             counts.came_back += rating.has_come_back
+
+    def _note_dear(self, *names: int) -> None:
+        for name in names:
+            self._dear.put(name, True, self.strain.now_s())
+
+    def _is_dear(self, facts: AnyRequest) -> bool:
+        dear, now_s = self._dear, self.strain.now_s()
+        return bool(dear.get(_name_client(facts), now_s) or dear.get(_name_url(facts), now_s))
 
     def _free(self, claim: Claim) -> None:
         place = self._places.pop(claim, None)
@@ -270,12 +312,16 @@ class Line:
         self._held.add(place.networks, count)
         self._present.add(place.networks[-1:], count)
         self._front_count += count * place.is_in_front
-        self.beside_count += count * place.is_beside
-        self.strain.in_flight = len(self._places) - self.beside_count
+        self._dear_count += count * place.is_dear
+        self.strain.beside_count += count * place.is_beside
+        self.strain.in_flight = len(self._places) - self.strain.beside_count
 
     def _note_change(self) -> None:
         strain = self.strain
         if strain.is_suffering and self._timer is None:
+            for claim, place in self._places.items():  # nobody has rated them
+                place.is_dear = self._is_dear(claim.facts)
+            self._dear_count = sum(place.is_dear for place in self._places.values())
             self._timer = asyncio.get_running_loop().call_later(TURN_S, self._turn)
             _log.warning(
                 "origin %s suffers: an answer takes %.2f s, and %.2f s when it is quiet",
@@ -292,6 +338,7 @@ class Line:
         self._timer = asyncio.get_running_loop().call_later(TURN_S, self._turn)
         now_s = strain.now_s()
         for claim in [claim for claim, place in self._places.items() if place.until_s <= now_s]:
+            self._note_dear(_name_client(claim.facts))  # not its URL: anybody could see to that
             self._free(claim)
         if strain.is_in_force:
             for queue in list(self._queues):
@@ -302,3 +349,11 @@ class Line:
         if not strain.is_suffering:
             self._timer.cancel()
             self._timer = None
+
+
+def _name_client(facts: AnyRequest) -> int:
+    return hash(networks_of(facts.client_address)[-1:])
+
+
+def _name_url(facts: AnyRequest) -> int:
+    return hash((facts.method, facts.key))

@@ -125,7 +125,7 @@ class Lines:
             "latency_s": strain.latency_s if strain.answers_per_s else None,
             "answers_per_s": strain.answers_per_s,
             "places": strain.places if strain.is_in_force else None,
-            "in_flight": strain.in_flight + strain.engine_in_flight + line.beside_count,
+            "in_flight": strain.in_flight + strain.engine_in_flight + strain.beside_count,
             "waiting": strain.waiting_count,
             "counts": asdict(line.counts),
         }

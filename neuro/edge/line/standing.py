@@ -77,6 +77,12 @@ class Rating:
     is_regular: bool = False
     has_come_back: bool = False  # just now
     ticket: bytes = b""  # a good one that it has shown
+    is_dear: bool = False  # its client or its URL has held a place for long; the line says so
+
+    @property
+    def is_stranger(self) -> bool:
+        """Whether it has shown nothing that a new address would not."""
+        return self.standing > Standing.HEAVY
 
 
 def _rank(standing: Standing, had: int = 0) -> int:
@@ -148,7 +154,7 @@ class SiteLine:
         said = f"{rating.standing.name.lower()} ({rating.why})"
         if self.is_watching:
             return f"{said}: goes at once, as the line only watches"
-        if line.admits(rating, facts.client_address):
+        if line.admits(line.add_past(rating, facts), facts.client_address):
             return f"{said}: a place is free"
         wait = f"would wait {line.guess_wait_s(rating.rank):.1f} s"
         end = "told to come back" if rating.is_page else "503 with Retry-After"

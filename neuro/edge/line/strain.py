@@ -7,7 +7,8 @@ An origin suffers when its answers take twice as long as on a quiet day *and* re
 it: dear pages alone are no reason, nor is a crowd that is served at once. Then it gets more places
 while it stays fast, and fewer while it is slow. Where fewer do not make it faster it is slow for a
 reason of its own, and is not starved for that. Times are medians, which a few dear pages and long
-polls do not move.
+polls do not move. Where dear pages are most of what is asked for, those of bystanders tell: while
+they are quick, the origin has room.
 
 Source: Brakmo and Peterson, TCP Vegas, 1995; Little's law for the first count.
 """
@@ -41,6 +42,8 @@ ROUND_COUNT: Final = 16
 ROUND_S_MIN: Final = 1.0
 ROUND_S_MAX: Final = 10.0
 """A count of places is judged by so many answers, or by those that came in this time."""
+BYSTANDERS_MIN: Final = 3
+"""In a round, before they say more than chance does."""
 
 FIRST_GAIN: Final = 2.0
 FIRST_PLACES_MIN: Final = 8
@@ -62,6 +65,8 @@ class Strain:
         """Requests of the event loop that have no answer yet."""
         self.engine_in_flight = 0
         """Those that the engine has sent by itself."""
+        self.beside_count = 0
+        """Those that were let in beside the places; they are not `in_flight`."""
         self.waiting_count = 0
         self.quiet_s = 0.0
         """Until an answer begins, on a quiet day; 0: not known yet."""
@@ -73,10 +78,14 @@ class Strain:
         self.is_suffering = False
         self.is_in_force = False
         """It suffers, and a site wants a line then: each of its requests must stand in it."""
+        self.is_slow_for_all = False
+        """Bystanders have been slow as well, and not clearly quicker than the rest since."""
         self.since_s = 0.0
         self._is_wanted = False
         self._listeners: list[Callable[[], None]] = []
         self._answers: list[tuple[float, int]] = []  # seconds for each, and how many
+        self._bystanders: list[tuple[float, int]] = []  # their pages: seconds, and the weight
+        self._held_up_count = 0  # slow ones among all bystanders
         self._judged_count = self._ended_count = self._window_count = 0
         self._crowded_count = 0  # of the answers: slow ones, while requests piled up
         self._begun_s = self._pressed_s = self.now_s()
@@ -115,15 +124,30 @@ class Strain:
         passed_s = now_s - self._begun_s
         if not self._is_window_over(passed_s):
             return
-        self.latency_s = _find_median(self._answers, self._judged_count)
+        self.latency_s = _find_median(self._answers)
         self.answers_per_s = self._ended_count / passed_s
         if not self.is_suffering:
             self._judge(now_s, passed_s)
         elif self.is_in_force and self._was_full:
             self._steer()
         self._answers.clear()
-        self._judged_count = self._ended_count = self._crowded_count = 0
+        self._bystanders.clear()
+        self._judged_count = self._ended_count = self._crowded_count = self._held_up_count = 0
         self._begun_s, self._was_full = now_s, False
+
+    def note_bystander(self, elapsed_s: float, weight: int) -> None:
+        """Before `note`: nothing said that this one would be dear. Only pages have a weight, as
+        files are quick where an application is worst off."""
+        if self.is_in_force and self.now_s() - elapsed_s >= self._begun_s:
+            self._held_up_count += elapsed_s > self._slow_s
+            if weight:
+                self._bystanders.append((elapsed_s, weight))
+
+    def is_dear(self, elapsed_s: float) -> bool:
+        """Whether an answer is among those that make it look slow; on a quiet day none is."""
+        if elapsed_s <= self._slow_s or SLOW * elapsed_s < self.latency_s:
+            return False
+        return self.is_suffering or self._asking_count > self._crowd_count
 
     def count_taken(self, now_s: float) -> int:
         """Places that are taken. What the engine sent before the line counts as long as others."""
@@ -162,6 +186,13 @@ class Strain:
     def _crowd_count(self) -> float:
         return 1.5 * self.usual_count + CROWD_COUNT
 
+    @property
+    def _are_bystanders_quick(self) -> bool:
+        """A queue at the origin would hold them up like all others."""
+        if len(self._bystanders) < BYSTANDERS_MIN:
+            return False
+        return _find_median(self._bystanders) <= min(self._slow_s, self.latency_s / SLOW)
+
     def _is_window_over(self, passed_s: float) -> bool:
         if not self.is_in_force:
             haste = 2 if self._asking_count > 2 * self._crowd_count else 1
@@ -180,6 +211,7 @@ class Strain:
             self.places = math.ceil(max(FIRST_PLACES_MIN, busy_count, self.usual_count))
             self.since_s = self._pressed_s = now_s
             self._own_s, self._slow_rounds = 0.0, [self.latency_s]
+            self.is_slow_for_all = False
             self._set(is_suffering=True)
         else:
             weight = min(passed_s, ROUND_S_MAX) / LEARN_S
@@ -192,14 +224,21 @@ class Strain:
     def _steer(self) -> None:
         latency_s, rounds = self.latency_s, self._slow_rounds
         self._own_s = min(self._own_s * _OWN_FADES, latency_s)
-        if latency_s > max(self._slow_s, _BEARABLE * self._own_s):
+        has_room = self._are_bystanders_quick
+        if has_room:
+            self.is_slow_for_all = False
+        elif not self.is_slow_for_all and self._held_up_count >= BYSTANDERS_MIN:
+            self.is_slow_for_all = True
+            # The round is that of all who were let in.
+            self.places = max(self.places, self.in_flight + self.beside_count)
+        if not has_room and latency_s > max(self._slow_s, _BEARABLE * self._own_s):
             rounds[:] = [*rounds[-2:], latency_s]
             if len(rounds) < 3 or latency_s < _HELPS * rounds[0]:
                 self.places = max(PLACES_MIN, round(self.places / _FEWER))
                 return
             self._own_s = latency_s
         rounds.clear()
-        is_idle = latency_s <= _IDLE * max(self._own_s, self.quiet_s)
+        is_idle = has_room or latency_s <= _IDLE * max(self._own_s, self.quiet_s)
         self.places = math.ceil(self.places * (_MANY_MORE if is_idle else _MORE))
 
     def _set(self, *, is_suffering: bool) -> None:
@@ -210,8 +249,8 @@ class Strain:
                 listener()
 
 
-def _find_median(answers: list[tuple[float, int]], count: int) -> float:
-    passed = 0
+def _find_median(answers: list[tuple[float, int]]) -> float:
+    passed, count = 0, sum(weight for _, weight in answers)
     for each_s, weight in sorted(answers):
         passed += weight
         if 2 * passed >= count:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from neuro.edge.origin.request import UpstreamRequest
     from neuro.edge.origin.response import UpstreamResponse
     from neuro.edge.settings import OriginSettings
-    from neuro.native import Connection
+    from neuro.native import Connection, RequestEvent
 
 WAITERS_MAX = 8_192
 """Requests that may wait for a free connection; as many as the engine hands over at once."""
@@ -141,11 +141,11 @@ class OriginPool:
         """The engine has one connection less in use."""
         self._share_with_engine()
 
-    def note_alone(self, elapsed_s: float, count: int) -> None:
-        """The engine has got so many answers by itself, each of which began after that time."""
+    def note_alone(self, facts: RequestEvent, elapsed_s: float, count: int) -> None:
+        """The engine has got so many answers by itself like this one, which began after that time."""
         if self.line is not None and not self._is_closed:
             self._share_with_engine()
-            self.line.strain.note(elapsed_s * count, count)
+            self.line.note_answers(facts, elapsed_s, count)
 
     def dial(self, fetch: int, timeout_ms: int | None) -> asyncio.Task[None]:
         """Begins to get a fetch its connection, or to tell it that there is none."""

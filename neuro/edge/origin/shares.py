@@ -69,7 +69,7 @@ class Party:
         return networks_of(self.client)
 
 
-_Rank = tuple[int, bool, bool]  # in the line; whether it is let in front; uploads last
+_Rank = tuple[int, bool, bool, bool]  # in the line; whether let in front; uploads last; dear last
 
 
 @dataclass(slots=True, eq=False)
@@ -217,13 +217,12 @@ class Shares:
             party, claim = waiter.party, waiter.party.claim
             if claim is None:
                 continue
-            before = claim.rating
             rating = line.rate_again(claim, is_for_others=party.is_left is not None)
             if rating is None:
                 continue
             if now_s - claim.asked_s >= rating.patience_s or party.has_left:
                 self._turn_away(waiter, line)
-            elif rating is not before and (rank := self._rank_of(party)) != waiter.rank:
+            elif (rank := self._rank_of(party)) != waiter.rank:
                 self._remove(waiter)
                 waiter.rank = rank
                 self._add(waiter)
@@ -240,16 +239,21 @@ class Shares:
         ]
 
     def _rank_of(self, party: Party) -> _Rank:
-        rating = None if self._line is None or party.claim is None else party.claim.rating
-        if rating is None:
-            return 0, False, party.is_upload
-        return rating.rank, rating.is_in_front, party.is_upload
+        line, rating = self._line, None if party.claim is None else party.claim.rating
+        if line is None or rating is None:
+            return 0, False, party.is_upload, False
+        is_dear = rating.is_dear and not line.strain.is_slow_for_all  # else it is mere bad luck
+        return rating.rank, rating.is_in_front, party.is_upload, is_dear
 
     def _has_room(self, party: Party) -> bool:
         """Whether there is one for requests of its kind, whoever asks."""
         if not self._has_connection(party):
             return False
         return self._line is None or party.claim is None or self._line.has_place_for(party.claim)
+
+    def _has_room_beside(self, rank: _Rank) -> bool:
+        """One answer for a whole rank: else each turn would look at all who wait."""
+        return self._line is not None and self._line.has_room_beside(is_dear=rank[3])
 
     def _has_connection(self, party: Party) -> bool:
         has_room_for_uploads = self._upload_count < self._uploads_max
@@ -294,7 +298,7 @@ class Shares:
                 if waiter.turn.done():  # cancelled, and about to forget itself
                     continue
                 if not self._has_room(party):
-                    if self._has_connection(party) and self._line and self._line.has_room_beside:
+                    if self._has_connection(party) and self._has_room_beside(rank):
                         break  # for a network that is not at the origin yet
                     return False
                 if self._line is not None and waiter.is_rated and party.has_left:
