@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any, Final
 from bench.figures import PAGES, keep_figures
 from bench.freshness import logs, report, visitors
 from neuro.policy.adviser import RULE, Action
-from neuro.policy.advisers import load_advisers
+from neuro.policy.advisers import load_advisers, path_of, read_adviser
 from neuro.policy.staleness import ADVISED_ONE_IN
 from neuro.train.policy.drawing import KINDS, draw_scenario
-from neuro.train.policy.judge import play, sum_costs
+from neuro.train.policy.judge import play, practise, sum_costs
 from neuro.train.policy.scenario import NOT_AHEAD, OFF, WINDOW, Conditions, Play, Scenario
 from neuro.train.policy.traffic import HORIZONS_S, foresee
 
@@ -35,6 +35,7 @@ LIFETIME_S: Final = 300
 COUNT: Final = 120
 WINDOWS: Final = 24
 NOT_STALE: Final = Action(darings=OFF.darings)
+PPO: Final = read_adviser(path_of("ppo").read_bytes())
 
 
 def measure_site(
@@ -53,6 +54,7 @@ def measure_site(
         "ahead": [today.step() for _ in range(unset.window_count)],
         "budget": budget.play(NOT_AHEAD),
         "both": budget.play(RULE),
+        "practice": practise(PPO, budget, Random(name)),
         **{adviser.name: play(adviser, budget) for adviser in advisers},
     }
     first = unset.window_count * 2 // 3
@@ -80,13 +82,16 @@ def measure_site(
     }
 
 
-def measure_scenario(scenario: Scenario, advisers: Sequence[Adviser]) -> dict[str, Any]:
+def measure_scenario(
+    scenario: Scenario, advisers: Sequence[Adviser], random: Random
+) -> dict[str, Any]:
     """Cost and hits of each way, and whether the budget was kept."""
     one_in = scenario.conditions[0].one_in
     plays = {
         "off": scenario.play(OFF),
         "ahead": scenario.play(NOT_STALE if one_in else RULE),
         "both": scenario.play(RULE),
+        "practice": practise(PPO, scenario, random) if one_in else scenario.play(RULE),
         **{adviser.name: play(adviser, scenario) for adviser in advisers},
     }
     requests = WINDOW * scenario.window_count
@@ -112,7 +117,8 @@ def measure_scenarios(
     for number in range(count):
         kind = KINDS[number % len(KINDS)]
         scenario = draw_scenario(random, traffic, kind, WINDOWS)
-        rows.append({"kind": kind, "name": scenario.name, **measure_scenario(scenario, advisers)})
+        measured = measure_scenario(scenario, advisers, Random(number))
+        rows.append({"kind": kind, "name": scenario.name, **measured})
         if len(rows) % 20 == 0:
             print(f"{len(rows)} scenarios", file=sys.stderr, flush=True)
     return rows

@@ -25,7 +25,8 @@ WAYS: Final = {
     "off": "nothing",
     "ahead": "fetching ahead (the default)",
     "budget": "the budget alone",
-    "both": "**both**",
+    "both": "both",
+    "practice": "**both, and PPO practises** (the default with a budget)",
     "ppo": "both, steered by PPO",
 }
 
@@ -71,7 +72,10 @@ def render(figures: dict[str, Any], treatments: Collection[Treatment]) -> str:
     lines += ["", "## What was asked of it", "", "| | must | is | |", "|---|---|---|---|"]
     for name, bar, value, is_met in _judge(figures):
         lines.append(f"| {name} | {bar} | {value} | {'met' if is_met else MISSED} |")
-    hits = {site["name"]: site["ways"]["both"]["hits"] for site in figures["sites"]}
+    hits = {  # what practice gains is luck
+        site["name"]: min(site["ways"][way]["hits"] for way in ("both", "practice"))
+        for site in figures["sites"]
+    }
     short = ", ".join(name for name, share in hits.items() if share < HITS_AIM) or "none"
     return "\n".join([*lines, "", f"The aim is {HITS_AIM} on each. Short of it: {short}.\n"])
 
@@ -98,6 +102,7 @@ def _tell_scenarios(rows: list[dict[str, Any]]) -> Iterator[str]:
         ("fetching ahead, against nothing", "ahead", "off", rows),
         ("both, against nothing", "both", "off", rows),
         ("both, against fetching ahead, where a budget is set", "both", "ahead", with_budget),
+        ("PPO's practice, against none, where a budget is set", "practice", "both", with_budget),
         ("PPO, against the rule", "ppo", "both", rows),
     ]
     for name, ours, theirs, chosen in pairs:
@@ -115,7 +120,7 @@ def _tell_scenarios(rows: list[dict[str, Any]]) -> Iterator[str]:
 
 def _judge(figures: dict[str, Any]) -> Iterator[tuple[str, str, str, bool]]:
     for site in figures["sites"]:
-        name, row = site["name"], site["ways"]["both"]
+        name, row = site["name"], site["ways"]["practice"]
         hits, extra, least = row["hits"], row["extra"], HITS_MIN[name]
         outdated = max(row["outdated"], row["outdated_ever"])
         yield f"{name}: did not wait", f">= {least}", f"{hits:.1f}", hits >= least
@@ -127,8 +132,8 @@ def _judge(figures: dict[str, Any]) -> Iterator[tuple[str, str, str, bool]]:
     yield "the most of a budget that was spent", "<= 1", f"{spent:.2f}", spent <= 1
     for way, name in (("ahead", "no budget"), ("off", "nothing")):
         worst = {
-            "hits": min(row["hits"]["both"] - row["hits"][way] for row in rows),
-            "cost": min(_find_saved(rows, "both", way)),
+            "hits": min(row["hits"]["practice"] - row["hits"][way] for row in rows),
+            "cost": min(_find_saved(rows, "practice", way)),
         }
         for what, value in worst.items():
             bar = f">= -{LOSS_MAX}"

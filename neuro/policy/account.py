@@ -21,7 +21,10 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
 
 SHOWN: Final = 60
 """Windows whose earnings people see."""
@@ -54,6 +57,12 @@ class Page:
     def is_known(self, now_s: float) -> bool:
         """Whether hardly anything will be added."""
         return bool(self.ended_s) and (not self.open or now_s - self.ended_s >= KNOWN_AFTER_S)
+
+
+def average_earnings(pages: Sequence[Page]) -> float:
+    """What whoever decided in these windows has earned, for each request."""
+    earned = sum(page.earned + page.earned_stale for page in pages)
+    return earned / max(1, sum(page.requests for page in pages))
 
 
 class Window(NamedTuple):

@@ -1,7 +1,7 @@
 """Trained advisers: a small network in a file of this package, evaluated in pure Python.
 
 Owns the format of these files and their limits. `python -m neuro.train.policy` makes them.
-Never learns: that takes torch, and what was learned needs none.
+Never learns (neuro.train).
 
 One evaluation is some thousand multiplications, a fraction of a millisecond, once a window.
 """
@@ -12,6 +12,7 @@ import json
 import logging
 import math
 from dataclasses import dataclass, replace
+from itertools import accumulate, pairwise
 from operator import mul
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -33,6 +34,8 @@ WIDTH_MAX: Final = 128
 INPUT_MAX: Final = 10.0
 """In standard deviations, as in training (neuro.train.ppo)."""
 _WEIGHT_MAX: Final = 1e4
+_GAP_MAX: Final = 20.0
+"""Between two scores: no chance is so small that it has no logarithm."""
 
 
 class AdviserInvalid(NeuroCacheError):
@@ -53,10 +56,14 @@ class Layer(NamedTuple):
     weights: list[list[float]]
     biases: list[float]
 
+    def apply(self, values: list[float]) -> list[float]:
+        """Its outputs."""
+        return [sum(map(mul, row, values)) + bias for row, bias in zip(*self, strict=True)]
+
 
 @dataclass(frozen=True, slots=True)
 class TrainedAdviser:
-    """What was learned offline; the same answer to the same observation."""
+    """What was learned; the same answer to the same observation."""
 
     name: str
     means: list[float]
@@ -69,26 +76,27 @@ class TrainedAdviser:
         scores = self.score(observation.to_vector())
         if not all(map(math.isfinite, scores)):
             return RULE
-        choices, at = [], 0
-        for count in CHOICE_COUNTS:
-            part = scores[at : at + count]
-            choices.append(part.index(max(part)))
-            at += count
-        return Action.from_choices(*choices)
+        return Action.from_choices(*(part.index(max(part)) for part in _split(scores)))
 
     def score(self, vector: list[float]) -> list[float]:
         """A number for each choice of each knob, `sum(CHOICE_COUNTS)` together."""
+        return self.layers[-1].apply(self.find_features(vector))
+
+    def find_features(self, vector: list[float]) -> list[float]:
+        """What the last layer sees."""
         values = [
             max(-INPUT_MAX, min(INPUT_MAX, (value - mean) / deviation))
             for value, mean, deviation in zip(vector, self.means, self.deviations, strict=True)
         ]
-        for index, (weights, biases) in enumerate(self.layers):
-            if index:
-                values = [math.tanh(value) for value in values]
-            values = [
-                sum(map(mul, row, values)) + bias for row, bias in zip(weights, biases, strict=True)
-            ]
+        for layer in self.layers[:-1]:
+            values = [math.tanh(value) for value in layer.apply(values)]
         return values
+
+
+def find_chances(scores: list[float]) -> list[list[float]]:
+    """For each knob, how likely each choice is tried: the softmax of its scores."""
+    knobs = [[math.exp(max(-_GAP_MAX, one - max(part))) for one in part] for part in _split(scores)]
+    return [[one / sum(odds) for one in odds] for odds in knobs]
 
 
 def write_adviser(
@@ -167,6 +175,11 @@ def load_advisers(own: Path | None = None, own_name: str = "") -> list[Adviser]:
 def path_of(name: str) -> Path:
     """Where the file of an adviser of this package lies."""
     return Path(__file__).with_name(f"adviser_{name}.json")
+
+
+def _split(scores: list[float]) -> list[list[float]]:
+    """By knobs."""
+    return [scores[begin:end] for begin, end in pairwise(accumulate(CHOICE_COUNTS, initial=0))]
 
 
 def _parse(document: dict[str, Any]) -> TrainedAdviser:

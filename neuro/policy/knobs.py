@@ -176,10 +176,13 @@ class Knobs:
         self._states = {name: _State(knob.start, now_s) for name, knob in KNOBS.items()}
         self._decisions: deque[Decision] = deque(maxlen=DECISIONS_MAX)
         self._untold: list[Decision] = []
+        self.tried: Mapping[str, float] = {}
+        """Values for one window of practice. They are no decisions, and would drown those."""
 
     def __getitem__(self, name: str) -> float:
         """The value in force."""
-        return self._states[name].value
+        value = self._states[name].value
+        return self.tried.get(name, value) if self.is_free(name) else value
 
     def is_free(self, name: str) -> bool:
         """Whether the operator leaves it to the node."""

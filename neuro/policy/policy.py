@@ -1,6 +1,6 @@
 """What a node decides about itself: once a window, by the operator's words and what it sees.
 
-Owns the order of the decisions: the rule, then an adviser that may be heard, then the guard.
+Owns the order of the decisions: the rule, an adviser that may be heard, PPO's practice, the guard.
 Figures since the start come in, values of the knobs come out; the shell (neuro.server.policy) reads
 the ones and turns the others. All of it stays inside what RFC 9111 leaves open: what makes room,
 what is asked for before anybody does, and for what a budget of stale answers is spent.
@@ -17,6 +17,7 @@ from neuro.policy.account import LiveAccount, Window
 from neuro.policy.adviser import RULE, Action, Adviser, Observation
 from neuro.policy.guard import LOSS, Guard
 from neuro.policy.knobs import OFF, By, Knobs
+from neuro.policy.practice import Practice
 from neuro.policy.slowdown import Histogram, Slowdown
 from neuro.policy.staleness import KINDS, StaleFigures
 from neuro.policy.trial import Trial
@@ -87,6 +88,8 @@ class Policy:
         self.account = LiveAccount(price_of(said.origin_work))
         self.guard = Guard()
         self.trials = [Trial(adviser) for adviser in advisers]
+        self.practice: Practice | None = None
+        """None: PPO does not learn on."""
         self.seen: Observation | None = None
         """The last window."""
         self._usual = RULE
@@ -175,6 +178,7 @@ class Policy:
     def describe(self) -> dict[str, Any]:
         """Everything that people see; plain JSON."""
         heard = self._find_heard()
+        name = "practice" if self.knobs.tried else heard.name if heard else "rule"
         return {
             "schema_version": 1,
             "goal": self._said.goal,
@@ -184,32 +188,44 @@ class Policy:
                 "now": round(self.knobs["origin_price"], 3),
                 "slowdown": round(self._slowdown.now, 2),
             },
-            "in_force": "guard" if self.guard.pause else heard.name if heard else "rule",
+            "in_force": "guard" if self.guard.pause else name,
             **self.knobs.describe(),
             "account": self.account.describe(self._slowdown.latency_ms),
-            "advisers": [trial.describe() for trial in self.trials],
+            "advisers": [trial.describe() for trial in self._list_trials()],
             "guard": self.guard.describe(),
         }
 
     # ------------------------------------------------------------- helpers
 
+    def _list_trials(self) -> list[Trial]:
+        practice = self.practice
+        return [*self.trials, practice.trial] if practice and practice.updates else self.trials
+
     def _find_heard(self) -> Trial | None:
-        return next((trial for trial in self.trials if trial.is_heard), None)
+        return next((trial for trial in self._list_trials() if trial.is_heard), None)
+
+    def _is_free(self) -> bool:
+        """Whether practice would disturb neither the guard nor a comparison."""
+        return not self.guard.pause and not any(each.is_comparing for each in self._list_trials())
 
     def _compare(self, window: Window, observation: Observation, now_s: float) -> None:
         """Who may be heard in the next window."""
-        was_quiet = self.guard.pause > 0
+        was_quiet, was_free, trials = self.guard.pause > 0, self._is_free(), self._list_trials()
         has_lost = self.guard.observe(window.earned, window.borne)
-        for trial in self.trials:
+        for trial in trials:
             if has_lost and trial.is_heard:
                 trial.send_away()
             if not was_quiet:
                 trial.end_window(window.page, now_s)
             trial.ask(observation)
-        if not any(trial.is_on for trial in self.trials):
-            ready = next((trial for trial in self.trials if trial.may_begin), None)
+        if not any(trial.is_on for trial in trials):
+            ready = next((trial for trial in trials if trial.may_begin), None)
             if ready is not None:
                 ready.begin()
+        if self.practice is not None:
+            self.practice.end_window(window.page, now_s, was_free=was_free)
+            if self._is_free():
+                self.practice.ask(observation)
 
     def _find_worth(self) -> float:
         """The operator's price, unless he has called an origin spare that is not."""
@@ -239,6 +255,11 @@ class Policy:
             by, why = "guard", LOSS
         self.knobs.decide("refresh_caution", self._action.refresh_caution, by, why, now_s)
         self.knobs.decide("prefetch_caution", self._action.prefetch_caution, by, why, now_s)
+        self.knobs.tried = {}
+        if self.practice is not None and (tried := self.practice.action) is not None:
+            self._action = tried
+            values = (tried.refresh_caution, tried.prefetch_caution, *tried.darings)
+            self.knobs.tried = dict(zip(_ADVISED, values, strict=True))
 
     def _set_price(self, now_s: float) -> None:
         price, why = self._find_price(), f"policy.origin_work is {self._said.origin_work}"
@@ -252,5 +273,6 @@ class Policy:
         self.knobs.decide("origin_price", price, "rule", why, now_s)
 
 
+_ADVISED: Final = ("refresh_caution", "prefetch_caution", *(f"{kind}_daring" for kind in KINDS))
 _BY_THE_PURSE: Final = "what is worth its risk is given stale"
 _HEARD: Final = {"trial": "shows what it earns", "in_force": "earns more than the rule"}

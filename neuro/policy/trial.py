@@ -10,6 +10,9 @@ The last step takes a lower 95 % bound above 0 for its gain over the rule, in at
 each; it is taken back as soon as that is not so any more. A pair counts when its fetches have
 ended, and only then comes the next: what an adviser breaks is small, and known before it may go on.
 
+An adviser that learns on keeps its record. Its new weights decide in its next block, and outside
+the pairs only after they have won one.
+
 Never: what an account says (account.py).
 """
 
@@ -22,6 +25,7 @@ from dataclasses import dataclass, field
 from statistics import fmean, stdev
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.policy.account import average_earnings
 from neuro.policy.adviser import RULE
 
 if TYPE_CHECKING:
@@ -41,8 +45,9 @@ PAIRS_TO_REFUSE: Final = 3
 APART_WINDOWS: Final = 20
 """Between two pairs, while an adviser is in force."""
 SPARED_WINDOWS: Final = 50
-"""The same while it is tried: a twelfth of the time is its own. Where fetching ahead spares a
-quarter of the waiting, the worst adviser costs less than 3 % until it is out."""
+"""The same while it is tried: a twelfth of the time is its own. What it has not renewed is
+missing afterwards too: one that fetches nothing ahead costs up to a quarter of what that brings,
+until it is out."""
 AWAY_WINDOWS: Final = 500
 """Until an adviser that has failed in a trial may try again; doubled each time."""
 _AWAY_DOUBLINGS_MAX: Final = 6
@@ -74,12 +79,7 @@ class Pair:
         """What the adviser earned more, per request; None: that is not known yet."""
         if not all(page.is_known(now_s) for page in self.by_rule + self.by_adviser):
             return None
-        return self._earned(self.by_adviser) - self._earned(self.by_rule)
-
-    def _earned(self, pages: Sequence[Page]) -> float:
-        """For each request."""
-        earned = sum(page.earned + page.earned_stale for page in pages)
-        return earned / max(1, sum(page.requests for page in pages))
+        return average_earnings(self.by_adviser) - average_earnings(self.by_rule)
 
 
 class Trial:
@@ -87,6 +87,8 @@ class Trial:
 
     def __init__(self, adviser: Adviser) -> None:
         self.adviser = adviser
+        """The newest, of one that learns on."""
+        self._tried = self._proven = adviser
         self.state = "waiting"
         self.advice = RULE
         """For the window that passes."""
@@ -113,6 +115,11 @@ class Trial:
         return self.state == "waiting" and not self._waits and self._differed > 0
 
     @property
+    def is_comparing(self) -> bool:
+        """Whether the next window is one of a pair."""
+        return self._pair is not None and not self._pair.is_complete
+
+    @property
     def is_heard(self) -> bool:
         """Whether its advice is followed in the next window."""
         if self._pair is None or self._pair.is_complete:
@@ -129,8 +136,9 @@ class Trial:
         """Hears its advice; one that fails is not asked again."""
         if self.state == "failed":
             return
+        adviser = self._proven if self.state == "in_force" else self.adviser
         try:
-            self.advice = self.adviser.advise(observation)
+            self.advice = (self._tried if self.is_comparing else adviser).advise(observation)
             self.advice.to_choices()  # ValueError for what no adviser may say
         except Exception as error:  # noqa: BLE001  (whatever it is, the rule goes on)
             self.state, self.advice, self._pair = "failed", RULE, None
@@ -171,6 +179,7 @@ class Trial:
 
     def _begin_pair(self) -> None:
         self._pair_count += 1
+        self._tried = self.adviser
         self._pair = Pair(starts_with_rule=self._pair_count % 2 == 1)
 
     def _compare(self, pair: Pair, page: Page, now_s: float) -> None:
@@ -180,6 +189,7 @@ class Trial:
         gain = pair.find_gain(now_s)
         if gain is not None:
             self._gains.append(gain)
+            self._proven = self._tried if gain > 0 else self._proven
             self._pair = None
             self._judge()
 

@@ -25,6 +25,7 @@ from neuro.policy.advisers import (
 from neuro.policy.knobs import KnobInvalid
 from neuro.policy.policy import Fetches, Figures, Policy, Said
 from neuro.policy.staleness import KINDS
+from neuro.server.learning import Learning
 from neuro.store.files import replace_file
 from neuro.tasks import keep_running
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES
@@ -58,6 +59,8 @@ class NodePolicy:
         self._trained_file = config.node.data_dir / TRAINED_NAME
         self._taking = asyncio.Lock()
         self._policy.consult(self._load_advisers())
+        self._learning = Learning(config.node.data_dir)
+        self._switch_learning(config)
         if edge.prediction is not None:
             edge.prediction.keep_account(self._policy.account)
         self._task: asyncio.Task[None] | None = None
@@ -73,12 +76,14 @@ class NodePolicy:
         if task is not None:
             task.cancel()
             await asyncio.wait([task])
+        await self._learning.stop()
 
     def configure(self, config: Config) -> None:
         """Another configuration is in force; what the node has learned stays."""
         self._eviction_policy = config.cache.eviction_policy
         self._adviser_file = config.policy.adviser_file
         self._policy.consult(self._load_advisers())
+        self._switch_learning(config)
         self._policy.configure(read_said(config), self._now_s())
         self._turn_knobs()
 
@@ -101,7 +106,8 @@ class NodePolicy:
 
     def describe(self) -> dict[str, Any]:
         """The body of `/api/v1/policy`."""
-        return self._policy.describe() | {"stale": self._edge.lending.describe()}
+        parts = {"stale": self._edge.lending.describe(), "learning": self._learning.describe()}
+        return self._policy.describe() | parts
 
     def show_adviser(self) -> dict[str, Any]:
         """The file that training goes on from: what it made last, or what came with this version.
@@ -139,8 +145,15 @@ class NodePolicy:
         monotonic_s = self._clock.monotonic_ms() / _MS_PER_S
         if self._policy.observe(self._read_figures(), monotonic_s, self._now_s()):
             self._turn_knobs()
+            self._learning.look()
 
     # ------------------------------------------------------------- helpers
+
+    def _switch_learning(self, config: Config) -> None:
+        rules = (rule for site in config.sites for rule in site.stale)
+        has_budget = config.policy.outdated_max > 0 or any(rule.outdated_max for rule in rules)
+        self._learning.switch(is_on=config.policy.practice and has_budget)
+        self._policy.practice = self._learning.practice
 
     def _check_free(self) -> None:
         if self._adviser_file is not None:

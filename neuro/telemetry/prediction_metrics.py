@@ -149,3 +149,11 @@ class PolicyCollector(Collector):
         for fate in ("spared", "confirmed", "outdated"):
             stale.add_metric([fate], state["stale"]["in_force"][fate])
         yield stale
+        updates = CounterMetricFamily(
+            "neurocache_policy_updates",
+            "Of PPO from this node's traffic: `made`, also before a restart, and `failed`",
+            labels=["result"],
+        )
+        updates.add_metric(["made"], state["learning"]["updates"])
+        updates.add_metric(["failed"], state["learning"]["failures"])
+        yield updates

@@ -51,7 +51,7 @@ def run_role(words: Sequence[str]) -> int:
 
         return run_blank(sys.stdin.buffer, sys.stdout)
     if name == "trainer":
-        job = importlib.import_module(f"neuro.train.{rest[0]}.job")  # loads torch
+        job = importlib.import_module(f"neuro.train.{rest[0]}.job")  # may load torch
         return int(job.main(rest[1:]))
     raise ValueError(name)
 

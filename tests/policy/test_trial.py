@@ -9,6 +9,7 @@ import pytest
 
 from neuro.policy.account import Page
 from neuro.policy.adviser import RULE, Action, Observation
+from neuro.policy.policy import WINDOW_REQUESTS
 from neuro.policy.trial import (
     AWAY_WINDOWS,
     BLOCK_WINDOWS,
@@ -84,6 +85,25 @@ def test_it_waits_is_tried_then_believed_and_taken_back() -> None:
     assert not any(traffic.heard[-100:])
 
 
+@pytest.mark.parametrize(("more", "between"), [(5, OFF), (-3, CAREFUL)])
+def test_new_weights_decide_outside_their_turns_only_when_they_have_won_one(
+    more: float, between: Action
+) -> None:
+    traffic = Traffic(trial := Trial(Stubborn(CAREFUL)))
+    traffic.run(1_000, more=5)
+    while trial.is_comparing:
+        traffic.run(1, more=5)
+    trial.adviser = Stubborn(OFF)
+    while not trial.is_comparing:
+        assert (trial.is_heard, trial.advice) == (True, CAREFUL)
+        traffic.run(1, more=5)
+    while trial.is_comparing:
+        assert trial.advice == OFF
+        traffic.run(1, more=more)
+    traffic.run(1, more=more)
+    assert (trial.state, trial.advice) == ("in_force", between)
+
+
 def test_who_loses_is_out_after_three_turns() -> None:
     traffic = Traffic(Trial(Stubborn(OFF)))
     traffic.run(500, more=-10)
@@ -122,14 +142,25 @@ def test_the_bounds_are_students() -> None:
     assert upper == pytest.approx(3 + 1.963, abs=0.02)
 
 
-def test_a_terrible_adviser_costs_little_and_so_does_a_predictor_that_lies() -> None:
-    requests = 15_000
+def test_a_terrible_adviser_costs_up_to_a_quarter_of_what_it_forbids_until_it_is_out() -> None:
     rule, advised = SimulatedNode(), SimulatedNode([Stubborn(OFF)])
     never = SimulatedNode()
     never.policy.impose(OFF, 0)
     never.steer()
-    best, tried, worst = (node.play(2 * requests) for node in (rule, advised, never))
-    assert best < tried < best + (worst - best) / 4, "two turns, and what follows from them"
+    nodes, trial = (rule, advised, never), advised.policy.trials[0]
+    best, tried, worst = (node.play(SPARED_WINDOWS * WINDOW_REQUESTS) for node in nodes)
+    assert tried == best, "nothing while it waits"
+    costs = []
+    while trial.is_on:
+        costs.append([node.play(WINDOW_REQUESTS) for node in nodes])
+        assert len(costs) < 200
+    best, tried, worst = map(sum, zip(*costs, strict=True))
+    assert best < tried < best + (worst - best) / 4
+    assert trial.describe()["windows"] == PAIRS_TO_REFUSE * BLOCK_WINDOWS
+
+
+def test_a_predictor_that_lies_costs_little() -> None:
+    requests = 15_000
     without = SimulatedNode(forgotten_after_s=30)  # nobody wants anything for long
     lied_to = SimulatedNode(believes=0.99, forgotten_after_s=30)
     without.policy.knobs.change({"refresh_caution": "off"}, [], 0)

@@ -211,8 +211,8 @@ def collect_all() -> list[Metric]:
     registry.register(DnsCollector(lambda: dns))
     registry.register(LineCollector(line_state))
     registry.register(PurgeCollector(PurgeStats))
-    stale = {"stale": {"in_force": Tally().describe()}}
-    registry.register(PolicyCollector(lambda: Policy(Said(), 0).describe() | stale))
+    parts = {"stale": {"in_force": Tally().describe()}, "learning": {"updates": 0, "failures": 0}}
+    registry.register(PolicyCollector(lambda: Policy(Said(), 0).describe() | parts))
     return list(registry.collect())
 
 

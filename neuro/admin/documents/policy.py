@@ -108,6 +108,17 @@ class Stale(TypedDict):
     budgets: Annotated[list[StaleBudget], "those that spare most, up to 20"]
 
 
+class Learning(TypedDict):
+    """How far PPO has learned on from this node's own traffic."""
+
+    is_on: Annotated[bool, "it takes a budget of outdated answers, and `policy.practice`"]
+    updates: Annotated[int, "that have made the adviser `learned`, also before a restart"]
+    steps: Annotated[int, "windows of practice that wait for the next"]
+    steps_needed: int
+    failures: Annotated[int, "updates that came to nothing, since the start"]
+    is_failing: Annotated[bool, "the last one did; the log says why"]
+
+
 class Policy(TypedDict):
     """What matters to the operator, who is in force, and who has set what."""
 
@@ -122,6 +133,7 @@ class Policy(TypedDict):
     advisers: NotRequired[list[Adviser]]
     guard: NotRequired[Guard]
     stale: NotRequired[Stale]
+    learning: NotRequired[Learning]
 
 
 class KnobOrder(TypedDict, total=False):

@@ -212,6 +212,8 @@ def describe(state: dict[str, Any]) -> Iterator[str]:
     yield f"  earned: {account['earned']:g} waits, {account['earned_ms'] / 1_000:.1f} s"
     for adviser in state["advisers"]:
         yield _describe_adviser(adviser)
+    if "learning" in state:
+        yield _describe_learning(state["learning"])
     yield "latest decisions"
     for one in state["decisions"][:_SHOWN_MAX]:
         change = f"{_show(one['from'])} -> {_show(one['to'])}"
@@ -267,6 +269,16 @@ def _describe_adviser(adviser: dict[str, Any]) -> str:
         return text
     bounds = f"{adviser['lower']:+.4f} to {adviser['upper']:+.4f}"
     return f"{text}; earns {bounds} waits a request more than the rule"
+
+
+def _describe_learning(learning: dict[str, Any]) -> str:
+    if not learning["is_on"]:
+        return "PPO does not learn on: that takes an `outdated_max`, and `policy.practice`"
+    text = (
+        f"PPO learns on: {learning['updates']:,} updates, "
+        f"{learning['steps']} of {learning['steps_needed']} windows of practice for the next"
+    )
+    return text + ("; the last one has failed, and the log says why" * learning["is_failing"])
 
 
 def _show(value: float | None) -> str:

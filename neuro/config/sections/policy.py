@@ -93,6 +93,13 @@ class PolicyConfig:
         minimum=0,
         maximum=1 << 40,
     )
+    practice: bool = option(
+        BOOLEAN,
+        "Where an `outdated_max` is set, PPO tries other risks and prices in a twelfth of the "
+        "requests, within your budgets, and learns from what came of it",
+        reason="what it learns decides only where it earns more than the rule",
+        default=True,
+    )
     adviser_file: Path | None = option(
         PATH,
         "A file with an adviser of your own, beside the one that came with this version; it is "

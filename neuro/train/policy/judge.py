@@ -6,15 +6,18 @@ Owns how an adviser is judged, in training and in benches. Needs no torch.
 from __future__ import annotations
 
 import statistics
+from random import Random
 from typing import TYPE_CHECKING
 
 from neuro.policy.adviser import RULE
+from neuro.policy.practice import Practice
 from neuro.train.policy.scenario import OFF, Play
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from neuro.policy.adviser import Adviser
+    from neuro.policy.advisers import TrainedAdviser
     from neuro.train.policy.scenario import Scenario, Window
 
 
@@ -25,6 +28,13 @@ def play(adviser: Adviser, scenario: Scenario) -> list[Window]:
     while len(windows) < scenario.window_count:
         windows.append(going.step(adviser.advise(windows[-1].observation)))
     return windows
+
+
+def practise(adviser: TrainedAdviser, scenario: Scenario, random: Random) -> list[Window]:
+    """Each window as a node with a budget begins: the rule, and PPO's practice now and then."""
+    going = Play(scenario)
+    going.policy.practice = Practice(adviser, random.random)
+    return [going.step() for _ in range(scenario.window_count)]
 
 
 def sum_costs(windows: Iterable[Window]) -> float:

@@ -98,12 +98,13 @@ function Budgets({ stale }: { stale: Stale }) {
 }
 
 function Account({ policy }: { policy: Policy }) {
-  const { account } = policy;
+  const { account, learning } = policy;
   return (
     <dl className="tiles">
       <Tile name="What matters" value={GOALS[policy.goal]} note={GOAL_NOTES[policy.goal]} />
       <Tile name="An origin's work" value={policy.origin_work} note={`one costs ${policy.price.now.toPrecision(2)} of a visitor's wait`} />
       <Tile name="Who turns the knobs" value={tellWho(policy.in_force)} note={tellGuard(policy)} />
+      {learning && <Tile name="Updates of PPO" value={learning.is_on ? count(learning.updates) : "off"} note={tellLearning(learning)} />}
       {account && (
         <>
           <Tile name="Found what was fetched ahead" value={count(account.saved)} note={`${count(account.unused)} fetches were for nobody`} />
@@ -115,7 +116,13 @@ function Account({ policy }: { policy: Policy }) {
 }
 
 export function tellWho(name: string): string {
-  return { rule: "the rule", guard: "nobody", ppo: "PPO" }[name] ?? name;
+  return { rule: "the rule", guard: "nobody", ppo: "PPO", learned: "PPO", practice: "PPO, to practise" }[name] ?? name;
+}
+
+function tellLearning({ is_on, is_failing, steps, steps_needed }: NonNullable<Policy["learning"]>): string {
+  if (!is_on) return "it practises only where outdated answers are allowed";
+  if (is_failing) return "the last one has failed: the log says why";
+  return `${count(steps)} of ${count(steps_needed)} windows of practice for the next`;
 }
 
 function tellGuard({ guard, in_force }: Policy): string {
@@ -134,7 +141,7 @@ function Switch({ policy, onOrder }: { policy: Policy; onOrder: ((order: Order) 
     ? {
         title: "Let the node fetch ahead again",
         text: "It decides by itself what is worth a request to an origin, within its budgets.",
-        command: `neurocache ctl policy reset ${names.join(" ")}`,
+        command: names.map((name) => `neurocache ctl policy reset ${name}`).join(" && "),
         button: "Switch it on", path: "policy", body: { reset: names },
       }
     : {

@@ -5,7 +5,7 @@ import type { Adviser } from "../logic/documents.ts";
 import { count, NONE, percent } from "../logic/format.ts";
 import { Table } from "./table.tsx";
 
-const NAMES: Record<string, string> = { ppo: "PPO" };
+const NAMES: Record<string, string> = { ppo: "PPO", learned: "PPO, learned here" };
 const STATES: Record<string, string> = {
   waiting: "waits for its turn", trial: "is tried", in_force: "is in force", failed: "failed", idle: "is switched off",
 };

@@ -1,0 +1,7 @@
+"""PPO that learns on while a node runs, from what the node has measured (neuro.policy.practice).
+
+    update.py   one update, in plain Python: the small file has neither torch nor numpy
+    job.py      the process that makes it; neuro.server.learning starts one for each
+
+docs/internals/advisers.md says what it has learned.
+"""

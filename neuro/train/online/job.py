@@ -1,0 +1,30 @@
+"""The child process of a node that makes one update: `python -m neuro.train.online.job`.
+
+Owns its words: `adviser`, `steps` and `made` come as JSON on stdin, and the new adviser's file
+leaves on stdout. It writes no file, and takes the processor only when nobody else wants it.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+
+from neuro.policy.advisers import read_adviser, write_adviser
+from neuro.policy.practice import Step
+from neuro.train.job import NICENESS
+from neuro.train.online.update import improve
+
+
+def main(_words: list[str] | None = None) -> int:
+    """The exit code."""
+    os.nice(NICENESS)
+    asked = json.load(sys.stdin)
+    steps = [Step(*each) for each in asked["steps"]]
+    new = improve(read_adviser(asked["adviser"].encode()), steps)
+    sys.stdout.write(write_adviser(new.name, new.means, new.deviations, new.layers, asked["made"]))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
