@@ -127,7 +127,7 @@ def drill(machines: Machines, third: str) -> dict[str, Any]:
     """A machine dies and is replaced; the majority is lost; two machines and a witness."""
     figures: dict[str, Any] = {}
     pages = [f"/page/{number}" for number in range(200)]
-    for page in pages * 2:  # what is asked for once lives at its owner alone
+    for page in pages * 4:  # passed on, copied, and then the hits that make it popular
         machines.read(2, page)
     machines.kill(1)
     began_s = time.monotonic()
