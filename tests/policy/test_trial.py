@@ -91,13 +91,12 @@ def test_new_weights_decide_outside_their_turns_only_when_they_have_won_one(
 ) -> None:
     traffic = Traffic(trial := Trial(Stubborn(CAREFUL)))
     traffic.run(1_000, more=5)
-    while trial.is_comparing:
-        traffic.run(1, more=5)
+    traffic.run(2 * BLOCK_WINDOWS * trial.is_comparing, more=5)  # to the end of a pair
     trial.adviser = Stubborn(OFF)
     while not trial.is_comparing:
         assert (trial.is_heard, trial.advice) == (True, CAREFUL)
         traffic.run(1, more=5)
-    while trial.is_comparing:
+    for _ in range(2 * BLOCK_WINDOWS):
         assert trial.advice == OFF
         traffic.run(1, more=more)
     traffic.run(1, more=more)

@@ -278,7 +278,7 @@ def _describe_learning(learning: dict[str, Any]) -> str:
         f"PPO learns on: {learning['updates']:,} updates, "
         f"{learning['steps']} of {learning['steps_needed']} windows of practice for the next"
     )
-    return text + ("; the last one has failed, and the log says why" * learning["is_failing"])
+    return f"{text}; the last one has failed, see the log" if learning["is_failing"] else text
 
 
 def _show(value: float | None) -> str:

@@ -548,6 +548,21 @@ export interface Leader {
   leader: number;
 }
 
+/** How far PPO has learned on from this node's own traffic. */
+export interface Learning {
+  /** it takes a budget of outdated answers, and `policy.practice` */
+  is_on: boolean;
+  /** that have made the adviser `learned`, also before a restart */
+  updates: number;
+  /** windows of practice that wait for the next */
+  steps: number;
+  steps_needed: number;
+  /** updates that came to nothing, since the start */
+  failures: number;
+  /** the last one did; the log says why */
+  is_failing: boolean;
+}
+
 /** Requests of clients since the start, of the times when the origin suffered. */
 export interface LineCounts {
   /** came to the line; hits never do */
@@ -796,6 +811,7 @@ export interface Policy {
   advisers?: Adviser[];
   guard?: Guard;
   stale?: Stale;
+  learning?: Learning;
 }
 
 /** What is fetched ahead, what came of it, and what it may cost now. */
