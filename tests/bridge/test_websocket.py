@@ -294,7 +294,7 @@ async def test_early_bytes_wait_for_the_origins_agreement(edge: Edge, origin: Or
 
     client = await ask(edge, b"/ws", b"early")
     head = await client.reader.readuntil(b"\r\n\r\n")
-    assert head.startswith(b"HTTP/1.1 101 ")
+    assert head.startswith(b"HTTP/1.1 101 Switching Protocols\r\n")
     assert await client.reader.read() == b"greeting<early>"
     client.writer.close()
 

@@ -12,6 +12,7 @@ const Exchange = @import("exchange.zig").Exchange;
 pub fn reason(status: u16) []const u8 {
     return switch (status) {
         100 => "Continue",
+        101 => "Switching Protocols",
         102 => "Processing",
         103 => "Early Hints",
         200 => "OK",
