@@ -9,7 +9,9 @@ import socket
 import socketserver
 import subprocess
 import threading
+import time
 from functools import partial
+from http.client import HTTPException
 from typing import TYPE_CHECKING
 
 import pytest
@@ -18,13 +20,14 @@ from neuro.cli.main import main
 from neuro.cluster.log.snapshot_format import SnapshotReader
 from neuro.dns import messages
 from neuro.server.dns.listener import STREAMS_MAX
+from neuro.server.dns.service import TELL_S
 from tests.certificate_files import write
 from tests.dns.asking import WWW, ZONE, ask, pack_query, read_values
 from tests.https.test_node import get
 from tests.nodes.pebble import PROGRAMS, running_pebble
 from tests.nodes.serving import DEADLINE_S, ServedNode, served, wait_until
 from tests.ports import reserve_port, reserve_ports
-from tests.revisions.revision_group import revision_group
+from tests.revisions.revision_group import RevisionGroup, revision_group
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -40,6 +43,15 @@ def wait_for_named(port: int, servers: tuple[int, ...], named: tuple[int, ...]) 
 
     wanted = [[f"127.0.0.{node}" for node in named]] * len(servers)
     wait_until(lambda: find() == wanted, f"that {servers} name {named}")
+
+
+def start_two(group: RevisionGroup, port: int) -> tuple[ServedNode, ServedNode]:
+    for node in (1, 2):
+        own = 'first_config = "../first.toml"\n' if node == 1 else ""
+        own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
+        group.spawn(node, own + "answers_per_s = 0", "--edge", f"127.0.0.{node}:0")
+    wait_for_named(port, (1, 2), (1, 2))
+    return group.nodes[1], group.nodes[2]
 
 
 def read_states(node: ServedNode) -> list[str]:
@@ -176,15 +188,35 @@ def test_a_node_alone_answers_once_it_has_a_zone_and_its_port(tmp_path: Path) ->
         wait_until(lambda: not describe() and ask(server, pack_query()) is None, "silence")
 
 
+def test_a_node_that_stops_waits_for_an_election_and_not_for_ever(tmp_path: Path) -> None:
+    port = reserve_port()
+    write(tmp_path / "first.toml", f'[zone]\nname = "{ZONE}"\nttl = "1s"\n'.encode())
+    with revision_group(tmp_path, 2) as group:
+        node, other = start_two(group, port)
+        node.wait_until_ready()
+        other.signal(signal.SIGSTOP)  # its port stays open
+        wait_until(
+            lambda: "store_no_leader" in node.get_json("/readyz")[1].get("warnings", ()),
+            "an election",
+        )
+
+        def is_closed() -> bool:
+            with contextlib.suppress(OSError, HTTPException):
+                return not node.get(READY)
+            return True
+
+        began_s = time.monotonic()
+        node.signal(signal.SIGTERM)
+        wait_until(is_closed, "the end")
+        assert time.monotonic() - began_s >= TELL_S  # the other one has named it all the while
+        assert node.find("the node leaves the zone, and serves on")
+
+
 def test_the_report_of_a_removed_node_leaves_the_store_and_the_serial_grows(tmp_path: Path) -> None:
     port, file = reserve_port(), tmp_path / "snapshot"
     write(tmp_path / "first.toml", f'[zone]\nname = "{ZONE}"\n'.encode())
     with revision_group(tmp_path, 2) as group:
-        for node in (1, 2):
-            own = 'first_config = "../first.toml"\n' if node == 1 else ""
-            own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
-            group.spawn(node, own + "answers_per_s = 0", "--edge", f"127.0.0.{node}:0")
-        wait_for_named(port, (1, 2), (1, 2))
+        start_two(group, port)
         link = ("--endpoints", group.find_door(1), "--timeout", "60s")
 
         def list_reports() -> set[bytes]:

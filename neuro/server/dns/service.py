@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 TURN_S: Final = 0.25
 SHOW_S: Final = 25.0
 """For all nodes to have a proof: a dead one is waited for until its lease has ended."""
+TELL_S: Final = 10.0
+"""For the group to learn that a node leaves: some elections. Without a majority it never does."""
 _REPORTS: Final = "dns/node/"
 _PROOFS: Final = "dns/proof/"
 _log = logging.getLogger("neuro.server")
@@ -87,12 +89,16 @@ class DnsService:
 
     async def leave(self) -> None:
         """Of a node that is not ready any more: returns when resolvers have forgotten it, or
-        could send their clients to nobody else."""
+        could send their clients to nobody else. An election only makes that later."""
         has_said = False
+        is_named = self._node in roster.choose_named(self._verdicts)
+        told_s = self._now_s() + TELL_S
         while self._named_s is not None:
+            if is_named and self._is_believed_ready():
+                self._named_s = min(self._now_s(), told_s)
             left_s = self._named_s + 2 * self._find_config().zone.ttl_ms / 1_000 - self._now_s()
             others = (verdict for node, verdict in self._verdicts.items() if node != self._node)
-            if left_s <= 0 or not self._hears_group() or LIVE not in others:
+            if left_s <= 0 or self._is_out_of_group() or LIVE not in others:
                 return
             if not has_said:
                 has_said = True
@@ -276,6 +282,16 @@ class DnsService:
     def _hears_group(self) -> bool:
         control = self._control
         return control is None or not (control.find_faults() or control.ended.done())
+
+    def _is_out_of_group(self) -> bool:
+        """For good: what it knows of the others will never be true again."""
+        control = self._control
+        return control is None or control.ended.done() or "store_removed" in control.find_faults()
+
+    def _is_believed_ready(self) -> bool:
+        """By the others, who go by its last report that the group has taken."""
+        report = self._read_reports()[1].get(self._node)
+        return report is not None and report.is_ready
 
     def _find_leased(self) -> set[int]:
         """A node alone has no lease, and needs none."""
