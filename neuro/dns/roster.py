@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
+    from collections.abc import Collection, Mapping
 
 WATCHED_COUNT: Final = 3
 """Neighbours of each node: one with a bad line of its own is outvoted."""
@@ -87,31 +87,3 @@ def choose_named(verdicts: Mapping[int, str]) -> list[int]:
         if nodes := [node for node, verdict in verdicts.items() if verdict == wanted]:
             return sorted(nodes)
     return sorted(verdicts)
-
-
-def compare_glue(
-    wanted: Mapping[str, Sequence[str]],
-    members: Collection[str],
-    found: Mapping[str, Sequence[str]],
-) -> list[tuple[bool, str, str]]:
-    """What is to be changed at the parent zone: whether it is a danger, what is wrong, the remedy.
-
-    Args:
-        wanted, found: addresses by name server, as the group and as the parent has them.
-        members: the addresses of all nodes.
-    """
-    changes = []
-    for name in sorted({*wanted, *found}):
-        ours, theirs = sorted(wanted.get(name, ())), sorted(found.get(name, ()))
-        strangers = [address for address in theirs if address not in members]
-        fix = f"let {name} be {', '.join(ours)}" if ours else f"remove the name server {name}"
-        if name not in found:
-            text = f"{name} is no name server of the zone there"
-            changes.append((False, text, f"add the name server {name} at {', '.join(ours)}"))
-        elif strangers or not (ours or theirs):
-            text = f"{name} leads to {', '.join(strangers) or 'a server'} outside the group"
-            danger = "whoever has that can answer for the zone, and get its certificates"
-            changes.append((True, f"{text}: {danger}", fix))
-        elif ours != theirs:
-            changes.append((False, f"{name} stands there with {', '.join(theirs) or 'none'}", fix))
-    return changes

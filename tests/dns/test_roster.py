@@ -15,7 +15,6 @@ from neuro.dns.roster import (
     Report,
     choose_named,
     choose_watched,
-    compare_glue,
     judge,
     judge_alone,
 )
@@ -98,18 +97,6 @@ async def test_a_neighbour_that_never_answered_is_not_reached() -> None:
 def test_each_node_is_watched_by_as_many_as_it_watches() -> None:
     nodes = (1, 4, 5, 8, 9)
     assert sorted(n for own in nodes for n in choose_watched(own, nodes)) == sorted(nodes * 3)
-
-
-def test_an_address_that_has_left_the_group_is_a_danger_and_a_missing_one_is_not() -> None:
-    wanted = {"ns1": ["a"], "ns2": ["b"], "ns4": ["d"]}
-    assert compare_glue(wanted, "abd", wanted) == []
-    found = compare_glue(wanted, "abd", {"ns1": ["a"], "ns2": ["x"], "ns3": ["c"], "other": []})
-    assert [(is_danger, fix) for is_danger, _, fix in found] == [
-        (True, "let ns2 be b"),
-        (True, "remove the name server ns3"),
-        (False, "add the name server ns4 at d"),
-        (True, "remove the name server other"),
-    ]
 
 
 @pytest.mark.parametrize(

@@ -91,9 +91,9 @@ def tell_of_glue(options: argparse.Namespace, leaving: int) -> None:
     for node in nodes:
         if node["node"] == leaving and node["is_server"]:
             print(
-                f"at the parent zone, remove the name server {node['name']} before its address "
-                f"{', '.join(node['addresses'])} is given back: whoever gets it could answer for "
-                "the zone. `neurocache doctor` says what to add",
+                f"at the parent zone, remove the name server {node['name']}, or what you "
+                f"call it there, before its address {', '.join(node['addresses'])} is given back: "
+                "whoever gets it could answer for the zone. `neurocache doctor` says what to add",
                 file=sys.stderr,
             )
 

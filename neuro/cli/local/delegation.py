@@ -13,9 +13,10 @@ import struct
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.config.sections.dns import is_in_zone
 from neuro.dns import messages
+from neuro.dns.glue import Change, compare_glue
 from neuro.dns.messages import AAAA, NS, A, Record
-from neuro.dns.roster import compare_glue
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -36,20 +37,34 @@ def list_records(dns: Mapping[str, Any]) -> list[str]:
     return lines
 
 
-def find_changes(dns: Mapping[str, Any]) -> list[tuple[bool, str, str]]:
+def read_resolvers() -> list[str]:
+    """Those of this machine.
+
+    Raises:
+        OSError: their file cannot be read.
+    """
+    lines = map(str.split, _RESOLVERS_FILE.read_text(errors="replace").splitlines())
+    return [words[1] for words in lines if words[1:] and words[0] == "nameserver"]
+
+
+def find_changes(
+    dns: Mapping[str, Any], resolvers: Sequence[str], port: int = PORT
+) -> list[Change]:
     """See `compare_glue`.
 
     Raises:
-        OSError: no server of the parent answers.
+        OSError: no server of the parent answers, or no resolver.
     """
     zone = dns["zone"]
-    records = _ask_first(_find_parent_servers(zone), zone, recurses=False)
-    found = {
-        name: [each.value for each in records if each.name == name and each.kind in (A, AAAA)]
-        for name in _list_servers(records, zone)
-    }
+    parents = _find_parent_servers(zone, resolvers, port)
+    glue = _ask_first(parents, port, zone, NS, recurses=False)
+    found = {}
+    for name in _list_servers(glue, zone):
+        # Only names in the zone need glue; the others are looked up like any name.
+        records = glue if is_in_zone(name, zone) else glue + _resolve(name, resolvers, port)
+        found[name] = [*{r.value for r in records if r.name == name and r.kind in (A, AAAA)}]
     members = {address for node in dns["nodes"] for address in node["addresses"]}
-    return compare_glue(_find_wanted(dns), members, found)
+    return compare_glue(zone, _find_wanted(dns), members, found)
 
 
 def is_answering(server: tuple[str, int], zone: str) -> bool:
@@ -73,11 +88,9 @@ def _find_wanted(dns: Mapping[str, Any]) -> dict[str, list[str]]:
     return {node["name"]: node["addresses"] for node in dns["nodes"] if node["is_server"]}
 
 
-def _find_parent_servers(zone: str) -> list[str]:
-    lines = map(str.split, _RESOLVERS_FILE.read_text(errors="replace").splitlines())
-    resolvers = [words[1] for words in lines if words[1:] and words[0] == "nameserver"]
+def _find_parent_servers(zone: str, resolvers: Sequence[str], port: int) -> list[str]:
     while zone := zone.partition(".")[2]:
-        if servers := _list_servers(_ask_first(resolvers, zone, recurses=True), zone):
+        if servers := _list_servers(_ask_first(resolvers, port, zone, NS, recurses=True), zone):
             return servers
     raise OSError("no zone above it has name servers")
 
@@ -86,13 +99,24 @@ def _list_servers(records: Sequence[Record], zone: str) -> list[str]:
     return [each.value for each in records if (each.name, each.kind) == (zone, NS)]
 
 
-def _ask_first(servers: Sequence[str], zone: str, *, recurses: bool) -> list[Record]:
-    """For the name servers of a zone; by TCP, where no glue is left out for want of room."""
+def _resolve(name: str, resolvers: Sequence[str], port: int) -> list[Record]:
+    """As the world does: /etc/hosts may have this machine's name at loopback."""
+    try:
+        answers = [_ask_first(resolvers, port, name, kind, recurses=True) for kind in (A, AAAA)]
+    except OSError as error:
+        raise OSError(f"the address of its name server {name} is not found: {error}") from error
+    return [record for records in answers for record in records]
+
+
+def _ask_first(
+    servers: Sequence[str], port: int, name: str, kind: int, *, recurses: bool
+) -> list[Record]:
+    """By TCP, where no glue is left out for want of room."""
     failure = "none is named"
-    question = messages.pack_question(secrets.randbits(16), zone, NS, recurses=recurses)
+    question = messages.pack_question(secrets.randbits(16), name, kind, recurses=recurses)
     for server in servers[:SERVERS_MAX]:
         try:
-            with socket.create_connection((server, PORT), ANSWER_S) as stream:
+            with socket.create_connection((server, port), ANSWER_S) as stream:
                 stream.sendall(len(question).to_bytes(2) + question)
                 with stream.makefile("rb") as reader:
                     answer = reader.read(int.from_bytes(reader.read(2)))

@@ -19,15 +19,16 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from urllib.parse import urlsplit
 
 from neuro.cli.admin_client import fetch
-from neuro.cli.local.delegation import PORT, find_changes, is_answering
+from neuro.cli.local.delegation import PORT, find_changes, is_answering, read_resolvers
 from neuro.cli.local.words import ANSWER_MS
 from neuro.config import sizes
 from neuro.errors import AdminError, ConfigError, StartError
 from neuro.open_files import BESIDE_CLIENTS
+from neuro.server.dns.neighbours import is_own
 from neuro.units import format_size_rounded
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
     from neuro.config import Config
 
@@ -293,6 +294,7 @@ def look_at_zone(config: Config) -> Iterator[Finding]:
         return
     if dns["fault"]:
         yield Finding("fail", "zone", dns["fault"])
+    own = [node["addresses"][0] for node in nodes if node["node"] == config.node.id]
     for node in nodes:
         if node["state"] == "unreached":
             text = f"other nodes cannot connect to node {node['node']} at {node['addresses'][0]}"
@@ -300,8 +302,7 @@ def look_at_zone(config: Config) -> Iterator[Finding]:
             yield Finding("fail", "zone", text, fix)
         host = node["addresses"][0]
         if node["is_server"] and node["state"] != "silent" and not is_answering((host, PORT), zone):
-            text = f"{node['name']} does not answer this machine at {host}"
-            yield Finding("warn", "zone", text, f"open port {PORT} there, UDP and TCP")
+            yield describe_silence(node["name"], host, own)
     regions = {node["region"] or "none" for node in nodes}
     tables = (*config.zone.networks, *config.zone.countries, *config.zone.continents)
     for region in sorted({region for _, region in tables} - regions):
@@ -310,16 +311,25 @@ def look_at_zone(config: Config) -> Iterator[Finding]:
             "warn", "zone", f"`[zone]` names the region `{region}`, where no node is", fix
         )
     try:
-        changes = find_changes(dns) if nodes else None
+        changes = find_changes(dns, read_resolvers()) if nodes else None
     except OSError as error:
-        yield Finding(
-            "warn", "zone", f"the parent of {zone} is not reached: {error}", f"dig +trace NS {zone}"
-        )
+        text = f"the delegation of {zone} cannot be checked: {error}"
+        yield Finding("warn", "zone", text, f"dig +trace NS {zone}")
         return
     for is_danger, text, fix in changes or ():
-        yield Finding("fail" if is_danger else "warn", "zone", text, f"at the parent zone, {fix}")
+        yield Finding("fail" if is_danger else "warn", "zone", text, fix)
     if changes == []:
         yield Finding("ok", "zone", f"{zone} is delegated to the nodes of the group")
+
+
+def describe_silence(name: str, host: str, own: Sequence[str]) -> Finding:
+    """Of a name server that does not answer; `own` is where the world finds this machine."""
+    text, fix = f"{name} does not answer this machine at {host}", f"port {PORT}, UDP and TCP"
+    if host not in own or ":" in host or is_own(host):  # IPv6 is not translated
+        return Finding("warn", "zone", text, f"open {fix}, there")
+    text += ": that is its router's address, and many routers lead nothing back inside"
+    fix = f"ask from elsewhere, `dig @{host} {name}`; only if that fails, forward {fix}"
+    return Finding("warn", "zone", text, fix)
 
 
 def look_at_https(config: Config) -> Iterator[Finding]:

@@ -93,13 +93,14 @@ def find_binds(config: Config, hosts: Sequence[str]) -> list[Address]:
 
 def _find_inside(host: str) -> str:
     """Behind a router, the address that leads there. One of IPv6 is not translated, but late."""
-    if ":" not in host and not _is_own(host):
+    if ":" not in host and not is_own(host):
         with contextlib.suppress(OSError):
             return _find_way_out(socket.AF_INET)
     return host
 
 
-def _is_own(host: str) -> bool:
+def is_own(host: str) -> bool:
+    """Whether this machine has that address itself."""
     try:
         with socket.socket(_family_of(host), socket.SOCK_DGRAM) as probe:
             probe.bind((host, 0))

@@ -1,0 +1,102 @@
+"""What `doctor` advises, against a server that is the resolver and the parent zone at once."""
+
+from __future__ import annotations
+
+import ipaddress
+import socketserver
+import threading
+
+import pytest
+
+from neuro.cli.local.delegation import find_changes
+from neuro.cli.local.findings import describe_silence
+from neuro.dns import messages as m
+from tests.dns.asking import ZONE
+
+NS1, NS2, NS3, NS4 = (f"ns{node}.{ZONE}" for node in (1, 2, 3, 4))
+ONE, TWO, THREE, FOUR, OTHER = (f"81.0.0.{last}" for last in (1, 2, 3, 4, 9))
+THERE = "at the parent zone,"
+BROKEN = "ns.broken.example"
+
+
+def pack(name: str, kind: int, data: bytes) -> bytes:
+    return m.pack_name(name) + m.RECORD.pack(kind, m.INTERNET, 60, len(data)) + data
+
+
+def advise(nodes: dict[int, str], servers: dict[str, list[str]]) -> list[tuple[bool, str]]:
+    """For nodes at these addresses, and a parent with these name servers and their addresses."""
+    table = {("test", m.NS): [pack("test", m.NS, m.pack_name("localhost"))]}
+    referral = table[ZONE, m.NS] = [pack(ZONE, m.NS, m.pack_name(name)) for name in servers]
+    for name, addresses in servers.items():
+        for address in map(ipaddress.ip_address, addresses):
+            kind = m.A if address.version == 4 else m.AAAA
+            records = referral if name.endswith(ZONE) else table.setdefault((name, kind), [])
+            records.append(pack(name, kind, address.packed))
+    answers = {
+        m.pack_name(name) + m.TYPE_AND_CLASS.pack(kind, m.INTERNET): records
+        for (name, kind), records in table.items()
+    }
+
+    class Handler(socketserver.StreamRequestHandler):
+        def handle(self) -> None:
+            question = self.rfile.read(int.from_bytes(self.rfile.read(2)))[m.HEAD.size :]
+            found = answers.get(question, [])
+            status = m.SERVFAIL if question.startswith(m.pack_name(BROKEN)) else 0
+            answer = m.HEAD.pack(0, m.RESPONSE | status, 1, len(found), 0, 0)
+            answer += question + b"".join(found)
+            self.wfile.write(len(answer).to_bytes(2) + answer)
+
+    told = [
+        {"name": f"ns{node}.{ZONE}", "addresses": [address], "is_server": True}
+        for node, address in nodes.items()
+    ]
+    with socketserver.TCPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.02,)).start()
+        try:
+            dns = {"zone": ZONE, "nodes": told}
+            changes = find_changes(dns, ["127.0.0.1"], server.server_address[1])
+        finally:
+            server.shutdown()
+    return [(change.is_danger, change.fix) for change in changes]
+
+
+def test_an_address_that_has_left_the_group_is_a_danger_and_a_missing_one_is_not() -> None:
+    nodes = {1: ONE, 2: TWO, 4: FOUR}
+    assert advise(nodes, {NS1: [ONE], NS2: [TWO], NS4: [FOUR]}) == []
+    assert advise(nodes, {NS1: [ONE], NS2: [OTHER], NS3: [THREE], "other": []}) == [
+        (True, f"{THERE} let {NS2} be {TWO}"),
+        (True, f"{THERE} remove the name server {NS3}"),
+        (False, f"{THERE} add the name server {NS4} at {FOUR}"),
+        (True, f"{THERE} remove the name server other"),
+    ]
+
+
+def test_a_name_server_outside_the_zone_is_judged_by_where_it_leads() -> None:
+    nodes = {1: ONE, 2: TWO}
+    assert advise(nodes, {"a.example": [ONE], "b.example": [TWO]}) == []
+    assert advise(nodes, {"a.example": [ONE], "b.example": [TWO, "2a02::9"]}) == [
+        (True, f"{THERE} remove the name server b.example")
+    ]
+    assert advise(nodes, {"a.example": [ONE]}) == [
+        (False, f"{THERE} add the name server {NS2} at {TWO}")
+    ]
+    with pytest.raises(OSError, match=f"{BROKEN} is not found"):
+        advise(nodes, {BROKEN: [ONE]})
+
+
+@pytest.mark.parametrize("name", [NS1, "a.example"])
+def test_the_world_is_not_sent_to_an_address_behind_a_router(name: str) -> None:
+    found = advise({1: "10.0.0.1", 2: "10.0.0.2"}, {name: [ONE]})
+    assert found[0][0] and f'set `dns.addresses = "{ONE}"`' in found[0][1]
+    assert all("dns.addresses" in fix and "10.0.0." not in fix for _, fix in found)
+
+
+def test_a_private_network_may_have_a_zone() -> None:
+    ((is_danger, fix),) = advise({1: "10.0.0.1", 2: "10.0.0.2"}, {NS1: ["10.0.0.1"]})
+    assert not is_danger and fix.startswith(f"{THERE} add the name server {NS2} at 10.0.0.2;")
+
+
+def test_silence_at_the_own_routers_address_does_not_mean_a_closed_port() -> None:
+    assert describe_silence(NS1, ONE, [ONE]).fix.startswith("ask from elsewhere")
+    assert describe_silence(NS2, TWO, [ONE]).fix.startswith("open port 53")
+    assert describe_silence(NS1, "127.0.0.1", ["127.0.0.1"]).fix.startswith("open port 53")
