@@ -19,7 +19,7 @@ from neuro.admin.explain import ExplainView, list_explain_operations
 from neuro.admin.line import LineView, list_line_operations
 from neuro.admin.live import LiveView, list_live_operations
 from neuro.admin.log import LogView, list_log_operations
-from neuro.admin.look import LookView, describe_numbers_operation, list_look_operations
+from neuro.admin.look import LookView, list_look_operations, list_site_operations
 from neuro.admin.members import MembersView, list_members_operations
 from neuro.admin.models import ModelsView, list_model_operations
 from neuro.admin.node import HealthView, list_health_operations, list_node_operations
@@ -93,7 +93,7 @@ def list_operations(view: NodeView, tokens: Tokens) -> list[Operation]:
         *list_log_operations(view),
         *list_explain_operations(view),
         *list_look_operations(view),
-        describe_numbers_operation(view),
+        *list_site_operations(view),
         *list_line_operations(view),
         *list_purge_operations(view),
         *list_prediction_operations(view),

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 SILENCE_S: Final = 10.0
 """After so long a comment is sent, so that whoever has left is noticed."""
 _FILTERS: Final = (
+    ("site", "the name of one"),
     ("host", "one host"),
     ("status", "one such as 404, or a class such as 4xx"),
     ("word", "what the cache did: MISS"),
@@ -37,6 +38,10 @@ class LogView(Protocol):
         """Where the access log goes by; None where it is off."""
         ...
 
+    def is_host_of(self, site: str, authority: str) -> bool:
+        """Whether that site answers for it; any thread may ask."""
+        ...
+
 
 def list_log_operations(view: LogView) -> Iterator[Operation]:
     """The stream of lines."""
@@ -47,7 +52,7 @@ def list_log_operations(view: LogView) -> Iterator[Operation]:
             text = "the node has just begun, and notes no requests yet"
             return fault(409, "access_log_off", text)
         try:
-            body = _follow(tap, parse_filter(dict(call.request.query_params)))
+            body = _follow(tap, parse_filter(dict(call.request.query_params), view.is_host_of))
             # Up to its first event, so that whoever asks is told of a refusal in the status.
             await anext(body)
         except TapInvalid as error:

@@ -6,13 +6,13 @@ Owns the bounds of a search and of the slab's map. Never: what is found.
 from __future__ import annotations
 
 import asyncio
-import math
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from starlette.responses import JSONResponse, Response
 
+from neuro.admin.access import fault
 from neuro.admin.api.operation import Access, Call, Operation, Parameter
-from neuro.admin.documents.figures import Numbers, Settings, Top
+from neuro.admin.documents.figures import Numbers, Settings, Site, Top
 from neuro.admin.documents.objects import Found, SlabPages
 from neuro.telemetry.site_numbers import SPANS
 
@@ -27,13 +27,18 @@ SLAB_PAGES_DEFAULT: Final = 4_096
 SLAB_PAGES_MAX: Final = 16_384
 """Pages in one answer: about 300 kB of JSON, made in some milliseconds."""
 _PAGE_MAX: Final = 999_999_999
+_SITE: Final = Parameter("site", "the name of one; empty: all", "", maximum=SEARCH_LENGTH_MAX)
 
 
 class LookView(Protocol):
     """What is asked of a node."""
 
-    def describe_top(self, count: int) -> dict[str, Any]:
-        """URLs and hosts that are asked for most."""
+    def describe_top(self, count: int, site: str) -> dict[str, Any]:
+        """URLs and hosts that are asked for most, of all sites or one."""
+        ...
+
+    def describe_site(self, name: str) -> dict[str, Any] | None:
+        """Its hosts and origins; None where no site is called so."""
         ...
 
     async def describe_numbers(self, span: str, site: str, node: int) -> dict[str, Any]:
@@ -44,8 +49,8 @@ class LookView(Protocol):
         """The configuration in force, and where each value comes from."""
         ...
 
-    async def search_objects(self, text: str) -> dict[str, Any]:
-        """The largest stored objects whose URL contains a text."""
+    async def search_objects(self, text: str, site: str) -> dict[str, Any]:
+        """The largest stored objects whose URL contains a text, of all sites or one."""
         ...
 
     def describe_slab_pages(self, first: int, count: int) -> dict[str, Any]:
@@ -53,14 +58,20 @@ class LookView(Protocol):
         ...
 
 
-def describe_numbers_operation(view: LookView) -> Operation:
-    """Numbers by site and by node."""
+def list_site_operations(view: LookView) -> Iterator[Operation]:
+    """Numbers by site and by node, and what belongs to a site."""
     spans = ", ".join(f"`{span}`" for span in SPANS)
 
     async def show(call: Call) -> Response:
         return JSONResponse(await view.describe_numbers(**call.values))
 
-    return Operation(
+    async def show_site(call: Call) -> Response:
+        name = call.values["name"]
+        if (found := view.describe_site(name)) is None:
+            return fault(404, "no_site", f"no site is called `{name}` on this node")
+        return JSONResponse(found)
+
+    yield Operation(
         path="/api/v1/numbers",
         text="What all nodes of the group have answered, by site, by node and over time",
         run=show,
@@ -68,10 +79,20 @@ def describe_numbers_operation(view: LookView) -> Operation:
         code="numbers_invalid",
         parameters=(
             Parameter("span", f"the last one of {spans}", "hour", choices=tuple(SPANS)),
-            Parameter("site", "the name of one; empty: all", "", maximum=SEARCH_LENGTH_MAX),
+            _SITE,
             Parameter("node", "the id of one; 0: all", 0, maximum=_PAGE_MAX),
         ),
         form=Numbers,
+    )
+    yield Operation(
+        path="/api/v1/site",
+        text="The hosts and origins of a site",
+        run=show_site,
+        access=Access.LOOK,
+        code="site_invalid",
+        parameters=(Parameter("name", "as the numbers call it", "", maximum=SEARCH_LENGTH_MAX),),
+        form=Site,
+        refusals={404: "no site is called so"},
     )
 
 
@@ -79,21 +100,23 @@ def list_look_operations(view: LookView) -> Iterator[Operation]:
     """The ranking, the settings, the search and the map."""
     turn = asyncio.Lock()  # one search walks the memory at a time
 
-    ranking = (-math.inf, b"")
+    rankings: dict[str, bytes] = {}
 
-    async def show_top(_: Call) -> Response:
-        nonlocal ranking
-        now_s = asyncio.get_running_loop().time()
-        if now_s - ranking[0] >= TOP_KEPT_S:
-            ranking = (now_s, bytes(JSONResponse(view.describe_top(TOP_COUNT)).body))
-        return Response(ranking[1], media_type="application/json")
+    async def show_top(call: Call) -> Response:
+        site = call.values["site"]
+        if site not in rankings:
+            rankings[site] = bytes(JSONResponse(view.describe_top(TOP_COUNT, site)).body)
+            asyncio.get_running_loop().call_later(TOP_KEPT_S, rankings.pop, site)
+        return Response(rankings[site], media_type="application/json")
 
     async def show_settings(_: Call) -> Response:
         return JSONResponse(view.describe_settings())
 
     async def search(call: Call) -> Response:
         async with turn:
-            return JSONResponse(await view.search_objects(call.values["contains"]))
+            return JSONResponse(
+                await view.search_objects(call.values["contains"], call.values["site"])
+            )
 
     async def show_pages(call: Call) -> Response:
         return JSONResponse(view.describe_slab_pages(call.values["first"], call.values["count"]))
@@ -103,6 +126,8 @@ def list_look_operations(view: LookView) -> Iterator[Operation]:
         text="URLs and hosts that were asked for most in the last minutes",
         run=show_top,
         access=Access.LOOK,
+        code="top_invalid",
+        parameters=(_SITE,),
         form=Top,
     )
     yield Operation(
@@ -121,6 +146,7 @@ def list_look_operations(view: LookView) -> Iterator[Operation]:
         code="search_invalid",
         parameters=(
             Parameter("contains", "part of the URL; empty: all", "", maximum=SEARCH_LENGTH_MAX),
+            _SITE,
         ),
         form=Found,
     )

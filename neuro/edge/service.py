@@ -161,6 +161,11 @@ class EdgeService:
         return self._engine.port
 
     @property
+    def sites(self) -> SiteTable:
+        """Those in force."""
+        return self._handler.sites
+
+    @property
     def tls(self) -> TlsEngine:
         """Where certificates for clients go."""
         return self._engine

@@ -438,6 +438,7 @@ class Node:
             costs=edge.costs,
             describe_lines=edge.lines.describe,
             search=partial(search_objects, store),
+            find_sites=lambda: edge.sites,
             purger=None if self._config.cluster.witness else edge.purger,
             find_control=lambda: self.control,
             find_shared=lambda: self.shared,

@@ -10,6 +10,7 @@ import asyncio
 import fnmatch
 from collections import deque
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro.errors import NeuroCacheError
@@ -24,7 +25,7 @@ LISTENERS_MAX: Final = 8
 QUEUE_LINES_MAX: Final = 4_096
 """What a listener may leave unread: some megabytes of lines."""
 PATTERN_LENGTH_MAX: Final = 256
-_NAMES: Final = ("host", "status", "word", "path")
+_NAMES: Final = ("site", "host", "status", "word", "path")
 
 
 class TapInvalid(NeuroCacheError):
@@ -41,6 +42,7 @@ class LineFilter:
     status: str = ""  # 404, or 4xx
     word: str = ""
     path: str = ""
+    is_of_site: Callable[[str], bool] | None = None  # asked of a line's host
 
     def admits(self, line: AccessLine) -> bool:
         """Whether the line is wanted."""
@@ -48,13 +50,15 @@ class LineFilter:
             return False
         if self.host and line.host != self.host:
             return False
+        if self.is_of_site is not None and not self.is_of_site(line.host):
+            return False
         if self.status and not fnmatch.fnmatchcase(str(line.status), self.status):
             return False
         return not self.path or fnmatch.fnmatchcase(line.target, self.path)
 
 
-def parse_filter(words: Mapping[str, str]) -> LineFilter:
-    """A filter from the parameters of a query.
+def parse_filter(words: Mapping[str, str], is_host_of: Callable[[str, str], bool]) -> LineFilter:
+    """A filter from the parameters of a query; `is_host_of` is asked with a site and a host.
 
     Raises:
         TapInvalid: one is unknown or of another form.
@@ -68,7 +72,9 @@ def parse_filter(words: Mapping[str, str]) -> LineFilter:
     if status and (len(status) != 3 or status.strip("0123456789?")):
         raise TapInvalid("`status` is one such as 404, or a class such as 4xx")
     word = words.get("word", "").upper()
-    return LineFilter(words.get("host", "").lower(), status, word, words.get("path", ""))
+    is_of_site = partial(is_host_of, words["site"]) if words.get("site") else None
+    host, path = words.get("host", "").lower(), words.get("path", "")
+    return LineFilter(host, status, word, path, is_of_site)
 
 
 class Listener:

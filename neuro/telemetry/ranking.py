@@ -10,7 +10,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
 WINDOW_S: Final = 60.0
 WINDOWS: Final = 5
@@ -26,15 +26,19 @@ def find_largest(names: Mapping[str, Figures], count: int) -> dict[str, Figures]
     return dict(heapq.nlargest(count, names.items(), key=lambda item: item[1][0]))
 
 
-def add_up(windows: Iterable[Mapping[str, Figures]]) -> dict[str, Figures]:
-    """The figures of each name in all windows together."""
+def add_up(
+    windows: Iterable[Mapping[str, Figures]], is_wanted: Callable[[str], bool] | None = None
+) -> dict[str, Figures]:
+    """The figures of each name, or of those that are wanted, in all windows together."""
     together: dict[str, Figures] = {}
     for names in windows:
         for name, figures in names.items():
             known = together.setdefault(name, [0] * len(figures))
             for index, value in enumerate(figures):
                 known[index] += value
-    return together
+    if is_wanted is None:
+        return together
+    return {name: figures for name, figures in together.items() if is_wanted(name)}
 
 
 class Ranking:
@@ -57,10 +61,12 @@ class Ranking:
         if len(window) > NAMES_MAX:
             self._windows[-1] = find_largest(window, NAMES_MAX // 2)
 
-    def rank(self, now_s: float, count: int) -> dict[str, Figures]:
+    def rank(
+        self, now_s: float, count: int, is_wanted: Callable[[str], bool] | None = None
+    ) -> dict[str, Figures]:
         """The largest, as far as they are of the last WINDOWS windows."""
         left = max(0, WINDOWS - int((now_s - self._begun_s) / WINDOW_S))
-        return find_largest(add_up(list(self._windows)[-left:] if left else ()), count)
+        return find_largest(add_up(list(self._windows)[-left:] if left else (), is_wanted), count)
 
 
 # -- Which keys come most often in a stream, in bounded memory. Source: Metwally, Agrawal, El

@@ -41,7 +41,7 @@ class SiteCollector(Collector):
         """From one reading."""
         found = self._read()
         named = {title: row for title, row in found.rows.items() if 0 < row <= SITES_MAX}
-        sites = {title: found.read(row) for title, row in named.items() if title in found.hosts}
+        sites = {title: found.read(row) for title, row in named.items() if title in found.titles}
         others = (0, *range(SITES_MAX + 1, len(found.rows)))
         sites[OTHER] = numbers.add_counts(map(found.read, others))
         for at, name, text in _COUNTERS:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgpack
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Collection, Iterable, Mapping, Sequence
 
     Counts = Sequence[int]
     """nc_site_counts of zig/include/neurocache.h."""
@@ -47,8 +47,8 @@ class SiteCounts(NamedTuple):
 
     rows: Mapping[str, int]
     """By the title of each site that there has been; the empty one is of all others."""
-    hosts: Mapping[str, str]
-    """The first of each site in force."""
+    titles: Collection[str]
+    """Of the sites in force."""
     data: bytes
 
     def read(self, row: int) -> Counts:

@@ -110,8 +110,14 @@ class FakeView:
     def describe_history(self) -> dict[str, Any]:
         return {"columns": []}
 
-    def describe_top(self, count: int) -> dict[str, Any]:
+    def describe_top(self, count: int, site: str) -> dict[str, Any]:
         return {"urls": [count]}
+
+    def describe_site(self, name: str) -> None:
+        return None
+
+    def is_host_of(self, site: str, authority: str) -> bool:
+        return False
 
     async def describe_numbers(self, span: str, site: str, node: int) -> dict[str, Any]:
         return {"span": span}
@@ -119,7 +125,7 @@ class FakeView:
     def describe_settings(self) -> dict[str, Any]:
         return {"settings": []}
 
-    async def search_objects(self, text: str) -> dict[str, Any]:
+    async def search_objects(self, text: str, site: str) -> dict[str, Any]:
         return {"asked": text}
 
     async def transfer_leadership(self, node: int, *, by: str) -> dict[str, Any]:

@@ -61,7 +61,7 @@ def make_status(clock: ManualClock, origins: dict[str, dict[str, Any]]) -> NodeS
     )
 
 
-async def _find_nothing(_: str, now_s: int) -> dict[str, Any]:
+async def _find_nothing(_: str, now_s: int, is_wanted: object) -> dict[str, Any]:
     return {"scanned": 0, "now": now_s}
 
 

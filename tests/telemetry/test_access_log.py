@@ -165,7 +165,7 @@ async def take(tap_listener: object, count: int) -> tuple[list[str], int]:
 async def test_a_follower_gets_what_it_wants_from_then_on() -> None:
     tap = AccessTap()
     tap.offer([line("/before")])
-    wanted = parse_filter({"status": "4xx", "path": "/a*", "word": "miss", "host": "H"})
+    wanted = parse_filter({"status": "4xx", "path": "/a*", "word": "miss", "host": "H"}, str.__eq__)
     listener = tap.listen(wanted)
     lines = [
         *(line("/a1", status=404, word="MISS"), line("/a2", status=200, word="MISS")),
@@ -198,4 +198,4 @@ async def test_only_so_many_may_follow_and_one_that_leaves_makes_room() -> None:
 @pytest.mark.parametrize("words", [{"status": "20"}, {"status": "abc"}, {"colour": "1"}])
 def test_a_filter_that_cannot_be_read_is_refused(words: dict[str, str]) -> None:
     with pytest.raises(TapInvalid):
-        parse_filter(words)
+        parse_filter(words, str.__eq__)

@@ -2,40 +2,107 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.nodes.serving import request, served
+from neuro.admin.look import TOP_COUNT
+from neuro.cli.main import main
+from tests.nodes.serving import DEADLINE_S, ServedNode, request, served
 from tests.revisions.revision_group import running_origin
 from tests.web.browser import find_barriers, open_browser, open_page
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
+
+    from playwright.async_api import Locator
+
+SHOP = """[[site]]
+name = "shop"
+hosts = ["b.test", "www.b.test", "*.img.test"]
+origins = ["http://127.0.0.1:{port}"]
+"""
+OF_SHOP = ("b.test", "www.b.test", "x.img.test")
+OTHER = "ab.test"  # has the shop's first host in it
+
+
+@contextlib.contextmanager
+def two_sites(directory: Path) -> Iterator[tuple[ServedNode, int]]:
+    """The node, and the port of the shop's origin. The other site has more than a list holds."""
+    with running_origin() as origin, running_origin() as shop:
+        port = shop.server_address[1]
+        (directory / "neurocache.toml").write_text(origin.site(host=OTHER) + SHOP.format(port=port))
+        with served(directory, "--no-cluster", "--no-prediction") as node:
+            for host in OF_SHOP * 2:
+                request(node.edge, "GET", "/page", headers={"Host": host})
+            for turn in range(3 * (TOP_COUNT + 1)):
+                request(node.edge, "GET", f"/b.test/{turn // 3}", headers={"Host": OTHER})
+            yield node, port
+
+
+async def wait_for_shop(table: Locator) -> None:
+    """For all its hosts; nothing of the other site is beside them."""
+    for host in OF_SHOP:
+        await table.get_by_role("link", name=f"{host}/page", exact=True).first.wait_for()
+    assert OTHER not in await table.inner_text()
 
 
 @pytest.mark.needs("chromium")
 async def test_a_site_that_is_chosen_goes_along_from_page_to_page(tmp_path: Path) -> None:
-    with running_origin() as origin:
-        (tmp_path / "neurocache.toml").write_text(
-            origin.site(host="a.test") + origin.site(host="b.test")
-        )
-        with served(tmp_path, "--no-cluster") as node:
-            for host in ("a.test",) * 5 + ("b.test",) * 2:
-                request(node.edge, "GET", "/page", headers={"Host": host})
-            async with open_browser() as browser:
-                page = await open_page(browser, f"http://{node.admin}/")
-                requests = page.locator(".tiles > div").first
-                await page.get_by_role("heading", name="All sites on all nodes").wait_for()
-                await requests.get_by_text("7", exact=True).wait_for()
-                await page.get_by_role("button", name="year").click()
-                await page.get_by_role("heading", name="Requests a month").wait_for()
-                assert await find_barriers(page) == []
+    with two_sites(tmp_path) as (node, port):
+        async with open_browser() as browser:
+            page = await open_page(browser, f"http://{node.admin}/")
 
-                await page.get_by_role("link", name="b.test").click()
-                await requests.get_by_text("2", exact=True).wait_for()
-                await page.get_by_role("link", name="Objects").click()
-                await page.get_by_text("neurocache ctl objects 'b.test'").wait_for()
-                await page.get_by_role("combobox", name="Site").select_option("a.test")
-                await page.get_by_role("link", name="Requests").click()
-                await page.get_by_text("neurocache ctl log --host 'a.test'").wait_for()
+            async def go(title: str) -> None:
+                await page.get_by_role("navigation").get_by_role("link", name=title).click()
+
+            requests = page.locator(".tiles > div").first
+            await page.get_by_role("heading", name="All sites on all nodes").wait_for()
+            await requests.get_by_text("69", exact=True).wait_for()
+            await page.get_by_role("button", name="year").click()
+            await page.get_by_role("heading", name="Requests a month").wait_for()
+            assert await find_barriers(page) == []
+
+            await page.get_by_role("link", name="shop").click()
+            await requests.get_by_text("6", exact=True).wait_for()
+            await go("Overview")
+            await page.get_by_role("heading", name="shop on node 1").wait_for()
+            await requests.get_by_text("6", exact=True).wait_for()
+            await wait_for_shop(page.get_by_role("table", name="Top cached URLs"))
+            origins = page.get_by_role("table", name="Origins, health").get_by_role("rowheader")
+            assert await origins.all_inner_texts() == [f"127.0.0.1:{port}"]
+
+            await go("Objects")
+            await wait_for_shop(page.get_by_role("table", name="3 objects"))
+            await page.get_by_role("link", name="x.img.test/page").click()  # a link keeps it too
+            await page.get_by_role("region", name="Verdict").wait_for()
+            await go("Purge")
+            await page.get_by_text("ctl purge --host 'b.test' --host 'www.b.test'").wait_for()
+            await page.get_by_text("Everything, of all sites").wait_for()
+            await go("Settings")
+            await page.get_by_text("Not of shop alone").wait_for()
+
+            await go("Requests")
+            await page.get_by_text("neurocache ctl log --site 'shop'").wait_for()
+            log = page.get_by_role("table", name="Newest first")
+            async with asyncio.timeout(DEADLINE_S):
+                while await log.get_by_role("link", name="/page").count() < 2 * len(OF_SHOP):
+                    for host in (OTHER, *OF_SHOP):  # the page may be about to listen
+                        request(node.edge, "GET", "/page", headers={"Host": host})
+                    await asyncio.sleep(0.3)
+            await wait_for_shop(log)
+
+            await go("Explain")
+            await wait_for_shop(page.get_by_role("table", name="The last misses"))
+            await page.get_by_role("combobox", name="Site").select_option(OTHER)
+            await page.get_by_role("link", name=f"{OTHER}/b.test/{TOP_COUNT}").wait_for()
+            await page.get_by_label("URL", exact=True).fill("/new")
+            await page.get_by_role("button", name="Explain").click()
+            await page.get_by_text(f"ctl explain 'http://{OTHER}/new'").wait_for()
+
+        asking = ["ctl", "objects", "--admin", str(node.admin), "--timeout", "60s", "--site"]
+        assert main([*asking, "shop"]) == 0
+        assert main([*asking, "b.test"]) != 0  # a host is no name

@@ -1,12 +1,13 @@
 // The frame of all pages: which node this is, how it is, and where to go.
 
 import { useEffect, useState } from "react";
+import type { Site } from "./logic/documents.ts";
 import { age } from "./logic/format.ts";
 import { useLive } from "./logic/live.ts";
 import { makeHref, useRoute } from "./logic/route.ts";
 import { useSession } from "./logic/session.ts";
 import { findPages } from "./pages/index.ts";
-import { SiteChoice, keepSite } from "./parts/site_choice.tsx";
+import { SiteChoice, WithSite } from "./parts/site_choice.tsx";
 import { ThemeButton } from "./parts/theme.tsx";
 
 export function App() {
@@ -23,6 +24,13 @@ export function App() {
     return () => removeEventListener("keydown", findFilter);
   }, []);
   const status = live.event?.status;
+  const chosen = query.get("site") ?? "";
+  const show = (site: Site | null) => live.event && live.history && (
+    <>
+      {site && current.whole && <p className="notice">Not of <b>{site.name}</b> alone: {current.whole}.</p>}
+      <current.View live={live.event} history={live.history} query={query} site={site} />
+    </>
+  );
   return (
     <>
       <a className="skip" href="#main" onClick={focusMain}>To the content</a>
@@ -35,13 +43,13 @@ export function App() {
               <span className="wide-only"> · {status.version} · up {age(status.uptime_s)}</span>
             </span>
           )}
-          {(status?.site_count ?? 0) > 1 && <SiteChoice query={query} />}
+          {((status?.site_count ?? 0) > 1 || chosen) && <SiteChoice chosen={chosen} />}
           <Connection />
           <ThemeButton />
         </div>
         <nav aria-label="Pages">
           {pages.map(({ name, title }) => (
-            <a key={name} href={makeHref(name, keepSite(query))} aria-current={name === current.name ? "page" : undefined}>
+            <a key={name} href={makeHref(name)} aria-current={name === current.name ? "page" : undefined}>
               {title}
             </a>
           ))}
@@ -49,11 +57,8 @@ export function App() {
       </header>
       <main id="main" tabIndex={-1}>
         {fault && <p className="notice error" role="alert">{fault}</p>}
-        {live.event && live.history ? (
-          <current.View key={query.get("site")} live={live.event} history={live.history} query={query} />
-        ) : (
-          <p className="muted">Asking the node…</p>
-        )}
+        {!live.event && <p className="muted">Asking the node…</p>}
+        {live.event && (chosen ? <WithSite key={chosen} name={chosen} show={show} /> : show(null))}
       </main>
     </>
   );

@@ -83,7 +83,7 @@ class Missed(TypedDict):
 
 
 class Top(TypedDict):
-    """What was asked for most in the last minutes, estimated from a sample."""
+    """What was asked for most in the last minutes, by a sample; the sums are of all sites."""
 
     schema_version: int
     seconds: float
@@ -95,6 +95,15 @@ class Top(TypedDict):
     hosts: list[Ranked]
     costly: Annotated[list[Costly], "what took most of the origins' time, exact"]
     missed: Annotated[list[Missed], "the last misses, the newest first"]
+
+
+class Site(TypedDict):
+    """One that is in force."""
+
+    schema_version: int
+    name: str
+    hosts: Annotated[list[str], "as they are configured, with their `*`"]
+    origins: Annotated[list[str], "as the status document calls them; other sites may share them"]
 
 
 class Counted(TypedDict):
@@ -116,7 +125,6 @@ class CountedSite(Counted):
     """Those of one site."""
 
     name: Annotated[str, "empty: of no site in force, or of sites that are too quiet to be kept"]
-    host: Annotated[str, "its first"]
 
 
 class CountedNode(Counted):

@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 from neuro.cli import exit_codes
 from neuro.cli.admin_client import follow
-from neuro.cli.ctl.asking import add_looking_options
+from neuro.cli.ctl.asking import add_looking_options, look_at_node
 from neuro.cli.ctl.words import whole_number
 from neuro.cli.messages import print_error
 from neuro.cli.own_token import read_token
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from neuro.cli.ctl.words import Verbs
 
 PATH: Final = "/api/v1/log"
-FILTERS: Final = ("host", "status", "word", "path")
+FILTERS: Final = ("site", "host", "status", "word", "path")
 
 
 def add_verbs(verbs: Verbs) -> None:
@@ -45,6 +45,7 @@ def add_verbs(verbs: Verbs) -> None:
 
 def add_filter_options(verb: argparse.ArgumentParser) -> None:
     """Which lines are wanted."""
+    verb.add_argument("--site", default="", metavar="NAME", help="with all its hosts")
     verb.add_argument("--host", default="", help="of the request, as in the log")
     verb.add_argument("--status", default="", help="404, or a class: 4xx")
     verb.add_argument("--word", default="", help="HIT, MISS, STALE, BYPASS, ...")
@@ -66,10 +67,21 @@ def run_log(options: argparse.Namespace) -> int:
     return exit_codes.OK
 
 
+def check_site(options: argparse.Namespace) -> None:
+    """A name with a slip would look like a site to which nobody comes.
+
+    Raises:
+        AdminError: `--site` names none.
+    """
+    if options.site:
+        look_at_node(options, f"/api/v1/site?{urlencode({'name': options.site})}")
+
+
 def read_lines(
     options: argparse.Namespace, *, deadline_s: float | None = None
 ) -> Iterator[dict[str, Any]]:
     """The lines of the log, until a monotonic deadline if there is one; what is lost is told."""
+    check_site(options)
     wanted = {name: getattr(options, name) for name in FILTERS if getattr(options, name)}
     path = f"{PATH}?{urlencode(wanted)}" if wanted else PATH
     token = read_token(options.token_file)

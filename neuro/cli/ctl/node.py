@@ -13,6 +13,7 @@ from urllib.parse import urlencode
 
 from neuro.cli import exit_codes
 from neuro.cli.ctl.asking import add_looking_options, ask_node, look_at_node
+from neuro.cli.ctl.log import check_site
 from neuro.cli.messages import print_detail
 from neuro.cli.rows import escape, print_one, print_rows
 from neuro.units import format_size_rounded
@@ -27,6 +28,7 @@ def add_verbs(verbs: Verbs) -> None:
     """Adds the verbs to the command line."""
     verb = verbs.add("objects", run_objects, "the largest objects a node has stored", is_local=True)
     verb.add_argument("contains", metavar="TEXT", nargs="?", default="", help="part of their URL")
+    verb.add_argument("--site", default="", metavar="NAME", help="with all its hosts")
     add_looking_options(verb)
 
     verb = verbs.add(
@@ -65,7 +67,9 @@ def add_verbs(verbs: Verbs) -> None:
 
 def run_objects(options: argparse.Namespace) -> int:
     """Rows on standard output, how many there are beside it."""
-    found = look_at_node(options, f"/api/v1/objects?{urlencode({'contains': options.contains})}")
+    check_site(options)
+    query = urlencode({"contains": options.contains, "site": options.site})
+    found = look_at_node(options, f"/api/v1/objects?{query}")
     rows = found["rows"]
     if options.output not in ("json", "jsonl"):
         rows = [row | {"url": escape(row["url"].encode("latin-1"))} for row in rows]

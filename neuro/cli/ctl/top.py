@@ -119,7 +119,6 @@ def add_verbs(verbs: Verbs) -> None:
     verb.add_argument("--all", action="store_true", help="instead: sums of all sites and nodes")
     spans = ("hour", "day", "month", "year")
     verb.add_argument("--span", choices=spans, help="with `--all`: of the last; default: hour")
-    verb.add_argument("--site", default="", help="with `--all`: the nodes' sums for this site")
     add_looking_options(verb)
 
 
@@ -127,8 +126,8 @@ def run_top(options: argparse.Namespace) -> int:
     """Shows one window after another."""
     if options.all:
         return _run_all(options)
-    if options.span or options.site:
-        refuse_words("`--span` and `--site` are of sums", "neurocache ctl top --all --span day")
+    if options.span:
+        refuse_words("`--span` is of sums", "neurocache ctl top --all --span day")
     while True:
         started_s, window = time.monotonic(), Window()
         for line in read_lines(options, deadline_s=monotonic_deadline_s(options.interval)):

@@ -13,6 +13,8 @@ from neuro.cache.key import primary_of, url_of
 from neuro.telemetry.ranking import WINDOW_S, WINDOWS, Ranking
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from neuro.clock import Clock
 
 URL_LENGTH_MAX: Final = 2_048
@@ -40,7 +42,9 @@ class Costs:
         """A client has waited for that answer."""
         self._misses.append((self._clock.monotonic_ms(), key, status, is_kept))
 
-    def describe_misses(self, count: int) -> list[dict[str, Any]]:
+    def describe_misses(
+        self, count: int, is_wanted: Callable[[str], bool] | None = None
+    ) -> list[dict[str, Any]]:
         """For JSON: those of the last minutes, the newest first, each URL once."""
         now_ms = self._clock.monotonic_ms()
         rows: dict[str, dict[str, Any]] = {}
@@ -49,11 +53,13 @@ class Costs:
             if age_s < WINDOWS * WINDOW_S and len(url) <= URL_LENGTH_MAX:
                 row = {"url": url, "age_s": age_s, "status": status, "is_kept": is_kept}
                 rows.setdefault(url, row)
-        return list(rows.values())[:count]
+        return [row for url, row in rows.items() if is_wanted is None or is_wanted(url)][:count]
 
-    def describe(self, count: int) -> list[dict[str, Any]]:
+    def describe(
+        self, count: int, is_wanted: Callable[[str], bool] | None = None
+    ) -> list[dict[str, Any]]:
         """For JSON: what took most of the origins' time in the last minutes."""
-        rows = self._ranking.rank(self._clock.monotonic_ms() / _MS_PER_S, count)
+        rows = self._ranking.rank(self._clock.monotonic_ms() / _MS_PER_S, count, is_wanted)
         return [
             {"name": name, "taken_s": taken_ms / _MS_PER_S, "requests": requests, "kept": kept}
             for name, (taken_ms, requests, kept) in rows.items()

@@ -91,8 +91,8 @@ class SiteTable:
                 site = self._make(wanted, is_early=index < OPEN_AT_ONCE)
             self._sites.append(site)
         self._hosts = HostTable((host, site) for site in self._sites for host in site.hosts)
-        self.titles = {site.title: site.hosts[0] for site in self._sites}
-        """The first host of each."""
+        self._titled = {site.title: site for site in self._sites}
+        self.titles = self._titled.keys()
         self.rows: dict[str, int] = dict(in_force.rows) if in_force else {"": 0}
         """Where the engine counts each. No row is given twice: answers outlive their tables."""
         for title in self.titles:
@@ -110,6 +110,18 @@ class SiteTable:
         """Who answers for the host of an authority in normal form."""
         site = self._hosts.find(authority)
         return None if site is None else site.handler or self._open(site)
+
+    def is_host_of(self, title: str, authority: str) -> bool:
+        """Whether that site answers for it; opens none, so any thread may ask."""
+        site = self._hosts.find(authority.encode("latin-1"))
+        return site is not None and site.title == title
+
+    def describe(self, title: str) -> dict[str, Any] | None:
+        """For `/api/v1/site`; None where none is called so."""
+        if (site := self._titled.get(title)) is None:
+            return None
+        origins = [member.origin.url for member in site.settings.all_origins.members]
+        return {"name": title, "hosts": list(site.hosts), "origins": origins}
 
     def open(self) -> list[SiteHandler]:
         """Opens those that do not wait for a request; all that are open."""

@@ -20,7 +20,7 @@ from neuro.telemetry import site_numbers as numbers
 from neuro.telemetry.site_numbers import MINUTE_S, SPANS, Book, add_counts, describe_counts
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Mapping
 
     from neuro.clock import Clock
     from neuro.cluster.control_plane.group_secrets import GroupSecrets
@@ -98,7 +98,7 @@ class SiteNumbers:
             books = dict(sorted((idle | books).items()))
             is_in_book = self._telling is not None and self._has_landed(*self._telling[:2])
             told = self._telling[2] if self._telling is not None and is_in_book else self._told
-            view = _View(span, self._clock.wall_s(), counts.hosts, site, node)
+            view = _View(span, self._clock.wall_s(), counts.titles, site, node)
             return await asyncio.to_thread(
                 lambda: view.describe(books, _Place(self._node), counts.since(told))
             )
@@ -181,9 +181,9 @@ class _View:
     """Sums of one span. Sites are narrowed by the node, nodes by the site, the rest by both."""
 
     def __init__(
-        self, span: str, now_s: int, hosts: Mapping[str, str], site: str, node: int
+        self, span: str, now_s: int, titles: Collection[str], site: str, node: int
     ) -> None:
-        self._span, self._hosts, self._node = span, hosts, node
+        self._span, self._titles, self._node = span, titles, node
         self._tier = list(SPANS).index(span)
         self._starts = numbers.list_starts(self._tier, now_s)
         self._site = numbers.number_site(site) if site else None
@@ -219,12 +219,11 @@ class _View:
 
     def _name_sites(self, counts: Sites) -> list[dict[str, Any]]:
         """The busiest first; at last all that is of no site in force."""
-        numbered = {numbers.number_site(title): title for title in self._hosts}
+        numbered = {numbers.number_site(title): title for title in self._titles}
         ranked = sorted(numbered, key=lambda site: -counts.get(site, numbers.NOTHING)[0])
         rows = [
-            {"name": numbered[site], "host": self._hosts[numbered[site]]}
-            | describe_counts(counts.pop(site, numbers.NOTHING))
+            {"name": numbered[site]} | describe_counts(counts.pop(site, numbers.NOTHING))
             for site in ranked[:SITES_SHOWN_MAX]
         ]
-        others = {"name": "", "host": "", **describe_counts(add_counts(counts.values()))}
+        others = {"name": "", **describe_counts(add_counts(counts.values()))}
         return [*rows, others] if counts else rows

@@ -19,6 +19,8 @@ from neuro.cache.slicing.slices import nonce_of_slice
 from neuro.native import VARIANTS
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from neuro.store import ObjectStore
 
 SCANNED_MAX: Final = 500_000
@@ -80,8 +82,10 @@ class _Sum:
         }
 
 
-async def search_objects(store: ObjectStore, text: str, now_s: int) -> dict[str, Any]:
-    """The largest objects whose URL contains a text, for JSON.
+async def search_objects(
+    store: ObjectStore, text: str, now_s: int, is_wanted: Callable[[str], bool] | None = None
+) -> dict[str, Any]:
+    """The largest objects whose URL contains a text, and is wanted, for JSON.
 
     A file in slices is one object: as fresh as its manifest, as large as the slices that are here.
     """
@@ -93,7 +97,7 @@ async def search_objects(store: ObjectStore, text: str, now_s: int) -> dict[str,
         scanned += 1
         pinned = stored.pinned
         row = _read(pinned, wanted)
-        if row is None:
+        if row is None or (is_wanted is not None and not is_wanted(row.url)):
             pass
         elif (nonce := nonce_of_slice(pinned.key)) is not None:
             sizes[nonce] += row.size

@@ -14,6 +14,7 @@ from neuro.cache.purging.purge import PurgeInvalid
 from neuro.cache.purging.request import parse_document
 from neuro.server.cluster.group import GroupHand
 from neuro.server.reports.attention import find_attention
+from neuro.server.reports.watch import OBJECTS_HOST
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES, OUTCOMES, NodeMetrics
 
 if TYPE_CHECKING:
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from neuro.edge.ahead.prediction import Prediction
     from neuro.edge.fetch.costs import Costs
     from neuro.edge.purge.purger import Purger
+    from neuro.edge.site.table import SiteTable
     from neuro.server.cluster.group import Control
     from neuro.server.cluster.shared_cache import SharedCache
     from neuro.server.models.keeper import ModelKeeper
@@ -84,7 +86,8 @@ class NodeStatus:
         upstream_stats: Callable[[], Mapping[str, Mapping[str, Any]]],
         reloader: Reloader,
         edge_explain: Callable[[Question], dict[str, Any]],
-        search: Callable[[str, int], Awaitable[dict[str, Any]]],
+        search: Callable[[str, int, Callable[[str], bool] | None], Awaitable[dict[str, Any]]],
+        find_sites: Callable[[], SiteTable | None] = lambda: None,
         purger: Purger | None = None,
         find_control: Callable[[], Control | None] = lambda: None,
         find_shared: Callable[[], SharedCache | None] = lambda: None,
@@ -115,6 +118,7 @@ class NodeStatus:
         self._purger = purger
         self._edge_explain = edge_explain
         self._search = search
+        self._find_sites = find_sites
         self.access_tap: AccessTap | None = None
         self.models: ModelKeeper | None = None
         self.revisions: Orders | None = None
@@ -319,12 +323,35 @@ class NodeStatus:
         """Rates of the last minutes, hour and day."""
         return {"schema_version": SCHEMA_VERSION, **self._watch.history.describe()}
 
-    def describe_top(self, count: int) -> dict[str, Any]:
-        """URLs and hosts that are asked for most."""
-        found = self._watch.traffic.describe(count)
-        costly = [] if self._costs is None else self._costs.describe(count)
-        missed = [] if self._costs is None else self._costs.describe_misses(count)
+    def describe_top(self, count: int, site: str) -> dict[str, Any]:
+        """URLs and hosts that are asked for most, of all sites or one."""
+        is_wanted = self._narrow(site)
+        found = self._watch.traffic.describe(count, is_wanted)
+        costly = [] if self._costs is None else self._costs.describe(count, is_wanted)
+        missed = [] if self._costs is None else self._costs.describe_misses(count, is_wanted)
         return {"schema_version": SCHEMA_VERSION, **found, "costly": costly, "missed": missed}
+
+    def describe_site(self, name: str) -> dict[str, Any] | None:
+        """Its hosts and origins; None where no site is called so."""
+        sites = self._find_sites()
+        found = None if sites is None else sites.describe(name)
+        return None if found is None else {"schema_version": SCHEMA_VERSION, **found}
+
+    def is_host_of(self, site: str, authority: str) -> bool:
+        """Whether that site answers for it; any thread may ask."""
+        sites = self._find_sites()
+        return sites is not None and sites.is_host_of(site, authority)
+
+    def _narrow(self, site: str) -> Callable[[str], bool] | None:
+        """Whether a URL is of that site; what the object API keeps is of none."""
+
+        def is_wanted(url: str) -> bool:
+            scheme, _, rest = url.partition("://")
+            authority = rest.partition("/")[0]
+            is_page = scheme in ("http", "https") and authority != OBJECTS_HOST
+            return is_page and self.is_host_of(site, authority)
+
+        return is_wanted if site else None
 
     async def describe_numbers(self, span: str, site: str, node: int) -> dict[str, Any]:
         """What all nodes have answered, or one, for all sites or one."""
@@ -335,9 +362,9 @@ class NodeStatus:
         """What is in force, and where each value comes from."""
         return {"schema_version": SCHEMA_VERSION, "settings": self._reloader.describe_settings()}
 
-    async def search_objects(self, text: str) -> dict[str, Any]:
-        """The largest stored objects whose URL contains a text."""
-        found = await self._search(text, self._clock.wall_s())
+    async def search_objects(self, text: str, site: str) -> dict[str, Any]:
+        """The largest stored objects whose URL contains a text, of all sites or one."""
+        found = await self._search(text, self._clock.wall_s(), self._narrow(site))
         return {"schema_version": SCHEMA_VERSION, **found}
 
     def describe(self) -> dict[str, Any]:

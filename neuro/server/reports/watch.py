@@ -41,6 +41,8 @@ BLOCK_RECORDS_MAX: Final = 100
 KEPT: Final = 200
 """Names of a window that is over."""
 URL_LENGTH_MAX: Final = 2_048
+OBJECTS_HOST: Final = "object API"
+"""Stands among the hosts for what has none."""
 _RECORD: Final = struct.Struct("=QQQQQQIHBBQ")  # nc_access of zig/include/neurocache.h
 _HITS: Final = frozenset(OUTCOMES.index(name) for name in HIT_OUTCOMES)
 
@@ -195,8 +197,11 @@ class Traffic:
             window.hosts = find_largest(window.hosts, NAMES_MAX // 2)
         return b""
 
-    def describe(self, count: int) -> dict[str, Any]:
-        """For JSON: estimates for the last minutes, most requests first."""
+    def describe(
+        self, count: int, is_wanted: Callable[[str], bool] | None = None
+    ) -> dict[str, Any]:
+        """For JSON: estimates for the last minutes, most requests first; `is_wanted` of URLs."""
+        is_host_wanted = None if is_wanted is None else lambda host: is_wanted(f"http://{host}")
         begun_s = self._windows[0].begun_s
         requests, hits, size = (sum(w.total[i] for w in self._windows) for i in range(3))
         return {
@@ -205,8 +210,8 @@ class Traffic:
             "hits": hits,
             "bytes": size,
             "unnamed": sum(window.unnamed for window in self._windows),
-            "urls": _rank([window.urls for window in self._windows], count),
-            "hosts": _rank([window.hosts for window in self._windows], count),
+            "urls": _rank([window.urls for window in self._windows], count, is_wanted),
+            "hosts": _rank([window.hosts for window in self._windows], count, is_host_wanted),
         }
 
     def _count(self, window: _Window, row: tuple[int, ...], weight: int) -> None:
@@ -230,7 +235,7 @@ class Traffic:
         if key is None:
             return None
         url = url_of(primary_of(key))[:URL_LENGTH_MAX].decode("latin-1")
-        host = url.partition("://")[2].partition("/")[0] or "object API"
+        host = url.partition("://")[2].partition("/")[0] or OBJECTS_HOST
         if len(self._names) > NAMES_MAX:
             self._names.clear()
         self._names[key_hash] = name = (url, host)
@@ -243,9 +248,11 @@ def _add(figures: Figures, is_hit: bool, size: int, weight: int) -> None:
     figures[2] += weight * size
 
 
-def _rank(windows: list[dict[str, Figures]], count: int) -> list[dict[str, Any]]:
+def _rank(
+    windows: list[dict[str, Figures]], count: int, is_wanted: Callable[[str], bool] | None
+) -> list[dict[str, Any]]:
     """Rows of what came most in all windows together."""
     return [
         {"name": name, "requests": requests, "hits": hits, "bytes": size}
-        for name, (requests, hits, size) in find_largest(add_up(windows), count).items()
+        for name, (requests, hits, size) in find_largest(add_up(windows, is_wanted), count).items()
     ]

@@ -244,8 +244,6 @@ export interface CountedSite {
   durations: number[];
   /** empty: of no site in force, or of sites that are too quiet to be kept */
   name: string;
-  /** its first */
-  host: string;
 }
 
 /** One that was made about the key. */
@@ -1124,6 +1122,16 @@ export interface ShownModel {
   urls: string[];
 }
 
+/** One that is in force. */
+export interface Site {
+  schema_version: number;
+  name: string;
+  /** as they are configured, with their `*` */
+  hosts: string[];
+  /** as the status document calls them; other sites may share them */
+  origins: string[];
+}
+
 /** Objects of about one size, which share pages. */
 export interface SizeClass {
   slot_bytes: number;
@@ -1358,7 +1366,7 @@ export interface Tier {
   points: number[][];
 }
 
-/** What was asked for most in the last minutes, estimated from a sample. */
+/** What was asked for most in the last minutes, by a sample; the sums are of all sites. */
 export interface Top {
   schema_version: number;
   seconds: number;

@@ -13,8 +13,10 @@ export function parseRoute(hash: string): Route {
   return { page: path, query: new URLSearchParams(query.join("?")) };
 }
 
+/** The chosen site goes along with every link that does not name another, or none. */
 export function makeHref(page: string, query: Record<string, string> = {}): string {
-  const given = Object.entries(query).filter(([, value]) => value !== "");
+  const site = parseRoute(globalThis.location?.hash ?? "").query.get("site") ?? "";
+  const given = Object.entries({ site, ...query }).filter(([, value]) => value !== "");
   const text = new URLSearchParams(given).toString();
   return `#/${page}${text ? `?${text}` : ""}`;
 }

@@ -4,3 +4,8 @@
 export function quote(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`;
 }
+
+/** What narrows a command to a site, behind its other words. */
+export function nameSite(name = ""): string {
+  return name && ` --site ${quote(name)}`;
+}

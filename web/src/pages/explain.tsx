@@ -10,13 +10,14 @@ import { quote } from "../logic/words.ts";
 import { Command } from "../parts/command.tsx";
 import { Misses } from "../parts/misses.tsx";
 import { Next } from "../parts/next.tsx";
+import { listPlainHosts, nameTop } from "../parts/site_choice.tsx";
 import { Table } from "../parts/table.tsx";
 import { Verdict } from "../parts/verdict.tsx";
 import type { PageProps } from "./index.ts";
 
 const MOMENTS = /^(date|expires|.*_until)$/;
 
-export function Explain({ live, query }: PageProps) {
+export function Explain({ live, query, site }: PageProps) {
   const url = query.get("url") ?? "";
   const method = query.get("method") ?? undefined;
   const client = query.get("client") ?? undefined;
@@ -41,8 +42,9 @@ export function Explain({ live, query }: PageProps) {
   }, [url, flags, asked]);
   const submit = (form: FormData) => {
     const typed = String(form.get("url"));
-    void ask<Top>("top").then(({ urls }) => urls.map(({ name }) => name), () => []).then((known) => {
-      setQuery({ url: completeUrl(typed, known), ...(typed !== url && { method: "", client: "", fields: "" }) });
+    const own = listPlainHosts(site).map((host) => `http://${host}`);
+    void ask<Top>(nameTop(site)).then(({ urls }) => urls.map(({ name }) => name), () => []).then((known) => {
+      setQuery({ url: completeUrl(typed, [...known, ...own]), ...(typed !== url && { method: "", client: "", fields: "" }) });
       setAsked((count) => count + 1);
     });
   };
@@ -59,8 +61,11 @@ export function Explain({ live, query }: PageProps) {
         </label>
         <button type="submit" className="main">Explain</button>
       </form>
-      {!url && <Misses />}
+      {!url && <Misses site={site} />}
       {fault && <p className="notice error" role="alert">{fault}</p>}
+      {site && answer?.site && answer.site.title !== site.name && (
+        <p className="notice">This URL is of <b>{answer.site.title}</b>, not of {site.name}.</p>
+      )}
       {answer && <Answer answer={answer} url={url} />}
       {answer && live.prediction?.next && <Next url={url} makeLink={(next) => makeHref("explain", { url: next })} />}
     </>

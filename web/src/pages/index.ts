@@ -1,7 +1,7 @@
 // The pages in the order of their worth. One whose data this node does not have is absent.
 
 import type { ComponentType } from "react";
-import type { History, LiveEvent } from "../logic/documents.ts";
+import type { History, LiveEvent, Site } from "../logic/documents.ts";
 import { Cluster } from "./cluster.tsx";
 import { Configuration } from "./configuration.tsx";
 import { Explain } from "./explain.tsx";
@@ -18,6 +18,8 @@ export interface PageProps {
   live: LiveEvent;
   history: History;
   query: URLSearchParams;
+  /** The chosen one; null: all. */
+  site: Site | null;
 }
 
 interface Page {
@@ -25,6 +27,8 @@ interface Page {
   title: string;
   View: ComponentType<PageProps>;
   isThere?: (live: LiveEvent) => boolean;
+  /** What of it no choice of a site narrows. */
+  whole?: string;
 }
 
 const PAGES: Page[] = [
@@ -34,16 +38,23 @@ const PAGES: Page[] = [
   { name: "purge", title: "Purge", View: Purge },
   { name: "objects", title: "Objects", View: Objects },
   {
-    name: "cluster", title: "Cluster", View: Cluster,
+    name: "cluster", title: "Cluster", View: Cluster, whole: "all sites share these nodes",
     isThere: ({ status: { store, shared } }) => Boolean(store) || (shared?.nodes.length ?? 0) > 1,
   },
   {
     name: "prediction", title: "Prediction", View: Predictions,
+    whole: "the figures are of the whole node, only where visitors go next is of this site",
     isThere: ({ prediction }) => prediction?.enabled ?? false,
   },
-  { name: "learning", title: "Learning", View: Learning, isThere: ({ policy }) => (policy?.knobs ?? []).length > 0 },
-  { name: "configuration", title: "Configuration", View: Configuration, isThere: ({ status }) => Boolean(status.revision) },
-  { name: "settings", title: "Settings", View: Settings },
+  {
+    name: "learning", title: "Learning", View: Learning, isThere: ({ policy }) => (policy?.knobs ?? []).length > 0,
+    whole: "the node learns and decides for all its sites, only the table of expired copies is of this one",
+  },
+  {
+    name: "configuration", title: "Configuration", View: Configuration, isThere: ({ status }) => Boolean(status.revision),
+    whole: "a revision is of all sites and nodes",
+  },
+  { name: "settings", title: "Settings", View: Settings, whole: "these are the settings of the whole node" },
 ];
 
 export function findPages(live: LiveEvent | null): Page[] {

@@ -23,7 +23,7 @@ const GOAL_NOTES = {
 /** Those by which own fetches are switched off. */
 const OWN_FETCHES = ["refresh_caution", "prefetch_caution"];
 
-export function Learning({ live }: PageProps) {
+export function Learning({ live, site }: PageProps) {
   const policy = live.policy!;
   const { advisers = [], guard, stale } = policy;
   const { may_operate } = useSession();
@@ -43,10 +43,11 @@ export function Learning({ live }: PageProps) {
       <Switch policy={policy} onOrder={may_operate ? setOrder : null} />
       {order && <OrderForm key={order.title} order={order} onEnd={() => setOrder(null)} />}
       {stale && <Advice stale={stale} />}
+      {stale && site && <Budgets rows={stale.budgets.filter((row) => row.site === site.name)} />}
       <details className="folded">
         <summary>How it decides</summary>
         <Account policy={policy} />
-        {stale && <Budgets stale={stale} />}
+        {stale && !site && <Budgets rows={stale.budgets} />}
         {advisers.length > 0 && <Advisers advisers={advisers} />}
         <Knobs knobs={policy.knobs} now={live.now} />
         <Decisions policy={policy} />
@@ -78,13 +79,13 @@ function Advice({ stale: { advised, advised_one_in } }: { stale: Stale }) {
   );
 }
 
-function Budgets({ stale }: { stale: Stale }) {
+function Budgets({ rows }: { rows: Stale["budgets"] }) {
   return (
     <section className="card knobs">
       <Table
         caption="Expired copies that were given at once, or would have been"
-        columns={["Site", "May be outdated", "Requests", "Did not wait", "Outdated"]} texts={[1]} empty="No site"
-        rows={stale.budgets.map((row) => ({
+        columns={["Site", "May be outdated", "Requests", "Did not wait", "Outdated"]} texts={[1]} empty="None is counted"
+        rows={rows.map((row) => ({
           key: `${row.site} ${row.rule}`,
           cells: [
             row.rule ? `${row.site}, stale[${row.rule}]` : row.site,

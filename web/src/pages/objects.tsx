@@ -5,7 +5,7 @@ import { ask } from "../logic/api.ts";
 import type { Found } from "../logic/documents.ts";
 import { age, bytes, count, latency, NONE, percent } from "../logic/format.ts";
 import { setQuery } from "../logic/route.ts";
-import { quote } from "../logic/words.ts";
+import { nameSite, quote } from "../logic/words.ts";
 import { Ages } from "../parts/ages.tsx";
 import { Command } from "../parts/command.tsx";
 import { SlabMap } from "../parts/slab_map.tsx";
@@ -16,13 +16,13 @@ import type { PageProps } from "./index.ts";
 const WAIT_MS = 300;
 const ROWS = 12;
 
-export function Objects({ live, query }: PageProps) {
-  const text = query.get("contains") ?? query.get("host") ?? "";
+export function Objects({ live, query, site }: PageProps) {
+  const text = query.get("contains") ?? "";
   const [found, setFound] = useState<Found | null>(null);
   const [fault, setFault] = useState("");
   useEffect(() => {
     const timer = setTimeout(() => {
-      ask<Found>(`objects?${new URLSearchParams({ contains: text })}`).then(
+      ask<Found>(`objects?${new URLSearchParams({ contains: text, site: site?.name ?? "" })}`).then(
         (answer) => { setFound(answer); setFault(""); },
         (error: Error) => setFault(error.message),
       );
@@ -37,8 +37,9 @@ export function Objects({ live, query }: PageProps) {
     <>
       <div className="heading">
         <h1>Objects</h1>
-        <Command text={`neurocache ctl objects ${text && quote(text)}`.trim()} />
+        <Command text={`neurocache ctl objects${text && ` ${quote(text)}`}${nameSite(site?.name)}`} />
       </div>
+      {site && <h2>The whole node</h2>}
       <dl className="tiles">
         <Tile
           name="Objects" value={count(cache.objects)}
@@ -65,6 +66,7 @@ export function Objects({ live, query }: PageProps) {
           note={`${count(slab.pages_total - slab.pages_free)} of ${count(slab.pages_total)}`}
         />
       </dl>
+      {site && <h2>Of {site.name}</h2>}
       <form className="filters" onSubmit={(event) => event.preventDefault()}>
         <label className="long">
           Part of the URL
@@ -97,6 +99,7 @@ export function Objects({ live, query }: PageProps) {
         </section>
       )}
       {found && <Ages found={found} />}
+      {site && <h2>The pages of the whole node</h2>}
       <div className="columns">
         <SlabMap />
         <section className="card classes">

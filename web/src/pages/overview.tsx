@@ -1,7 +1,7 @@
 // Is it healthy, what does it do, what is it worth: the questions in this order.
 
 import { useMemo } from "react";
-import type { Attention, Costly, LiveEvent, Ranked, Top } from "../logic/documents.ts";
+import type { Attention, Costly, Ranked, Site } from "../logic/documents.ts";
 import { bytes, count, latency, percent, rate } from "../logic/format.ts";
 import { makeHref, setQuery } from "../logic/route.ts";
 import { RANGES, pick, quantile, ratio, spared, total } from "../logic/series.ts";
@@ -9,28 +9,43 @@ import type { Range } from "../logic/series.ts";
 import { Chart } from "../parts/chart.tsx";
 import { Command } from "../parts/command.tsx";
 import { Line } from "../parts/line.tsx";
+import { useTop } from "../parts/site_choice.tsx";
+import { Sums, useSums } from "../parts/sums.tsx";
 import { Share, Table } from "../parts/table.tsx";
 import { Url } from "../parts/url.tsx";
-import { usePoll } from "../parts/use_poll.ts";
 import type { PageProps } from "./index.ts";
 
 const NAMES: Record<Range, string> = { "5m": "5 minutes", "1h": "hour", "24h": "day" };
 
-export function Overview({ live, history, query }: PageProps) {
+export function Overview({ live, history, query, site }: PageProps) {
   const asked = query.get("range") ?? "";
   const range: Range = asked in RANGES ? (asked as Range) : "1h";
   return (
     <>
-      <h1 className="hidden">Overview</h1>
+      {!site && <h1 className="hidden">Overview</h1>}
       <Health rows={live.attention} />
-      {live.line?.origins.map((origin) => <Line key={origin.url} origin={origin} />)}
-      <Figures live={live} history={history} range={range} />
-      <Charts history={history} range={range} />
+      {site && <h1>{site.name} on node {live.status.id}</h1>}
+      {keepOrigins(live.line?.origins ?? [], site).map((origin) => <Line key={origin.url} origin={origin} />)}
+      {site ? <SiteSums query={query} node={live.status.id} /> : (
+        <>
+          <Figures live={live} history={history} range={range} />
+          <Charts history={history} range={range} />
+        </>
+      )}
       <div className="columns wide">
-        <MostAsked live={live} host={query.get("host") ?? ""} />
+        <MostAsked live={live} site={site} />
       </div>
     </>
   );
+}
+
+/** The history by the second is of the whole node; of a site there are minutes. */
+function SiteSums({ query, node }: { query: URLSearchParams; node: string }) {
+  return <Sums {...useSums(query, node)} />;
+}
+
+function keepOrigins<T extends { url: string }>(origins: T[], site: Site | null): T[] {
+  return origins.filter(({ url }) => site?.origins.includes(url) ?? true);
 }
 
 export function Health({ rows }: { rows: Attention[] }) {
@@ -118,21 +133,22 @@ function Charts({ history, range }: Pick<PageProps, "history"> & { range: Range 
   );
 }
 
-function MostAsked({ live, host }: { live: LiveEvent; host: string }) {
-  const isShown = ({ name }: { name: string }) => name.includes(host);
-  const { data, fault } = usePoll<Top>("top", 5000);
+type Narrowed = Pick<PageProps, "live" | "site">;
+
+function MostAsked({ live, site }: Narrowed) {
+  const { data, fault } = useTop(site, 5000);
   return (
     <>
       {fault && !data && <p className="notice">{fault}</p>}
       <div className="stack">
-        {data && <Ranking caption="Top cached URLs, last 5 minutes" rows={data.urls.filter(isShown)} />}
-        {data && <CostlyUrls rows={data.costly.filter(isShown)} />}
+        {data && <Ranking caption="Top cached URLs, last 5 minutes" rows={data.urls} />}
+        {data && <CostlyUrls rows={data.costly} />}
       </div>
       <div className="stack">
-        {data && <Ranking caption="Top sites, last 5 minutes" rows={data.hosts} />}
-        <Outcomes live={live} />
-        <Origins live={live} />
-        <Certificates live={live} />
+        {data && <Ranking caption={`Top ${site ? "hosts" : "sites"}, last 5 minutes`} rows={data.hosts} />}
+        <Outcomes live={live} site={site} />
+        <Origins live={live} site={site} />
+        <Certificates live={live} site={site} />
       </div>
     </>
   );
@@ -181,13 +197,13 @@ function Ranking({ caption, rows }: { caption: string; rows: Ranked[] }) {
   );
 }
 
-function Outcomes({ live }: { live: LiveEvent }) {
+function Outcomes({ live, site }: Narrowed) {
   const found = Object.entries(live.status.cache.outcomes).filter(([, value]) => value > 0);
   const all = found.reduce((sum, [, value]) => sum + value, 0);
   return (
     <section className="card">
       <Table
-        caption="What happened to requests since the start"
+        caption={`What happened to requests${site ? " of all sites" : ""} since the start`}
         columns={["Outcome", "Answers", "Share"]}
         empty="No request yet"
         rows={found.map(([name, value]) => ({
@@ -202,15 +218,15 @@ function Outcomes({ live }: { live: LiveEvent }) {
   );
 }
 
-function Origins({ live }: { live: LiveEvent }) {
+function Origins({ live, site }: Narrowed) {
   return (
     <section className="card origins">
       <Table
         caption="Origins, health of the last half minute"
         columns={["Origin", "Health", "Requests", "Errors", "First byte"]}
-        empty="None configured: neurocache serve --origin URL"
+        empty={site ? "Not asked yet" : "None configured: neurocache serve --origin URL"}
         texts={[1]}
-        rows={live.status.origins.map((origin) => ({
+        rows={keepOrigins(live.status.origins, site).map((origin) => ({
           key: origin.url,
           cells: [
             origin.url.replace("http://", ""),
@@ -226,13 +242,13 @@ function Origins({ live }: { live: LiveEvent }) {
   );
 }
 
-function Certificates({ live }: { live: LiveEvent }) {
+function Certificates({ live, site }: Narrowed) {
   const found = live.status.https?.certificates ?? [];
   if (found.length === 0) return null;
   return (
     <section className="card certificates">
       <Table
-        caption="Certificates" columns={["Names", "Ends in"]} empty=""
+        caption={site ? "Certificates of all sites" : "Certificates"} columns={["Names", "Ends in"]} empty=""
         rows={found.map(({ names, from, days_left }) => ({
           key: names.join(),
           cells: [

@@ -1,15 +1,15 @@
 // What was fetched before anybody asked: whether it paid, what it may still cost, and what it is judged by.
 
 import type { CSSProperties } from "react";
-import type { Expert, Outcomes, Prediction, Top } from "../logic/documents.ts";
+import type { Expert, Outcomes, Prediction } from "../logic/documents.ts";
 import { bytes, count, percent } from "../logic/format.ts";
 import { makeHref } from "../logic/route.ts";
 import { ratio } from "../logic/series.ts";
 import { Command } from "../parts/command.tsx";
 import { Graph } from "../parts/graph.tsx";
 import { Next } from "../parts/next.tsx";
+import { useTop } from "../parts/site_choice.tsx";
 import { Share, Table } from "../parts/table.tsx";
-import { usePoll } from "../parts/use_poll.ts";
 import { tellWho } from "./learning.tsx";
 import { Tile } from "./objects.tsx";
 import type { PageProps } from "./index.ts";
@@ -23,7 +23,7 @@ const PURSES: [string, string][] = [
 const HITS = ["1", "2", "3–5", "6–9", "10–14", "15–24", "25 or more"];
 const BEFORE = ["none", "1–2", "3–6", "7 or more"];
 
-export function Predictions({ live, query }: PageProps) {
+export function Predictions({ live, query, site }: PageProps) {
   const prediction = live.prediction!;
   const kinds: [string, Outcomes][] = [];
   if (prediction.refresh) kinds.push(["renewed in time", prediction.refresh]);
@@ -61,7 +61,7 @@ export function Predictions({ live, query }: PageProps) {
           />
         </section>
       </div>
-      {prediction.next && <Walk query={query} />}
+      {prediction.next && <Walk query={query} site={site} />}
       {prediction.next?.experts && <Experts experts={prediction.next.experts} asked={prediction.next.asked ?? 0} />}
       {prediction.refresh && <Chances rows={prediction.refresh.chances.slice(1)} />}
       <p className="muted">
@@ -96,7 +96,7 @@ function Chances({ rows }: { rows: number[][] }) {
       <div className="scroll heat" tabIndex={0} role="region" aria-label="Learned chances">
         <table>
           <caption>
-            Learned from this site: will it be asked for again?
+            Learned by this node: will it be asked for again?
             <div className="muted">By requests in the lifetime that ends (down) and in the one before (across)</div>
           </caption>
           <thead>
@@ -122,8 +122,8 @@ function Chances({ rows }: { rows: number[][] }) {
 }
 
 /** From page to page as visitors go; begins at the one that is asked for most. */
-function Walk({ query }: Pick<PageProps, "query">) {
-  const { data } = usePoll<Top>("top", 10_000);
+function Walk({ query, site }: Pick<PageProps, "query" | "site">) {
+  const { data } = useTop(site, 10_000);
   const url = query.get("from") ?? data?.urls.find(({ name }) => name.startsWith("http"))?.name;
   if (!url) {
     return <p className="notice">Where visitors go next is shown here once somebody asks for a page</p>;

@@ -7,6 +7,7 @@ import { bytes, count } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
 import { quote } from "../logic/words.ts";
 import { Command } from "../parts/command.tsx";
+import { listPlainHosts } from "../parts/site_choice.tsx";
 import type { PageProps } from "./index.ts";
 
 const KINDS = {
@@ -21,15 +22,15 @@ type Kind = keyof typeof KINDS;
 /** From so many objects on a slip would cost the origin something. */
 const LARGE = 100;
 
-export function Purge({ live, query }: PageProps) {
+export function Purge({ live, query, site }: PageProps) {
   // Another link to this page is another purge.
-  return <PurgeForm key={query.toString()} live={live} query={query} />;
+  return <PurgeForm key={query.toString()} live={live} query={query} site={site} />;
 }
 
-function PurgeForm({ live, query }: Pick<PageProps, "live" | "query">) {
-  const asked = query.get("kind") ?? (query.has("host") ? "hosts" : "");
+function PurgeForm({ live, query, site }: Omit<PageProps, "history">) {
+  const asked = query.get("kind") ?? (site ? "hosts" : "");
   const [kind, setKind] = useState<Kind>(asked in KINDS ? (asked as Kind) : "urls");
-  const [text, setText] = useState(query.get("value") ?? query.get("host") ?? "");
+  const [text, setText] = useState(query.get("value") ?? listPlainHosts(site).join("\n"));
   const [isSoft, setSoft] = useState(false);
   const [report, setReport] = useState<PurgeReport | null>(null);
   const [fault, setFault] = useState("");
@@ -38,6 +39,7 @@ function PurgeForm({ live, query }: Pick<PageProps, "live" | "query">) {
   // A dry run looks at this node only; the purge is for all.
   const hasOthers = (live.status.shared?.nodes.length ?? 0) > 1;
 
+  const patterns = site?.hosts.filter((host) => host.includes("*")) ?? [];
   const values = text.split("\n").map((line) => line.trim()).filter(Boolean);
   const named = kind === "all" ? { all: true } : { [kind]: values };
   const words = kind === "all" ? ["--all"] : values.map((value) => `${KINDS[kind].flag}${quote(value)}`);
@@ -75,7 +77,7 @@ function PurgeForm({ live, query }: Pick<PageProps, "live" | "query">) {
             {(Object.keys(KINDS) as Kind[]).map((name) => (
               <label key={name}>
                 <input type="radio" name="kind" checked={kind === name} onChange={() => change(() => setKind(name))} />
-                {KINDS[name].title}
+                {KINDS[name].title}{site && (name === "tags" || name === "all") && ", of all sites"}
               </label>
             ))}
           </div>
@@ -87,6 +89,9 @@ function PurgeForm({ live, query }: Pick<PageProps, "live" | "query">) {
                 onChange={(event) => change(() => setText(event.target.value))}
               />
             </label>
+          )}
+          {kind === "hosts" && patterns.length > 0 && (
+            <p className="muted">A purge knows no <code>*</code>: add each host of <code>{patterns.join(", ")}</code> that is meant.</p>
           )}
           <label className="check">
             <input type="checkbox" checked={isSoft} onChange={(event) => change(() => setSoft(event.target.checked))} />

@@ -14,7 +14,7 @@ import { Verdict } from "../parts/verdict.tsx";
 import type { PageProps } from "./index.ts";
 
 const WORDS = ["HIT", "STALE", "MISS", "REVALIDATED", "COLLAPSED", "BYPASS", "ERROR", "OBJECT", "PREFETCHED"];
-const FILTERS = ["status", "word", "host", "path"] as const;
+const FILTERS = ["site", "status", "word", "host", "path"] as const;
 
 export function Requests({ query }: PageProps) {
   const [isPaused, setPaused] = useState(false);

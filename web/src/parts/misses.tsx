@@ -1,13 +1,13 @@
 // The last misses: most likely what somebody came to have explained.
 
-import type { Top } from "../logic/documents.ts";
+import type { Site } from "../logic/documents.ts";
 import { age } from "../logic/format.ts";
+import { useTop } from "./site_choice.tsx";
 import { Table } from "./table.tsx";
 import { Url } from "./url.tsx";
-import { usePoll } from "./use_poll.ts";
 
-export function Misses() {
-  const { data, fault } = usePoll<Top>("top", 5000);
+export function Misses({ site }: { site: Site | null }) {
+  const { data, fault } = useTop(site, 5000);
   if (!data) return fault ? <p className="notice">{fault}</p> : null;
   return (
     <section className="card found">
