@@ -244,8 +244,6 @@ export interface CountedSite {
   durations: number[];
   /** empty: of no site in force, or of sites that are too quiet to be kept */
   name: string;
-  /** its first */
-  host: string;
 }
 
 /** One that was made about the key. */
@@ -548,6 +546,21 @@ export interface Leader {
   leader: number;
 }
 
+/** How far PPO has learned on from this node's own traffic. */
+export interface Learning {
+  /** it takes a budget of outdated answers, and `policy.practice` */
+  is_on: boolean;
+  /** that have made the adviser `learned`, also before a restart */
+  updates: number;
+  /** windows of practice that wait for the next */
+  steps: number;
+  steps_needed: number;
+  /** updates that came to nothing, since the start */
+  failures: number;
+  /** the last one did; the log says why */
+  is_failing: boolean;
+}
+
 /** Requests of clients since the start, of the times when the origin suffered. */
 export interface LineCounts {
   /** came to the line; hits never do */
@@ -796,6 +809,7 @@ export interface Policy {
   advisers?: Adviser[];
   guard?: Guard;
   stale?: Stale;
+  learning?: Learning;
 }
 
 /** What is fetched ahead, what came of it, and what it may cost now. */
@@ -1124,6 +1138,16 @@ export interface ShownModel {
   urls: string[];
 }
 
+/** One that is in force. */
+export interface Site {
+  schema_version: number;
+  name: string;
+  /** as they are configured, with their `*` */
+  hosts: string[];
+  /** as the status document calls them; other sites may share them */
+  origins: string[];
+}
+
 /** Objects of about one size, which share pages. */
 export interface SizeClass {
   slot_bytes: number;
@@ -1358,7 +1382,7 @@ export interface Tier {
   points: number[][];
 }
 
-/** What was asked for most in the last minutes, estimated from a sample. */
+/** What was asked for most in the last minutes, by a sample; the sums are of all sites. */
 export interface Top {
   schema_version: number;
   seconds: number;

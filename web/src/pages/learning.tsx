@@ -23,7 +23,7 @@ const GOAL_NOTES = {
 /** Those by which own fetches are switched off. */
 const OWN_FETCHES = ["refresh_caution", "prefetch_caution"];
 
-export function Learning({ live }: PageProps) {
+export function Learning({ live, site }: PageProps) {
   const policy = live.policy!;
   const { advisers = [], guard, stale } = policy;
   const { may_operate } = useSession();
@@ -43,10 +43,11 @@ export function Learning({ live }: PageProps) {
       <Switch policy={policy} onOrder={may_operate ? setOrder : null} />
       {order && <OrderForm key={order.title} order={order} onEnd={() => setOrder(null)} />}
       {stale && <Advice stale={stale} />}
+      {stale && site && <Budgets rows={stale.budgets.filter((row) => row.site === site.name)} />}
       <details className="folded">
         <summary>How it decides</summary>
         <Account policy={policy} />
-        {stale && <Budgets stale={stale} />}
+        {stale && !site && <Budgets rows={stale.budgets} />}
         {advisers.length > 0 && <Advisers advisers={advisers} />}
         <Knobs knobs={policy.knobs} now={live.now} />
         <Decisions policy={policy} />
@@ -78,13 +79,13 @@ function Advice({ stale: { advised, advised_one_in } }: { stale: Stale }) {
   );
 }
 
-function Budgets({ stale }: { stale: Stale }) {
+function Budgets({ rows }: { rows: Stale["budgets"] }) {
   return (
     <section className="card knobs">
       <Table
         caption="Expired copies that were given at once, or would have been"
-        columns={["Site", "May be outdated", "Requests", "Did not wait", "Outdated"]} texts={[1]} empty="No site"
-        rows={stale.budgets.map((row) => ({
+        columns={["Site", "May be outdated", "Requests", "Did not wait", "Outdated"]} texts={[1]} empty="None is counted"
+        rows={rows.map((row) => ({
           key: `${row.site} ${row.rule}`,
           cells: [
             row.rule ? `${row.site}, stale[${row.rule}]` : row.site,
@@ -98,12 +99,13 @@ function Budgets({ stale }: { stale: Stale }) {
 }
 
 function Account({ policy }: { policy: Policy }) {
-  const { account } = policy;
+  const { account, learning } = policy;
   return (
     <dl className="tiles">
       <Tile name="What matters" value={GOALS[policy.goal]} note={GOAL_NOTES[policy.goal]} />
       <Tile name="An origin's work" value={policy.origin_work} note={`one costs ${policy.price.now.toPrecision(2)} of a visitor's wait`} />
       <Tile name="Who turns the knobs" value={tellWho(policy.in_force)} note={tellGuard(policy)} />
+      {learning && <Tile name="Updates of PPO" value={learning.is_on ? count(learning.updates) : "off"} note={tellLearning(learning)} />}
       {account && (
         <>
           <Tile name="Found what was fetched ahead" value={count(account.saved)} note={`${count(account.unused)} fetches were for nobody`} />
@@ -115,7 +117,13 @@ function Account({ policy }: { policy: Policy }) {
 }
 
 export function tellWho(name: string): string {
-  return { rule: "the rule", guard: "nobody", ppo: "PPO" }[name] ?? name;
+  return { rule: "the rule", guard: "nobody", ppo: "PPO", learned: "PPO", practice: "PPO, to practise" }[name] ?? name;
+}
+
+function tellLearning({ is_on, is_failing, steps, steps_needed }: NonNullable<Policy["learning"]>): string {
+  if (!is_on) return "it practises only where outdated answers are allowed";
+  if (is_failing) return "the last one has failed: the log says why";
+  return `${count(steps)} of ${count(steps_needed)} windows of practice for the next`;
 }
 
 function tellGuard({ guard, in_force }: Policy): string {
@@ -134,7 +142,7 @@ function Switch({ policy, onOrder }: { policy: Policy; onOrder: ((order: Order) 
     ? {
         title: "Let the node fetch ahead again",
         text: "It decides by itself what is worth a request to an origin, within its budgets.",
-        command: `neurocache ctl policy reset ${names.join(" ")}`,
+        command: names.map((name) => `neurocache ctl policy reset ${name}`).join(" && "),
         button: "Switch it on", path: "policy", body: { reset: names },
       }
     : {
