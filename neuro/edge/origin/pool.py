@@ -142,7 +142,7 @@ class OriginPool:
         self._share_with_engine()
 
     def note_alone(self, facts: RequestEvent, elapsed_s: float, count: int) -> None:
-        """The engine has got so many answers by itself like this one, which began after that time."""
+        """The engine has got so many answers by itself; that of this request took so long."""
         if self.line is not None and not self._is_closed:
             self._share_with_engine()
             self.line.note_answers(facts, elapsed_s, count)
