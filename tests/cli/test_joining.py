@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import re
@@ -172,6 +173,17 @@ def test_up_writes_nothing_where_it_is_wrong_and_nothing_over_another_node(
     machine.file.write_text(text := '[origin]\nurl = "http://127.0.0.1:9000"\n')
     assert "of another node" in machine.up("http://127.0.0.1:1", code=1)
     assert machine.file.read_text() == text
+
+
+def test_the_lines_of_a_machine_that_is_insecure_say_so(
+    rent: Callable[[], Machine], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = rent(), rent()
+    first.words.append("--insecure")
+    line, _ = re.findall(r"^neurocache join .*", first.up("http://127.0.0.1:1"), re.MULTILINE)
+    assert line.split()[3:] == ["--insecure"]
+    monkeypatch.setattr("sys.stdin", io.StringIO(line))
+    assert "node 2 is a voter" in second.run("join", "-")
 
 
 def test_the_group_of_the_service_may_read_a_secret_file_and_not_write_it(tmp_path: Path) -> None:

@@ -59,7 +59,8 @@ def main(words: Sequence[str]) -> int:
     for path in filter(is_shared, home.given):
         refuse_words(f"`{path}` is the same on all machines", "neurocache ctl config push FILE")
     host = homes.read_host(given["--address"]) if "--address" in given else ""
-    text = sys.stdin.readline().rstrip().rpartition(" ")[2] if text == "-" else text
+    if text == "-":  # the token, or the whole line that was printed
+        text = next((w for w in sys.stdin.readline().split() if w.startswith(PREFIX)), "")
     return homes.tell_failures(lambda: _join(home, host, Token.from_text(text)))
 
 

@@ -121,8 +121,10 @@ def _print_lines(service: Service, count: int) -> None:
         f"{own.port + PORT_COUNT - 1} between all of them.\nEach line lets one machine in, once, "
         f"until {describe_end(tokens[0])}; keep them as secret as a password:\n"
     )
+    # What this machine needed to be let to listen, the others need too.
+    flag = " --insecure" if values["node.insecure"] else ""
     for token in tokens:
-        print(f"neurocache join {token.to_text()}")
+        print(f"neurocache join {token.to_text()}{flag}")
 
 
 def _take_sites(words: Sequence[str]) -> tuple[str, list[str]]:
