@@ -23,6 +23,7 @@ CLIENT_PORT_BASE = 3_000
 
 _PORT_MAX = 65_535
 _SOCKET_PATH_BYTES_MAX = 107  # unix(7)
+_PLAIN_ORIGIN = re.compile(r"https?://[a-z0-9._-]+(:[1-9][0-9]{0,3})?")
 _HTTPS_PORT = 443
 _BOOLEANS = {"true": True, "yes": True, "on": True, "1": True}
 _BOOLEANS |= {"false": False, "no": False, "off": False, "0": False}
@@ -106,6 +107,8 @@ _OTHER_PROTOCOLS = {
 
 
 def _parse_origin_url(text: str) -> str:
+    if _PLAIN_ORIGIN.fullmatch(text):
+        return text  # thousands of sites ask
     wrong = UnitError(
         f"`{text}` is not an origin: write `http://HOST[:PORT]` or `https://HOST[:PORT]`, "
         "without path and user, or `unix:/PATH` for a socket",

@@ -90,6 +90,8 @@ def test_a_folder_comes_whole_and_nothing_of_it_lies_outside(tmp_path: Path) -> 
         '[origin]\nhost = """\n' + site("a.test") + site("b.test") + '"""\n' + site("c.test"),
         site("a.test") + site("a.test") + site("b.test", "wrong = 1\n"),
         site("a.test").replace("\n", "\r\n") * 2,
+        "".join(site(host, '[site.key]\nquery = "none"\n') for host in ("a.test", 'b", "c.test')),
+        site("\\u0061.test") + site("\\U00000062.test") + site("no host"),
     ],
 )
 def test_reading_site_by_site_is_reading_the_whole(text: str) -> None:

@@ -6,6 +6,7 @@ Owns what concerns all sites together. Never the schema of one site (schema.py).
 from __future__ import annotations
 
 import functools
+import json
 import os
 import re
 import tomllib
@@ -26,6 +27,10 @@ SITES_MAX = 50_000
 NAMES_FILE = re.compile(r"file(?<![a-z]file)\b")
 """Finds each key of a site that does, and little else."""
 _SITE_BEGINS = "\n[[site]]"
+_PLAIN_TEXTS = r'(\["[!#-\[\]-~]*"(?:, "[!#-\[\]-~]*")*\])'  # the same in TOML and JSON
+_USUAL_HEAD = re.compile(rf"\[\[site\]\]\nhosts = {_PLAIN_TEXTS}\norigins = {_PLAIN_TEXTS}\n")
+_RULES_KEPT = 256
+"""Thousands of sites are written by a program, from a few patterns."""
 _PLAIN_SITE = SiteConfig()
 _STAND_IN = {"hosts": [DEFAULT_HOST], "origins": ["http://localhost"]}
 
@@ -71,15 +76,23 @@ def _read_alone(text: str) -> SiteConfig | None:
     """None where there is more to it than one site's text: a file, a section, a fault."""
     if NAMES_FILE.search(text):
         return None
+    head = _USUAL_HEAD.match(text)
     try:
-        document = tomllib.loads(text)
+        document = _parse_rules(text[head.end() :]) if head else tomllib.loads(text)
     except tomllib.TOMLDecodeError:
         return None
     if len(document) != 1 or len(document[SITES_KEY]) != 1:
         return None
+    own = {"hosts": json.loads(head[1]), "origins": json.loads(head[2])} if head else {}
     reader = TableReader(lambda *_: "", lambda _: Path(os.devnull, "none"))
-    site: SiteConfig | None = reader.read(SiteConfig, document[SITES_KEY][0], SITES_KEY)
+    site: SiteConfig | None = reader.read(SiteConfig, document[SITES_KEY][0] | own, SITES_KEY)
     return None if reader.warnings else site
+
+
+@functools.lru_cache(maxsize=_RULES_KEPT)
+def _parse_rules(text: str) -> dict[str, Any]:
+    """A site by what follows its hosts and origins, which many have in common."""
+    return tomllib.loads(f"[[site]]\nhosts = []\norigins = []\n{text}")
 
 
 def read_sites(
