@@ -57,7 +57,7 @@ cdef enum:
 
 # -- What the engine needs for TLS as one string of bytes (layout: zig/src/tls/credentials.zig).
 
-cdef uint32_t CREDENTIALS_VERSION = 3
+cdef uint32_t CREDENTIALS_VERSION = 4
 
 
 cdef bytes packed_text(bytes text):
@@ -73,7 +73,7 @@ cdef bytes packed_list(parts):
 cdef bytes packed_certificate(certificate, names):
     return (packed_list(packed_text(name.encode("ascii")) for name in names)
             + packed_text(certificate.chain_pem) + packed_text(certificate.key_pem)
-            + packed_text(certificate.staple))
+            + packed_text(certificate.staple) + packed_text(certificate.kind))
 
 
 cdef bytes packed_clients(clients):
@@ -88,23 +88,24 @@ cdef class _Credentials:
 
     What clients have to show comes with the certificates, so that no handshake falls between."""
 
-    cdef list certificates
+    cdef bytes certificates  # packed: there may be thousands, and the others change more often
     cdef list ticket_keys
     cdef dict challenges
     cdef object clients
 
     def __cinit__(self):
-        self.certificates = []
+        self.certificates = packed_list(())
         self.ticket_keys = [os.urandom(48)]
         self.challenges = {}
         self.clients = None
 
     cdef bytes pack(self):
-        return (CREDENTIALS_VERSION.to_bytes(4, "little")
-                + packed_list(map(packed_text, self.ticket_keys))
-                + packed_clients(self.clients)
-                + packed_list(packed_certificate(one, one.names) for one in self.certificates)
-                + packed_list(packed_certificate(one, (name,)) for name, one in self.challenges.items()))
+        return b"".join((
+            CREDENTIALS_VERSION.to_bytes(4, "little"),
+            packed_list(map(packed_text, self.ticket_keys)),
+            packed_clients(self.clients),
+            self.certificates,
+            packed_list(packed_certificate(one, (name,)) for name, one in self.challenges.items())))
 
 
 include "parts/engine_events.pxi"
@@ -265,12 +266,14 @@ cdef class Engine:
     def set_certificates(self, certificates, clients=None):
         """Answers TLS with these from now on; the first one where no name fits. None: no TLS.
 
-        `clients` says which certificates they have to show; None: none.
+        `clients` says which certificates they have to show; None: none. Of those that have the
+        same `kind` only the first is tried now, and the others when a client asks for them.
 
         Raises:
             InvalidArgument: one is no PEM, too weak, or its key another's; the old ones stay.
         """
-        self.put_credentials("certificates", (list(certificates), clients))
+        packed = packed_list([packed_certificate(one, one.names) for one in certificates])
+        self.put_credentials("certificates", (packed, clients))
 
     def set_ticket_keys(self, keys):
         """48 bytes each: the first one encrypts the tickets of TLS sessions, all decrypt them."""

@@ -23,6 +23,7 @@ class Certificate:
     chain_pem: bytes
     key_pem: bytes
     staple: bytes = b""
+    kind: bytes = b""
 
 
 @cache

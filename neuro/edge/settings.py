@@ -297,6 +297,9 @@ class Certificate:
     key_pem: bytes = field(repr=False)
     staple: bytes = field(default=b"", repr=False)
     """What its authority said of it lately, an OCSP response in DER; empty: nothing."""
+    kind: bytes = field(default=b"", repr=False)
+    """The same for those that OpenSSL takes or refuses together; who gives one has seen that the
+    key fits. The engine tries the first of each kind at once, and each that has none."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -304,7 +304,7 @@ async def test_a_key_is_replaced_twice_a_day_and_forgotten_a_day_later(
 
 
 async def test_a_start_gives_the_engine_no_keys_after_the_first(tmp_path: Path) -> None:
-    """Each time it would load all certificates again."""
+    """Each time it would copy all certificates again."""
     for _ in ("the first start", "the next"):
         engine, vault = KeyEngine(), FileVault(tmp_path)
         node = TicketKeys(FileVault(tmp_path), engine)

@@ -17,9 +17,11 @@ from neuro.server.https import common_vault
 from neuro.server.https.acme import AcmeKeeper
 from neuro.server.https.acme_server import AcmeFailed
 from neuro.server.https.common_vault import CommonVault
+from neuro.server.https.pem import ServerCertificate
 from neuro.server.https.proofs import Proofs
 from neuro.server.https.service import is_way_private
 from neuro.server.https.vault import FileVault
+from tests.certificate_files import issue
 from tests.cluster.control_plane.plane_groups import KINDS, PlaneGroup, RaftGroup, running_group
 from tests.waiting import wait_for
 
@@ -67,6 +69,19 @@ async def test_a_damaged_certificate_is_asked_for_again(tmp_path: Path) -> None:
     (state,) = keeper.describe()
     await keeper.close()
     assert not state["has_certificate"]
+
+
+async def test_what_is_read_ahead_is_handed_over_by_the_start(tmp_path: Path) -> None:
+    config = load_config({"--acme-directory": "https://127.0.0.1:1/dir"}, {}).config.https
+    vault, one = FileVault(tmp_path), issue("a", names=("a.test",))
+    await vault.put("certificate/127.0.0.1-1/a.test", one.pem + one.key_pem())
+    given: list[ServerCertificate] = []
+    keeper = AcmeKeeper(config, ["a.test"], vault, Proofs(vault, NoEngine()), given.extend)
+    await keeper.read_ahead()
+    assert keeper.describe()[0]["has_certificate"] and not given
+    keeper.start()
+    await keeper.close()
+    assert [each.served.chain_pem for each in given] == [one.pem]
 
 
 class OthersTurn(FileVault):

@@ -32,7 +32,7 @@ from neuro.server.https.pem import make_served
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from random import Random
 
     from neuro.config.sections.https import HttpsConfig
@@ -108,6 +108,11 @@ class AcmeKeeper:
         self._task: asyncio.Task[None] | None = None
         self._order = former
         self._is_new = True
+        self._is_undelivered = False
+
+    async def read_ahead(self) -> None:
+        """Before `start`, which then holds up the event loop no more: thousands take seconds."""
+        await asyncio.to_thread(self._take_certificates, self._find_certificates())
 
     def start(self) -> None:
         """Hands over what is there already, and begins to ask: also where it was refused before,
@@ -153,12 +158,22 @@ class AcmeKeeper:
 
     def _note(self) -> None:
         """Takes what the vault holds now, whoever got it."""
-        prefix = f"certificate/{self._place}/"
-        found, failures = self._vault.items(prefix), self._find_failures()
-        is_new = False
+        failures = self._find_failures()
         for name, state in self._names.items():
             self._take_failure(failures.get(_name_file(name), b""), state)
-            pem = found.get(prefix + _name_file(name))
+        self._take_certificates(self._find_certificates())
+        if self._is_undelivered:
+            self._is_undelivered = False
+            self._deliver([each.served for each in self._names.values() if each.served])
+            self._news.set()
+
+    def _find_certificates(self) -> dict[str, bytes]:
+        prefix = f"certificate/{self._place}/"
+        return {name.removeprefix(prefix): pem for name, pem in self._vault.items(prefix).items()}
+
+    def _take_certificates(self, found: Mapping[str, bytes]) -> None:
+        for name, state in self._names.items():
+            pem = found.get(_name_file(name))
             if pem is None or pem == state.pem:
                 continue
             try:
@@ -169,14 +184,11 @@ class AcmeKeeper:
                 continue
             state.pem = pem
             if state.served is None or state.served.served != served.served:
-                state.served, is_new = served, True
+                state.served, self._is_undelivered = served, True
                 state.failure_count, state.not_before, state.reason = 0, None, ""
                 state.renew_at = choose_renewal(
                     served.not_before, served.not_after, None, self._random
                 )
-        if is_new:
-            self._deliver([each.served for each in self._names.values() if each.served])
-            self._news.set()
 
     def _find_failures(self) -> dict[str, bytes]:
         prefix = f"failure/{self._place}/"

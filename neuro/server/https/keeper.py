@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     from neuro.config import Config
     from neuro.config.sections.https import HttpsConfig, Source
-    from neuro.edge.settings import TlsEngine
+    from neuro.edge.settings import Certificate, TlsEngine
     from neuro.server.https.pem import ServerCertificate
 
 POLL_S: Final = 10.0
@@ -157,14 +157,15 @@ class CertificateKeeper:
 
     def _serve(self) -> None:
         try:
-            served = [
-                replace(each.served, staple=self._staples.find(each.served))
-                for each in _without_superseded(self.served)
-            ]
+            served = [self._add_staple(each.served) for each in _without_superseded(self.served)]
             self._engine.set_certificates(served, self._current.clients)
         except ValueError as error:
             text = f"a certificate cannot be served: {error}"
             raise ConfigError(text, faults=(text,)) from error
+
+    def _add_staple(self, certificate: Certificate) -> Certificate:
+        staple = self._staples.find(certificate)
+        return replace(certificate, staple=staple) if staple else certificate
 
     def _prepare(self, config: Config) -> Prepared:
         """Thousands of files take seconds: they are not read again while they are the same."""
@@ -247,6 +248,8 @@ def _without_superseded(certificates: Sequence[ServerCertificate]) -> list[Serve
     """Without those that have expired and are not needed: of two kinds of key for a name a client
     gets the one that it likes, whatever the dates are."""
     now = datetime.now(UTC)
+    if all(each.not_after > now for each in certificates):
+        return list(certificates)
     valid = {name for each in certificates if each.days_left(now) > 0 for name in each.served.names}
     return [
         each

@@ -12,13 +12,14 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from cryptography.x509.oid import AuthorityInformationAccessOID, ExtensionOID
+from cryptography.x509.oid import AuthorityInformationAccessOID, ExtensionOID, SignatureAlgorithmOID
 
 from neuro.edge.settings import Certificate
 from neuro.errors import ConfigError
@@ -113,11 +114,13 @@ def make_served(chain: Sequence[x509.Certificate], key: ServerKey, place: str) -
     leaf = chain[0]
     names = find_names(leaf)
     pem = serialization.Encoding.PEM
+    issuers_pem = b"".join(issuer.public_bytes(pem) for issuer in chain[1:])
     return ServerCertificate(
         Certificate(
             names,
-            b"".join(certificate.public_bytes(pem) for certificate in chain),
+            leaf.public_bytes(pem) + issuers_pem,
             key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()),
+            kind=_find_kind(leaf, key, issuers_pem),
         ),
         place,
         leaf.not_valid_before_utc,
@@ -311,6 +314,22 @@ def _explain_missing_key(block: _Block, leaf: x509.Certificate, found: _Found) -
         f"`{block.place}`: there is no key for this certificate ({title}): name its file, too, "
         "as in `--tls CERTIFICATE,KEY`"
     )
+
+
+def _find_kind(leaf: x509.Certificate, key: ServerKey, issuers_pem: bytes) -> bytes:
+    """All by which OpenSSL judges strength, at whichever level the machine has set; empty where
+    it has to see the certificate itself."""
+    signature = leaf.signature_algorithm_oid
+    try:
+        # The hash of such a signature is not in its name.
+        if signature == SignatureAlgorithmOID.RSASSA_PSS or leaf.public_key() != key.public_key():
+            return b""
+        signs_itself = leaf.subject == leaf.issuer
+    except (ValueError, UnsupportedAlgorithm):
+        return b""
+    size = key.key_size if isinstance(key, rsa.RSAPrivateKey) else key.curve.name
+    facts = (leaf.public_key_algorithm_oid.dotted_string, size, signature.dotted_string)
+    return blake2b(repr((facts, signs_itself)).encode() + issuers_pem, digest_size=16).digest()
 
 
 def _name_key(key: CertificatePublicKeyTypes) -> bytes:

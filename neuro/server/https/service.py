@@ -63,6 +63,7 @@ class HttpsService:
         self._tickets.give_first()
         self._acme: AcmeKeeper | None = None
         self._order: asyncio.Task[None] | None = None  # of a keeper that a reload has replaced
+        self._acme_turn = asyncio.Lock()  # the start and a revision may come at once
 
     async def prepare(self, config: Config) -> Prepared:
         """Reads what a configuration names; nothing is served with it yet.
@@ -138,6 +139,10 @@ class HttpsService:
 
     async def _run_acme(self) -> None:
         """Asks an ACME server by the configuration in force, or no more."""
+        async with self._acme_turn:
+            await self._replace_acme()
+
+    async def _replace_acme(self) -> None:
         if self._acme is not None:
             self._order = await self._acme.retire()
             self._acme = None
@@ -151,6 +156,7 @@ class HttpsService:
         zone = self._config.zone.name
         self._acme = AcmeKeeper(https, names, vault, proofs, deliver, self._order, zone)
         self._order = None
+        await self._acme.read_ahead()
         self._acme.start()
 
 

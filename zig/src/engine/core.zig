@@ -72,7 +72,7 @@ pub const Engine = struct {
         errdefer self.shared.events.deinit();
         self.sites = .init(sites_of.Table.create("") catch return error.NoMemory);
         errdefer self.sites.deinit();
-        self.credentials = .init(credentials_of.Table.create("") catch return error.NoMemory);
+        self.credentials = .init(credentials_of.Table.create("", null) catch return error.NoMemory);
         errdefer self.credentials.deinit();
         if (!channel_of.prepare() or !http2_callbacks.prepare()) return error.NoMemory;
         const threads = std.heap.c_allocator.alloc(*Thread, options.thread_count) catch return error.NoMemory;

@@ -17,6 +17,7 @@ const Worker = @import("../edge/worker.zig").Worker;
 
 /// Such a socket is readable.
 pub fn receive(worker: *Worker, socket: *Socket) void {
+    if (worker.tls.isBusy()) return; // it stays readable
     const received = input.read(worker, socket);
     if (socket.phase == .handshake) {
         const channel = socket.tls.?;
@@ -68,7 +69,7 @@ fn takePreface(worker: *Worker, socket: *Socket) void {
 fn recognise(worker: *const Worker, bytes: []const u8) enum { undecided, http1, http2, tls } {
     if (std.mem.startsWith(u8, bytes, http2.preface)) return .http2;
     if (std.mem.startsWith(u8, http2.preface, bytes)) return .undecided;
-    return if (bytes[0] == 22 and worker.tls.credentials.find("") != null) .tls else .http1;
+    return if (bytes[0] == 22 and worker.tls.credentials.findFirstContext() != null) .tls else .http1;
 }
 
 fn beginTls(worker: *Worker, socket: *Socket) bool {

@@ -25,7 +25,8 @@ pub fn areSitesSettled(engine: *Engine) bool {
 
 /// For handshakes from now on.
 pub fn setCredentials(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory }!void {
-    engine.credentials.publish(try credentials_of.Table.create(bytes));
+    const former = engine.credentials.current.load(.monotonic);
+    engine.credentials.publish(try credentials_of.Table.create(bytes, former));
     if (bytes.len > 0) openHttp3(engine);
     wakeAll(engine);
     _ = release(engine, &engine.credentials, credentialsSeenBy);

@@ -70,6 +70,7 @@ pub const Thread = struct {
         while (!self.engine.is_stopping.load(.acquire)) {
             const count = sys.epoll_wait(worker.epoll, &ready, event_count_max, self.timeoutMs());
             turn.readClocks();
+            worker.tls.hello_count = 0;
             self.takeTables();
             turn.slab.enter(self.reader);
             for (ready[0..@intCast(@max(count, 0))]) |event| self.serve(event.events, event.data.u64);

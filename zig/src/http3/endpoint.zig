@@ -190,7 +190,7 @@ pub const Endpoint = struct {
     fn meet(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8) void {
         var head: ngtcp2.Header = undefined;
         if (ngtcp2.ngtcp2_accept(&head, bytes.ptr, bytes.len) != 0) return;
-        if (self.worker.tls.credentials.find("") == null) return;
+        if (self.worker.tls.credentials.findFirstContext() == null) return;
         self.tls.follow(self.worker.tls.credentials, self.worker.tls.credentials_seen.load(.monotonic));
         var first = First{ .head = &head, .original = head.destination };
         switch (self.readToken(route, &head, &first.original)) {

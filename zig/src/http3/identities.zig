@@ -88,7 +88,7 @@ pub const Identities = struct {
 
     /// Whoever gets one releases it.
     pub fn find(self: *Identities, table: *const credentials_of.Table, name: []const u8) ?*Identity {
-        const certificate = table.find(name) orelse return null;
+        const certificate = (table.find(name) orelse return null).first;
         const identity = self.made.get(certificate) orelse new: {
             const made = Identity.create(certificate, &table.clients) orelse return null;
             self.made.put(memory, certificate, made) catch {

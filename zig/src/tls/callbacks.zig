@@ -8,6 +8,7 @@ const std = @import("std");
 const library = @import("library.zig");
 const scan = @import("../http/scan.zig");
 const Channel = @import("channel.zig").Channel;
+const Choice = @import("credentials.zig").Choice;
 const Clients = @import("clients.zig").Clients;
 const TicketKey = @import("credentials.zig").TicketKey;
 
@@ -32,29 +33,35 @@ fn channelOf(ssl: *const library.SSL) *Channel {
 fn chooseCertificate(ssl: *library.SSL, alert: *c_int, _: ?*anyopaque) callconv(.c) c_int {
     const channel = channelOf(ssl);
     const credentials = channel.desk.credentials;
+    channel.desk.hello_count += 1;
     var buffer: [name_bytes_max]u8 = undefined;
     const name = readName(extensionOf(ssl, library.extension_server_name), &buffer);
     var protocols = Protocols{ .rest = listOf(extensionOf(ssl, library.extension_alpn)) };
     channel.is_challenge = protocols.has(protocol_challenge);
     const found = if (channel.is_challenge) credentials.findChallenge(name) else credentials.find(name);
-    const certificate = found orelse {
+    const choice = found orelse {
         alert.* = library.alert_unrecognized_name;
         return library.client_hello_error;
     };
-    _ = library.SSL_set_SSL_CTX(ssl, certificate.context);
-    const other = if (channel.is_challenge) null else credentials.findOtherKind(certificate, name);
-    const is_offered = if (other) |one| library.offerCertificateOf(ssl, one.context) else true;
+    const is_offered = offer(ssl, choice);
     const is_asked = if (channel.is_challenge) Clients.excuse(ssl) else credentials.clients.ask(ssl);
     if (is_offered and is_asked) return library.client_hello_success;
     alert.* = library.alert_internal_error;
     return library.client_hello_error;
 }
 
+fn offer(ssl: *library.SSL, choice: Choice) bool {
+    _ = library.SSL_set_SSL_CTX(ssl, choice.first.open() orelse return false);
+    const other = choice.other orelse return true;
+    return library.offerCertificateOf(ssl, other.open() orelse return false);
+}
+
 /// OpenSSL asks when it has chosen a certificate, and the client wants to know what the authority says of it.
 fn confirmStatus(ssl: *library.SSL, _: ?*anyopaque) callconv(.c) c_int {
     const shown = library.SSL_get_certificate(ssl);
-    for (channelOf(ssl).desk.credentials.certificates.items) |*one| {
-        if (one.staple.len > 0 and library.SSL_CTX_get0_certificate(one.context) == shown) library.staple(ssl, one.staple);
+    for (channelOf(ssl).desk.credentials.certificates.all.items) |*one| {
+        if (one.staple.len == 0) continue;
+        if (library.SSL_CTX_get0_certificate(one.findContext() orelse continue) == shown) library.staple(ssl, one.staple);
     }
     return library.tlsext_ok;
 }

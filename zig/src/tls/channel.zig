@@ -28,6 +28,8 @@ const cipher_bytes = burst_bytes + 16384;
 const pending_bytes_max = 4 * cipher_bytes;
 /// At most this much plaintext comes out of one receive: OpenSSL's buffer holds one record and its header.
 pub const receive_bytes = record_bytes + 2048;
+/// Each takes a signature, and perhaps the making of a context. However many come at once, hits wait for so many.
+const hellos_per_turn_max = 8;
 
 /// What the channels of one thread have in common.
 pub const Desk = struct {
@@ -36,10 +38,17 @@ pub const Desk = struct {
     credentials: *const credentials_of.Table = undefined,
     /// Their generation; see bridge/published.zig.
     credentials_seen: std.atomic.Value(u64) = .init(0),
+    /// Of this turn.
+    hello_count: u32 = 0,
     /// Of the channel that is being served: its ciphertext, and the record that is being filled.
     cipher_length: usize = 0,
     cipher: [cipher_bytes]u8 = undefined,
     record: [record_bytes]u8 = undefined,
+
+    /// Whether further handshakes wait for the next turn.
+    pub fn isBusy(self: *const Desk) bool {
+        return self.hello_count >= hellos_per_turn_max;
+    }
 };
 
 pub const Channel = struct {
@@ -60,10 +69,10 @@ pub const Channel = struct {
 
     /// Null: no certificate, or no memory.
     pub fn create(desk: *Desk, descriptor: *Descriptor) ?*Channel {
-        const certificate = desk.credentials.find("") orelse return null;
+        const context = desk.credentials.findFirstContext() orelse return null;
         const raw = sys.malloc(@sizeOf(Channel)) orelse return null;
         const self: *Channel = @ptrCast(@alignCast(raw));
-        const ssl = library.SSL_new(certificate.context) orelse {
+        const ssl = library.SSL_new(context) orelse {
             sys.free(raw);
             return null;
         };

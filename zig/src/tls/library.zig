@@ -32,6 +32,7 @@ pub const Ticket = *const fn (*SSL, *[16]u8, *[16]u8, *EVP_CIPHER_CTX, *EVP_MAC_
 
 pub extern fn TLS_server_method() *const SSL_METHOD;
 pub extern fn SSL_CTX_new(method: *const SSL_METHOD) ?*SSL_CTX;
+pub extern fn SSL_CTX_up_ref(context: *SSL_CTX) c_int;
 pub extern fn SSL_CTX_free(context: ?*SSL_CTX) void;
 pub extern fn SSL_CTX_ctrl(context: *SSL_CTX, command: c_int, number: c_long, pointer: ?*anyopaque) c_long;
 pub extern fn SSL_CTX_set_options(context: *SSL_CTX, options: u64) u64;
