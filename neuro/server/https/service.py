@@ -121,9 +121,10 @@ class HttpsService:
 
     async def close(self) -> None:
         """Ends all of it."""
-        for part in (self._acme, self._tickets, self._common, self._keeper):
-            if part is not None:
-                await part.close()
+        async with self._acme_turn:
+            for part in (self._acme, self._tickets, self._common, self._keeper):
+                if part is not None:
+                    await part.close()
         for task in (self._order, self._notice):
             if task is not None:
                 task.cancel()
