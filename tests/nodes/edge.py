@@ -347,6 +347,14 @@ def start_edge() -> Callable[..., contextlib.AbstractAsyncContextManager[Edge]]:
     return run_edge
 
 
+@pytest.fixture
+def patient_peers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As `CALM`, between the nodes of one process: none is passed over for being held up."""
+    monkeypatch.setattr("neuro.edge.peer.sources.LOOKUP_TIMEOUT_MS", CALM.first_byte_ms)
+    monkeypatch.setattr("neuro.edge.peer.pool.SILENT_MS", CALM.first_byte_ms)
+    monkeypatch.setattr("neuro.edge.peer.pool._TIMEOUTS", CALM)
+
+
 async def poll_until(condition: Callable[[], bool], timeout_s: float = 30.0) -> None:
     async with asyncio.timeout(timeout_s):
         while not condition():

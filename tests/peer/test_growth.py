@@ -8,6 +8,8 @@ import itertools
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
+import pytest
+
 from neuro.cache.peers.listing import (
     ADMITTED_MAX,
     BATCHES_PER_S_MAX,
@@ -16,8 +18,10 @@ from neuro.cache.peers.listing import (
     find_batch_s,
 )
 from neuro.cache.peers.sharing import VAIN_COUNT_MAX, VAIN_MS_MAX, Succession
+from neuro.edge.fetch.result import Filling
 from tests.nodes.peer_group import PeerGroup, run_group
 
+pytestmark = pytest.mark.usefixtures("patient_peers")
 FRESH = b"Cache-Control: max-age=600"
 
 
@@ -93,6 +97,21 @@ async def test_what_is_stale_at_a_former_owner_is_asked_of_the_origin(
         held.release()
         origin.gives(target, b"new", FRESH)
         assert (await group[2].edge.get(target)).body == b"new"
+
+
+async def test_a_copy_that_no_client_waits_for_has_more_time_than_a_lookup(
+    start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("neuro.edge.peer.sources.LOOKUP_TIMEOUT_MS", 0)
+    origin.gives(b"/a", b"page", FRESH)
+    async with run_group(start_edge, origin.url, count=2) as group:
+        owner, other = group.ranked(b"/a")
+        await owner.edge.get(b"/a")
+        ends: asyncio.Queue[object] = asyncio.Queue()
+        fetcher = other.edge.service.make_own_fetcher(())
+        assert fetcher.copy(b"http://site.test/a", lambda _, result: ends.put_nowait(result))
+        assert isinstance(await ends.get(), Filling)
+        assert (other.sources.stats.entries, origin.counts[b"/a"]) == (1, 1)
 
 
 def test_former_owners_are_asked_for_as_long_as_it_helps() -> None:

@@ -30,7 +30,7 @@ from neuro.cache.peers.sharing import (
     choose_sources,
 )
 from neuro.cache.slicing.slices import is_manifest
-from neuro.edge.engine.facts import asker_of
+from neuro.edge.engine.facts import asker_of, is_for_everybody
 from neuro.edge.fetch.passing import discard
 from neuro.edge.origin.request import UpstreamRequest
 from neuro.edge.peer.body import PeerBody, read_entry
@@ -223,6 +223,7 @@ class PeerSources:
         is_heir = is_owner and is_cold and not sources and not self.is_settled
         if is_heir:
             sources = choose_former_owners(request.key, addresses, rules, asker=asker)
+        is_warming = not may_fetch and is_for_everybody(facts)  # no origin is the faster way
         for source in sources:
             peer = self._find_peer(source.node, addresses[source.node])
             if not peer.may_ask:
@@ -230,8 +231,11 @@ class PeerSources:
                 continue
             question = self._make_question(source.question, facts, request, rules_digest)
             question.in_flight = in_flight
+            is_hasty = source.question is Question.LOOKUP and not is_warming
+            timeout_ms = LOOKUP_TIMEOUT_MS if is_hasty else self.settings.fetch_timeout_ms
             try:
-                found = await self._ask_one(peer, source, question, request, known, is_owner)
+                response = await peer.ask(question, timeout_ms)
+                found = await self._read_answer(peer, source, response, request, known, is_owner)
             except (UpstreamError, PeerFormError) as error:
                 self.stats.failures += 1
                 _log.info("node %d did not help: %s", source.node, error)
@@ -295,18 +299,15 @@ class PeerSources:
 
     # -------------------------------------------------------------- helpers
 
-    async def _ask_one(
+    async def _read_answer(
         self,
         peer: Peer,
         source: Source,
-        question: UpstreamRequest,
+        response: UpstreamResponse,
         request: CacheRequest,
         known: CacheEntry | None,
         is_owner: bool,
     ) -> PeerEntry | PeerPlain | None:
-        is_lookup = source.question is Question.LOOKUP
-        timeout_ms = LOOKUP_TIMEOUT_MS if is_lookup else self.settings.fetch_timeout_ms
-        response = await peer.ask(question, timeout_ms)
         kind = response.head.fields.get_single(ANSWER.lower())
         try:
             if kind == Answer.ENTRY.value:
