@@ -30,4 +30,5 @@ async def test_the_next_segment_is_there(origin: Any, start_edge: Any, is_listed
             key = b"http://site.test/v/" + name
             (await wait_for(lambda key=key: edge.slab.acquire(key, touch=False))).release()  # type: ignore[misc]
             assert b"detail=prefetched" in (await edge.get(b"/v/" + name, AGENT)).cache_status
+        await wait_for(lambda: not edge.count("background_tasks"))  # a fetch counts when it ends
         assert edge.service.prediction.describe()["sequences"]["fetched"] == len(rest)

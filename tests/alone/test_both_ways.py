@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 
 NOW_S = int(time.time())
 CASE_COUNT = 150
+ATTEMPTS_MAX = 5
+LAG_S = 0.02
+"""By which a coarse clock may be behind."""
 DIRECTIVES = (
     *(b"max-age=9000", b"max-age=9000", b"max-age=0", b"s-maxage=9000", b"public", b"private"),
     *(b"no-store", b"no-cache", b'no-cache="X-Own"', b'private="X-Own"', b"must-revalidate"),
@@ -68,9 +71,9 @@ def without_times(lines: Sequence[tuple[bytes, bytes]]) -> list[tuple[bytes, byt
     ]
 
 
-async def play(edge: Edge, origin: Origin, seed: int) -> list[object]:
+async def play(edge: Edge, origin: Origin, seed: int, attempt: int) -> list[object]:
     """All that was seen on both sides of three requests for one URL."""
-    dice, target = random.Random(seed), b"/%d" % seed
+    dice, target = random.Random(seed), b"/%d/%d" % (seed, attempt)
     status, told = dice.choice(STATUSES), draw_lines(dice, TOLD, 5)
     if directives := dice.sample(DIRECTIVES, dice.randrange(3)):
         told.append(b"Cache-Control: " + b", ".join(directives))
@@ -98,6 +101,12 @@ async def test_nobody_can_tell_which_way_a_miss_took(origin: Origin, start: int)
         run_edge(origin.url, check_every=0) as slow,
     ):
         for seed in range(start, start + CASE_COUNT):
-            assert await play(fast, origin, seed) == await play(slow, origin, seed), seed
+            for attempt in range(1, ATTEMPTS_MAX + 1):
+                began_s = int(time.time() - LAG_S)
+                one, other = [await play(edge, origin, seed, attempt) for edge in (fast, slow)]
+                # Where a second has ended meanwhile, so may a lifetime for one of the two.
+                if one == other or int(time.time()) == began_s or attempt == ATTEMPTS_MAX:
+                    assert one == other, seed
+                    break
         assert fast.count("fetched_alone") > CASE_COUNT
         assert slow.count("fetched_alone") == 0

@@ -82,7 +82,10 @@ async def test_a_validation_that_changes_times_only(origin: Origin, edge: Edge) 
     assert edge.count("fetched_alone") >= 10
 
 
-async def test_a_crowd_on_all_threads_is_one_request(origin: Origin, edge: Edge) -> None:
+async def test_a_crowd_on_all_threads_is_one_request(
+    origin: Origin, edge: Edge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("neuro.cache.collapse.COLD_WAIT_MS", 60_000)  # after that some ask too
     go = asyncio.Event()
 
     @origin.on(b"/a")

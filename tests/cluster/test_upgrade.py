@@ -12,6 +12,7 @@ import itertools
 import os
 import random
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,6 +20,7 @@ import pytest
 
 from neuro.cache.peers.placement import rank_nodes
 from neuro.cluster.versions import FIRST_VERSION, VARIABLE, VERSION
+from neuro.edge.peer.sources import LOOKUP_TIMEOUT_MS
 from neuro.testbed.asking import ask
 from neuro.testbed.cluster import LocalCluster, running_cluster
 from neuro.testbed.process import program_words
@@ -33,6 +35,7 @@ PAUSE_S = 0.02
 """Between writes: the nodes that start need the processor, too."""
 WRITES_COMPARED = 1_100
 """After so many, members have held their states against each other."""
+RARE_COUNT = 8
 HOT = [Page(f"/hot/{number}", 2_000 + number) for number in range(20)]
 
 
@@ -92,11 +95,7 @@ def test_each_node_is_upgraded_and_one_goes_back_under_load(cluster: LocalCluste
     writer, balancer = Writer(cluster), Balancer(nodes, next_page)
     with balancer.running(2) as seen, writer.running():
         for node in nodes:
-            rare = upgrade(cluster, node)
-            told = [
-                ask(node.edge, page, fields={"Host": HOST}).fields["cache-status"] for page in rare
-            ]
-            assert all("detail=peer-" in status for status in told), told
+            check_inherited(node, upgrade(cluster, node))
             purge(cluster, HOT[node.id], *nodes)
             assert all(is_hit(node, page) for page in HOT[4:]), "it has what it had"
             check_sharing(nodes, f"/shared/{node.id}")
@@ -129,7 +128,7 @@ def upgrade(cluster: LocalCluster, node: NodeState) -> list[str]:
     own = (
         page for page in pages if rank_nodes(f"http://{HOST}{page}".encode(), nodes)[0] == node.id
     )
-    rare = list(itertools.islice(own, 8))
+    rare = list(itertools.islice(own, RARE_COUNT + 4))
     assert cluster.stop_node(node.id), "it ended by itself"
     wait_until(lambda: all(count_live(cluster, each) == len(others) for each in others), "it left")
     for page, other in zip(rare, itertools.cycle(others)):
@@ -139,6 +138,17 @@ def upgrade(cluster: LocalCluster, node: NodeState) -> list[str]:
     cluster.wait_until_ready(node.id)
     wait_until(lambda: count_live(cluster, node) == len(nodes), "it is back")
     return rare
+
+
+def check_inherited(node: NodeState, pages: list[str]) -> None:
+    """It gets them from who owned them before; one for which that was held up says nothing."""
+    told = []
+    for page in pages:
+        began_s = time.monotonic()
+        status = ask(node.edge, page, fields={"Host": HOST}).fields["cache-status"]
+        if "detail=peer-" in status or time.monotonic() - began_s < LOOKUP_TIMEOUT_MS / 1_000:
+            told.append(status)
+    assert len(told) >= RARE_COUNT and all("detail=peer-" in status for status in told), told
 
 
 def count_live(cluster: LocalCluster, node: NodeState) -> int:

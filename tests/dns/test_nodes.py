@@ -45,17 +45,33 @@ def wait_for_named(port: int, servers: tuple[int, ...], named: tuple[int, ...]) 
     wait_until(lambda: find() == wanted, f"that {servers} name {named}")
 
 
+def wait_for_one_serial(port: int, servers: tuple[int, ...]) -> None:
+    def is_one() -> bool:
+        soa = pack_query(ZONE, messages.SOA)
+        answers = {ask((f"127.0.0.{node}", port), soa) for node in servers}
+        return len(answers) == 1 and None not in answers
+
+    wait_until(is_one, "one serial")
+
+
 def start_two(group: RevisionGroup, port: int) -> tuple[ServedNode, ServedNode]:
+    """Each knows that the other is ready: while neither is, both are named too."""
     for node in (1, 2):
         own = 'first_config = "../first.toml"\n' if node == 1 else ""
         own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
         group.spawn(node, own + "answers_per_s = 0", "--edge", f"127.0.0.{node}:0")
+    nodes = group.nodes[1], group.nodes[2]
+    for running in nodes:
+        running.wait_until_ready()
+    wait_until(lambda: [read_states(each) for each in nodes] == [["live"] * 2] * 2, "two that live")
+    wait_for_one_serial(port, (1, 2))
     wait_for_named(port, (1, 2), (1, 2))
-    return group.nodes[1], group.nodes[2]
+    return nodes
 
 
 def read_states(node: ServedNode) -> list[str]:
-    return [each["state"] for each in node.get_json("/api/v1/status")[1]["dns"]["nodes"]]
+    dns = node.get_json("/api/v1/status")[1]["dns"]
+    return [each["state"] for each in dns["nodes"]] if dns else []
 
 
 @contextlib.contextmanager
@@ -101,10 +117,7 @@ def test_a_group_names_who_serves_and_proves_a_wildcard_at_all_of_them(tmp_path:
             node.wait_until_ready()
         wait_until(lambda: read_states(nodes[2]) == ["live", "live", "unreached"], "a closed port")
         wait_for_named(port, (1, 2, 3), (1, 2))
-        soa = pack_query(ZONE, messages.SOA)
-        wait_until(
-            lambda: len({ask((f"127.0.0.{n}", port), soa) for n in (1, 2, 3)}) == 1, "serial"
-        )
+        wait_for_one_serial(port, (1, 2, 3))
 
         text += f'[https]\ncertificates = "acme"\nacme_directory = "{ca.directory_url}"\n'
         assert group.push(1, text + f'acme_ca_file = "{ca.ca_file}"\n', "--taste", "0s") == 0
@@ -193,7 +206,6 @@ def test_a_node_that_stops_waits_for_an_election_and_not_for_ever(tmp_path: Path
     write(tmp_path / "first.toml", f'[zone]\nname = "{ZONE}"\nttl = "1s"\n'.encode())
     with revision_group(tmp_path, 2) as group:
         node, other = start_two(group, port)
-        node.wait_until_ready()
         other.signal(signal.SIGSTOP)  # its port stays open
         wait_until(
             lambda: "store_no_leader" in node.get_json("/readyz")[1].get("warnings", ()),

@@ -140,6 +140,7 @@ async def test_a_crowd_gets_no_more_than_the_purse_holds(origin: Origin) -> None
         await wait_for(lambda: explain(edge, b"/a")["flight"]["waiting"])
         page.gate.set()
         old = [reply.body for reply in await asyncio.gather(*crowd)].count(b"first")
+        await settle(edge)
         assert 0 < old == count(edge)["outdated"] <= count(edge)["requests"] / ONE_IN
 
 
@@ -248,6 +249,7 @@ async def test_without_a_budget_all_wait_and_the_operator_is_told_what_one_would
     assert '\n    [policy]\n    outdated_max = "1/1000"\n' in text
 
 
+@pytest.mark.usefixtures("patient_peers")
 async def test_in_a_group_what_another_node_renews_is_confirmed_too(origin: Origin) -> None:
     Page(origin, b"/a", b"max-age=2", is_old=False)
     async with run_group(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
@@ -262,6 +264,7 @@ async def test_in_a_group_what_another_node_renews_is_confirmed_too(origin: Orig
         assert count(group[2].edge)["spared"] == 0, "a node that asks gets nothing stale"
 
 
+@pytest.mark.usefixtures("patient_peers")
 async def test_what_another_node_has_given_stale_is_not_lent(origin: Origin) -> None:
     """It may have been purged softly, of which a copy has no mark."""
     Page(origin, b"/steady")

@@ -18,6 +18,9 @@ from tests.line.crowded import BROWSER, Crowded, HeldClock, open_crowded
 from tests.nodes.edge import Origin, poll_until
 from tests.nodes.peer_group import run_group
 
+AGED = b"Age: 300"
+"""Stale by the clock that is held too, however far the engine's has run ahead of it."""
+
 
 def with_proof(ticket: bytes) -> bytes:
     return b"Cookie: %b; %b=%b" % (ticket, PROOF, prove(ticket.partition(b"=")[2]))
@@ -132,7 +135,7 @@ async def test_the_order_of_the_line(site: Crowded) -> None:
 
 
 async def test_hits_never_meet_the_line_and_a_stale_page_is_better_than_none(site: Crowded) -> None:
-    site.origin.gives(b"/old", b"old", b"Cache-Control: max-age=5, stale-if-error=600", b"Age: 9")
+    site.origin.gives(b"/old", b"old", b"Cache-Control: max-age=5, stale-if-error=600", AGED)
     await asyncio.gather(site.browse(b"/cached"), site.browse(b"/old"))
     await site.fill()
     assert (await site.browse(b"/cached")).body == b"cached"
@@ -198,7 +201,7 @@ async def test_programs_wait_and_then_get_503_and_who_tries_again_goes_ahead(
 
 
 async def test_what_nobody_waits_for_goes_last(site: Crowded) -> None:
-    lines = (b"Cache-Control: max-age=5, stale-while-revalidate=600", b"Age: 9")
+    lines = (b"Cache-Control: max-age=5, stale-while-revalidate=600", AGED)
     site.origin.gives(b"/old", b"old", *lines)
     await site.browse(b"/old?own")
     await site.fill()
@@ -253,6 +256,7 @@ async def test_a_quiet_day_is_kept_over_a_restart(origin: Origin, tmp_path: Path
             assert site.line.strain.quiet_s == 0
 
 
+@pytest.mark.usefixtures("patient_peers")
 async def test_a_client_stands_in_the_line_of_its_own_node(start_edge: Any, origin: Origin) -> None:
     """The owner of a key knows nothing of it, and gives another node only a place that is free."""
     clock = HeldClock()

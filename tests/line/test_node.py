@@ -77,9 +77,9 @@ async def test_a_node_that_starts_in_a_wave_knows_it_and_tells_its_operator(
 
 @pytest.mark.needs("chromium")
 async def test_a_browser_comes_back_by_itself_with_ticket_and_proof(site: Crowded) -> None:
-    await site.fill()
     async with open_browser() as browser:
         page = await browser.new_page()
+        await site.fill()  # not before: what the origin holds has a deadline by the real clock
         url = f"http://127.0.0.1:{site.edge.service.port}/page#part"  # not only to be scrolled to
         opening = asyncio.create_task(page.goto(url))
         await poll_until(lambda: site.line.strain.waiting_count == 1)

@@ -155,8 +155,10 @@ def test_each_node_has_the_sums_of_all_access_logs(
             )
             if turn == 60:  # sites keep their counts where they change their places
                 assert group.push(1, "".join(reversed(sites)), "--taste", "0s") == 0
-        group.nodes[2].signal(signal.SIGTERM)  # it tells its last minute
-        assert group.nodes[2].wait() == 0
+        second = group.nodes[2]
+        wait_until(lambda: b"no_leader" not in second.get("/readyz", admin=True)[2], "a leader")
+        second.signal(signal.SIGTERM)  # it tells its last minute, unless there is an election
+        assert second.wait() == 0
 
         def read_log(node: int) -> list[dict[str, Any]]:
             lines = (tmp_path / str(node) / "access.log").read_text().split("\n")[:-1]

@@ -7,6 +7,7 @@ import contextlib
 from typing import TYPE_CHECKING
 
 import pytest
+from playwright.async_api import expect
 
 from neuro.admin.look import TOP_COUNT
 from neuro.cli.main import main
@@ -73,7 +74,7 @@ async def test_a_site_that_is_chosen_goes_along_from_page_to_page(tmp_path: Path
             await requests.get_by_text("6", exact=True).wait_for()
             await wait_for_shop(page.get_by_role("table", name="Top cached URLs"))
             origins = page.get_by_role("table", name="Origins, health").get_by_role("rowheader")
-            assert await origins.all_inner_texts() == [f"127.0.0.1:{port}"]
+            await expect(origins).to_have_text([f"127.0.0.1:{port}"], timeout=1_000 * DEADLINE_S)
 
             await go("Objects")
             await wait_for_shop(page.get_by_role("table", name="3 objects"))
@@ -98,7 +99,7 @@ async def test_a_site_that_is_chosen_goes_along_from_page_to_page(tmp_path: Path
             await go("Explain")
             await wait_for_shop(page.get_by_role("table", name="The last misses"))
             await page.get_by_role("combobox", name="Site").select_option(OTHER)
-            await page.get_by_role("link", name=f"{OTHER}/b.test/{TOP_COUNT}").wait_for()
+            await page.get_by_role("link", name=f"{OTHER}/b.test/{TOP_COUNT}").first.wait_for()
             await page.get_by_label("URL", exact=True).fill("/new")
             await page.get_by_role("button", name="Explain").click()
             await page.get_by_text(f"ctl explain 'http://{OTHER}/new'").wait_for()

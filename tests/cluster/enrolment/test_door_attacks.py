@@ -263,7 +263,8 @@ async def test_nobody_between_speaks_for_the_group(group: Group, tmp_path: Path)
 
 
 async def test_a_line_that_has_ended_or_was_withdrawn_lets_nobody_in(group: Group) -> None:
-    short, withdrawn = await group.invite(valid_s=1), await group.invite()
+    withdrawn = await group.invite()
+    short = await group.invite(valid_s=1)  # last: a new one clears away those that have ended
     await wait_for(lambda: int(time.time()) > short.ends_s)
     with pytest.raises(EnrolmentError, match=r"has ended$"):
         await group.make_machine().take(replace(short, ends_s=2**31))
