@@ -182,6 +182,7 @@ def soak(
     node = Node(
         origin.folder.parent / "node", liar.server_address[1], (), options.core,
         binary=options.program, threads=options.threads, words=("--purge-from", "127.0.0.1"),
+        config="[edge]\ncheck_every = 1\n",
     )  # fmt: skip
     start(stack, node)
     run = Soak(node.port, liar)
@@ -199,5 +200,6 @@ def soak(
         )
         faults += [f"neurocache_{name} is {metrics[name]}" for name in BUGS if metrics.get(name)]
     if faults:
-        say((node.folder / "log.txt").read_text(errors="replace")[-4_000:])
+        lines = (node.folder / "log.txt").read_text(errors="replace").splitlines()
+        say("\n".join([line for line in lines if '"level":"error"' in line][:10] + lines[-10:]))
     return faults, []

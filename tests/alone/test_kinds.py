@@ -66,20 +66,21 @@ async def test_python_is_asked_once_for_each_way_to_speak(
     assert edge.count("questions") == 2
 
 
-async def test_a_validation_that_changes_times_only(origin: Origin, edge: Edge) -> None:
+@pytest.mark.parametrize("count", [1, 4_000, 20_000])  # a long body has its Date moved when read
+async def test_a_validation_that_changes_times_only(origin: Origin, edge: Edge, count: int) -> None:
+    body = b"hello" * count
+
     @origin.on(b"/a")
     async def answer(request: OriginRequest) -> None:
         lines = (b"Cache-Control: no-cache", b'ETag: "1"', b"Date: Thu, 01 Jan 2026 00:00:00 GMT")
         is_same = request.get(b"if-none-match") == b'"1"'
-        await request.answer(
-            *(b"" if is_same else b"hello", *lines), status=b"304" if is_same else b"200"
-        )
+        await request.answer(b"" if is_same else body, *lines, status=b"304" if is_same else b"200")
 
     replies = [await edge.get(b"/a") for _ in range(10)]
-    assert {(reply.status, reply.body) for reply in replies} == {(200, b"hello")}
+    assert {(reply.status, reply.body) for reply in replies} == {(200, body)}
     assert b"fwd-status=304" in replies[-1].cache_status
     assert (await edge.get(b"/a", b'If-None-Match: "1"')).status == 304
-    assert edge.count("fetched_alone") >= 10
+    assert edge.count("fetched_alone") >= 10 or count > 1  # Python takes over what comes slowly
 
 
 async def test_a_crowd_on_all_threads_is_one_request(

@@ -143,14 +143,16 @@ def _is_kept_alike(plan: ResponsePlan, kept: _Object | None) -> bool:
     if kept is None or not isinstance(plan, StorePlan | Freshen):
         return kept is None and isinstance(plan, StreamOnly)
     found = StoredResponse.from_object(kept)
+    fields = Fields.from_bytes(kept.fields)
     wanted = plan.as_stored() if isinstance(plan, StorePlan) else plan.stored
     wanted = replace(wanted, body_length=found.body_length, flags=wanted.flags & ~SOFT_PURGED)
+    if wanted.fields == fields:  # whoever reads a large one moves a Date from before its birth
+        found = replace(found, fields=fields)
     if isinstance(plan, Freshen) and found.meta.response_time_s != wanted.meta.response_time_s:
         # Only its times were written; its dates follow from those, give or take what it took.
         dates = (b"date", b"expires")
         wanted = replace(wanted, meta=found.meta, fields=wanted.fields.without(*dates))
         found = replace(found, fields=found.fields.without(*dates))
-    fields = Fields.from_bytes(kept.fields)
     beside = (not_modified_fields(fields).to_bytes(), stored_etag(fields) or b"")
     is_dated = not isinstance(plan, StorePlan) or plan.last_modified_s == kept.last_modified
     return found == wanted and beside == (kept.fields_304, kept.etag) and is_dated
