@@ -148,7 +148,8 @@ def _is_kept_alike(plan: ResponsePlan, kept: _Object | None) -> bool:
     wanted = replace(wanted, body_length=found.body_length, flags=wanted.flags & ~SOFT_PURGED)
     if wanted.fields == fields:  # whoever reads a large one moves a Date from before its birth
         found = replace(found, fields=fields)
-    if isinstance(plan, Freshen) and found.meta.response_time_s != wanted.meta.response_time_s:
+    times = {(each.meta.request_time_s, each.meta.response_time_s) for each in (found, wanted)}
+    if isinstance(plan, Freshen) and len(times) > 1:
         # Only its times were written; its dates follow from those, give or take what it took.
         dates = (b"date", b"expires")
         wanted = replace(wanted, meta=found.meta, fields=wanted.fields.without(*dates))

@@ -51,11 +51,12 @@ pub fn makeStored(errand: *const Errand, lines: *Text, status: u16, outcome: Out
 
 /// It is stored, and pinned for the answer.
 pub fn giveStored(errand: *Errand, answer: *Command, object: *Object, moments: *const Moments, reason: []const u8) void {
-    errand.land(if (object.expires() > moments.response_time_s) .look_again else .fetch_alone);
     answer.object = object;
     answer.answer.object = errand.turn().slab.handleOf(object);
     if (answer.answer.status == 304) answer.answer.length = 0;
+    // While it leads: the next leader may give the object other times.
     report.tell(errand, answer, moments, reason);
+    errand.land(if (object.expires() > moments.response_time_s) .look_again else .fetch_alone);
     errand.retire();
     errand.give(answer);
 }
