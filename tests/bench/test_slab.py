@@ -53,8 +53,8 @@ def test_mix_is_a_distribution_over_buckets() -> None:
 
 def test_tiny_run_prints_every_table() -> None:
     command = [sys.executable, "-m", "bench.slab.run", "--tiny"]
-    done = subprocess.run(  # most of it is the compiler's: two minutes beside other tests
-        command, cwd=ROOT, capture_output=True, text=True, timeout=900, check=False
+    done = subprocess.run(
+        command, cwd=ROOT, capture_output=True, text=True, timeout=250, check=False
     )
     assert done.returncode == 0, done.stderr
     for heading in ("Allocate/free pairs", "Lookups among 20,000", "Metadata", "Small fills"):

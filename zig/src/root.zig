@@ -51,9 +51,9 @@ pub const engine = struct {
 
 comptime {
     _ = @import("static_libraries.zig");
-    // Under the thread sanitizer only what the race tests call is compiled: instrumented, the rest costs the
-    // compiler most of a minute.
-    if (!builtin.sanitize_thread) {
+    // For the race tests and the slab's bench only what they call is compiled: the rest costs the compiler a minute.
+    const is_bench = builtin.output_mode == .Exe and !builtin.is_test;
+    if (!builtin.sanitize_thread and !is_bench) {
         _ = @import("slab/slab_abi.zig");
         _ = @import("slab/purge_abi.zig");
         _ = @import("slab/changes_abi.zig");
