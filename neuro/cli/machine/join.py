@@ -94,7 +94,7 @@ def _join(home: Home, host: str, token: Token) -> int:
         print(f"it has {count} of the objects that are asked for most")
     if sum(kind != "learner" for kind in kinds.values()) == 2:
         print("two votes can not spare one: add a third machine, or `ctl members invite --witness`")
-    service.tell_of_zone()
+    service.tell_of_zone(removed=replaces)
     service.tell_of_https(own.host)
     return exit_codes.OK
 

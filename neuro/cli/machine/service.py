@@ -125,8 +125,12 @@ class Service:
             time.sleep(POLL_S)
         return None
 
-    def tell_of_zone(self) -> None:
-        """What the parent zone has to say from now on, where the nodes answer for one."""
+    def tell_of_zone(self, removed: int = 0) -> None:
+        """What the parent zone has to say from now on, where the nodes answer for one.
+
+        Args:
+            removed: a node that has just left the group; the name server may not know that yet.
+        """
 
         def is_settled(status: Status) -> bool:
             return not status["dns"] or status["dns"]["is_listening"] or status["dns"]["fault"]
@@ -134,6 +138,7 @@ class Service:
         status = self.wait_for(is_settled, HTTPS_S)
         if status is None or not (dns := status["dns"]):
             return
+        dns["nodes"] = [node for node in dns["nodes"] if node["node"] != removed]
         print(
             f"open port 53, UDP and TCP; the zone above {dns['zone']} needs these, and no others:"
         )
