@@ -114,7 +114,7 @@ def find_difference(site: SiteHandler, facts: RequestEvent, report: Report) -> s
     shaped = site.fetcher.shape(facts, request, HeadAlone(head, site.origin_url), asked, now_s)
     nonce = 0 if kept is None else EntryMeta.from_bytes(kept.meta).nonce
     plan = shaped.plan(request, asked, (report.request_time_s, now_s), policy, nonce=nonce)
-    if not _is_kept_alike(plan, kept) or getattr(plan, "reason", "") != report.reason:
+    if not _is_kept_alike(plan, kept, stale) or getattr(plan, "reason", "") != report.reason:
         return "what is stored"
     status, lines = _write_answer(request, asked, plan, shaped.shown, report)
     if site.rules.x_cache:
@@ -139,7 +139,7 @@ def _write_request(
     return b"" if member is None else member.adapt(upstream).write_head()
 
 
-def _is_kept_alike(plan: ResponsePlan, kept: _Object | None) -> bool:
+def _is_kept_alike(plan: ResponsePlan, kept: _Object | None, stale: _Object | None) -> bool:
     if kept is None or not isinstance(plan, StorePlan | Freshen):
         return kept is None and isinstance(plan, StreamOnly)
     found = StoredResponse.from_object(kept)
@@ -148,8 +148,8 @@ def _is_kept_alike(plan: ResponsePlan, kept: _Object | None) -> bool:
     wanted = replace(wanted, body_length=found.body_length, flags=wanted.flags & ~SOFT_PURGED)
     if wanted.fields == fields:  # whoever reads a large one moves a Date from before its birth
         found = replace(found, fields=fields)
-    times = {(each.meta.request_time_s, each.meta.response_time_s) for each in (found, wanted)}
-    if isinstance(plan, Freshen) and len(times) > 1:
+    is_untouched = stale is not None and (stale.meta, stale.fields) == (kept.meta, kept.fields)
+    if isinstance(plan, Freshen) and is_untouched:
         # Only its times were written; its dates follow from those, give or take what it took.
         dates = (b"date", b"expires")
         wanted = replace(wanted, meta=found.meta, fields=wanted.fields.without(*dates))
