@@ -37,6 +37,8 @@ OPTIMIZE_MODES = ("safe", "fast", "debug")
 OBJECT_FLAGS = ("-fPIC", "-fstrip", "-fno-stack-check", "-mcpu=baseline", "-lc", "-j1")
 """Equal sources give equal bytes everywhere: no paths, no host CPU, and one job at a time: the
 compiler numbers symbols in the order in which its threads happen to finish."""
+DEBUG_FLAGS = ("-mcpu=native",)
+"""Zig's debug backend cannot encode the `crc32` instruction for the baseline CPU."""
 
 
 def optimize_mode() -> str:
@@ -105,6 +107,7 @@ def _compile_if_old(archive: Path, mode: str) -> None:
     run_zig(
         "build-obj",
         *OBJECT_FLAGS,
+        *(DEBUG_FLAGS if mode == "debug" else ()),
         *("-O", mode),
         *("-target", zig_target()),
         f"-femit-bin={object_file.relative_to(ROOT)}",
