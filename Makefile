@@ -21,11 +21,14 @@ SETUP_INPUTS := constraints.txt packaging/make_venv.sh
 # Test files that run at a time. They also wait, for elections, expiries and servers that start: three keep two cores busy,
 # more would crowd them.
 TEST_PROCESSES ?= 3
+# build/run_tests.py sets TEST_REPORT and reads that file for its summary.
+PYTEST = $(PYTHON) -m pytest --numprocesses $(TEST_PROCESSES) --dist loadfile --no-loadscope-reorder $(if $(TEST_REPORT),--junit-xml "$(TEST_REPORT)")
+RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests.py
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-applications test-programs test-torch test-zig test-race test-python check check-pythons bench bench-macro bench-misses bench-disk bench-line bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-parts soak-clients soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-disk bench-line bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-parts soak-clients soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
 
 program: freeze ## dist/neurocache: the whole program as one file; what `make` alone does
 	@$(PYTHON) packaging/one_file.py
@@ -43,7 +46,7 @@ release: program deb image ## dist/release: all of these with checksums, their c
 	@$(PYTHON) packaging/release/make.py
 
 help: ## list these verbs
-	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "make %-12s %s\n", $$1, $$2 }' Makefile
+	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "make %-17s %s\n", $$1, $$2 }' Makefile
 
 setup: tools ## build everything into .venv, with the tools for tests and releases; .venv/bin/neurocache is the program
 
@@ -76,10 +79,14 @@ serve: $(if $(wildcard neuro/admin/static/sources.txt),dashboard) ## run a node 
 	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory native
 	@exec $(PYTHON) packaging/demo/serve.py $(SERVE_ARGS)
 
-test: ## every test: Zig, thread sanitizer, pytest; installs the programs it drives where it may
-	@$(MAKE) --no-print-directory --jobs 2 test-programs test-torch test-zig
-	@$(MAKE) --no-print-directory test-race
-	@$(MAKE) --no-print-directory test-python
+test: ## build, then run the unit tests, the Zig tests and an end-to-end test of every feature
+	@$(RUN_TESTS) default
+
+test-extended: ## only what test-all adds: thread sanitizer, packaging, browser, mutants, benchmark smoke tests, long drills
+	@$(RUN_TESTS) extended
+
+test-all: ## test and test-extended, with one summary
+	@$(RUN_TESTS) all
 
 test-applications: tools test-programs $(APPLICATIONS_STAMP) ## each recipe of docs/recipes in front of the real thing; fetches 1.2 GB into build/out
 	@NEUROCACHE_REQUIRE_ALL=1 $(PYTHON) -m pytest tests/applications/test_*.py $(PYTEST_ARGS)
@@ -97,12 +104,18 @@ test-torch: $(TOOLS_STAMP)
 test-zig: $(SETUP_STAMP)
 	@$(PYTHON) build/zig_archive.py test
 
-# By itself: eight threads race, and want the processors.
+# Only compiles the slab benchmark, so that it cannot break unnoticed.
+test-zig-bench: $(SETUP_STAMP)
+	@$(PYTHON) build/zig_archive.py bench >/dev/null
+
 test-race: $(SETUP_STAMP)
 	@$(PYTHON) build/zig_archive.py race
 
 test-python: tools
-	@$(PYTHON) -m pytest --numprocesses $(TEST_PROCESSES) --dist loadfile --no-loadscope-reorder --durations 15 --durations-min 10 $(PYTEST_ARGS)
+	@$(PYTEST) -m "not slow" $(PYTEST_ARGS)
+
+test-python-slow: tools
+	@$(PYTEST) -m slow $(PYTEST_ARGS)
 
 check: tools ## linters, formatters, types, layers, C ABI, the dashboard's logic
 	@$(BIN)/ruff check --quiet

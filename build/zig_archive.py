@@ -18,6 +18,7 @@ import platform
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import protocol_libraries
@@ -140,16 +141,27 @@ def run_tests(*, race: bool = False, names: Sequence[str] = ()) -> None:
     """
     flags = ("-O", "safe", "-lc", "-mcpu=baseline", *(("-fsanitize-thread",) if race else ()))
     library = str((SOURCES / "root.zig").relative_to(ROOT))
-    if not race and (not names or "root" in names):
-        print(f"zig test {library}", flush=True)
-        run_zig("test", *flags, library, *protocol_libraries.link_inputs())
+    programs = {library: (library,)} if not race and (not names or "root" in names) else {}
     for file in _test_files("race" if race else "test", names):
         path = str(file.relative_to(ROOT))
+        programs[path] = (
+            "--dep",
+            "neurocache",
+            f"-Mroot={path}",
+            *flags,
+            f"-Mneurocache={library}",
+        )
+    link_inputs = protocol_libraries.link_inputs()
+
+    def run_program(path: str) -> None:
         print(f"zig test {path}{' (thread sanitizer)' if race else ''}", flush=True)
-        module = ("--dep", "neurocache", f"-Mroot={path}", *flags, f"-Mneurocache={library}")
-        run_zig("test", *flags, *module, *protocol_libraries.link_inputs())
-    if not race and not names:
-        build_bench()
+        run_zig("test", *flags, *programs[path], *link_inputs)
+
+    # Each compilation uses one core. All programs run to their end, even if one fails.
+    with ThreadPoolExecutor() as pool:
+        runs = [pool.submit(run_program, path) for path in programs]
+    for run in runs:
+        run.result()
 
 
 def _test_files(kind: str, names: Sequence[str]) -> list[Path]:

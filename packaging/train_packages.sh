@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# torch and what goes with it, for the tests of neuro/train. Owns: the choice of torch's build for processors, where
-# pip finds one; elsewhere says what is not tested. With NEUROCACHE_REQUIRE_ALL=1 nothing may be missing.
+# Installs torch, onnxruntime and gymnasium for the GPT-2 and PPO tests.
+# NEUROCACHE_SKIP_TORCH=1 skips them. With NEUROCACHE_REQUIRE_ALL=1, ending without them is an error.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 python=.venv/bin/python
@@ -8,16 +8,20 @@ python=.venv/bin/python
 if "$python" -c 'from importlib.metadata import version as v; v("torch"), v("onnxruntime"), v("gymnasium")' 2>/dev/null; then
     exit
 fi
-echo 'test: installing torch for the tests of neuro/train'
-# PyPI has no `+cpu`: where only the build with gigabytes of CUDA is on offer, the gate alone takes that.
-# Bytecode for thousands of files, of which the tests load a few hundred, would take longer than the tests.
-builds=('torch==2.13.0+cpu')
-[[ ${NEUROCACHE_REQUIRE_ALL:-} != 1 ]] || builds+=('torch==2.13.0')
-for build in "${builds[@]}"; do
-    if "$python" -m pip install --quiet --no-compile --constraint constraints.txt \
-        --requirement packaging/train.txt "$build"; then
-        exit
-    fi
-done
-echo 'test: torch is missing (docs/guides/models.md says how to install it); not tested: neuro/train' >&2
+
+install_torch() {
+    # Compiling bytecode for thousands of files would take longer than the tests that load a few hundred.
+    "$python" -m pip install --quiet --no-compile --constraint constraints.txt \
+        --requirement packaging/train.txt "$1"
+}
+
+if [[ ${NEUROCACHE_SKIP_TORCH:-} != 1 ]]; then
+    echo 'test: installing torch for the GPT-2 and PPO tests'
+    # Only PyTorch's own package index has the CPU build. The build on PyPI depends on CUDA.
+    install_torch 'torch==2.13.0+cpu' 2>/dev/null && exit
+    echo 'test: pip finds no CPU build of torch (200 MB), so it installs the default build (about 3 GB).'
+    echo 'test: docs/guides/models.md shows how to get the CPU build; NEUROCACHE_SKIP_TORCH=1 skips these tests.'
+    install_torch 'torch==2.13.0' && exit
+fi
+echo 'test: torch is not installed, so the GPT-2 and PPO training tests are skipped' >&2
 [[ ${NEUROCACHE_REQUIRE_ALL:-} != 1 ]]

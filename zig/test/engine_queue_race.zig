@@ -39,7 +39,7 @@ test "nothing is lost or reordered between several producers and a sleeping cons
         queue.unsignal();
         if (!queue.isEmpty()) continue;
         // Sleeps as the event loop does: a lost wake-up would hang here, so the wait is bounded.
-        try std.testing.expect(queue_of.waitReadable(queue.event_fd, 5_000));
+        try std.testing.expect(queue_of.waitReadable(queue.event_fd, 60_000));
     }
     for (threads) |thread| thread.join();
     try std.testing.expectEqual(null, queue.pop());

@@ -1,5 +1,5 @@
 //! Eight threads hit, fill, evict, delete and follow in one small arena; every byte is checked against
-//! its key. Run under the thread sanitizer; NEUROCACHE_RACE_MS sets the length (default 3000).
+//! its key. Run under the thread sanitizer; NEUROCACHE_RACE_FILLS sets the length in cache fills.
 
 const std = @import("std");
 const slab_api = @import("neurocache").slab;
@@ -11,6 +11,7 @@ const testing = std.testing;
 const thread_count = 8;
 const key_count = 1500;
 const arena_bytes = 24 << 20;
+const fills_default = 5000;
 
 const Shared = struct {
     slab: *Slab,
@@ -200,9 +201,18 @@ fn work(shared: *Shared, index: usize) void {
     }
 }
 
-fn durationMs() u64 {
-    const text = std.c.getenv("NEUROCACHE_RACE_MS") orelse return 3000;
-    return std.fmt.parseInt(u64, std.mem.span(text), 10) catch 3000;
+fn fillsWanted() u64 {
+    const text = std.c.getenv("NEUROCACHE_RACE_FILLS") orelse return fills_default;
+    return std.fmt.parseInt(u64, std.mem.span(text), 10) catch fills_default;
+}
+
+/// Whether the threads have done enough. The run is extended until the slab has evicted and relocated
+/// objects. A slab that never does so reaches ten times the wanted fills, and fails the test's checks.
+fn isDone(shared: *Shared) bool {
+    const fills = shared.fills.load(.monotonic);
+    if (fills + shared.refusals.load(.monotonic) >= 10 * fillsWanted()) return true;
+    const counters = &shared.slab.counters;
+    return fills >= fillsWanted() and counters.evictions.get() > 100 and counters.objects_relocated.get() > 0;
 }
 
 test "eight threads never see a byte of another object" {
@@ -211,10 +221,8 @@ test "eight threads never see a byte of another object" {
     var shared: Shared = .{ .slab = slab };
     var threads: [thread_count]std.Thread = undefined;
     for (&threads, 0..) |*thread, index| thread.* = try std.Thread.spawn(.{}, work, .{ &shared, index });
-    const slice_ms = 20;
-    var passed_ms: u64 = 0;
-    while (passed_ms < durationMs() and !shared.stop.load(.monotonic)) : (passed_ms += slice_ms) {
-        const nap: std.c.timespec = .{ .sec = 0, .nsec = slice_ms * std.time.ns_per_ms };
+    while (!shared.stop.load(.monotonic) and !isDone(&shared)) {
+        const nap: std.c.timespec = .{ .sec = 0, .nsec = 20 * std.time.ns_per_ms };
         _ = std.c.nanosleep(&nap, null);
     }
     shared.stop.store(true, .monotonic);

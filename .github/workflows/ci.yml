@@ -1,0 +1,35 @@
+# Runs the gate, .ci/run, on both supported versions of Debian.
+name: ci
+on:
+  push:
+    branches: [main]
+  pull_request:
+permissions:
+  contents: read
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  gate:
+    strategy:
+      fail-fast: false
+      matrix:
+        debian: [12, 13]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container:
+      image: debian:${{ matrix.debian }}
+      # The cluster tests create network namespaces, and the disk tests mount small file systems.
+      # An init process reaps the nodes that tests kill.
+      options: --privileged --init
+    steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
+      - run: .ci/run
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: test-reports-debian-${{ matrix.debian }}
+          path: build/out/test-reports

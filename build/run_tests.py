@@ -1,0 +1,156 @@
+"""Test runner behind `make test`, `make test-extended` and `make test-all`.
+
+Each suite is a list of steps, and each step is one call of make. A failed step does not stop the
+run. The run ends with one summary: the result and duration of every step, the skipped tests grouped
+by reason, and the failed tests.
+
+The runner uses only the standard library, because its first step creates the virtual environment.
+"""
+
+from __future__ import annotations
+
+import argparse
+import re
+import subprocess
+import sys
+import time
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from xml.etree import ElementTree
+
+ROOT = Path(__file__).resolve().parent.parent
+REPORTS = Path("build/out/test-reports")
+
+
+@dataclass(frozen=True)
+class Step:
+    """One call of make.
+
+    Attributes:
+        name: Label in the progress output and the summary.
+        targets: Make targets. Up to two run at a time.
+    """
+
+    name: str
+    targets: tuple[str, ...]
+
+
+BUILD = Step("Build", ("test-programs", "tools", "test-torch"))
+DEFAULT = (
+    Step("Zig tests", ("test-zig",)),
+    Step("Python tests", ("test-python",)),
+)
+EXTENDED = (
+    Step("Single binary, thread sanitizer", ("program", "test-race", "test-zig-bench")),
+    Step("Slow Python tests", ("test-python-slow",)),
+)
+SUITES = {
+    "default": (BUILD, *DEFAULT),
+    "extended": (BUILD, *EXTENDED),
+    "all": (BUILD, *DEFAULT, *EXTENDED),
+}
+
+
+@dataclass
+class Result:
+    """Outcome of a step. The counts and lists are empty unless the step ran pytest.
+
+    Attributes:
+        counts: Number of tests by outcome.
+        failures: Names of the failed tests.
+        skips: Names of the skipped tests by reason.
+    """
+
+    step: Step
+    has_passed: bool
+    duration_s: float
+    counts: Counter[str] = field(default_factory=Counter)
+    failures: list[str] = field(default_factory=list)
+    skips: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
+
+
+def run_steps(steps: Sequence[Step], directory: Path) -> list[Result]:
+    """Run the steps in order with the Makefile in `directory`, printing a heading for each."""
+    results: list[Result] = []
+    started_s = time.monotonic()
+    for number, step in enumerate(steps, 1):
+        elapsed = format_duration(time.monotonic() - started_s)
+        print(f"\n=== [{number}/{len(steps)}] {step.name} ({elapsed} elapsed)", flush=True)
+        results.append(run_step(step, directory))
+    return results
+
+
+def run_step(step: Step, directory: Path) -> Result:
+    """Run one step. If it runs pytest, the JUnit report goes to the file named by `TEST_REPORT`."""
+    report = directory / REPORTS / f"{step.targets[0]}.xml"
+    report.unlink(missing_ok=True)
+    make = ["make", "--no-print-directory", "--jobs=2", "--keep-going"]
+    command = [*make, *step.targets, f"TEST_REPORT={report}"]
+    started_s = time.monotonic()
+    code = subprocess.run(command, cwd=directory, check=False).returncode
+    result = Result(step, code == 0, time.monotonic() - started_s)
+    if report.exists():
+        read_report(report, result)
+    return result
+
+
+def read_report(report: Path, result: Result) -> None:
+    """Add the test outcomes of a JUnit report to `result`."""
+    for case in ElementTree.parse(report).iter("testcase"):
+        name = "::".join(filter(None, (case.get("classname"), case.get("name"))))
+        skipped = case.find("skipped")
+        if case.find("failure") is not None or case.find("error") is not None:
+            result.counts["failed"] += 1
+            result.failures.append(name)
+        elif skipped is None:
+            result.counts["passed"] += 1
+        elif skipped.get("type") == "pytest.xfail":
+            result.counts["expected to fail"] += 1
+        else:
+            result.counts["skipped"] += 1
+            # For a skipped module, pytest has the reason only in the text, inside a tuple's repr.
+            in_text = re.search(r"Skipped: (.*)['\"]\)$", skipped.text or "")
+            result.skips[in_text[1] if in_text else skipped.get("message", "")].append(name)
+
+
+def format_summary(results: Sequence[Result]) -> str:
+    """Return the table of steps, the skipped and failed tests, and the overall result."""
+    lines = ["", "=== Summary"]
+    width = max(len(result.step.name) for result in results)
+    for result in results:
+        counts = ", ".join(f"{count} {outcome}" for outcome, count in result.counts.most_common())
+        duration = format_duration(result.duration_s)
+        status = "passed" if result.has_passed else "FAILED"
+        lines.append(f"{result.step.name:<{width}}  {status} {duration:>6}  {counts}")
+    for result in results:
+        for reason, names in sorted(result.skips.items()):
+            modules = sorted({name.partition("::")[0] for name in names})
+            lines.append(f"Skipped {len(names)}: {reason} ({', '.join(modules)})")
+    lines += [f"Failed: {name}" for result in results for name in result.failures]
+    total = format_duration(sum(result.duration_s for result in results))
+    status = "PASSED" if all(result.has_passed for result in results) else "FAILED"
+    lines.append(f"{status} in {total}")
+    return "\n".join(line.rstrip() for line in lines)
+
+
+def format_duration(seconds: float) -> str:
+    """Return a duration as minutes and seconds, such as `3:07`."""
+    return "{}:{:02}".format(*divmod(round(seconds), 60))
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run the suite named on the command line. Return 0 if every step passed, otherwise 1."""
+    parser = argparse.ArgumentParser(description="Run a test suite and print one summary")
+    parser.add_argument("suite", choices=SUITES)
+    results = run_steps(SUITES[parser.parse_args(arguments).suite], ROOT)
+    print(format_summary(results))
+    return 0 if all(result.has_passed for result in results) else 1
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main(sys.argv[1:]))
+    except KeyboardInterrupt:
+        sys.exit(130)
