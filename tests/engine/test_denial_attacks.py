@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import random
 import socket
 import struct
@@ -17,7 +18,7 @@ import pytest
 from neuro.http.content.ranges import Span
 from tests.engine.engine_driver import Client
 from tests.nodes.recording_origin import RecordedRequest, whole
-from tests.nodes.serving import wait_until
+from tests.nodes.serving import DEADLINE_S, wait_until
 from tests.nodes.target import FRESH, HOST, Target, is_hit
 from tests.ranges import parse_range
 
@@ -259,19 +260,24 @@ def test_clients_that_leave_a_stampede_at_any_byte_harm_nobody_else(target: Targ
 def test_stampede_on_an_uncacheable_url_is_no_queue(target: Target) -> None:
     """Line 45."""
     path = target.fresh_path("personal")
-    delay_s = 0.2
+    arrivals = itertools.count()
+    are_concurrent = threading.Event()
 
     def answer(request: RecordedRequest) -> None:
-        time.sleep(delay_s)
-        request.send(whole(b"mine", b"Cache-Control: no-store"))
+        # The first response shows that the URL is uncacheable. The later ones are held until 8
+        # requests are at the origin together, which never happens if the node serializes them.
+        number = next(arrivals)
+        if number == 0:
+            time.sleep(0.2)
+        elif number == 8:
+            are_concurrent.set()
+        is_concurrent = number == 0 or are_concurrent.wait(DEADLINE_S)
+        request.send(whole(b"mine" if is_concurrent else b"serialized", b"Cache-Control: no-store"))
 
     target.origin.answers[path] = answer
-    started = time.monotonic()
     with ThreadPoolExecutor(60) as pool:
         bodies = list(pool.map(lambda _: target.get(path).body, range(60)))
     assert bodies == [b"mine"] * 60
-    # One answer shows that it is uncacheable, then all others are asked for at once.
-    assert time.monotonic() - started < delay_s * 40
 
 
 def body_of(path: bytes) -> bytes:
