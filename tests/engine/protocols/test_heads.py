@@ -13,6 +13,7 @@ import pytest
 from aioquic.h3.connection import encode_frame
 
 from neuro._core.engine import ClosedEvent, RequestEvent
+from neuro.cache.messages import ANY_COOKIE
 from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.http2_client import (
@@ -28,6 +29,7 @@ from tests.engine.protocols.http2_client import (
 from tests.engine.protocols.quic_client import Answer, QuicClient
 
 MESSAGE_ERROR = 0x10E
+REFUSALS = {b"URI Too Long\n": 414, b"Request Header Fields Too Large\n": 431}
 HOST_LINE = ("host", HOST)
 
 
@@ -119,7 +121,7 @@ def driver() -> Iterator[EngineDriver]:
     with EngineDriver() as made:
         made.engine.set_certificates([make_certificate(HOST)])
         for scheme in ("http", "https"):
-            made.put(key=f"{scheme}://{HOST}/a".encode(), body=b"hello")
+            made.put(key=f"{scheme}://{HOST}/a".encode(), body=b"hello", flags=ANY_COOKIE)
         yield made
 
 
@@ -129,8 +131,9 @@ def ask_by_http1(driver: EngineDriver, request: Request) -> int:
     lines = request.lines if names_host else (HOST_LINE, *request.lines)
     text = "".join(f"{name}: {value}\r\n" for name, value in lines)
     method = "POST" if request.body else "GET"
+    path = dict(request.head("http"))[":path"]
     with closing(driver.client()) as client:
-        client.send(f"{method} /a HTTP/1.1\r\n{text}\r\n".encode("latin-1") + request.body)
+        client.send(f"{method} {path} HTTP/1.1\r\n{text}\r\n".encode("latin-1") + request.body)
         return client.read_response().status
 
 
@@ -147,6 +150,8 @@ def ask_by_http2(driver: EngineDriver, request: Request) -> int:
         answer = client.answers[stream]
         while not answer.is_whole and answer.reset is None and client.goaway is None:
             client.read_frame()
+        if answer.status == -1:  # Not in HPACK's static table, which is all that the client knows.
+            return REFUSALS.get(answer.body, -1)
         return answer.status or answer.reset or client.goaway or 0
 
 
@@ -174,10 +179,12 @@ def section(lines: tuple[tuple[str, str], ...]) -> bytes:
     for name, value in lines:
         for text, first, prefix in ((name, 0x20, 7), (value, 0, 127)):
             data = text.encode("latin-1")
-            assert len(data) < prefix + 128
             out.append(first | min(len(data), prefix))
-            if len(data) >= prefix:
-                out.append(len(data) - prefix)
+            if (rest := len(data) - prefix) >= 0:
+                while rest >= 128:
+                    out.append(128 | rest & 127)
+                    rest >>= 7
+                out.append(rest)
             out += data
     return bytes(out)
 
@@ -206,3 +213,56 @@ def test_what_turns_out_to_be_malformed_breaks_off(driver: EngineDriver, name: s
         while not isinstance(event := driver.next_any(), ClosedEvent):
             pass
         assert not event.is_complete
+
+
+PARSED_LISTS = [
+    "accept",
+    "accept-encoding",
+    "accept-language",
+    "cache-control",
+    "cdn-loop",
+    "forwarded",
+    "if-match",
+    "if-none-match",
+    "pragma",
+    "via",
+    "x-forwarded-for",
+]
+TOO_MANY_ITEMS: dict[str, tuple[Request, int]] = {
+    **{name: (line(name, "a," * 129), 431) for name in PARSED_LISTS},
+    "members on several lines": (Request((("accept", "a," * 50),) * 3), 431),
+    "parameters": (line("accept", "a;" * 129), 431),
+    "escapes": (line("cache-control", 'a="' + "\\a" * 129 + '"'), 431),
+    "one long member": (line("accept", "a" * 8193), 431),
+    "cookies": (line("cookie", "a=1; " * 512 + "a=1"), 431),
+    "split cookies": (Request((("cookie", "a;" * 30),) * 20), 431),
+    "any other header": (line("x-in-vary", "a," * 2049), 431),
+    "query parameters": (pseudo(METHOD, SCHEME, AUTHORITY, (":path", "/?" + "a&" * 1024)), 414),
+    "path segments": (pseudo(METHOD, SCHEME, AUTHORITY, (":path", "/a" * 513)), 414),
+}
+
+
+@pytest.mark.parametrize("name", TOO_MANY_ITEMS)
+def test_too_many_items_are_rejected_by_every_protocol(driver: EngineDriver, name: str) -> None:
+    request, status = TOO_MANY_ITEMS[name]
+    for ask in (ask_by_http1, ask_by_http2, ask_by_http3):
+        assert ask(driver, request) == status
+    driver.assert_no_event()
+
+
+@pytest.mark.parametrize("name", ["connection", "te"])
+def test_long_hop_by_hop_lists_are_rejected(driver: EngineDriver, name: str) -> None:
+    assert ask_by_http1(driver, line(name, "a," * 129)) == 431
+
+
+def test_the_longest_lists_of_real_clients_are_accepted(driver: EngineDriver) -> None:
+    cookies = [f"_ga_{number}=GS1.1.1700000000.1" for number in range(180)]
+    others = (
+        ("accept-language", ",".join(f"x-{number};q=0.5" for number in range(64))),
+        ("if-none-match", ", ".join(f'"{number}"' for number in range(100))),
+        ("x-state", "[" + "1," * 500 + "1]"),
+    )
+    for ask in (ask_by_http1, ask_by_http2, ask_by_http3):
+        assert ask(driver, Request((("cookie", "; ".join(cookies)), *others))) == 200
+    for ask in (ask_by_http2, ask_by_http3):
+        assert ask(driver, Request((*(("cookie", each) for each in cookies), *others))) == 200

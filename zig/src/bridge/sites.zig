@@ -108,7 +108,7 @@ pub const Site = struct {
             kept[count] = part;
             count += 1;
         }
-        if (self.flags & Flag.query_sort != 0) std.sort.insertion([]const u8, kept[0..count], {}, hasLesserName);
+        if (self.flags & Flag.query_sort != 0) std.mem.sort([]const u8, kept[0..count], {}, hasLesserName);
         for (kept[0..count], 0..) |part, index| {
             if (!append(out, at, if (index == 0) "?" else "&") or !append(out, at, part)) return false;
         }

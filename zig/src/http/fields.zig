@@ -156,7 +156,7 @@ pub const HeadText = struct {
         const added = value.len + 2;
         if (self.buffer.len - self.length < added) return self.refuse(431);
         const rest = self.buffer[self.cookie_end..self.length];
-        std.mem.copyBackwards(u8, self.buffer[self.cookie_end + added ..][0..behind], rest);
+        @memmove(self.buffer[self.cookie_end + added ..][0..behind], rest);
         @memcpy(self.buffer[self.cookie_end..][0..2], "; ");
         @memcpy(self.buffer[self.cookie_end + 2 ..][0..value.len], value);
         self.cookie_end += added;

@@ -8,6 +8,7 @@ const std = @import("std");
 const scan = @import("scan.zig");
 const authority_of = @import("authority.zig");
 const head_of = @import("head.zig");
+const list_limits = @import("list_limits.zig");
 
 pub const Field = head_of.Field;
 pub const Head = head_of.Head;
@@ -169,6 +170,8 @@ pub fn interpret(request: *Request) u16 {
     // Framing first: a head whose end of body is in doubt is never looked at further.
     const framing = interpretFraming(request);
     if (framing != 0) return framing;
+    const excess = list_limits.check(&head);
+    if (excess != 0) return excess;
     const routing = interpretTarget(request);
     if (routing != 0) return routing;
     interpretPersistence(request);
