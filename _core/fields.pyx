@@ -71,7 +71,9 @@ cdef bytes lowered(bytes name):
     if known is not None:
         return <bytes>known
     cdef bytes result = name.lower()
-    if PyBytes_GET_SIZE(name) <= NAME_BYTES_MAX and len(NAMES) < NAMES_MAX:
+    if PyBytes_GET_SIZE(name) <= NAME_BYTES_MAX:
+        if len(NAMES) >= NAMES_MAX:
+            NAMES.clear()  # Clients choose the names, so a full table must not stay full.
         result = NAMES.setdefault(result, result)
         NAMES[name] = result
     return result

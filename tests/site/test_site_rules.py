@@ -85,6 +85,23 @@ async def test_tracking_parameters_neither_split_the_cache_nor_reach_the_origin(
     assert [request.target for request in origin.requests] == [b"/a?a=1&b=2", b"/a"]
 
 
+async def test_only_the_start_of_a_user_agent_decides_the_device_class(
+    start_edge: Any, origin: Any
+) -> None:
+    @origin.on(b"/a")
+    async def respond(request: Any) -> None:
+        await request.answer(request.get(b"x-device-class"), b"Cache-Control: no-store")
+
+    async with start_edge(origin.url, rules=site(key=KeyConfig(device=True))) as edge:
+        for agent, device in (
+            (b"(Linux; Android 14) Mobile Safari", b"mobile"),
+            (b"(Linux; Android 14) Safari", b"tablet"),
+            (b"Mobile Silk/3", b"tablet"),
+            (b"Android" * 4_000 + b"Mobile", b"tablet"),
+        ):
+            assert (await edge.get(b"/a", b"User-Agent: " + agent)).body == device
+
+
 async def test_key_headers_cookies_and_device_keep_answers_apart(
     start_edge: Any, origin: Any
 ) -> None:

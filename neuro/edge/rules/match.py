@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote_to_bytes
 
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from neuro.config.sites.kinds import Network, StatusRange
     from neuro.http.fields import Fields
 
-_ESCAPED: Final = re.compile(rb"%([0-9A-Fa-f]{2})")
+_ESCAPE_START: Final = re.compile(rb"%(?=[0-9A-Fa-f]{2})")
 # Where some server ends a path, or begins another segment: `/ \\ . ; NUL`, line breaks, `# ?`, and
 # whatever a second decoding brings.
 _HIDDEN: Final = re.compile(rb"#|%(2f|5c|2e|3b|0[0-9a-f]|23|3f|25[0-9a-f]{2})", re.IGNORECASE)
@@ -39,6 +40,7 @@ def path_of(target: bytes) -> bytes:
     return target.partition(b"?")[0]
 
 
+@lru_cache(maxsize=32)  # Every rule of a site needs it for the same path, which may be long.
 def normal_path(path: bytes) -> bytes:
     """The path as the most obliging origin would read it."""
     decoded = _decode(path).partition(b"\0")[0]
@@ -77,7 +79,11 @@ def is_straight(path: bytes, normal: bytes) -> bool:
 
 
 def _decode(path: bytes) -> bytes:
-    return _ESCAPED.sub(lambda match: bytes((int(match[1], 16),)), path)
+    if b"%" not in path:
+        return path
+    # `%41` becomes `\x41`, which the codec decodes without a Python call for each escape.
+    escaped = _ESCAPE_START.sub(rb"\\x", path.replace(b"\\", b"\\\\"))
+    return escaped.decode("unicode_escape").encode("latin-1")
 
 
 class PathPattern:

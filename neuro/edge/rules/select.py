@@ -25,7 +25,10 @@ if TYPE_CHECKING:
 
 DEVICE_FIELD: Final = b"X-Device-Class"
 COOKIE_PREFIX: Final = b"x-neurocache-cookie-"
-_TABLET: Final = re.compile(rb"iPad|Tablet|PlayBook|Silk(?!.*Mobile)|Android(?!.*Mobile)|Kindle")
+_TABLET: Final = re.compile(rb"iPad|Tablet|PlayBook|Kindle")
+_TABLET_UNLESS_MOBILE: Final = re.compile(rb"Silk|Android")
+_USER_AGENT_BYTES_MAX: Final = 1_024
+"""Only this prefix decides the device class. In-app browsers send up to about 400 bytes."""
 _MOBILE: Final = re.compile(rb"Mobi|iPhone|iPod|Windows Phone|BlackBerry|Opera Mini|IEMobile")
 
 
@@ -42,8 +45,8 @@ def is_stand_in(name: bytes) -> bool:
 
 def device_class(user_agent: bytes | None) -> bytes:
     """`mobile`, `tablet` or `desktop`, as far as a User-Agent tells."""
-    text = user_agent or b""
-    if _TABLET.search(text):
+    text = (user_agent or b"")[:_USER_AGENT_BYTES_MAX]
+    if _TABLET.search(text) or _TABLET_UNLESS_MOBILE.search(text.rpartition(b"Mobile")[2]):
         return b"tablet"
     return b"mobile" if _MOBILE.search(text) else b"desktop"
 

@@ -22,7 +22,7 @@ RANGES_MAX: Final = 64
 _GAP_BYTES_MAX: Final = 80
 """A gap that costs no more than the head of another part (RFC 9110 section 15.3.7.2)."""
 
-_SPEC: Final = re.compile(rb"([0-9]*)-([0-9]*)")
+_SPEC: Final = re.compile(rb"([0-9]*+)-([0-9]*+)")
 _POSITION_DIGITS_MAX: Final = 19  # 2^63 has 19 digits
 _CONTENT_RANGE: Final = re.compile(
     rb"bytes ([0-9]{1,19})-([0-9]{1,19})/([0-9]{1,19}|\*)", re.IGNORECASE

@@ -52,7 +52,7 @@ _PARTS: Final = frozenset(
     ).split()
 )
 """Nothing but what is sent: many an application looks for `json` anywhere in the field."""
-_WEIGHT: Final = re.compile(rb"q=(?=.*[1-9])[0-9]*(?:\.[0-9]*)?")
+_WEIGHT: Final = re.compile(rb"q=(?=.*[1-9])[0-9]*+(?:\.[0-9]*+)?")
 _BLANK: Final = b" \t"
 _READER: Final = re.compile(
     rb"(?:(?:text|application)/xml,)*application/(?:rss|atom)\+xml(?:,|\Z)", re.IGNORECASE
