@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import time
 from types import SimpleNamespace
@@ -10,6 +11,7 @@ from typing import Any
 import pytest
 
 from neuro.edge.engine.bridge import BUSY_TURN_COUNT_MAX, TURN_COUNT_MAX, TURN_S, Turns
+from neuro.edge.settings import EdgeLimits
 
 CROWD_COUNT = 200
 DEADLINE_S = 30
@@ -140,3 +142,29 @@ async def test_a_request_whose_client_has_left_is_never_begun(
     assert (await edge.get(b"/page?last")).status == 200
     assert len(origin.requests) < CROWD_COUNT / 4
     clients[0].close()
+
+
+async def test_collapsed_requests_resume_in_turns(
+    start_edge: Any, origin: Any, until: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("neuro.cache.collapse.COLD_WAIT_MS", 60_000)
+    all_wait = asyncio.Event()
+
+    @origin.on(b"/page")
+    async def respond(request: Any) -> None:
+        await all_wait.wait()
+        # Each follower now fetches for itself, so the origin sees the order in which they resume.
+        await request.answer(b"here", b"Cache-Control: no-store")
+
+    limits = EdgeLimits(collapse_wait_ms=60_000)
+    async with start_edge(origin.url, limits=limits, check_every=0) as edge:
+        clients = [ask(edge, b"/page") for _ in range(CROWD_COUNT)]
+        await until(lambda: edge.begun_count == CROWD_COUNT)
+        clients.append(ask(edge, b"/page", address="127.0.0.2"))
+        await until(lambda: edge.begun_count == CROWD_COUNT + 1)
+        all_wait.set()
+        await until(lambda: len(origin.requests) == CROWD_COUNT + 1)
+        order = [request.get(b"x-forwarded-for") for request in origin.requests]
+        assert order.index(b"127.0.0.2") < CROWD_COUNT / 2
+        for client in clients:
+            client.close()

@@ -62,7 +62,7 @@ class EngineBridge:
         self._body_type = native.BodyEvent
         self._closed_type = native.ClosedEvent
         self._exchanges: dict[int, ClientExchange | None] = {}  # None: the rest is the engine's
-        self._turns = Turns()  # those of them that have not begun
+        self._turns = Turns()  # those of them that wait to begin or to resume
         self._is_turn_due = False
         self._emptied: asyncio.Future[None] | None = None
         self._is_reading = False
@@ -160,10 +160,17 @@ class EngineBridge:
 
     def _line_up(self, exchange: ClientExchange) -> None:
         exchange.notes = self.notes
+        exchange.requeue = self._requeue
         self._exchanges[exchange.request.request] = exchange
         self._turns.add(exchange)
         if exchange.request.fetch:
             self._errands.take_over(exchange)
+
+    def _requeue(self, exchange: ClientExchange) -> None:
+        self._turns.add(exchange)
+        if not self._is_turn_due:
+            self._is_turn_due = True
+            asyncio.get_running_loop().call_soon(self._begin_next)
 
     def _begin_next(self) -> None:
         taken = self._turns.take(monotonic())
@@ -174,6 +181,9 @@ class EngineBridge:
         loop = asyncio.get_running_loop()
         loop.call_soon(lambda: self._turns.begin(monotonic()))
         for exchange in taken:
+            if exchange.task is not None:
+                exchange.on_turn()
+                continue
             exchange.task = loop.create_task(self._run(exchange))
             if exchange.request.fetch:
                 exchange.task.add_done_callback(partial(self._let_go, exchange))
@@ -212,7 +222,7 @@ class EngineBridge:
 
 
 class Turns:
-    """Requests that have not begun, by the network around a client, then by client."""
+    """Requests that wait to begin or resume, by the network around a client, then by client."""
 
     def __init__(self) -> None:
         self._networks: OrderedDict[bytes, OrderedDict[bytes, _Waiting]] = OrderedDict()

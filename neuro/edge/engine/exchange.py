@@ -117,6 +117,7 @@ class ClientExchange:
         "_queued_bytes",
         "_room",
         "_stage",
+        "_turn",
         "added",
         "answered",
         "decisions",
@@ -127,6 +128,7 @@ class ClientExchange:
         "pages",
         "reason",
         "request",
+        "requeue",
         "shows_outcome",
         "task",
     )
@@ -141,11 +143,14 @@ class ClientExchange:
         self._is_withheld = request.expects_continue  # until the body is asked for
         self._body_arrival = Signal()
         self._room = Signal()
+        self._turn = Signal()
         self.request = request
         self.fields = Fields(request.fields)
         self.task: asyncio.Task[None] | None = None
         self.keep: Callable[[asyncio.Task[None]], None] | None = None
         """Takes the task over when the client leaves: what it fetches is for others too."""
+        self.requeue: Callable[[ClientExchange], None] | None = None
+        """Puts the request back into the fair queue; None if it did not come through one."""
         self.added: tuple[FieldLine, ...] = ()  # lines that the site adds to whatever the answer is
         self.shows_outcome = False  # by X-Cache
         self.pages: tuple[Page, ...] = ()
@@ -171,6 +176,16 @@ class ClientExchange:
     def is_answered(self) -> bool:
         """Whether nothing is left to do for the handler."""
         return self._stage in (_Stage.ANSWERED, _Stage.GONE)
+
+    async def wait_for_turn(self) -> None:
+        """Wait in the fair queue again, after an event that wakes many requests at once."""
+        if self.requeue is not None:
+            self.requeue(self)
+            await self._turn.wait()
+
+    def on_turn(self) -> None:
+        """End `wait_for_turn`; does nothing if the handler has been cancelled since."""
+        self._turn.give()
 
     # ------------------------------------------------------- request body
 

@@ -287,6 +287,9 @@ class SiteHandler:
         if role is Role.FOLLOWER:
             self.line.lend(exchange.request)
             landing = await self._flights.wait(request.flight_key, number)
+            if landing.verdict is not Verdict.LEAD:
+                # All followers wake at once. A new leader goes on, because the rest wait for it.
+                await exchange.wait_for_turn()
             if isinstance(landing.failure, TurnedAway):  # nobody is for what another one is
                 return Waited(plan.forward)
             if landing.failure is not None:
