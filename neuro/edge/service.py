@@ -289,6 +289,7 @@ class EdgeService:
         figures["questions"] = self._errands.question_count
         figures["verdicts_checked"] = self._errands.check_count
         figures["verdict_differences"] = self._errands.difference_count
+        figures["fast_path_suspensions"] = len(self._errands.suspensions)
         figures["turned_away"] = self.lines.visitors.told_count
         figures["background_tasks"] = self._background.count
         figures["tunnels_open"] = len(self._tunnel_places)

@@ -270,6 +270,11 @@ def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     yield gauge("connections_open", "Client connections", stats["connections_open"])
     yield gauge("tunnels_open", "WebSocket connections", stats["tunnels_open"])
     yield gauge("requests_in_flight", "Requests waiting for an answer", stats["requests_in_flight"])
+    yield gauge(
+        "fast_path_suspensions",
+        "Sites or request shapes whose misses bypass the fast path after a self-check mismatch",
+        stats["fast_path_suspensions"],
+    )
     yield gauge("background_tasks", "Revalidations under way", stats["background_tasks"])
     yield histogram(
         "request_duration_seconds",

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.edge.alone import verdicts
+from neuro.edge.alone import reports, suspensions, verdicts
 from neuro.edge.engine import words
 from neuro.edge.settings import ListenSettings
 from tests.nodes.edge import Edge, Origin, OriginRequest, poll_until, run_edge
@@ -163,7 +163,7 @@ async def test_who_makes_up_ways_to_ask_has_few_questions_open(origin: Origin) -
             client.close()
 
 
-async def test_a_wrong_verdict_is_noticed_and_ends_the_engines_own_way(
+async def test_a_wrong_verdict_is_noticed_and_suspends_the_fast_path(
     origin: Origin, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     origin.gives(b"/a", b"hello", b"X-Lost: 1", NO_STORE)
@@ -176,7 +176,39 @@ async def test_a_wrong_verdict_is_noticed_and_ends_the_engines_own_way(
             assert (await edge.get(b"/a")).get(b"x-lost") is None
             await poll_until(lambda: edge.count("verdict_differences") == 1)
             assert (await edge.get(b"/a")).get(b"x-lost") == b"1"
-    assert "the engine and the rules differ in the answer" in caplog.text
+    (record,) = (each for each in caplog.records if "fast path suspended" in each.getMessage())
+    assert vars(record)["difference"] == "the answer"
+
+
+async def is_fetched_natively(edge: Edge, target: bytes, *lines: bytes) -> bool:
+    before = edge.count("fetched_alone")
+    assert (await edge.get(target, *lines)).status == 200
+    return edge.count("fetched_alone") > before
+
+
+@pytest.mark.parametrize("difference", ["the answer", reports.STORED_DIFFERS])
+async def test_a_mismatch_suspends_only_what_it_affects_and_only_for_a_time(
+    origin: Origin, monkeypatch: pytest.MonkeyPatch, difference: str
+) -> None:
+    origin.gives(b"/a", b"hello", NO_STORE)
+    monkeypatch.setattr(
+        "neuro.edge.alone.errands.find_difference",
+        lambda _site, facts, _report: difference if facts.target == b"/a?odd" else None,
+    )
+    with pytest.raises(AssertionError, match="the engine and the rules differ"):
+        async with run_edge(origin.url, check_every=1) as edge:
+            await edge.get(b"/a?odd", b"X-Odd: 1")
+            await poll_until(lambda: edge.count("fast_path_suspensions") == 1)
+            assert not await is_fetched_natively(edge, b"/a?1", b"x-odd: 2")
+            assert await is_fetched_natively(edge, b"/a?2") == (difference == "the answer")
+
+    monkeypatch.setattr(suspensions, "SUSPENSION_S", 0.0)
+    with pytest.raises(AssertionError, match="the engine and the rules differ"):
+        async with run_edge(origin.url, check_every=1) as edge:
+            await edge.get(b"/a?odd", b"X-Odd: 1")
+            await poll_until(lambda: edge.count("verdict_differences") == 1)
+            await poll_until(lambda: edge.count("fast_path_suspensions") == 0)
+            assert await is_fetched_natively(edge, b"/a?3", b"X-Odd: 1")
 
 
 @pytest.mark.parametrize("name", ["News", "Verb", "Manner", "Shake", "Failure", "Word"])

@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.cache import WORDS, Outcome
-from neuro.edge.alone.reports import FORWARDS, Report, find_difference
+from neuro.edge.alone.reports import FORWARDS, STORED_DIFFERS, Report, find_difference
 from neuro.edge.alone.routes import PYTHONS, Way, find_route
+from neuro.edge.alone.suspensions import SUSPENSION_S, Scope, Suspensions
 from neuro.edge.alone.verdicts import Question, find_verdict
 from neuro.edge.engine.exchange import ClientExchange
 from neuro.edge.engine.words import News, Verb, Word
@@ -69,6 +70,7 @@ class Errands:
         self._questions: deque[NewsEvent] = deque()
         self._leads: dict[int, bytes] = {}  # flight keys, by request
         self.find_nodes: Callable[[], tuple[int, ...] | None] | None = None
+        self.suspensions = Suspensions(self.begin_era)
         self.question_count = self.check_count = self.difference_count = 0
 
     def start(self) -> None:
@@ -81,6 +83,7 @@ class Errands:
     def stop(self) -> None:
         """Idempotent."""
         self._questions.clear()
+        self.suspensions.clear()
         if self._timer is not None:
             self._timer.cancel()
 
@@ -175,12 +178,22 @@ class Errands:
         if difference is None:
             return
         self.difference_count += 1
-        self._engine.say(Word.GO_ALONE, number=0)
+        scope = Scope.of_request(site.rules.hosts, facts.method, facts.fields)
+        # A wrong stored response reaches other clients too, whichever request has fetched it.
+        is_whole_site = difference == STORED_DIFFERS
+        self.suspensions.add(scope.whole_site if is_whole_site else scope)
         _log.error(
-            "the engine and the rules differ in %s: misses take the slower way until the next "
-            "start. Please report this",
-            difference,
-            extra={"method": facts.method, "status": report.origin_status, "why": report.reason},
+            "fast path suspended: the engine and the rules differ; please report this bug",
+            extra={
+                "difference": difference,
+                "site": site.rules.title,
+                "scope": "site" if is_whole_site else "request-shape",
+                "duration_s": SUSPENSION_S,
+                "method": facts.method,
+                "header_names": b",".join(sorted(scope.header_names)),
+                "status": report.origin_status,
+                "why": report.reason,
+            },
         )
 
     # ----------------------------------------------------------- questions
@@ -205,6 +218,9 @@ class Errands:
             if site is None or self._nodes is None or is_tracing():
                 return PYTHONS
             if isinstance(asked, Way):
+                scope = Scope.of_request(site.rules.hosts, asked.kind.method, asked.lines)
+                if self.suspensions.covers(scope):
+                    return PYTHONS
                 return find_route(site, asked, self._nodes)
             return find_verdict(site, asked)
         except Exception:  # noqa: BLE001  (requests wait for an answer, whatever it is)

@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 
 FORWARDS: Final = ("method", "uri-miss", "stale")
 """`Forward` in zig/src/misses/errand.zig."""
+STORED_DIFFERS: Final = "what is stored"
+"""The result of `find_difference` if the cached object is affected, not only one exchange."""
 
 
 class Report(NamedTuple):
@@ -115,7 +117,7 @@ def find_difference(site: SiteHandler, facts: RequestEvent, report: Report) -> s
     nonce = 0 if kept is None else EntryMeta.from_bytes(kept.meta).nonce
     plan = shaped.plan(request, asked, (report.request_time_s, now_s), policy, nonce=nonce)
     if not _is_kept_alike(plan, kept, stale) or getattr(plan, "reason", "") != report.reason:
-        return "what is stored"
+        return STORED_DIFFERS
     status, lines = _write_answer(request, asked, plan, shaped.shown, report)
     if site.rules.x_cache:
         lines = lines.append(b"X-Cache", WORDS[report.outcome])

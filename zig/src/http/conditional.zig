@@ -28,7 +28,9 @@ pub fn decide(request: *const Request, stored: Stored, now_s: u64) Decision {
     if (stored.status < 200 or stored.status > 299) return .full;
     if (request.has(.if_none_match)) {
         var lines = request.values(.if_none_match);
-        while (lines.next()) |line| if (listMatches(line, stored.etag)) return .not_modified;
+        var list = EntityTagList{ .etag = stored.etag };
+        while (lines.next()) |line| list.addLine(line);
+        if (list.isMatch()) return .not_modified;
     } else if (request.has(.if_modified_since) and !request.isRepeated(.if_modified_since)) {
         if (date.parse(request.value(.if_modified_since), now_s)) |since_s| {
             // Without Last-Modified its Date stands in (RFC 9111 section 4.3.2).
@@ -89,29 +91,44 @@ fn withoutWeakness(etag: []const u8) []const u8 {
     return if (std.mem.startsWith(u8, etag, "W/")) etag[2..] else etag;
 }
 
-/// Weak comparison of each entity-tag of a list with the stored one; "*" matches what is stored.
-/// A list that breaks the grammar matches nothing from there on.
-fn listMatches(list: []const u8, etag: []const u8) bool {
-    if (std.mem.eql(u8, scan.trim(list), "*")) return true;
-    if (etag.len == 0) return false;
-    const wanted = withoutWeakness(etag);
-    var at: usize = 0;
-    while (at < list.len) {
-        switch (list[at]) {
-            ' ', '\t', ',' => {
-                at += 1;
-                continue;
+/// The members of If-None-Match, compared weakly with the stored entity-tag. Malformed members match nothing, and "*"
+/// matches only as the sole member. Must agree with `matches_none_match` in neuro/http/caching/validation.py on any input.
+const EntityTagList = struct {
+    /// Valid, or empty if the response has none.
+    etag: []const u8,
+    member_count: usize = 0,
+    has_star: bool = false,
+    has_etag: bool = false,
+    /// An unclosed quote continues on the next line, because the lines form one list (RFC 9110 section 5.3).
+    is_quoted: bool = false,
+
+    fn addLine(self: *EntityTagList, line: []const u8) void {
+        var start: ?usize = if (self.is_quoted) null else 0;
+        var at: usize = 0;
+        while (at < line.len) : (at += 1) switch (line[at]) {
+            '"' => self.is_quoted = !self.is_quoted,
+            '\\' => at += @intFromBool(self.is_quoted),
+            ',' => if (!self.is_quoted) {
+                if (start) |first| self.addMember(line[first..at]);
+                start = at + 1;
             },
             else => {},
-        }
-        if (std.mem.startsWith(u8, list[at..], "W/")) at += 2;
-        if (at >= list.len or list[at] != '"') return false;
-        const close = std.mem.indexOfScalarPos(u8, list, at + 1, '"') orelse return false;
-        if (std.mem.eql(u8, list[at .. close + 1], wanted)) return true;
-        at = close + 1;
+        };
+        if (start) |first| self.addMember(line[first..]);
     }
-    return false;
-}
+
+    fn addMember(self: *EntityTagList, text: []const u8) void {
+        const member = scan.trim(text);
+        if (member.len == 0) return;
+        self.member_count += 1;
+        if (std.mem.eql(u8, member, "*")) self.has_star = true;
+        if (self.etag.len > 0 and std.mem.eql(u8, withoutWeakness(member), withoutWeakness(self.etag))) self.has_etag = true;
+    }
+
+    fn isMatch(self: *const EntityTagList) bool {
+        return self.has_etag or (self.has_star and self.member_count == 1);
+    }
+};
 
 /// One range of bytes; several ranges (which Python answers), other units and what breaks the grammar are ignored (200).
 fn decideRange(value: []const u8, length: u64) Decision {
@@ -170,7 +187,16 @@ test "single ranges" {
     }) |case| try std.testing.expectEqualDeep(case[2], decideRange(case[0], case[1]));
 }
 
+fn listMatches(line: []const u8, etag: []const u8) bool {
+    var list = EntityTagList{ .etag = etag };
+    list.addLine(line);
+    return list.isMatch();
+}
+
 test "entity-tag lists are compared weakly" {
+    try std.testing.expect(listMatches("x, \"b\"", "\"b\""));
+    try std.testing.expect(!listMatches("\"b\" x", "\"b\""));
+    try std.testing.expect(!listMatches("*, \"a\"", "\"b\""));
     try std.testing.expect(listMatches("\"a\", W/\"b\"", "\"b\""));
     try std.testing.expect(listMatches("\"b\"", "W/\"b\""));
     try std.testing.expect(listMatches(" * ", ""));

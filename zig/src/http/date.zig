@@ -69,7 +69,7 @@ const Reader = struct {
     failed: bool = false,
 
     fn literal(self: *Reader, wanted: []const u8) void {
-        if (!std.mem.startsWith(u8, self.bytes[self.at..], wanted)) {
+        if (!std.ascii.startsWithIgnoreCase(self.bytes[self.at..], wanted)) {
             self.failed = true;
         } else self.at += wanted.len;
     }
@@ -89,7 +89,7 @@ const Reader = struct {
 
     fn month(self: *Reader) i64 {
         for (months, 1..) |name, number| {
-            if (std.mem.startsWith(u8, self.bytes[self.at..], name)) {
+            if (std.ascii.startsWithIgnoreCase(self.bytes[self.at..], name)) {
                 self.at += 3;
                 return @intCast(number);
             }
@@ -105,12 +105,13 @@ const Reader = struct {
         self.literal(":");
         const second = self.digits(2);
         if (hour > 23 or minute > 59 or second > 60) self.failed = true;
-        return hour * 3600 + minute * 60 + second;
+        return hour * 3600 + minute * 60 + @min(second, 59);
     }
 };
 
 /// Seconds of the Unix epoch, or null for what is no HTTP-date or lies before 1970. `now_s` decides
 /// the century of two-digit years: a date over 50 years ahead is in the past (section 5.6.7).
+/// As in neuro/http/dates.py, case is ignored (RFC 9111 section 4.2) and a leap second counts as second 59.
 pub fn parse(bytes: []const u8, now_s: u64) ?u64 {
     var year: i64 = 0;
     var month: i64 = 0;
@@ -143,7 +144,7 @@ pub fn parse(bytes: []const u8, now_s: u64) ?u64 {
         year = reader.digits(4);
     } else {
         const long = for (long_days) |name| {
-            if (std.mem.startsWith(u8, bytes, name)) break name;
+            if (std.ascii.startsWithIgnoreCase(bytes, name)) break name;
         } else return null;
         reader.at = long.len;
         reader.literal(", ");
@@ -166,7 +167,7 @@ pub fn parse(bytes: []const u8, now_s: u64) ?u64 {
 }
 
 fn startsWithDay(bytes: []const u8) bool {
-    for (days) |name| if (std.mem.startsWith(u8, bytes, name)) return true;
+    for (days) |name| if (std.ascii.startsWithIgnoreCase(bytes, name)) return true;
     return false;
 }
 
@@ -182,11 +183,12 @@ test "the three formats of RFC 9110 section 5.6.7 name one instant" {
         "Sun, 06 Nov 1994 08:49:37 GMT",
         "Sunday, 06-Nov-94 08:49:37 GMT",
         "Sun Nov  6 08:49:37 1994",
+        "sun, 06 NOV 1994 08:49:37 gmt",
     }) |text| try std.testing.expectEqual(784111777, parse(text, now));
     for ([_][]const u8{
         "",                               "0",                             "Sun, 6 Nov 1994 08:49:37 GMT",
         "Sun, 06 Nov 1994 08:49:37 UTC",  "Sun, 31 Feb 1994 08:49:37 GMT", "Sun, 06 Nov 1994 24:49:37 GMT",
-        "Sun, 06 Nov 1994 08:49:37 GMT ", "sun, 06 Nov 1994 08:49:37 GMT", "Sun, 06 Nov -994 08:49:37 GMT",
+        "Sun, 06 Nov 1994 08:49:37 GMT ", "Son, 06 Nov 1994 08:49:37 GMT", "Sun, 06 Nov -994 08:49:37 GMT",
     }) |text| try std.testing.expectEqual(null, parse(text, now));
 }
 

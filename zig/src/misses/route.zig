@@ -6,6 +6,7 @@
 const std = @import("std");
 const sys = @import("../sys.zig");
 const scan = @import("../http/scan.zig");
+const date = @import("../http/date.zig");
 const asking = @import("../http/asking.zig");
 const variant = @import("../answers/variant.zig");
 const errand_of = @import("errand.zig");
@@ -66,6 +67,8 @@ pub const Route = struct {
 /// Null: the errand waits for Python.
 pub fn find(errand: *Errand, request: *const Request) Cloud!?Route {
     if (request.head.fields.len > field_count_max) return error.Unsure;
+    // The century of an obsolete date depends on the clock, which Python reads more precisely.
+    if (request.has(.if_modified_since) and request.value(.if_modified_since).len != date.imf_length) return error.Unsure;
     var question = try errand.beginQuestion('r');
     const traits = [_]bool{
         request.scheme == .https,

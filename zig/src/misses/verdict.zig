@@ -188,7 +188,12 @@ fn readValue(request: *const Request, line: response.Line, moments: *Moments) Cl
     switch (counting.get(line.name) orelse return "") {
         .value => return value,
         .date => moments.date_s = try readDate(value, moments),
-        .modified => moments.modified_s = try readDate(value, moments),
+        .modified => {
+            const modified_s = try readDate(value, moments);
+            // An object stores this time in 32 bits, and 0 means that it has none.
+            if (modified_s == 0 or modified_s > seconds_max - 2) return error.Unsure;
+            moments.modified_s = modified_s;
+        },
         .expires => {
             // `0` and `-1` are what many write for "expired".
             moments.expires_s = if (value.len < 4) null else try readDate(value, moments);

@@ -1,0 +1,118 @@
+"""Differential test: the engine and Python agree on requests and responses with odd headers."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.nodes.edge import run_edge
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from tests.nodes.edge import Origin, OriginRequest
+
+CHECKED_COUNT = 100
+"""The test runs until so many misses have been compared; most odd requests go to Python."""
+SEEDS_MAX = 5_000
+MODIFIED = b"Sun, 06 Nov 1994 08:49:59 GMT"
+DATES = (
+    *(MODIFIED, MODIFIED.lower(), MODIFIED + b"; length=4", b"Sun, 06 Nov 1994 08:49:60 GMT"),
+    *(b"Sunday, 06-Nov-94 08:49:59 GMT", b"Sun Nov  6 08:49:59 1994", b"0", b""),
+    *(b"Thursday, 31-Dec-76 23:59:59 GMT", b"Sun, 06 Nov 1994 08:50:00 GMT"),
+    *(b"Thu, 01 Jan 1970 00:00:00 GMT", b"Wed, 31 Dec 1969 23:59:59 GMT"),
+    *(b"Wed, 01 Jan 2200 00:00:00 GMT", b"Fri, 31 Dec 9999 23:59:59 GMT"),
+)
+PUNCTUATION = (b",", b", ", b";", b" ", b"\t", b'"', b"\\", b"=", b"*", b"\xe9", b"x")
+WEIGHTS = (b";q=0", b";q=0.50", b";Q=1.0", b"; q=2", b";q=", b";q=0.")
+REQUEST_PARTS = {
+    b"If-None-Match": (b'"abc"', b'"abc"', b'W/"abc"', b'w/"abc"', b'"other"', b"*", b"W/"),
+    b"If-Modified-Since": DATES,
+    b"If-Range": (b'"abc"', MODIFIED),
+    b"Accept": (b"*/*", b"text/html", b"application/rss+xml", b"Text/XML", b"image/png", *WEIGHTS),
+    b"Accept-Encoding": (b"gzip", b"BR", b"zstd", b"identity", b"x-gzip", b"*", *WEIGHTS),
+    b"Accept-Language": (b"de", b"en-US", b"*", *WEIGHTS),
+    b"Cache-Control": (b"no-cache", b"no-store", b"only-if-cached", b"max-age=0", b"no-transform"),
+    b"Pragma": (b"no-cache",),
+    b"Connection": (b"keep-alive", b"TE", b"accept", b"x-custom"),
+    b"Cookie": (b"_ga=1", b"session=2", b"neurocache_a=1", b"_ga"),
+    b"Authorization": (b"Basic eDp5", b"Bearer", b"NTLM"),
+    b"X-Requested-With": (b"XMLHttpRequest", b"com.example.app"),
+    b"Content-Type": (b"text/plain",),
+    b"Sec-Purpose": (b"prefetch",),
+    b"Origin": (b"https://a.example", b"null"),
+    b"X-Custom": (b"1",),
+}
+RESPONSE_PARTS = {
+    b"ETag": (b'"abc"', b'W/"abc"', b'"a,b"', b'"abc\\"'),
+    b"Last-Modified": (*DATES, *[MODIFIED] * 10),
+    b"Expires": (*DATES, *[MODIFIED] * 10),
+    b"Date": (*DATES, *[MODIFIED] * 10),
+    b"Age": (b"0", b"7", b"99999999999"),
+    b"Vary": (b"Accept-Encoding", b"accept-language", b"Accept", b"X-Custom", b"Cookie", b"Origin"),
+    b"Content-Encoding": (b"gzip", b"BR", b"identity"),
+}
+LIFETIMES = (b"max-age=9000", b"public, max-age=9000", b"no-cache", b"no-store", b"public")
+
+
+def draw_headers(
+    rng: random.Random, parts: Mapping[bytes, Sequence[bytes]], names: Sequence[bytes]
+) -> list[bytes]:
+    """Return one line for each name: a valid part, often with other parts and punctuation."""
+    lines = []
+    for name in dict.fromkeys(names):
+        pools = (parts[name], PUNCTUATION, (b",",))
+        extra_count = rng.choice((0, 0, 0, 1, 2, 4))
+        pieces = [rng.choice(parts[name])]
+        pieces += [rng.choice(rng.choice(pools)) for _ in range(extra_count)]
+        rng.shuffle(pieces)
+        lines.append(name + b": " + b"".join(pieces).strip())
+    return lines
+
+
+@pytest.mark.slow
+async def test_the_self_check_finds_no_mismatch_for_odd_header_values(origin: Origin) -> None:
+    response_lines: list[bytes] = []
+
+    @origin.on(b"/a")
+    async def respond(request: OriginRequest) -> None:
+        is_current = request.get(b"if-none-match") == b'"abc"'
+        body, status = (b"", b"304") if is_current else (b"body", b"200")
+        await request.answer(body, *response_lines, status=status)
+
+    async with run_edge(origin.url, check_every=1) as edge:
+        for seed in range(SEEDS_MAX):
+            if edge.count("verdicts_checked") >= CHECKED_COUNT:
+                break
+            rng = random.Random(seed)
+            names = [*rng.sample(list(RESPONSE_PARTS), 1), rng.choice((b"ETag", b"Last-Modified"))]
+            response_lines[:] = draw_headers(rng, RESPONSE_PARTS, names)
+            response_lines.append(b"Cache-Control: " + rng.choice(LIFETIMES))
+            for _ in range(2):
+                names = rng.sample(list(REQUEST_PARTS), 2)
+                names.append(rng.choice((b"If-None-Match", b"If-Modified-Since")))
+                lines = draw_headers(rng, REQUEST_PARTS, names)
+                await edge.get(b"/a?%d" % seed, *lines)
+                assert edge.count("verdict_differences") == 0, (seed, lines, response_lines)
+        assert edge.count("verdicts_checked") >= CHECKED_COUNT
+
+
+async def test_hits_and_misses_evaluate_odd_conditionals_like_python(origin: Origin) -> None:
+    headers = (b"Cache-Control: max-age=600", b'ETag: "abc"', b"Last-Modified: " + MODIFIED)
+    origin.gives(b"/a", b"body", *headers)
+    cases = {
+        b'If-None-Match: "abc" x': 200,
+        b'If-None-Match: "other""abc"': 200,
+        b'If-None-Match: x, "abc"': 304,
+        b"If-None-Match: *,": 304,
+        b'If-None-Match: "other"\r\nIf-None-Match: *': 200,
+        b'If-None-Match: "x\r\nIf-None-Match: "abc"': 200,
+        b"If-Modified-Since: " + MODIFIED.lower(): 304,
+    }
+    for check_every in (0, 1):
+        async with run_edge(origin.url, check_every=check_every) as edge:
+            for number, (line, status) in enumerate(cases.items()):
+                replies = [await edge.get(b"/a?%d" % number, line) for _ in range(2)]
+                assert [reply.status for reply in replies] == [status, status], line
