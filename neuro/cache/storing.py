@@ -404,7 +404,7 @@ def find_uselessness(
     """Why a response that may be stored is not worth it, or None."""
     if is_live_stream(response.fields):
         return "live-stream"
-    if response.status == 200 and _is_only_part(response.fields):
+    if response.status == 200 and _is_only_part(response):
         return "part-malformed"
     if policy.refuses_deceptive_types and is_deceptive(request.key, response.fields):
         return "content-type"
@@ -421,7 +421,10 @@ def find_uselessness(
     return None
 
 
-def _is_only_part(fields: Fields) -> bool:
-    """Whether Content-Range says that bytes are missing: some scripts answer a range with 200."""
-    told = parse_content_range(fields.get(b"content-range") or b"")
-    return told is not None and told[0].length != (told[1] or told[0].end)
+def _is_only_part(response: OriginResponse) -> bool:
+    """Whether the Content-Range of a 200 indicates that bytes are missing from the body."""
+    parsed = parse_content_range(response.fields.get(b"content-range") or b"")
+    if parsed is None:
+        return False
+    span, total = parsed[0], parsed[1] or parsed[0].end
+    return span.length != total or response.body_length not in (None, total)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from neuro.edge.fetch.passing import discard
@@ -26,6 +27,7 @@ from neuro.errors import (
     UpstreamOpen,
     UpstreamTimeout,
 )
+from neuro.http.content.ranges import is_mislabeled_part
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -149,12 +151,14 @@ class Origins:
         if request.body is not None:
             request.body = await gather_upload(request)
         try:
-            return await self._fetch(request)
+            response = await self._fetch(request)
         except (UploadBroken, TurnedAway):
             raise  # no failure of the origin
         except UpstreamError as error:
             self._failures.note(error)
             raise
+        _correct_partial_status(request, response)
+        return response
 
     async def _fetch(self, request: UpstreamRequest) -> UpstreamResponse:
         self._budget.note_request(self._clock.monotonic_ms())
@@ -318,3 +322,15 @@ class Origins:
         except (UpstreamError, TimeoutError):
             return False
         return any(low <= response.head.status <= high for low, high in health.statuses)
+
+
+def _correct_partial_status(request: UpstreamRequest, response: UpstreamResponse) -> None:
+    """Change a 200 that carries only a part to 206, so that nothing takes it for the whole."""
+    head = response.head
+    if head.status != 200 or request.method != b"GET":
+        return
+    if (content_range := head.fields.get(b"content-range")) is None:
+        return
+    has_range = any(name.lower() == b"range" for name, _ in request.fields)
+    if is_mislabeled_part(content_range, head.content_length, has_range=has_range):
+        response.head = replace(head, status=206)

@@ -196,6 +196,24 @@ def parse_content_range(value: bytes) -> tuple[Span, int | None] | None:
     return Span(first, last - first + 1), total
 
 
+def is_mislabeled_part(content_range: bytes, body_bytes: int | None, *, has_range: bool) -> bool:
+    """Whether a 200 response to GET carries only the part that its Content-Range describes.
+
+    Some origins, such as `rclone serve s3`, send 200 instead of 206. Others misuse the header to
+    paginate lists, so without a Range request the body length must confirm it.
+
+    Args:
+        body_bytes: The Content-Length, or None if there is none.
+        has_range: Whether the request had a Range header.
+    """
+    if (parsed := parse_content_range(content_range)) is None:
+        return False
+    span, total = parsed
+    if has_range:
+        return total is None or (span.length if body_bytes is None else body_bytes) != total
+    return body_bytes == span.length != (total or span.end)
+
+
 # -- Several parts of a representation in one body: multipart/byteranges. The boundary comes from
 # the caller: it must be one that nobody who wrote the content could guess.
 #

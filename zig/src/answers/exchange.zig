@@ -119,6 +119,11 @@ pub const Exchange = struct {
         return self.minor_version == 1 and self.link.carrier == .socket;
     }
 
+    /// Whether a response body is in progress that only the end of the connection delimits.
+    pub fn isSendingUntilClose(self: *const Exchange) bool {
+        return self.isAnswering() and self.tunnel == null and !self.source.is_chunked and self.source.hasUnknownLength();
+    }
+
     /// This answer is the last one because of us, unless the client has asked for the end itself.
     pub fn closeAfter(self: *Exchange) void {
         if (!self.sequel.isEnd()) self.sequel = .linger;

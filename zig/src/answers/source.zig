@@ -352,6 +352,11 @@ pub const Source = struct {
         return self.queued <= self.promised;
     }
 
+    /// Whether the body began without a Content-Length.
+    pub fn hasUnknownLength(self: *const Source) bool {
+        return (if (self.kind == .stream) self.promised else self.end) == types.length_unknown;
+    }
+
     /// No more chunks follow. False: fewer bytes than the head promised.
     pub fn finish(self: *Source) bool {
         if (self.promised != types.length_unknown and self.queued != self.promised) return false;

@@ -54,6 +54,11 @@ pub fn dropExchange(worker: *Worker, socket: *Socket) void {
 
 pub fn closeSocket(worker: *Worker, socket: *Socket) void {
     if (socket.session) |session| session.operations.destroy.?(session);
+    if (socket.exchange) |exchange| if (exchange.isSendingUntilClose()) {
+        // An orderly close would tell the client that the body is complete (RFC 9112 sections 8 and 9.8).
+        sys.dropOnClose(socket.descriptor.fd);
+        if (socket.tls) |channel| channel.is_failed = true;
+    };
     dropExchange(worker, socket);
     socket.link.pending.deinit();
     if (socket.tls) |channel| channel.destroy();

@@ -110,6 +110,11 @@ pub const Wire = struct {
         return count;
     }
 
+    /// After `receive` returned `.end`: whether that may be a truncation instead of the origin's own close.
+    pub fn mayBeTruncated(self: *const Wire) bool {
+        return library.endedWithoutAlert(self.ssl orelse return false);
+    }
+
     /// What has come although nothing was asked.
     pub fn probe(self: *Wire) sys.Received {
         var byte: [1]u8 = undefined;

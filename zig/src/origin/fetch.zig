@@ -238,7 +238,9 @@ pub const Fetch = struct {
             .nothing => return,
             .bytes => |count| self.take(inbox[0..count]),
             .end => {
-                self.reading.takeEnd();
+                // Over TLS, only close_notify completes a close-delimited body (RFC 9112 section 9.8). An upgraded
+                // connection has its own framing.
+                if (!self.connection.?.wire.mayBeTruncated() or self.reading.head.status == 101) self.reading.takeEnd();
                 if (self.reading.state != .done) return self.lose();
             },
             .failed => return self.lose(),

@@ -76,6 +76,8 @@ pub extern fn SSL_get_error(ssl: *const SSL, result: c_int) c_int;
 pub extern fn SSL_get0_alpn_selected(ssl: *const SSL, name: *?[*]const u8, length: *c_uint) void;
 pub extern fn SSL_client_hello_get0_ext(ssl: *SSL, kind: c_uint, out: *[*]const u8, length: *usize) c_int;
 
+extern fn SSL_get_rbio(ssl: *const SSL) *BIO;
+extern fn BIO_ctrl(bio: *BIO, command: c_int, number: c_long, pointer: ?*anyopaque) c_long;
 pub extern fn BIO_get_new_index() c_int;
 pub extern fn BIO_meth_new(kind: c_int, name: [*:0]const u8) ?*BIO_METHOD;
 pub extern fn BIO_meth_set_write(method: *BIO_METHOD, call: *const fn (*BIO, [*]const u8, c_int) callconv(.c) c_int) c_int;
@@ -157,6 +159,12 @@ pub fn harden(context: *SSL_CTX) bool {
     _ = SSL_CTX_ctrl(context, ctrl_set_read_ahead, 1, null);
     return SSL_CTX_ctrl(context, ctrl_set_min_version, version_tls12, null) == 1 and
         SSL_CTX_set_cipher_list(context, "ECDHE+AESGCM:ECDHE+CHACHA20") == 1;
+}
+
+/// Whether the end that SSL_read reported was a bare TCP close, without a close_notify alert. `harden` makes OpenSSL
+/// report both alike, but it never reads as far as the end of the socket once it has the alert.
+pub fn endedWithoutAlert(ssl: *const SSL) bool {
+    return BIO_ctrl(SSL_get_rbio(ssl), bio_ctrl_eof, 0, null) != 0;
 }
 
 /// SSL_write says how much the socket has taken, instead of all or nothing.
