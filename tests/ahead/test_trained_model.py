@@ -18,7 +18,7 @@ import numpy as np
 from neuro.predict.model_card import ModelCard
 from neuro.predict.model_folder import ModelFolder
 from neuro.predict.predictor import Candidate
-from neuro.train.gpt.job import fit
+from neuro.train.gpt.fitting import fit
 from neuro.train.gpt.network import GptConfig
 from neuro.train.gpt.onnx_file import write_model
 from tests.ahead.test_fetch_ahead import GENEROUS, TTL_S, ask_many

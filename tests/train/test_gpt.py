@@ -16,7 +16,7 @@ from neuro.predict.model_card import ModelCard, ModelInvalid, read_card
 from neuro.predict.onnx_expert import SPECIAL_COUNT, OnnxExpert
 from neuro.predict.trained import TrainedExpert
 from neuro.train.gpt.contest import Hits, Score, Verdict, count_hits
-from neuro.train.gpt.job import cut_windows, fit
+from neuro.train.gpt.fitting import cut_windows, fit
 from neuro.train.gpt.network import Gpt2, GptConfig
 from neuro.train.gpt.onnx_file import write_model
 from neuro.train.policy.traffic import Visit

@@ -1,0 +1,97 @@
+"""Training loop of the GPT-2 model: next-request prediction with cross-entropy loss."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final
+
+import numpy as np
+import torch
+from torch.nn import functional
+
+from neuro.train.adam import Adam
+from neuro.train.gpt.network import Gpt2, GptConfig
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+EPOCHS: Final = 8
+TOKENS_MAX: Final = 6_000_000
+"""Read in all passes together: some 15 minutes of a core. Long logs are gone through less often."""
+_BATCH: Final = 32
+_LEARNING_RATE: Final = 3e-3
+_WEIGHT_DECAY: Final = 0.05
+_GRADIENT_NORM_MAX: Final = 1.0
+_WARM_SHARE: Final = 0.05
+_IGNORED: Final = -100
+"""The target of places behind the end of a visit, as cross_entropy knows it."""
+
+
+def fit(
+    visits: Sequence[np.ndarray],
+    config: GptConfig,
+    *,
+    seed: int = 0,
+    epochs: int = EPOCHS,
+    on_progress: Callable[[float, float], None] = lambda *_: None,
+) -> Gpt2:
+    """A network that has learned from visits, each int64 [requests], with the start token in front.
+
+    Args:
+        on_progress: gets the share that is done, and the loss in nats a request.
+    """
+    torch.manual_seed(seed)
+    network = Gpt2(config)
+    windows = torch.from_numpy(cut_windows(visits, config.n_positions))
+    token_count = int((windows != _IGNORED).sum())
+    passes = min(float(epochs), TOKENS_MAX / max(token_count, 1))
+    step_count = max(1, math.ceil(passes * len(windows) / _BATCH))
+    optimiser = Adam(
+        network.parameters(),
+        betas=(0.9, 0.98),
+        weight_decay=_WEIGHT_DECAY,
+        gradient_norm_max=_GRADIENT_NORM_MAX,
+    )
+    order = torch.empty(0, dtype=torch.int64)
+    average = math.log(config.vocab_size)
+    for step in range(step_count):
+        if len(order) < _BATCH:
+            order = torch.cat([order, torch.randperm(len(windows))])
+        chosen, order = order[:_BATCH], order[_BATCH:]
+        loss = compute_loss(network, windows[chosen])
+        optimiser.minimise(loss, _LEARNING_RATE * _schedule(step / step_count))
+        average += 0.05 * (float(loss.detach()) - average)
+        on_progress((step + 1) / step_count, average)
+    return network.eval()
+
+
+def compute_loss(network: Gpt2, windows: torch.Tensor) -> torch.Tensor:
+    """Mean surprise at each next request, in nats; windows: int64 [batch, context + 1]."""
+    length = int((windows != _IGNORED).sum(-1).max())  # no work for padding that all have
+    inputs, targets = windows[:, : length - 1], windows[:, 1:length]
+    logits = network(inputs.clamp(min=0))  # padding reads as a token, and is not judged
+    return functional.cross_entropy(logits.flatten(0, 1), targets.flatten(), ignore_index=_IGNORED)
+
+
+def cut_windows(visits: Sequence[np.ndarray], context: int) -> np.ndarray:
+    """Pieces of visits, int64 [windows, context + 1], padded behind.
+
+    Long visits give several that overlap by half: no request has to be guessed from nothing.
+    """
+    pieces = []
+    for visit in visits:
+        for begin in range(0, max(1, len(visit) - context // 2 - 1), max(1, context // 2)):
+            piece = visit[begin : begin + context + 1]
+            if len(piece) > 1:
+                pieces.append(piece)
+    windows = np.full((len(pieces), context + 1), _IGNORED, np.int64)
+    for at, piece in enumerate(pieces):
+        windows[at, : len(piece)] = piece
+    return windows
+
+
+def _schedule(done: float) -> float:
+    """A short rise, then half a cosine down to nothing."""
+    if done < _WARM_SHARE:
+        return (done + 1e-3) / _WARM_SHARE
+    return 0.5 * (1 + math.cos(math.pi * (done - _WARM_SHARE) / (1 - _WARM_SHARE)))

@@ -1,0 +1,45 @@
+"""numpy, torch and onnxruntime are optional: no entry point imports them while it is loaded.
+
+The small binary lacks them, and the large one makes them importable only on request.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+WITHOUT_PACKAGES = """
+import sys
+sys.modules.update(numpy=None, torch=None, onnxruntime=None)
+"""
+IMPORT_ENTRY_POINTS = """
+import importlib, pathlib, neuro
+root = pathlib.Path(neuro.__path__[0])
+for file in root.rglob("*.py"):
+    parts = file.relative_to(root.parent).with_suffix("").parts
+    if parts[-1] != "__main__" and (parts[1] != "train" or parts[-1] == "job"):
+        importlib.import_module(".".join(parts).removesuffix(".__init__"))
+"""
+
+
+def run_without_packages(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-c", WITHOUT_PACKAGES + program, *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.slow
+def test_commands_and_jobs_load_without_optional_packages() -> None:
+    done = run_without_packages(IMPORT_ENTRY_POINTS)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("job", [("gpt", "--models", "models"), ("policy",)])
+def test_training_without_torch_reports_the_missing_package(job: tuple[str, ...]) -> None:
+    program = "from neuro.cli.main import main; sys.exit(main())"
+    done = run_without_packages(program, "test", "role", "trainer", *job, "access.log")
+    assert (done.returncode, done.stderr) == (1, "")
+    error = "training needs a package that is missing: torch"
+    assert json.loads(done.stdout) == {"error": error, "code": "missing"}
