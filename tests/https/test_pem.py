@@ -47,6 +47,18 @@ def test_one_file_may_hold_both(tmp_path: Path) -> None:
     assert read_certificates([both])[0].title == "a.example"
 
 
+def test_every_certificate_of_an_intermediate_is_served_in_file_order(tmp_path: Path) -> None:
+    expired = issue("Middle", ROOT, is_authority=True, key=MIDDLE.key, days=-1)
+    cross_signed = issue("Root", issue("Old", is_authority=True), is_authority=True, key=ROOT.key)
+    sent = (SERVER, expired, MIDDLE, cross_signed)
+    write(tmp_path / "a.pem", ROOT.pem, *(each.pem for each in sent), SERVER.key_pem())
+    other = issue("b.example", MIDDLE, names=("b.example",))
+    write(tmp_path / "b.pem", other.pem, MIDDLE.pem, ROOT.pem, other.key_pem())
+    first, second = read_certificates([tmp_path])
+    assert chain_of(first.served.chain_pem) == [each.certificate for each in sent]
+    assert chain_of(second.served.chain_pem) == [other.certificate, MIDDLE.certificate]
+
+
 def test_a_folder_of_certbot_gives_each_name_once_with_its_chain(tmp_path: Path) -> None:
     other = issue("b.example", MIDDLE, names=("b.example",))
     for name, server in (("a.example", SERVER), ("b.example", other)):

@@ -71,12 +71,18 @@ class _Block:
     pem: bytes
     is_public: bool  # its file can be read by everybody
 
+    @property
+    def file(self) -> str:
+        return self.place.rpartition(":")[0]
+
 
 @dataclass(slots=True)
 class _Found:
     leaves: list[tuple[_Block, x509.Certificate]] = field(default_factory=list)
     issuers: dict[x509.Name, list[x509.Certificate]] = field(default_factory=dict)  # by subject
-    seen: set[bytes] = field(default_factory=set)  # certificates: each chain repeats its issuers
+    issuers_by_file: dict[str, list[x509.Certificate]] = field(default_factory=dict)
+    seen: dict[bytes, x509.Certificate | None] = field(default_factory=dict)
+    """Parsed certificates by PEM text, because each chain repeats its issuers; None for a leaf."""
     keys: list[tuple[_Block, ServerKey]] = field(default_factory=list)
     faults: list[str] = field(default_factory=list)
 
@@ -198,14 +204,7 @@ def _split(file: Path, data: bytes, faults: list[str], *, is_public: bool) -> It
 def _read_block(block: _Block, found: _Found) -> None:
     try:
         if block.label in ("CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE"):
-            if block.pem in found.seen:
-                return
-            certificate = x509.load_pem_x509_certificate(block.pem)
-            found.seen.add(block.pem)
-            if _is_authority(certificate):
-                found.issuers.setdefault(certificate.subject, []).append(certificate)
-            else:
-                found.leaves.append((block, certificate))
+            _read_certificate(block, found)
         elif "PRIVATE KEY" in block.label:
             if b"ENCRYPTED" in block.pem:
                 found.faults.append(
@@ -226,6 +225,19 @@ def _read_block(block: _Block, found: _Found) -> None:
     except (ValueError, TypeError) as error:
         reason = str(error).partition("\n")[0][:200]
         found.faults.append(f"`{block.place}`: this {block.label.lower()} is damaged: {reason}")
+
+
+def _read_certificate(block: _Block, found: _Found) -> None:
+    if block.pem not in found.seen:
+        certificate = x509.load_pem_x509_certificate(block.pem)
+        if _is_authority(certificate):
+            found.seen[block.pem] = certificate
+            found.issuers.setdefault(certificate.subject, []).append(certificate)
+        else:
+            found.seen[block.pem] = None
+            found.leaves.append((block, certificate))
+    if (issuer := found.seen[block.pem]) is not None:
+        found.issuers_by_file.setdefault(block.file, []).append(issuer)
 
 
 def _load_key(pem: bytes) -> PrivateKeyTypes:
@@ -273,11 +285,11 @@ def _join(found: _Found) -> list[ServerCertificate]:
         if name not in keys:
             found.faults.append(_explain_missing_key(block, leaf, found))
             continue
-        chain = _find_chain(leaf, found.issuers)
+        chain = _find_chain(leaf, found.issuers_by_file.get(block.file, ()), found.issuers)
         key_block, key = keys[name]
         one = make_served(chain, key, block.place)
         if key_block.is_public:
-            file = key_block.place.rpartition(":")[0]
+            file = key_block.file
             text = f"the key in `{file}` can be read by everybody: run `chmod 600 {file}`"
             one = replace(one, remarks=(*one.remarks, text))
         _add_newer(served.setdefault(name, []), hosts.setdefault(name, set()), one)
@@ -339,22 +351,30 @@ def _name_key(key: CertificatePublicKeyTypes) -> bytes:
 
 
 def _find_chain(
-    leaf: x509.Certificate, issuers: Mapping[x509.Name, Sequence[x509.Certificate]]
+    leaf: x509.Certificate,
+    same_file: Sequence[x509.Certificate],
+    issuers: Mapping[x509.Name, Sequence[x509.Certificate]],
 ) -> list[x509.Certificate]:
-    """The certificate and its issuers as far as they are there; roots are left out."""
+    """Return the leaf and its intermediates, without roots.
+
+    An issuer can have several certificates (renewed or cross-signed). All of them are sent, in
+    file order, because only the client knows which path it can verify (RFC 8446 section 4.4.2).
+    Other files are searched only for an issuer that the leaf's own file lacks.
+    """
     chain = [leaf]
-    while len(chain) < CHAIN_LENGTH_MAX:
-        last = chain[-1]
-        named = issuers.get(last.issuer, ())
-        issuer = next((each for each in named if _has_issued(each, last)), None)
-        if issuer is None or issuer.subject == issuer.issuer:
-            break
-        chain.append(issuer)
+    for certificate in chain:  # The list grows while it is traversed.
+        signers = [each for each in same_file if _has_issued(each, certificate)] or [
+            each for each in issuers.get(certificate.issuer, ()) if _has_issued(each, certificate)
+        ]
+        for signer in signers:
+            is_root = signer.subject == signer.issuer
+            if not is_root and signer not in chain and len(chain) < CHAIN_LENGTH_MAX:
+                chain.append(signer)
     return chain
 
 
 def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
-    if certificate.subject == certificate.issuer:
+    if certificate.subject == certificate.issuer or issuer.subject != certificate.issuer:
         return False
     try:
         certificate.verify_directly_issued_by(issuer)
