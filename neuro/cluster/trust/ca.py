@@ -13,6 +13,7 @@ Source: RFC 5280 sections 4.2.1.6 (alternative names), 4.2.1.9 (basic constraint
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import os
 import re
@@ -266,6 +267,7 @@ def _issue(
 ) -> TlsFiles:
     _check_days(days)
     issuer, issuer_key = read_authority(authority)
+    _check_authority(authority, issuer, issuer_key, hosts)
     key = ec.generate_private_key(ec.SECP256R1())
     certificate = _sign(issuer, issuer_key, identity, key.public_key(), hosts, days, role)
     stem = f"{identity.kind}-{identity.name}"
@@ -294,18 +296,67 @@ def _sign(
         hosts = dict.fromkeys(("localhost", "127.0.0.1", "::1", *hosts))
     stem = f"{identity.kind}-{identity.name}"
     names = [x509.UniformResourceIdentifier(identity.urn), *(make_host(host) for host in hosts)]
-    return (
+    builder = (
         start_certificate(_name(stem, role), issuer.subject, key, days)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(make_key_usage(is_authority=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
-        .add_extension(
-            x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()),
-            critical=False,
-        )
-        .sign(issuer_key, hashes.SHA256())
     )
+    return add_authority_key_id(builder, issuer).sign(issuer_key, hashes.SHA256())
+
+
+def add_authority_key_id(
+    builder: x509.CertificateBuilder, issuer: x509.Certificate
+) -> x509.CertificateBuilder:
+    """Copy the issuer's Subject Key Identifier, if it has one, as Authority Key Identifier.
+
+    It cannot be computed from the key: tools derive it in different ways (RFC 5280 section
+    4.2.1.2), and verification fails if the two differ.
+    """
+    try:
+        key_id = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+    except x509.ExtensionNotFound:
+        return builder
+    extension = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id)
+    return builder.add_extension(extension, critical=False)
+
+
+def _check_authority(
+    directory: Path,
+    issuer: x509.Certificate,
+    issuer_key: ec.EllipticCurvePrivateKey,
+    hosts: Iterable[str],
+) -> None:
+    """Check that nodes would accept a certificate from this CA, by a TLS handshake in memory.
+
+    This covers whatever OpenSSL checks in a CA that another tool created: validity period, basic
+    constraints, key usage, name constraints, and the path from an intermediate to its root.
+
+    Raises:
+        CertificateError: The handshake fails.
+    """
+    key = ec.generate_private_key(ec.SECP256R1())
+    probe = sign_node(issuer, issuer_key, NODE_ID_MAX, key.public_key(), tuple(hosts), 1, None)
+    ca_file = directory / "ca.pem"
+    with os.fdopen(os.memfd_create("probe"), "wb", buffering=0) as stream:
+        stream.write(probe.public_bytes(serialization.Encoding.PEM) + encode_key(key))
+        probe_file = Path(f"/proc/self/fd/{stream.fileno()}")
+        files = TlsFiles(ca_file, probe_file, probe_file)
+        to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+        client = make_client_context(files).wrap_bio(to_client, to_server)
+        server = make_server_context(files).wrap_bio(to_server, to_client, server_side=True)
+    try:
+        for side in (client, server, client, server):  # The flights of a TLS 1.3 handshake.
+            with contextlib.suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+    except ssl.SSLError as error:
+        reason = getattr(error, "verify_message", None) or error.reason
+        raise CertificateError(
+            f"certificates issued by `{ca_file}` would not verify: {reason}; expected a valid CA "
+            "certificate, followed by its chain up to the root if it is an intermediate",
+            path=str(ca_file),
+        ) from error
 
 
 def read_authority(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
@@ -323,7 +374,11 @@ def read_authority(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurveP
             f"the authority in `{directory}` can not be read: {error}", path=str(directory)
         ) from error
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise CertificateError(f"`{key_path}` is no elliptic curve key", path=str(key_path))
+        raise CertificateError(
+            f"`{key_path}` is no elliptic curve key: expected an ECDSA key such as P-256; "
+            "RSA and Ed25519 CAs are not supported",
+            path=str(key_path),
+        )
     if key.public_key() != certificate.public_key():
         raise CertificateError(
             f"`{key_path}` does not belong to `{certificate_path}`", path=str(key_path)
@@ -347,11 +402,16 @@ def read_key(path: Path) -> ec.EllipticCurvePrivateKey:
 
 
 def start_certificate(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, days: int
+    subject: x509.Name,
+    issuer: x509.Name,
+    key: ec.EllipticCurvePublicKey,
+    days: int,
+    *,
+    has_key_id: bool = True,
 ) -> x509.CertificateBuilder:
-    """What every certificate has, valid from now on."""
+    """Start a certificate that is valid from now; `has_key_id` adds a Subject Key Identifier."""
     now = datetime.now(UTC)
-    return (
+    builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
@@ -359,8 +419,10 @@ def start_certificate(
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - BACKDATE)
         .not_valid_after(now + timedelta(days=days))
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
+    if not has_key_id:
+        return builder
+    return builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
 
 
 def make_key_usage(*, is_authority: bool) -> x509.KeyUsage:

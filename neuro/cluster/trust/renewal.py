@@ -23,6 +23,7 @@ from neuro.cluster.trust.ca import (
     CERTIFICATE_DAYS,
     ISSUED_NAME,
     CertificateError,
+    add_authority_key_id,
     append_line,
     read_authority,
     read_identity,
@@ -92,7 +93,12 @@ def renew(authority: Path, files: Sequence[Path] = ()) -> dict[Path, datetime]:
         if old.serial_number in revoked:
             raise CertificateError(f"`{file}` is revoked: issue another one", path=str(file))
     ends = {}
-    if issuer.not_valid_after_utc < datetime.now(UTC) + timedelta(days=CERTIFICATE_DAYS):
+    is_root = issuer.subject == issuer.issuer  # Only its own issuer can renew an intermediate.
+    if not is_root and issuer.not_valid_after_utc < datetime.now(UTC):
+        raise CertificateError(
+            f"the intermediate CA in `{authority / 'ca.pem'}` has expired: have its issuer renew it"
+        )
+    if is_root and issuer.not_valid_after_utc < datetime.now(UTC) + timedelta(CERTIFICATE_DAYS):
         file = authority / "ca.pem"
         others = x509.load_pem_x509_certificates(file.read_bytes())[1:]
         issuer = sign_again(issuer, issuer, key, AUTHORITY_DAYS)
@@ -127,11 +133,12 @@ def sign_again(
     public = old.public_key()
     if not isinstance(public, ec.EllipticCurvePublicKey):
         raise CertificateError(f"`{old.subject.rfc4514_string()}` has no elliptic curve key")
-    builder = start_certificate(old.subject, issuer.subject, public, days)
+    # The Subject Key Identifier of a CA must not change: issued certificates refer to it.
+    builder = start_certificate(old.subject, issuer.subject, public, days, has_key_id=False)
     for extension in old.extensions:
-        if not isinstance(
-            extension.value, x509.SubjectKeyIdentifier
-        ):  # `start_certificate` adds it
+        if isinstance(extension.value, x509.AuthorityKeyIdentifier):
+            builder = add_authority_key_id(builder, issuer)
+        else:
             builder = builder.add_extension(extension.value, critical=extension.critical)
     return builder.sign(key, hashes.SHA256())
 

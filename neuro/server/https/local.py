@@ -56,7 +56,7 @@ def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
     hosts = tuple(dict.fromkeys((*_LOOPBACK, *_find_machine_names(), *names)))[:NAMES_MAX]
     key = ec.generate_private_key(ec.SECP256R1())
     title = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "NeuroCache edge")])
-    certificate = (
+    builder = (
         ca.start_certificate(title, issuer.subject, key.public_key(), DAYS)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(ca.make_key_usage(is_authority=False), critical=True)
@@ -64,12 +64,8 @@ def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
         .add_extension(
             x509.SubjectAlternativeName([ca.make_host(host) for host in hosts]), critical=False
         )
-        .add_extension(
-            x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()),
-            critical=False,
-        )
-        .sign(issuer_key, hashes.SHA256())
     )
+    certificate = ca.add_authority_key_id(builder, issuer).sign(issuer_key, hashes.SHA256())
     return make_served([certificate], key, f"the authority in {authority.parent}")
 
 
