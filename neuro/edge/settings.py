@@ -56,6 +56,7 @@ class OriginSettings:
     response_field_count_max: int = 200
     tolerates_loose_framing: bool = False  # see zig/src/origin/reading.zig
     timeouts: UpstreamTimeouts = field(default_factory=UpstreamTimeouts)
+    tls_ca_digest: bytes = b""  # Changes with the CAs, so that a reload replaces the pool.
 
     def __post_init__(self) -> None:
         check(self.connections_max > 0, "connections_max must be positive")

@@ -27,6 +27,7 @@ from neuro.edge.settings import (
 from neuro.edge.site.profiles import PERMISSIVE
 from neuro.open_files import ORIGIN_PART, share_clients, share_files, share_tunnels
 from neuro.predict.model_folder import DIRECTORY_NAME
+from neuro.server.named_files import CaDigests, digest_origin_cas
 from neuro.server.node_token import NodeTokens
 
 if TYPE_CHECKING:
@@ -57,6 +58,7 @@ class SettingsMaker:
     def __init__(self, name: str) -> None:
         self._name = name
         self._made: list[tuple[object, EdgeSettings]] = []
+        self._cas = CaDigests()
         self.mark: Callable[[EdgeSettings], EdgeSettings] = lambda settings: settings
         """The last word on what is put in force."""
 
@@ -64,16 +66,21 @@ class SettingsMaker:
         """See `make_edge_settings`; any thread may ask."""
         https = (config.https.hsts_ms, sends_to_https(config.https))
         policy = (config.policy.lifetimes, config.policy.outdated_max)
-        common = (config.origin, config.cache, policy, https)
+        cas = self._cas = digest_origin_cas(config, self._cas)
+        common = (config.origin, config.cache, policy, https, cas)
         known = [settings for made_by, settings in self._made if made_by == common]
         sites = (site for settings in known for site in settings.sites)
-        settings = make_edge_settings(config, self._name, tokens, sites)
+        settings = make_edge_settings(config, self._name, tokens, sites, cas)
         self._made = [*self._made[1 - _MADE_KEPT :], (common, settings)]
         return settings
 
 
 def make_edge_settings(
-    config: Config, name: str, tokens: NodeTokens | None = None, known: Iterable[SiteSettings] = ()
+    config: Config,
+    name: str,
+    tokens: NodeTokens | None = None,
+    known: Iterable[SiteSettings] = (),
+    cas: CaDigests | None = None,
 ) -> EdgeSettings:
     """The edge's settings.
 
@@ -81,6 +88,7 @@ def make_edge_settings(
         name: of the node, for other servers; see DataDirectory.read_name.
         tokens: what writes and purges need; a reload has none, because it leaves those in force.
         known: sites that were made under the same `[origin]`, `[cache]` and their like.
+        cas: The result of `digest_origin_cas`.
     """
     tokens = tokens or NodeTokens()
     edge = config.edge
@@ -94,7 +102,7 @@ def make_edge_settings(
             **{name: getattr(edge, name) for name in _ENGINE_OPTIONS}
             | {"connections_max": share_clients(edge.connections_max, edge.tunnels_max)},
         ),
-        sites=_make_sites(config, known),
+        sites=_make_sites(config, known, cas or {}),
         object_api=ObjectApiSettings(
             token=tokens.write,
             own_token=tokens.own,
@@ -125,13 +133,18 @@ def make_edge_settings(
     )
 
 
-def _make_sites(config: Config, known: Iterable[SiteSettings]) -> tuple[SiteSettings, ...]:
+def _make_sites(
+    config: Config, known: Iterable[SiteSettings], cas: CaDigests
+) -> tuple[SiteSettings, ...]:
     made = {id(site.rules): site for site in known}
-    return tuple(made.get(id(site)) or _make_site(config, site) for site in config.sites)
+    return tuple(
+        made.get(id(site)) or _make_site(config, site, cas.get(site.tls_ca_file, b""))
+        for site in config.sites
+    )
 
 
-def _make_site(config: Config, site: SiteConfig) -> SiteSettings:
-    origins = _make_origins(config, site)
+def _make_site(config: Config, site: SiteConfig, ca_digest: bytes) -> SiteSettings:
+    origins = _make_origins(config, site, ca_digest)
 
     def inherit(name: str) -> Any:
         """The site's own value, or that of `[cache]`."""
@@ -159,7 +172,7 @@ def _make_site(config: Config, site: SiteConfig) -> SiteSettings:
     )
 
 
-def _make_origins(config: Config, site: SiteConfig) -> OriginsSettings:
+def _make_origins(config: Config, site: SiteConfig, ca_digest: bytes) -> OriginsSettings:
     """The servers behind a site: shields first, then origins, then backups."""
     entries = [(entry, 0) for entry in site.shield]
     entries += [(entry, 1 + entry.backup) for entry in site.origins]
@@ -173,7 +186,7 @@ def _make_origins(config: Config, site: SiteConfig) -> OriginsSettings:
         )
         for entry, tier in entries
         if entry.weight
-        for origin in (_make_origin(config, site, entry.url, is_shield=tier == 0),)
+        for origin in (_make_origin(config, site, entry.url, ca_digest, is_shield=tier == 0),)
     )
     retry, breaker, health = site.retry, site.breaker, site.health
     failures = breaker.failures
@@ -198,13 +211,16 @@ def _make_origins(config: Config, site: SiteConfig) -> OriginsSettings:
     )
 
 
-def _make_origin(config: Config, site: SiteConfig, url: str, *, is_shield: bool) -> OriginSettings:
+def _make_origin(
+    config: Config, site: SiteConfig, url: str, ca_digest: bytes, *, is_shield: bool
+) -> OriginSettings:
     origin, own = config.origin, site.timeouts
     first_byte_ms = own.first_byte_ms or origin.first_byte_timeout_ms
     return OriginSettings(
         url=url,
         host_field=None if is_shield else site.origin_host,
         tls_ca_file=str(site.tls_ca_file) if site.tls_ca_file else None,
+        tls_ca_digest=ca_digest if url.lower().startswith("https:") else b"",
         tls_server_name=None if is_shield else site.tls_server_name,
         connections_max=share_files(origin.connections_max, ORIGIN_PART),
         tolerates_loose_framing=(site.cache.profile or config.cache.profile) == PERMISSIVE,

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.config.revision import refuse
 from neuro.config.sites.reading import hide_credentials
 from neuro.errors import ConfigError
+from neuro.server.named_files import digest_named_files, find_replaced_files
 
 if TYPE_CHECKING:
     from neuro.config import Config, LoadedConfig
@@ -60,6 +61,7 @@ class Reloader:
         apply: Callable[[Config], Awaitable[None]],
     ) -> None:
         self._loaded = loaded
+        self._files = digest_named_files(loaded)
         self._load = load
         self._apply = apply
         self._turn = asyncio.Lock()
@@ -151,10 +153,12 @@ class Reloader:
             raise refuse("cluster.shared_config: says where all sites come from: restart the node")
         if new.shared != old.shared:  # only the group changes that
             new = new.with_shared(old.shared)
-        return new, tuple(_compare(_describe_beside(old, new), _describe_beside(new, old)))
+        changes = _compare(_describe_beside(old, new), _describe_beside(new, old))
+        return new, (*changes, *find_replaced_files(self._files, digest_named_files(new)))
 
     async def _put(self, loaded: LoadedConfig) -> None:
         merged = _merge(self._loaded.config, loaded.config)
+        files = await asyncio.to_thread(digest_named_files, loaded)
         await self._apply(merged)
         # What needs a restart stays in the comparison until it has happened.
         values = tuple(
@@ -162,6 +166,8 @@ class Reloader:
             for old, new in zip(self._loaded.values, loaded.values, strict=True)
         )
         self._loaded = replace(loaded, config=merged, values=values)
+        fixed = {path: file for path, file in self._files.items() if not _is_live(path)}
+        self._files = {path: file for path, file in files.items() if _is_live(path)} | fixed
 
 
 def warn_of_settings(warnings: Sequence[str]) -> None:

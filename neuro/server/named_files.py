@@ -1,0 +1,91 @@
+"""Digests of the files that a configuration names, so that a reload notices a replaced file."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import ssl
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from neuro.config.revision import refuse
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from neuro.config import Config, LoadedConfig
+
+_NOT_COMPARED: Final = (
+    # Written by the node, or read only once by design.
+    *("node.data_dir", "log.access_file", "cluster.first_config"),
+    # Watched: the node applies a new file without a reload.
+    *("cluster.tls_", "etcd.tls_certificate_file", "etcd.tls_key_file", "dns.geo_file"),
+)
+
+FileDigests = dict[str, tuple[Path, bytes]]
+"""Path and content digest by setting."""
+CaDigests = dict[Path | None, bytes]
+"""Content digest by CA file; the key None stands for the system's trust store."""
+
+
+def digest_named_files(loaded: LoadedConfig) -> FileDigests:
+    """Return the digest of each file that an option or a site names."""
+    digest = functools.cache(_digest_file)  # Thousands of sites may share one file.
+    return {setting: (file, digest(file)) for setting, file in _list_files(loaded)}
+
+
+def find_replaced_files(old: FileDigests, new: FileDigests) -> Iterator[tuple[str, str, str]]:
+    """Yield setting, old and new text for each file with the same path but different content."""
+    for setting, (file, digest) in new.items():
+        if setting in old and old[setting][0] == file and old[setting][1] != digest:
+            yield setting, str(file), f"{file} (new content)"
+
+
+def digest_origin_cas(config: Config, previous: Mapping[Path | None, bytes]) -> CaDigests:
+    """Return the digest of each set of CAs that origins are verified against.
+
+    Raises:
+        ConfigError: A file has changed since `previous`, and is no longer usable.
+    """
+    digests = CaDigests()
+    for file in {site.tls_ca_file for site in config.sites}:
+        digests[file] = _digest_system_store() if file is None else _digest_file(file)
+        if file is not None and previous.get(file, digests[file]) != digests[file]:
+            try:
+                ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(file)
+            except OSError as error:
+                text = f"tls_ca_file: cannot load `{file}`: expected certificates in PEM format"
+                raise refuse(text) from error
+    return digests
+
+
+def _list_files(loaded: LoadedConfig) -> Iterator[tuple[str, Path]]:
+    for item in loaded.values:
+        if isinstance(item.value, Path) and not item.option.path.startswith(_NOT_COMPARED):
+            yield item.option.path, item.value
+    for site in loaded.config.sites:
+        files = {
+            "tls_ca_file": site.tls_ca_file,
+            "access.password_file": site.access.password_file,
+            **{f"error_page.{at}.file": page.file for at, page in enumerate(site.error_page, 1)},
+            **{f"signed.key.{at}.file": key.file for at, key in enumerate(site.signed.key, 1)},
+        }
+        yield from ((f"site.{site.title}.{key}", file) for key, file in files.items() if file)
+
+
+def _digest_file(file: Path) -> bytes:
+    """Return the SHA-256 of a regular file, or b"" if it is unreadable or not a regular file."""
+    try:
+        if not file.is_file():  # Reading a pipe would consume the secret in it.
+            return b""
+        with file.open("rb") as stream:
+            return hashlib.file_digest(stream, "sha256").digest()
+    except OSError:
+        return b""
+
+
+def _digest_system_store() -> bytes:
+    paths = ssl.get_default_verify_paths()
+    digest = _digest_file(Path(paths.cafile)) if paths.cafile else b""
+    # Adding or removing a certificate changes the modification time of the directory.
+    return digest + (b"%d" % Path(paths.capath).stat().st_mtime_ns if paths.capath else b"")
