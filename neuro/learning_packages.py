@@ -27,25 +27,33 @@ PLACES: Final = ("packages", "library", "library/lib-dynload")
 """What packaging/learning_part.py puts there: packages, and the standard library they load."""
 
 
-@functools.cache
-def open_learning_packages() -> bool:
-    """Makes the packages importable; False where the program was built without them.
+def find_learning_folder() -> Path | None:
+    """Return the directory with the packages, or None if the program was built without them.
 
-    The first call on a machine takes seconds: it unpacks half a gigabyte.
+    The first call on a host takes seconds: it unpacks 500 MB.
     """
     if not getattr(sys, "frozen", False):
-        return False
+        return None
     folder = Path(sys.executable).parent / FOLDER_NAME
-    if not folder.is_dir():
-        launcher = os.environ.get("NEUROCACHE_PROGRAM", "")
-        if not launcher:
-            return False
-        asked = subprocess.run([launcher, UNPACK_WORD], stdout=subprocess.PIPE, check=False)  # noqa: S603
-        if asked.returncode or not asked.stdout:
-            return False
-        folder = Path(os.fsdecode(asked.stdout))
-        # Held until the process ends: a newer build removes no folder that is in use.
-        fcntl.flock(os.open(folder, os.O_RDONLY | os.O_DIRECTORY), fcntl.LOCK_SH)
+    if folder.is_dir():
+        return folder
+    launcher = os.environ.get("NEUROCACHE_PROGRAM", "")
+    if not launcher:
+        return None
+    asked = subprocess.run([launcher, UNPACK_WORD], stdout=subprocess.PIPE, check=False)  # noqa: S603
+    if asked.returncode or not asked.stdout:
+        return None
+    folder = Path(os.fsdecode(asked.stdout))
+    # Held until the process ends: a newer build removes no folder that is in use.
+    fcntl.flock(os.open(folder, os.O_RDONLY | os.O_DIRECTORY), fcntl.LOCK_SH)
+    return folder
+
+
+@functools.cache
+def open_learning_packages() -> bool:
+    """Makes the packages importable; False where the program was built without them."""
+    if (folder := find_learning_folder()) is None:
+        return False
     sys.dont_write_bytecode = False  # torch has thousands of modules; the second time is quicker
     sys.meta_path.append(_Beside(folder))
     return True

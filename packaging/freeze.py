@@ -21,6 +21,7 @@ STAMP = WORK / "sources"
 SOURCES = (
     *("neuro/**/*", "_core/*.p*", "zig/src/**/*", "zig/include/*", "build/*.*"),
     *("packaging/freeze.py", "packaging/launcher.py", "packaging/neurocache.spec"),
+    *("packaging/notices.py", "packaging/licenses/*", "web/package-lock.json"),
     *("constraints.txt", "pyproject.toml", "setup.py"),
 )
 
@@ -55,6 +56,7 @@ def freeze() -> Path:
         str(ROOT / "packaging" / "neurocache.spec"),
     )
     drop_debug_symbols(PROGRAM.parent)
+    run(sys.executable, str(ROOT / "packaging" / "notices.py"), str(WORK))
     STAMP.write_text(state)
     return PROGRAM
 

@@ -17,6 +17,8 @@ from importlib.metadata import distribution, version
 from pathlib import Path
 from typing import Final
 
+import notices
+
 ROOT = Path(__file__).resolve().parent.parent
 FOLDER = ROOT / "build" / "out" / "learning"
 PACKAGES: Final = (
@@ -31,6 +33,8 @@ UNUSED: Final = (
     *("onnxruntime/quantization", "numpy/*/tests", "numpy/tests", "numpy/_core/include"),
     *("library/test", "library/idlelib", "library/lib2to3", "library/ensurepip", "library/tkinter"),
     *("library/turtledemo", "library/site-packages", "library/config-*", "library/*/test*"),
+    # These link libraries that are under the GPL.
+    *("library/lib-dynload/readline.*", "library/lib-dynload/_*dbm.*"),
 )
 """Tests, headers, tools, and a second copy of onnxruntime's engine. `import torch` loads the oddest
 of its modules, `torch.testing` too: its Python is left as it is."""
@@ -41,6 +45,7 @@ STRIPPED: Final = ("torch/lib/*.so*", "onnxruntime/capi/*.so")
 def identify() -> str:
     """Changes when what `collect` gives does."""
     state = hashlib.sha256(Path(__file__).read_bytes() + sys.version.encode())
+    state.update(Path(notices.__file__).read_bytes())
     for name in PACKAGES:
         state.update(f"{name} {version(name)}\n".encode())
     return state.hexdigest()
@@ -51,6 +56,7 @@ def collect(folder: Path = FOLDER) -> Path:
 
     Raises:
         importlib.metadata.PackageNotFoundError: one is not installed.
+        notices.LicenseError: one has no acceptable license.
     """
     shutil.rmtree(folder, ignore_errors=True)
     packages = folder / "packages"
@@ -74,4 +80,6 @@ def collect(folder: Path = FOLDER) -> Path:
     for pattern in STRIPPED:
         for path in packages.glob(pattern):
             subprocess.run(["strip", "--strip-unneeded", path], check=True)
+    described = (notices.describe_package(distribution(name)) for name in PACKAGES)
+    (folder / notices.FILE_NAME).write_text(notices.render(described), encoding="utf-8")
     return folder

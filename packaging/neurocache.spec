@@ -24,6 +24,7 @@ analysis = Analysis(
     ],
     excludes=[
         *("torch", "onnxruntime", "numpy", "tkinter", "IPython", "setuptools", "Cython", "ziglang"),
+        *("readline", "_gdbm", "_dbm"),  # These link libraries that are under the GPL.
         *("pytest", "_pytest", "hypothesis", "mypy", "ast_serialize", "librt"),
     ],
     noarchive=False,

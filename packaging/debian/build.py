@@ -25,6 +25,7 @@ FROZEN = ROOT / "build" / "out" / "freeze" / "neurocache"
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 SCRIPTS = ("postinst", "prerm", "postrm")
 CONFIGURATION = "etc/neurocache/config.toml"
+NOTICES = "THIRD_PARTY_NOTICES.txt"
 COMPLETIONS = {
     "bash": "usr/share/bash-completion/completions/neurocache",
     "zsh": "usr/share/zsh/vendor-completions/_neurocache",
@@ -61,6 +62,10 @@ def build(folder: Path = FROZEN, target: Path = ROOT / "dist") -> Path:
             (tree / name).mkdir(parents=True)
         shutil.copytree(folder, tree / "usr/lib/neurocache", symlinks=True)
         (tree / "usr/bin/neurocache").symlink_to("../lib/neurocache/neurocache")
+        documents = tree / "usr/share/doc/neurocache"
+        documents.mkdir(parents=True)
+        shutil.copy(ROOT / "LICENSE", documents / "copyright")
+        (documents / NOTICES).symlink_to(f"../../../lib/neurocache/{NOTICES}")
         shutil.copy(UNIT, tree / "usr/lib/systemd/system")
         shutil.copy(HERE / "neurocache.toml", tree / CONFIGURATION)
         write_pages(tree)

@@ -17,7 +17,7 @@ fail() {
 
 fetch() { # URL FILE
     if command -v curl >/dev/null; then
-        curl --fail --silent --show-error --location --retry 3 --output "$2" "$1"
+        curl --fail --silent --show-error --location --proto-redir =https --retry 3 --output "$2" "$1"
     elif command -v wget >/dev/null; then
         wget --quiet --tries=3 --output-document="$2" "$1"
     else

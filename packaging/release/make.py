@@ -71,6 +71,7 @@ def collect(folder: Path) -> None:
     shutil.copy2(DIST / "neurocache", folder / name)
     contents = json.dumps(describe(folder / name, FROZEN), indent=1)
     (folder / f"{name}.cdx.json").write_text(f"{contents}\n")
+    shutil.copy(FROZEN / "THIRD_PARTY_NOTICES.txt", folder / f"{name}.notices.txt")
     for made in DIST.glob(f"neurocache*_{neuro.__version__}_*"):
         shutil.copy2(made, folder)
     script = (ROOT / "packaging" / "release" / "install.sh").read_text()

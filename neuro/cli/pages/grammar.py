@@ -62,6 +62,7 @@ def read_grammar() -> list[CommandText]:
         *(_local(("config", verb), usage) for verb, usage in config.VERBS.items()),
         CommandText(("completion",), "print completions for a shell", verbs=SHELLS),
         CommandText(("manpage",), "write the manual pages into a directory", arguments="DIR"),
+        CommandText(("licenses",), "print the licenses of bundled third-party software"),
         CommandText(("version",), "print the version"),
     ]
     tops = tuple(command.path[0] for command in commands if len(command.path) == 1)
