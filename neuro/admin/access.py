@@ -46,7 +46,7 @@ def refuse_token(
         "error": f"{what} need `Authorization: Bearer TOKEN`",
     }
     if tokens.own_file and is_from_here(request):
-        document["token_file"] = tokens.own_file
+        document["token_file"] = tokens.own_file  # For operators and earlier versions of `ctl`.
     answer = JSONResponse(document, status_code=status)
     answer.headers["www-authenticate"] = 'Bearer realm="neurocache"'
     return answer

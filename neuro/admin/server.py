@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
+import os
 import socket
 from typing import TYPE_CHECKING
 
@@ -16,11 +18,14 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from neuro.admin.app import NodeView, make_app
 from neuro.http.bearer import Tokens
+from neuro.local_node import discovery_address
 from neuro.open_files import share_files
 from neuro.units import Address
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Generator
+
+_log = logging.getLogger("neuro.admin")
 
 STOP_TIMEOUT_S = 1  # answers are made from memory; whoever reads slower than this is cut
 KEEP_ALIVE_S = 20
@@ -106,6 +111,7 @@ class AdminServer:
         self._socket: socket.socket | None = None
         self._server: _QuietServer | None = None
         self._task: asyncio.Task[None] | None = None
+        self._discovery: asyncio.Server | None = None
 
     def bind(self, address: Address) -> Address:
         """Binds and gives the address with the real port.
@@ -131,6 +137,7 @@ class AdminServer:
         listener = self._socket
         if listener is None:
             raise RuntimeError("bind() comes first")
+        await self._start_discovery(listener)
         host = listener.getsockname()[0]
         config = uvicorn.Config(
             make_app(
@@ -160,8 +167,29 @@ class AdminServer:
         if self._task.done():
             await self._task
 
+    async def _start_discovery(self, listener: socket.socket) -> None:
+        """Publish the path of the token file to `ctl` on this host; see `neuro.local_node`."""
+        path = os.fsencode(self._tokens.own_file)
+
+        def send_path(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            writer.write(path)
+            writer.close()
+
+        own = socket.socket(socket.AF_UNIX)
+        try:
+            own.bind(discovery_address(os.fstat(listener.fileno()).st_ino))
+            self._discovery = await asyncio.start_unix_server(send_path, sock=own, backlog=_BACKLOG)
+        except OSError as error:
+            own.close()
+            _log.warning(
+                "token discovery unavailable",
+                extra={"reason": str(error), "fix": "run `neurocache ctl` with `--token-file`"},
+            )
+
     async def stop(self) -> None:
         """Finishes answers that are being made, for up to STOP_TIMEOUT_S. Idempotent."""
+        if self._discovery is not None:
+            self._discovery.close()
         if self._server is not None and self._task is not None:
             self._server.should_exit = True
             await self._task

@@ -84,11 +84,9 @@ def ask(
         AdminError: and the errors of `fetch`.
     """
     status, answer = _ask_once(address, path, timeout_ms, body, token)
-    file = answer.get("token_file") if answer is not None and status in _FORBIDDEN else None
-    if token is None and isinstance(file, str):
-        own = read_own_token(address, file)
-        if own is not None:
-            status, answer = _ask_once(address, path, timeout_ms, body, own)
+    # The response may name a `token_file`. Never use it: the server may be a remote one.
+    if token is None and status in _FORBIDDEN and (own := read_own_token(address)) is not None:
+        status, answer = _ask_once(address, path, timeout_ms, body, own)
     if status != _OK:
         _raise_refusal(status, answer, address, path)
     if answer is None:

@@ -6,6 +6,7 @@ of takes longer than that to load; so the first word decides what is loaded at a
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import importlib
 import sys
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import neuro
 from neuro.cli import exit_codes
-from neuro.cli.messages import print_error, suggest
+from neuro.cli.messages import escaping_output, print_error, suggest
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -29,9 +30,11 @@ _MODULES = {
     "config": "local.config",
     "completion": "pages.completion",
     "manpage": "pages.manual",
+    "licenses": "pages.licenses",
 }
 """Where each command stands below this package; loaded when it is asked for, and no other."""
 COMMANDS = (*_MODULES, "version")
+_PRINT_REMOTE_TEXT = ("ctl", "doctor", "info", "join", "up")
 _OTHER_NAMES = {
     "run": "serve",
     "start": "serve",
@@ -59,6 +62,7 @@ commands:
   config      write, show and check a configuration file
   completion  print completions for bash, zsh or fish
   manpage     write the manual pages
+  licenses    print the licenses of bundled third-party software
   version     print the version
 
 examples:
@@ -107,7 +111,8 @@ def _run(command: str, words: list[str]) -> int:
         return exit_codes.OK
     if command in _MODULES:
         module = importlib.import_module(f"neuro.cli.{_MODULES[command]}")
-        code: int = module.main(words)
+        with escaping_output() if command in _PRINT_REMOTE_TEXT else contextlib.nullcontext():
+            code: int = module.main(words)
         return code
     print_error(f"unknown command `{command}`", _guess(command))
     return exit_codes.USAGE

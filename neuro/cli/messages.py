@@ -5,11 +5,46 @@ Owns that shape. Goes to stderr always; stdout is for data.
 
 from __future__ import annotations
 
+import contextlib
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Final, TextIO, cast
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
+
+_ESCAPED_CONTROLS: Final = {
+    code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0)) if chr(code) not in "\t\n"
+}
+
+
+class _EscapingStream:
+    """A text stream that writes control characters as `\\xNN`, except tabs and line ends."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self.unescaped = stream
+
+    def write(self, text: str) -> int:
+        lines = (line.translate(_ESCAPED_CONTROLS) for line in text.split("\r\n"))
+        self.unescaped.write("\r\n".join(lines))
+        return len(text)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.unescaped, name)
+
+
+@contextlib.contextmanager
+def escaping_output() -> Iterator[None]:
+    """Escape control characters on stdout and stderr, so no server controls the terminal."""
+    with (
+        contextlib.redirect_stdout(cast("TextIO", _EscapingStream(sys.stdout))),
+        contextlib.redirect_stderr(cast("TextIO", _EscapingStream(sys.stderr))),
+    ):
+        yield
+
+
+def unescaped(stream: TextIO) -> TextIO:
+    """Return the stream behind `escaping_output`, for the program's own terminal codes."""
+    return cast("TextIO", getattr(stream, "unescaped", stream))
 
 
 def print_error(message: str, hint: str = "") -> None:

@@ -1,8 +1,4 @@
-"""The token of a node on this machine, for whoever may read its file.
-
-Owns the check that comes first: a file is read and shown to the node only if both belong to the
-same user. Else whoever takes a free port could name any file, and be sent what is in it.
-"""
+"""The token that `ctl` sends: from a file that the operator names, or that of a local node."""
 
 from __future__ import annotations
 
@@ -10,73 +6,70 @@ import os
 from typing import TYPE_CHECKING, Final
 
 from neuro.errors import AdminRefused
+from neuro.local_node import find_local_node
 
 if TYPE_CHECKING:
     from neuro.units import Address
 
 TOKEN_BYTES_MAX: Final = 4_096
-_LISTENS: Final = "0A"
-_TABLES: Final = ("/proc/net/tcp", "/proc/net/tcp6")
 
 
 def read_token(file: str | None) -> str | None:
     """The token in a file; None where none is named.
 
     Raises:
-        AdminRefused: it cannot be read.
+        AdminRefused: it cannot be read, or is not a single line.
     """
     if file is None:
         return None
     try:
         with open(file, encoding="ascii") as stream:  # noqa: PTH123  (pathlib is slow to load)
-            return stream.read(TOKEN_BYTES_MAX).strip()
+            token = stream.read(TOKEN_BYTES_MAX).strip()
     except (OSError, UnicodeDecodeError) as error:
         text = f"the token file `{file}` cannot be read"
         raise AdminRefused(text, url=file, is_question=True) from error
+    if not token.isprintable():
+        text = f"invalid token file `{file}`: expected one line of printable ASCII"
+        raise AdminRefused(text, url=file, is_question=True)
+    return token
 
 
-def read_own_token(address: Address, file: str) -> str | None:
-    """The token in the file that a node on this machine has named; None where it is not to be had.
+def read_own_token(address: Address) -> str | None:
+    """Return the token of the node of this host that listens at `address`, or None.
+
+    The file must belong to the user who runs that node. Otherwise, any user could pose as a node
+    on a free port and receive a file of the caller.
 
     Raises:
-        AdminRefused: it belongs to another user, who is named.
+        AdminRefused: The caller may not read the file; the hint names the user who may.
     """
-    if not address.is_loopback:
+    if (node := find_local_node(address)) is None:
         return None
     try:
-        with open(file, encoding="ascii") as stream:  # noqa: PTH123  (as above)
-            # Of the open file: its name may lead elsewhere by now.
-            is_theirs = {os.fstat(stream.fileno()).st_uid} == _find_listeners(address.port)
-            return stream.read(TOKEN_BYTES_MAX).strip() if is_theirs else None
+        with open(node.token_file, encoding="ascii", opener=_open_without_blocking) as stream:
+            # Check the open file: its path may lead elsewhere by now.
+            if os.fstat(stream.fileno()).st_uid != node.uid:
+                return None
+            token = stream.read(TOKEN_BYTES_MAX).strip()
     except PermissionError as error:
-        text = f"the node's token `{file}` can only be read by the user that runs the node"
-        raise AdminRefused(text, url=file, hint=_name_user(address.port)) from error
-    except (OSError, UnicodeDecodeError):
+        text = (
+            f"the node's token `{node.token_file}` can only be read by the user that runs the node"
+        )
+        raise AdminRefused(text, url=node.token_file, hint=_name_user(node.uid)) from error
+    except (OSError, ValueError, TypeError):
         return None
+    return token if token.isprintable() else None
 
 
-def _find_listeners(port: int) -> set[int]:
-    """The users who listen on a port of this machine."""
-    users = set()
-    for table in _TABLES:
-        try:
-            with open(table, encoding="ascii") as stream:  # noqa: PTH123  (as above)
-                rows = stream.read().splitlines()[1:]
-        except OSError:
-            continue
-        for row in rows:
-            columns = row.split()
-            if columns[3] == _LISTENS and int(columns[1].rpartition(":")[2], 16) == port:
-                users.add(int(columns[7]))
-    return users
+def _open_without_blocking(path: str, flags: int) -> int:
+    return os.open(path, flags | os.O_NONBLOCK)
 
 
-def _name_user(port: int) -> str:
+def _name_user(uid: int) -> str:
     import pwd  # noqa: PLC0415  (only for this answer)
 
     try:
-        names = [pwd.getpwuid(user).pw_name for user in _find_listeners(port)]
+        user = f"sudo -u {pwd.getpwuid(uid).pw_name}"
     except KeyError:
-        names = []
-    user = f"sudo -u {names[0]}" if len(names) == 1 else "sudo"
+        user = "sudo"
     return f"`{user} neurocache ctl ...`, or a token of your own with `--token-file FILE`"

@@ -6,11 +6,14 @@ import os
 import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
 from neuro.cli.own_token import read_own_token
+from neuro.local_node import discovery_address
 from neuro.units import Address
 from tests.nodes.serving import (
+    DEADLINE_S,
     ServedNode,
     clean_environment,
     request,
@@ -89,11 +92,28 @@ def test_a_file_of_another_user_is_not_shown_to_who_listens(tmp_path: Path) -> N
     if os.geteuid() == 0:
         file = str(tmp_path / "secret")
         (tmp_path / "secret").write_text("secret")
-    with socket.create_server(("127.0.0.1", 0)) as listener:
+
+    def read_from_impostor(address: Address) -> str | None:
+        with ThreadPoolExecutor(1) as pool:
+            token = pool.submit(read_own_token, address)
+            with discovery.accept()[0] as connection:
+                connection.sendall(file.encode())
+            return token.result()
+
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.socket(socket.AF_UNIX) as discovery,
+    ):
         address = Address(*listener.getsockname())
+        assert read_own_token(address) is None, "a tunnel has no discovery socket"
+        discovery.bind(discovery_address(os.fstat(listener.fileno()).st_ino))
+        discovery.listen()
+        discovery.settimeout(DEADLINE_S)
         if os.geteuid() == 0:
-            assert read_own_token(address, file) == "secret"
-            assert read_own_token(Address("192.0.2.1", address.port), file) is None
+            assert read_from_impostor(address) == "secret"
+            assert read_from_impostor(Address("localhost", address.port)) == "secret"
+            for host in ("192.0.2.1", "127.0.0.2"):
+                assert read_own_token(Address(host, address.port)) is None
             os.chown(file, NOBODY, NOBODY)
-        assert read_own_token(address, file) is None
-    assert read_own_token(address, file) is None, "nobody listens there"
+        assert read_from_impostor(address) is None
+    assert read_own_token(address) is None, "nobody listens there"

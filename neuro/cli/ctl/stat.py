@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import fnmatch
 import shutil
+import sys
 import time
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -15,6 +16,7 @@ from neuro.cli import exit_codes
 from neuro.cli.admin_client import fetch
 from neuro.cli.ctl.asking import add_looking_options
 from neuro.cli.ctl.words import duration_ms
+from neuro.cli.messages import unescaped
 from neuro.cli.rows import print_rows
 from neuro.errors import AdminError
 
@@ -87,7 +89,7 @@ def run_stat(options: argparse.Namespace) -> int:
         after, now_s = _read(options), time.monotonic()
         rows = make_rows(before, after, now_s - started_s, names)
         if options.output == "table" and not options.once:
-            print(_CLEAR, end="")
+            unescaped(sys.stdout).write(_CLEAR)
         print_rows(options.output, _COLUMNS, fit(rows) if is_screen else rows)
         if options.once:
             return exit_codes.OK

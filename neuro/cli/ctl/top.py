@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import random
 import shutil
+import sys
 import time
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlencode
@@ -18,6 +19,7 @@ from neuro.cli import exit_codes
 from neuro.cli.ctl.asking import add_looking_options, look_at_node
 from neuro.cli.ctl.log import add_filter_options, monotonic_deadline_s, read_lines
 from neuro.cli.ctl.words import duration_ms, whole_number
+from neuro.cli.messages import unescaped
 from neuro.cli.rows import escape, print_rows
 from neuro.cli.words import refuse_words
 from neuro.telemetry.ranking import HeavyHitters
@@ -141,7 +143,7 @@ def run_top(options: argparse.Namespace) -> int:
             print(json.dumps(document, indent=indent), flush=True)
         else:
             if options.output == "table" and not options.once:
-                print(_CLEAR, end="")
+                unescaped(sys.stdout).write(_CLEAR)
             width = size.columns if is_screen else None
             print("\n".join(line[:width] for line in show(document)), flush=True)
         if options.once:

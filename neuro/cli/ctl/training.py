@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cli import exit_codes
 from neuro.cli.admin_client import ask
-from neuro.cli.messages import print_detail, print_error
+from neuro.cli.messages import print_detail, print_error, unescaped
 from neuro.cli.own_token import read_token
 
 if TYPE_CHECKING:
@@ -101,7 +101,7 @@ def _showing_progress(steps: Mapping[str, str]) -> Iterator[Callable[[dict[str, 
         TimeRemainingColumn(),
         TextColumn("{task.fields[note]}"),
     )
-    with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
+    with Progress(*columns, console=Console(file=unescaped(sys.stderr)), transient=True) as bar:
         tasks: dict[str, Any] = {}
 
         def show(told: dict[str, Any]) -> None:

@@ -22,7 +22,7 @@ from neuro.cli import exit_codes
 from neuro.cli.admin_client import fetch
 from neuro.cli.local.findings import Finding, examine
 from neuro.cli.local.words import JSON, OwnOption, Usage, load_running
-from neuro.cli.messages import print_error
+from neuro.cli.messages import print_error, unescaped
 from neuro.config import OPTIONS
 from neuro.config.sites.reading import SITES_KEY, hide_credentials
 from neuro.errors import AdminError, ConfigError
@@ -107,7 +107,8 @@ def _print(findings: Sequence[Finding]) -> None:
         level = f"{finding.level:<4}"
         if sys.stdout.isatty():
             level = f"\033[{_COLOURS[finding.level]}m{level}\033[0m"
-        print(f"{level}  {finding.subject:<{width}}  {finding.text}")
+        unescaped(sys.stdout).write(level)
+        print(f"  {finding.subject:<{width}}  {finding.text}")
         if finding.fix:
             print(f"      {'':<{width}}  fix: {finding.fix}")
 

@@ -19,6 +19,7 @@ from neuro.cli.words import refuse_words
 from neuro.config import OPTIONS, LoadedConfig, load_config
 from neuro.config.former import FORMER
 from neuro.errors import AdminError, ConfigError
+from neuro.local_node import find_local_node
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -105,6 +106,9 @@ def load_running(words: Sequence[str]) -> tuple[LoadedConfig, str]:
     loaded = load(words)
     if loaded.file is not None:
         return loaded, str(loaded.file)
+    # A remote server must not choose which local files and addresses are examined.
+    if find_local_node(loaded.config.admin.bind) is None:
+        return loaded, "no file, all defaults"
     try:
         _, body = fetch(loaded.config.admin.bind, "/api/v1/config", timeout_ms=ANSWER_MS)
         running = json.loads(body)
