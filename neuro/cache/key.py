@@ -1,7 +1,7 @@
 """Cache keys: which requests share a stored response.
 
 Owns the form of keys as the engine makes them, the query rules of a site, and the form of variant
-keys. Never decodes or folds a target: the origin receives exactly the bytes of the key
+keys. Removes dot segments, but never decodes a target: the origin receives the bytes of the key
 (docs/decisions/0010). A key is only ever hashed and compared, never a file name.
 """
 
@@ -12,11 +12,14 @@ from dataclasses import dataclass
 from typing import Final
 
 from neuro.http.caching.vary import SelectingValues
+from neuro.http.dot_segments import remove_dot_segments
 
 SITE_PREFIX: Final = b"http://"
 SITE_PREFIXES: Final = (SITE_PREFIX, b"https://")
 """A page has a key for each scheme: an application may send the clients of one to the other."""
 OBJECT_PREFIX: Final = b"cache:"
+OBJECT_PATH: Final = b"/cache/"
+"""Path prefix of the object API, on hosts that have no site or are listed in `objects.hosts`."""
 KEY_BYTES_MAX: Final = 16_384
 PARAMETERS_MAX: Final = 128
 """A query with more of them stays as it came, so that nobody buys sorting with a long URL."""
@@ -104,7 +107,15 @@ def site_key(
     if not query.counts_scheme:
         scheme = b"http"
     mark = _OTHERWISE if is_otherwise else b""
-    return scheme + b"://" + authority + query.normalise(target) + mark
+    return scheme + b"://" + authority + query.normalise(remove_dot_segments(target)) + mark
+
+
+def normalize_prefix(prefix: bytes) -> bytes:
+    """Remove dot segments from the start of a site key; its last segment may be incomplete."""
+    authority = prefix.partition(b"://")[2].partition(b"/")[0]
+    target = target_of_key(prefix, authority)
+    directory = target[: target.partition(b"?")[0].rfind(b"/") + 1]
+    return prefix.removesuffix(target) + remove_dot_segments(directory) + target[len(directory) :]
 
 
 def is_otherwise(key: bytes) -> bool:

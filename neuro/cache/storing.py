@@ -406,7 +406,9 @@ def find_uselessness(
         return "live-stream"
     if response.status == 200 and _is_only_part(response):
         return "part-malformed"
-    if policy.refuses_deceptive_types and is_deceptive(request.key, response.fields):
+    if policy.refuses_deceptive_types and is_deceptive(
+        request.key, response.fields.get(b"content-type")
+    ):
         return "content-type"
     if response.body_length is not None and response.body_length > policy.object_bytes_max:
         return "too-large"

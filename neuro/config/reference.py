@@ -110,6 +110,8 @@ to write for which purpose.
 A path pattern is compared with the whole path, without the query: `*` stands for any characters,
 `/` included. Before that, percent-encoded characters are decoded, `//` becomes `/`, and `.` and `..`
 are resolved; rules that widen what is stored pass over paths that are spelled in such a way.
+Redirects and rewrites decode all escapes except `%2F` and do not merge `//`; `$1` keeps the client's
+spelling. A pattern may not contain a `.` or `..` segment.
 
 ```toml
 [[site]]

@@ -66,6 +66,8 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
         yield fault("admin.bind", f"`{admin}` is the address of the edge as well")
     if values["edge.proxy_protocol"] and not values["edge.trusted_proxies"]:
         yield fault("edge.proxy_protocol", "name who speaks it in `edge.trusted_proxies`")
+    if values["edge.trust_forwarded_host"] and not values["edge.trusted_proxies"]:
+        yield fault("edge.trust_forwarded_host", "has no effect without `edge.trusted_proxies`")
     if values["cache.object_bytes_max"] > values["node.cache_size"]:
         yield fault("cache.object_bytes_max", "larger than `node.cache_size`")
     for path in _WHOLE_SECONDS:

@@ -33,7 +33,7 @@ from neuro.config.sections.log import LogConfig, TracesConfig
 from neuro.config.sections.node import NodeConfig
 from neuro.config.sections.policy import PolicyConfig
 from neuro.config.sections.prediction import PatternsConfig, PredictionConfig
-from neuro.config.sites.kinds import NETWORKS, Network
+from neuro.config.sites.kinds import HOST_PATTERNS, NETWORKS, Network
 from neuro.config.sites.schema import SiteConfig
 from neuro.units import Address
 
@@ -42,6 +42,7 @@ _GIB = 1 << 30
 _MINUTE_MS = 60_000
 _HOUR_MS = 60 * _MINUTE_MS
 _THREADS_DEFAULT_MAX = 16  # more only pays with traffic that its operator knows about
+_LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "[::1]")
 _EDGE_PORT_OF_NODE_1 = 8080
 _ADMIN_PORT_BASE = 9000
 
@@ -70,11 +71,20 @@ class EdgeConfig:
     trusted_proxies: tuple[Network, ...] = option(
         NETWORKS,
         "Addresses and networks of the proxies and load balancers in front of this node. From "
-        "them alone `X-Forwarded-For`, `-Proto` and `-Host`, or `Forwarded`, are believed: "
-        "who the client is, whether it came by https, and which host it asked for",
+        "them alone `X-Forwarded-For` and `-Proto`, or `Forwarded`, are believed: "
+        "who the client is, and whether it came by https",
         reason="anybody else could claim to be anybody",
         default=(),
         flag="--trusted-proxies",
+    )
+    trust_forwarded_host: bool = option(
+        BOOLEAN,
+        "Whether `X-Forwarded-Host` or `Forwarded: host=` from a trusted proxy replaces `Host`, "
+        "and `X-Forwarded-Prefix` and similar headers reach the origin. Enable it only if the "
+        "proxy overwrites or removes these headers in every request",
+        reason="most proxies pass on a client's own values, which would then select the site",
+        default=False,
+        flag="--trust-forwarded-host",
     )
     proxy_protocol: bool = option(
         BOOLEAN,
@@ -277,6 +287,15 @@ class ObjectsConfig:
         reason="with a plain `proxy_pass` in front, an outsider looks like such a program",
         default=False,
         flag="--local-writes",
+    )
+    hosts: tuple[str, ...] = option(
+        HOST_PATTERNS,
+        "Hosts on which the object API answers below `/cache/` instead of their site; "
+        "`*.example.org` and `*` are allowed. The API always answers on hosts that have no site",
+        reason="a site may have its own URLs below `/cache/`",
+        default_text="none; `localhost,127.0.0.1,[::1]` with `objects.local_writes`",
+        flag="--object-hosts",
+        derive=lambda values: _LOOPBACK_HOSTS if values["objects.local_writes"] else (),
     )
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro import native
 from neuro.cache import CollapseTable
-from neuro.cache.key import SITE_PREFIX, site_key, target_of_key
+from neuro.cache.key import SITE_PREFIX, normalize_prefix, site_key, target_of_key
 from neuro.cache.purging.purge import Kind, Selector
 from neuro.edge.ahead.fetcher import AheadFetcher
 from neuro.edge.ahead.hints import SiteHints
@@ -313,8 +313,7 @@ class EdgeService:
     def note_requests(self, every: int) -> None:
         """From now on one request of so many has its text in `drain_access_log`; 0: none."""
         self._text_every = every
-        trusted = self._settings.trusted_proxies
-        self._engine.set_sites(self._handler.sites.encode(every, trusted))
+        self._engine.set_sites(self._handler.sites.encode(every))
         self._notes.clear()
         if self._bridge is not None:
             self._bridge.notes = self._notes if every else None
@@ -362,6 +361,8 @@ class EdgeService:
 
     def _normalise(self, selector: Selector) -> Selector:
         """A URL by the key rules of its site; an object's key is no URL."""
+        if selector.kind is Kind.PREFIX and selector.text.startswith(SITE_PREFIX):
+            return Selector(Kind.PREFIX, normalize_prefix(selector.text))
         if selector.kind is not Kind.URL or not selector.text.startswith(SITE_PREFIX):
             return selector
         authority = selector.text[len(SITE_PREFIX) :].partition(b"/")[0]
@@ -380,7 +381,7 @@ class EdgeService:
     def _install(self, settings: EdgeSettings, table: SiteTable) -> None:
         """Puts it in force without a step that can fail."""
         # The engine first: what it does not answer yet, Python answers by either set of rules.
-        self._engine.set_sites(table.encode(self._text_every, settings.trusted_proxies))
+        self._engine.set_sites(table.encode(self._text_every))
         self._handler.sites, self._settings, self._checked = table, settings, table
         self._errands.begin_era()
         handlers = table.open()
@@ -415,7 +416,7 @@ class EdgeService:
     ) -> SiteHandler:
         line = self.lines.make_site(rules, sorted(origins.urls))
         cdn_id = settings.loop_token.encode("ascii")
-        forwarder = Forwarder(cdn_id, rules, settings.trusted_proxies, line)
+        forwarder = Forwarder(cdn_id, rules, settings, line)
         policy = make_policy(site, rules)
         if site.guesses_by_requests and self.prediction is not None:
             policy = replace(policy, find_rate=self.prediction.find_rate)

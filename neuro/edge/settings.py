@@ -198,6 +198,7 @@ class SiteSettings:
 class ObjectApiSettings:
     """The object API below /cache/."""
 
+    hosts: tuple[str, ...] = ()  # where it answers although the host has a site
     token: str | None = None  # None: only this machine writes, and only where no site is served
     own_token: str | None = None  # of the node itself, always good enough
     takes_local_writes: bool = False  # also without the token, whatever else is served
@@ -275,6 +276,7 @@ class EdgeSettings:
     object_api: ObjectApiSettings = field(default_factory=ObjectApiSettings)
     limits: EdgeLimits = field(default_factory=EdgeLimits)
     trusted_proxies: tuple[Network, ...] = ()  # whose word on their clients counts
+    trusts_forwarded_host: bool = False  # whether they also name the host and the path prefix
     speaks_tls: bool = False  # clients may come by https, with certificates that are set later
     asks_certificates: bool = False  # of every client, so that none is served in clear
     purge_tokens: Tokens = field(default_factory=Tokens)

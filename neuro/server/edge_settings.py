@@ -104,12 +104,14 @@ def make_edge_settings(
         ),
         sites=_make_sites(config, known, cas or {}),
         object_api=ObjectApiSettings(
+            hosts=config.objects.hosts,
             token=tokens.write,
             own_token=tokens.own,
             takes_local_writes=config.objects.local_writes,
             object_bytes_max=config.cache.object_bytes_max,
         ),
         trusted_proxies=edge.trusted_proxies,
+        trusts_forwarded_host=edge.trust_forwarded_host,
         speaks_tls=config.https.certificates != OFF,
         asks_certificates=config.https.client_certificates == REQUIRED,
         limits=EdgeLimits(

@@ -228,7 +228,7 @@ def make_banner(config: Config, node: Node) -> str:
         host = config.sites[0].hosts[0].removeprefix("*.")
         field = "" if any(site.is_default for site in config.sites) else f" -H 'Host: {host}'"
         lines.append(f"  curl -i {edge}/{field}")
-    if not config.sites or config.objects.local_writes:
+    if not config.sites or (config.objects.local_writes and "127.0.0.1" in config.objects.hosts):
         lines += [
             f"  curl -X PUT {edge}/cache/hello.txt --data-binary 'hello'",
             f"  curl -i {edge}/cache/hello.txt",

@@ -25,7 +25,7 @@ _log = logging.getLogger("neuro.server")
 
 _LIVE_PREFIXES: Final = (
     *("site.", "https.", "origin.", "cache.", "policy.", "edge.trusted_proxies", "log.access"),
-    *("admin.purge_from", "zone."),
+    *("admin.purge_from", "zone.", "edge.trust_forwarded_host"),
 )
 _FIXED_OPTION: Final = "cache.object_bytes_max"  # the slab was opened with it
 
@@ -183,7 +183,11 @@ def _is_live(path: str) -> bool:
 def _merge(old: Config, new: Config) -> Config:
     """The old configuration with what may change while it runs."""
     cache = replace(new.cache, object_bytes_max=old.cache.object_bytes_max)
-    edge = replace(old.edge, trusted_proxies=new.edge.trusted_proxies)
+    edge = replace(
+        old.edge,
+        trusted_proxies=new.edge.trusted_proxies,
+        trust_forwarded_host=new.edge.trust_forwarded_host,
+    )
     log = replace(new.log, level=old.log.level, format=old.log.format)
     return replace(
         old,

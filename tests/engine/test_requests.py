@@ -52,7 +52,7 @@ def test_request_event_says_everything_about_the_request(driver: EngineDriver) -
         (b"OPTIONS http://h HTTP/1.1\r\nHost: h", b"*", b"http://h*"),
         (b"GET http://h HTTP/1.1\r\nHost: h", b"/", b"http://h/"),
         (b"PUT /cache/a?b HTTP/1.1\r\nHost: h", b"/cache/a?b", b"cache:/cache/a"),
-        (b"GET //x/../y HTTP/1.1\r\nHost: [::1]:8080", b"//x/../y", b"http://[::1]:8080//x/../y"),
+        (b"GET //x/../y HTTP/1.1\r\nHost: [::1]:8080", b"//y", b"http://[::1]:8080//y"),
         (b"GET http://x:81/ab HTTP/1.1\r\nHost: y", b"/ab", b"http://x:81/ab"),
         (b"GET /a HTTP/1.0", b"/a", b"http:///a"),
     ],

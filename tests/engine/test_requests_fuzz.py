@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 
+from neuro.http.dot_segments import remove_dot_segments
 from tests.engine.request_grammar import Grammar
 from tests.engine.request_readers import (
     END,
@@ -55,7 +56,8 @@ def find_difference(ours: list[Meaning], h11s: list[Meaning], nginxs: list[Meani
 
 
 def _as_asked(theirs: Meaning, mine: Meaning) -> Meaning:
-    """A HEAD reaches the origin as GET where the answer may be kept."""
+    """A HEAD reaches the origin as GET where the answer may be kept, and dot segments are gone."""
+    theirs = replace(theirs, target=remove_dot_segments(theirs.target))
     is_widened = (theirs.method, mine.method) == (b"HEAD", b"GET")
     return replace(theirs, method=b"GET") if is_widened else theirs
 

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from neuro.cache.key import PLAIN_QUERY, QueryRules, site_key, target_of_key
 from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.schema import KeyConfig, SiteConfig
-from neuro.edge.rules.hosts import HostTable, encode_sites
+from neuro.edge.rules.hosts import HostTable, encode_host_options, encode_rows, encode_sites
 from neuro.edge.rules.match import PathPattern, normal_path
 from neuro.edge.rules.rulebook import SiteRules
 from neuro.errors import InvalidArgument
@@ -290,7 +290,7 @@ def test_cookies_mean_a_person_to_the_engine_where_they_do_to_its_twin_in_python
         check()
 
 
-@pytest.mark.parametrize("path", ["/%61", "//a", "/x/../a", "/./a", "/a;b", "/\\a"])
+@pytest.mark.parametrize("path", ["/%61", "//a", "/x/..%2fa", "/.%2fa", "/a;b", "/\\a"])
 def test_a_path_with_two_readings_goes_to_python_where_paths_are_guarded(path: str) -> None:
     with EngineDriver() as driver:
         driver.put(path)
@@ -305,7 +305,8 @@ def test_x_cache_stands_beside_cache_status_and_not_on_objects() -> None:
     with EngineDriver() as driver:
         driver.put("/a")
         driver.put(key=b"cache:/cache/a")
-        install(driver, table(flags=X_CACHE | ALWAYS))
+        options = encode_rows(()) + encode_host_options(["*"], trusts_forwarded_host=False)
+        install(driver, table(flags=X_CACHE | ALWAYS) + options)
         client = driver.client()
         client.get("/cache/a")
         assert client.read_response().get(b"X-Cache") is None

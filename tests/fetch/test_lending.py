@@ -157,7 +157,7 @@ async def test_what_the_origin_or_the_client_forbids_is_never_lent(origin: Origi
         b"/forced-private": b"private",
         b"/forced-no-cache": b"no-cache",
         b"/cart/1": b"max-age=10",
-        b"/x/../cart/1": b"max-age=10",
+        b"/x/..%2fcart/1": b"max-age=10",
         b"/CART/1": b"max-age=10",
     }
     async with trusting(origin, rules=site(ttl=ttl, stale=stale)) as edge:

@@ -342,12 +342,14 @@ async def test_what_visitors_were_refused_is_not_fetched_ahead(
         assert not fetcher.is_missing(KEY)
 
 
-@pytest.mark.parametrize("path", [b"/cache/a", b"/.neurocache/next/a"])
+@pytest.mark.parametrize(
+    "url", [b"localhost/cache/a", b"site.test/.neurocache/next/a", b"site.test/x/../a"]
+)
 async def test_what_the_node_answers_by_itself_is_asked_of_no_origin(
-    start_edge: Any, origin: Any, path: bytes
+    start_edge: Any, origin: Any, url: bytes
 ) -> None:
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
-        assert edge.service.prediction._fetcher.find_origin(b"http://site.test" + path) is None
+        assert edge.service.prediction._fetcher.find_origin(b"http://" + url) is None
 
 
 async def test_a_page_that_no_client_has_yet_leads_to_nothing_new(

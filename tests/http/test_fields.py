@@ -142,5 +142,4 @@ def test_the_best_language_is_one_of_the_field(value: bytes) -> None:
 
 @given(VALUES, VALUES)
 def test_any_path_and_type_get_an_answer(path: bytes, media_type: bytes) -> None:
-    fields = Fields([(b"Content-Type", media_type)])
-    assert is_deceptive(b"http://h/" + path, fields) in (True, False)
+    assert is_deceptive(b"http://h/" + path, media_type) in (True, False)

@@ -143,7 +143,14 @@ def test_only_clients_with_a_certificate_get_in(tmp_path: Path) -> None:
     client = issue("me", root)
     pem = write(tmp_path / "me.pem", client.pem, client.key_pem())
     authority = write(tmp_path / "clients.pem", root.pem)
-    options = ("--client-certificates", "required", "--client-ca", str(authority))
+    options = (
+        "--client-certificates",
+        "required",
+        "--client-ca",
+        str(authority),
+        "--object-hosts",
+        "127.0.0.1",
+    )
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *options) as node:
         url = f"https://localhost:{node.edge.port}/fresh"
         own = str(tmp_path / "data" / "https" / "authority" / "ca.pem")

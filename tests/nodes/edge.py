@@ -289,6 +289,7 @@ async def run_edge(
     peers: PeerContentParts | None = None,
     connections_max: int = 256,
     trusted_proxies: tuple[str, ...] = (),
+    trusts_forwarded_host: bool = False,
     listen: ListenSettings | None = None,
     prediction: PredictionSettings | None = None,
     clock: Clock | None = None,
@@ -310,8 +311,11 @@ async def run_edge(
         limits=replace(limits or EdgeLimits(), check_every=check_every),
         prediction=prediction,
         trusted_proxies=tuple(map(ip_network, trusted_proxies)),
+        trusts_forwarded_host=trusts_forwarded_host,
         object_api=object_api
-        or ObjectApiSettings(takes_local_writes=True, object_bytes_max=object_bytes_max),
+        or ObjectApiSettings(
+            hosts=("localhost",), takes_local_writes=True, object_bytes_max=object_bytes_max
+        ),
     )
     store = ObjectStore(slab)
     service = EdgeService(settings, store, clock=clock or SystemClock(), purge_log=purge_log)

@@ -16,6 +16,7 @@ from tests.nodes.serving import ServedNode, served
 HOST = b"Host: site.test\r\n"
 LOCAL = b"Host: localhost\r\n"
 FRESH = b"Cache-Control: max-age=600"
+OBJECTS_ON_ALL_HOSTS = ("--object-hosts", "*")
 _numbers = itertools.count()
 
 
@@ -90,7 +91,13 @@ class Target:
 def _target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
     with (
         RecordingOrigin() as origin,
-        served(tmp_path_factory.mktemp("edge"), "--origin", origin.url, "--local-writes") as node,
+        served(
+            tmp_path_factory.mktemp("edge"),
+            "--origin",
+            origin.url,
+            "--local-writes",
+            *OBJECTS_ON_ALL_HOSTS,
+        ) as node,
     ):
         yield Target(node, origin)
 
@@ -112,7 +119,10 @@ def start_target(tmp_path: Path) -> Callable[..., contextlib.AbstractContextMana
 
     @contextlib.contextmanager
     def start(*words: str) -> Iterator[Target]:
-        with RecordingOrigin() as origin, served(tmp_path, "--origin", origin.url, *words) as node:
+        with (
+            RecordingOrigin() as origin,
+            served(tmp_path, "--origin", origin.url, *OBJECTS_ON_ALL_HOSTS, *words) as node,
+        ):
             yield Target(node, origin)
             assert origin.faults == []
             assert node.process.poll() is None, "the node has died"

@@ -227,7 +227,7 @@ def test_named_addresses_purge_without_a_token_and_nobody_does_in_their_name(
         (application, {"Via": "1.1 proxy"}, False),
         (application, {"Origin": "http://evil.example"}, False),
     )
-    with served(tmp_path, *words) as node:
+    with served(tmp_path, *words, "--object-hosts", "127.0.0.1") as node:
         for client, fields, may in cases:
             before = get(node, "/x")
             status, _, text = request(node.edge, "PURGE", "/x", headers=fields, client=client)

@@ -38,7 +38,8 @@ def run_ctl(node: ServedNode, *words: str, token_file: str = "") -> tuple[int, s
 
 
 def test_who_runs_a_node_purges_without_setting_anything_up(tmp_path: Path) -> None:
-    with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:
+    objects = ("--object-hosts", "127.0.0.1")
+    with running_origin() as origin, served(tmp_path, "--origin", origin.url, *objects) as node:
         url = f"http://{node.edge}/fresh"
         wait_until(lambda: "; hit" in request(node.edge, "GET", "/fresh")[1]["cache-status"], "hit")
         assert run_ctl(node, "purge", url) == (0, "purge 1: 1 objects purged\n")

@@ -57,7 +57,7 @@ def site_config(origin: Any) -> SiteConfig:
 def explain(edge: Any, target: bytes, *lines: bytes, method: bytes = b"GET") -> Any:
     pairs = [line.split(b": ", 1) for line in lines]
     document = {
-        "url": URL + target.decode(),
+        "url": ("http://localhost" if target.startswith(b"/cache/") else URL) + target.decode(),
         "method": method.decode(),
         "fields": [[name.decode(), value.decode()] for name, value in pairs],
     }

@@ -88,7 +88,15 @@ def test_query_reaches_the_origin_as_it_stands_in_the_key(target: Target, query:
 def test_no_two_different_requests_have_one_key(target: Target) -> None:
     """Line 17: delimiters, encodings and borders between host and path."""
     paths = [
-        *(b"/d/b?c", b"/d%2fb?c", b"/d/b%3fc", b"/d//b?c", b"/d/./b?c", b"/d/x/../b?c", b"/D/b?c"),
+        *(
+            b"/d/b?c",
+            b"/d%2fb?c",
+            b"/d/b%3fc",
+            b"/d//b?c",
+            b"/d/.../b?c",
+            b"/d/x/..%2fb?c",
+            b"/D/b?c",
+        ),
         *(
             b"/d__b",
             b"/d_b",
@@ -133,9 +141,9 @@ def test_object_api_and_site_never_share_a_key(target: Target) -> None:
             b"/cache%2fshared",
             b"//cache/shared",
             b"/Cache/shared",
-            b"/x/../cache/shared",
         ):
             assert target.get(path).body == b"site.test " + path
+        assert target.get(b"/x/../cache/shared").body == b"site.test /cache/shared"
         assert target.get(b"/cache/shared").body == b"object"
     finally:
         target.origin.default = usual

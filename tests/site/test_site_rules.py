@@ -510,7 +510,7 @@ async def test_only_a_valid_signature_opens_a_signed_path(
             b"/%66ilm/a?q=1",
             b"//film/a?q=1",
             b"/film/../film/a?q=1",
-            b"/film/x/../../other/a?" + prefix,
+            b"/film/x/..%2f..%2fother/a?" + prefix,
             b"/film/x/%252e%252e/%252e%252e/other/a?" + prefix,
             b"/FILM/a",
             b"/Film/a?q=1",

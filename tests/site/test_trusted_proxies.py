@@ -21,6 +21,7 @@ LIVE = b"Cache-Control: no-store"
 FRESH = b"Cache-Control: max-age=60"
 BY_TLS = b"X-Forwarded-Proto: https"
 TRUSTED = {"trusted_proxies": ("127.0.0.1",)}
+NAMES_HOST = {**TRUSTED, "trusts_forwarded_host": True}
 HOUR_MS = 3_600_000
 
 
@@ -59,7 +60,7 @@ async def test_who_is_not_trusted_says_nothing_about_itself(origin: Any, start_e
 
 async def test_the_origin_learns_what_the_proxy_saw(origin: Any, start_edge: Any) -> None:
     origin.gives(b"/", b"", b"Cache-Control: no-store")
-    async with start_edge(origin.url, **TRUSTED) as edge:
+    async with start_edge(origin.url, **NAMES_HOST) as edge:
         lines = (
             b"X-Forwarded-For: 6.6.6.6, 192.0.2.1",
             BY_TLS,
@@ -81,7 +82,7 @@ async def test_the_host_that_the_proxy_names_chooses_the_site_and_the_key(
     async def answer(request: Any) -> None:
         await request.answer(request.get(b"x-forwarded-host"), FRESH)
 
-    async with start_edge(origin.url, **TRUSTED) as edge:
+    async with start_edge(origin.url, **NAMES_HOST) as edge:
         for _ in range(2):
             assert (await edge.get(b"/", b"X-Forwarded-Host: a.example")).body == b"a.example"
             assert (await edge.get(b"/")).body == b"site.test"
@@ -208,7 +209,7 @@ async def test_a_redirect_to_the_origin_leads_to_what_the_client_asked_for(
 ) -> None:
     location = b"Location: " + origin.url.encode() + b"/new"
     origin.gives(b"/old", b"", FRESH, location, status=b"301 Moved Permanently")
-    async with start_edge(origin.url, trusted_proxies=("127.0.0.1",)) as edge:
+    async with start_edge(origin.url, **NAMES_HOST) as edge:
         for _ in range(2):  # from the origin, then from the slab
             assert (await edge.get(b"/old")).get(b"location") == b"http://site.test/new"
             by_tls = await edge.get(b"/old", b"Forwarded: proto=https;host=shop.example")
@@ -234,7 +235,9 @@ async def test_what_only_a_proxy_knows_is_passed_on_from_trusted_ones(
     assert not {name.lower() for name in CLAIMS + NEVER} & {
         name.lower() for name, _ in origin.requests[-1].lines
     }
-    async with start_edge(origin.url, trusted_proxies=("127.0.0.0/8",)) as edge:
+    async with start_edge(
+        origin.url, trusted_proxies=("127.0.0.0/8",), trusts_forwarded_host=True
+    ) as edge:
         await edge.get(b"/", b"X-Forwarded-For: 192.0.2.1", b"X-Forwarded-Proto: https", *lines)
     seen = origin.requests[-1]
     # What the node knows itself it says in the proxy's words: a client may have written them.

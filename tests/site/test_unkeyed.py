@@ -275,6 +275,8 @@ async def test_a_trusted_proxy_that_hands_on_what_clients_claim_poisons_nothing(
     start_edge: Any, origin: Any, name: bytes
 ) -> None:
     reflects(origin, b"/a", FRESH, name=name)
-    async with start_edge(origin.url, trusted_proxies=("127.0.0.1",)) as edge:
+    async with start_edge(
+        origin.url, trusted_proxies=("127.0.0.1",), trusts_forwarded_host=True
+    ) as edge:
         await edge.get(b"/a", name + b": //evil.example")
         assert b"evil" not in (await edge.get(b"/a")).body

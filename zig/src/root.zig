@@ -39,6 +39,7 @@ pub const slab = struct {
 pub const http1 = struct {
     pub const body = @import("http/body.zig");
     pub const conditional = @import("http/conditional.zig");
+    pub const dot_segments = @import("http/dot_segments.zig");
     pub const head = @import("http/head.zig");
     pub const request = @import("http/request.zig");
 };

@@ -91,6 +91,7 @@ _DENIAL: Final = (
     Rule("line-come-back", "site.line", "the origin suffers: the visitor is told to come back"),
     Rule("line-busy", "site.line", "the origin suffers, and had no place in time"),
     Rule("redirect", "site.redirect", "a rule of the site redirects"),
+    Rule("path-traversal", "site.rewrite", "a rewrite or redirect would get a `..` segment"),
     Rule("https-redirect", "https.redirect", "the site is for https"),
     Rule("not-encoded", "RFC 9112 section 3", "the URL has letters that must be encoded in it"),
     Rule("preflight", "site.cors", "a CORS preflight is answered here"),

@@ -24,6 +24,7 @@ _HOST = re.compile(r"(\*\.)?([a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?\.)*[a-z0-9_](
 _TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}", re.ASCII)
 _FIELD_VALUE = re.compile(r"([!-~]([\t -~]*[!-~])?)?")
 _PATTERN = re.compile(r"[/*][!-~]*")
+_DOT_SEGMENT = re.compile(r"/(\.|%2e){1,2}(/|$)", re.IGNORECASE)
 _PARAMETER = re.compile(r"[!-~]{1,128}")
 _STATUS = re.compile(r"[1-5]xx|[1-5][0-9][0-9]")
 _RATE = re.compile(r"([1-9][0-9]{0,8})/(s|m|h)")
@@ -167,6 +168,12 @@ def _parse_host(text: str) -> str:
     return host
 
 
+def _parse_hosts(text: str) -> tuple[str, ...]:
+    if text in ("", "none"):
+        return ()
+    return tuple(_parse_host(item.strip()) for item in text.split(","))
+
+
 def _parse_pattern(text: str) -> str:
     if (
         len(text) > PATTERN_BYTES_MAX
@@ -179,6 +186,12 @@ def _parse_pattern(text: str) -> str:
             f"`{text}` is not a path pattern: it begins with `/` or `*`, `*` stands for any "
             f"characters (at most {PATTERN_STARS_MAX} times), and it has no query; "
             "write `/static/*` or `*.css`",
+            text=text,
+        )
+    if _DOT_SEGMENT.search(text):
+        raise UnitError(
+            f"path pattern `{text}` has a `.` or `..` segment, which is removed from requests "
+            "before any rule applies; write the path without it",
             text=text,
         )
     return text
@@ -239,6 +252,14 @@ class StatusKind(Kind):
 
 
 HOST_PATTERN = Kind("host", "a host like `example.org`", "HOST", _parse_host, str)
+HOST_PATTERNS = Kind(
+    "hosts",
+    "hosts like `objects.example.org,localhost`",
+    "HOST,...",
+    _parse_hosts,
+    lambda hosts: ",".join(hosts) or "none",
+    is_list=True,
+)
 ORIGIN = OriginKind(
     "origin",
     "`http://HOST[:PORT]`, `unix:/PATH` or `{ url = ..., weight = ..., backup = ... }`",

@@ -20,6 +20,7 @@ from neuro.edge.fetch.own import PURPOSE, OwnRequest, make_own_request
 from neuro.edge.rules.select import is_stand_in
 from neuro.errors import InvalidFieldError
 from neuro.http.caching.vary import AS_BROWSERS, ENCODING
+from neuro.http.dot_segments import remove_dot_segments
 from neuro.http.fields import Fields
 from neuro.http.proxying.request_names import names_client
 
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from neuro.edge.site.table import SiteTable
     from neuro.native import RequestEvent, Slab
 
-_OF_THE_NODE: Final = (b"/cache/", b"/.neurocache/")
+_OF_THE_NODE: Final = b"/.neurocache/"
 """Paths that it answers by itself: no client's request for them reaches an origin."""
 _AS_BROWSERS: Final = ((ENCODING, AS_BROWSERS),)
 """So that what is fetched for the next visitor is the variant that it will ask for."""
@@ -159,8 +160,13 @@ class AheadFetcher:
                 found.release()
 
     def _find_site(self, own: OwnRequest) -> SiteHandler | None:
-        site = self._get_sites().find(own.authority)
+        sites = self._get_sites()
+        site = sites.find(own.authority)
         if site is None or not (site.rules.config.prediction or own.is_copy):
+            return None
+        # No client request has such a key, so nothing could use the response.
+        is_normalized = remove_dot_segments(own.target) == own.target
+        if not is_normalized or sites.is_object_api(own.authority, own.target):
             return None
         if own.target.startswith(_OF_THE_NODE) or find_secret(url_of(own.key), self._excluded):
             return None

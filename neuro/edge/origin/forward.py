@@ -28,11 +28,11 @@ from neuro.http.proxying.request_names import ADDRESSES, unkeyed_names
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from neuro.config.sites.kinds import Network
     from neuro.edge.engine.facts import AnyRequest
     from neuro.edge.line.standing import SiteLine
     from neuro.edge.rules.rulebook import SiteRules
     from neuro.edge.rules.shape import BodySource
+    from neuro.edge.settings import EdgeSettings
     from neuro.http.fields import Fields
     from neuro.native import RequestEvent
 
@@ -51,12 +51,13 @@ class Forwarder:
     """Writes requests for the origins of one site in the name of one node."""
 
     def __init__(
-        self, cdn_id: bytes, rules: SiteRules, trusted_proxies: tuple[Network, ...], line: SiteLine
+        self, cdn_id: bytes, rules: SiteRules, settings: EdgeSettings, line: SiteLine
     ) -> None:
         self.cdn_id = cdn_id
         self.line = line
         self._rules = rules
-        self._is_behind_proxies = bool(trusted_proxies)
+        self._is_behind_proxies = bool(settings.trusted_proxies)
+        self._trusts_forwarded_host = settings.trusts_forwarded_host
 
     def ask(self, facts: AnyRequest, fields: Fields, *, has_body: bool = False) -> CacheRequest:
         """A client's request as the cache looks it up: with the fields that the origin will see."""
@@ -67,6 +68,7 @@ class Forwarder:
             authority=facts.authority,
             minor_version=facts.minor_version,
             is_relayed=facts.is_relayed,
+            trusts_forwarded_host=self._trusts_forwarded_host,
         )
         seen = self._rules.select(origin_request_fields(fields, hop))
         seen = self._rules.without_edited(facts, seen)

@@ -12,7 +12,7 @@ import itertools
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache.key import object_key
+from neuro.cache.key import OBJECT_PATH, object_key
 from neuro.cache.peers.sharing import Question
 from neuro.edge.engine.facts import RequestFacts
 from neuro.edge.peer.wire import (
@@ -26,13 +26,13 @@ from neuro.edge.peer.wire import (
     SCHEME,
     parse_question,
 )
+from neuro.http.dot_segments import remove_dot_segments
 
 if TYPE_CHECKING:
     from neuro.http.fields import FieldLine, Fields
 
 NODE_ID_MAX: Final = 65_535
 _DIGITS_MAX: Final = 20
-_OBJECT_API: Final = b"/cache/"
 # Requests of the engine have numbers of 64 bits that begin at 1; a node never counts up to here.
 _numbers = itertools.count(1 << 62)
 
@@ -88,11 +88,11 @@ def parse_peer_request(
     position = fields.get_single(POSITION.lower()) or b"0"
     if not position.isdigit() or len(position) > _DIGITS_MAX:
         raise QuestionError("the question has no place in the log of purges")
-    is_object = target.startswith(_OBJECT_API)
+    is_object = target.startswith(OBJECT_PATH)
     return PeerRequest(
         request=next(_numbers),
         method=method,
-        target=target,
+        target=target if is_object else remove_dot_segments(target),
         authority=authority,
         key=object_key(target) if is_object else b"",
         fields=list(fields.without_set(OWN_FIELDS)),
@@ -105,6 +105,16 @@ def parse_peer_request(
         is_otherwise=OTHERWISE.lower() in fields,
         rules_digest=fields.get_single(RULES.lower()) or b"",
     )
+
+
+def encode_peer_target(target: bytes, key: bytes) -> bytes:
+    """Return the target with which a peer is sent the request for `key`.
+
+    Between nodes, a path below /cache/ always names an object. A site's path below /cache/ is
+    therefore sent with a leading dot segment, which the receiver removes.
+    """
+    is_ambiguous = target.startswith(OBJECT_PATH) and key != object_key(target)
+    return b"/." + target if is_ambiguous else target
 
 
 def peer_question(facts: object) -> PeerRequest | None:

@@ -20,7 +20,7 @@ from neuro.edge.engine.running import run_handler
 from neuro.edge.peer.connection import PeerConnection
 from neuro.edge.peer.request import PeerRequest
 from neuro.edge.peer.wire import Answer
-from neuro.edge.site.answers import answer_text, text_fields
+from neuro.edge.site.answers import answer_denial, answer_text, text_fields
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.open_files import share_files
 
@@ -208,6 +208,10 @@ class PeerServer:
             # What this node makes of the origin's answers is not what the other one would.
             facts.question = Question.LOOKUP
             answer_text(exchange, 504, "Other rules are in force here", now_s=self._clock.wall_s())
+            return
+        # A peer of an earlier version does not make this check for its clients.
+        if (denial := site.rules.refuse_traversal(facts.target)) is not None:
+            answer_denial(exchange, denial, now_s=self._clock.wall_s())
             return
         facts.key = site_key(
             facts.authority,

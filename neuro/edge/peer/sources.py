@@ -35,7 +35,7 @@ from neuro.edge.fetch.passing import discard
 from neuro.edge.origin.request import UpstreamRequest
 from neuro.edge.peer.body import PeerBody, read_entry
 from neuro.edge.peer.pool import SILENT_MS, Peer, PeerPool
-from neuro.edge.peer.request import is_lookup
+from neuro.edge.peer.request import encode_peer_target, is_lookup
 from neuro.edge.peer.wire import (
     ANSWER,
     ASKER,
@@ -396,7 +396,7 @@ class PeerSources:
         if rules_digest:
             # Builds that do not know the field drop what Connection names: RFC 9110 section 7.6.1.
             fields = fields.extend(((RULES, rules_digest), (b"Connection", RULES)))
-        return UpstreamRequest(b"GET", facts.target, list(fields))
+        return UpstreamRequest(b"GET", encode_peer_target(facts.target, facts.key), list(fields))
 
     def _is_meant(self, entry: Entry, request: CacheRequest) -> bool:
         """Whether the entry is for this request: a peer with other site rules is not believed."""

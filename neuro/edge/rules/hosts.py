@@ -122,6 +122,12 @@ def encode_rows(rows: Iterable[tuple[str, int]]) -> bytes:
     return _encode_list(struct.pack("<H", row) + host.encode("ascii") for host, row in rows)
 
 
+def encode_host_options(object_hosts: Iterable[str], *, trusts_forwarded_host: bool) -> bytes:
+    """Encode the part of the engine's table that may follow the rows."""
+    hosts = _encode_list(host.encode("ascii") for host in object_hosts)
+    return struct.pack("<I", trusts_forwarded_host) + hosts
+
+
 def _encode_list(texts: Iterable[bytes]) -> bytes:
     parts = [struct.pack("<I", len(text)) + text for text in texts]
     return struct.pack("<I", len(parts)) + b"".join(parts)

@@ -34,6 +34,7 @@ from neuro.edge.rules.match import (
     PathSet,
     fill_target,
     has_cookie,
+    is_traversal,
     normal_path,
     path_of,
     plainest_path,
@@ -85,6 +86,9 @@ class Denial:
     text: str
     reason: str
     lines: tuple[FieldLine, ...] = ()
+
+
+_TRAVERSAL: Final = Denial(400, "The path contains a `..` segment", "path-traversal")
 
 
 @record(frozen=True, slots=True)
@@ -196,7 +200,7 @@ class SiteRules:
         self.may_deny = bool(
             (self._allow or self._deny or self._redirects or self._secrets)
             or (https.redirects or self.limits.counts_hits or self.cors.is_needed)
-            or (self._named_paths or self._password)
+            or (self._named_paths or self._password or self._rewrites)
         )
         """Whether there is a request that `may_ask`, `find_denial` or the limits would end."""
         self.may_deny_misses = (self.limits.is_needed and not self.limits.counts_hits) or any(
@@ -256,9 +260,8 @@ class SiteRules:
             for rule in self._bypass
             if rule.paths.is_any and not rule.cookie_flag and not rule.headers
         ]
-        texts = [pattern.text for paths in sets for pattern in paths.patterns]
-        texts += [pattern.text for pattern, _ in self._redirects]
-        return [text.encode("ascii") for text in dict.fromkeys(texts)]
+        sets.append(PathSet(pattern.text for pattern, _ in self._redirects))
+        return list(dict.fromkeys(text for paths in sets for text in paths.engine_patterns))
 
     # ------------------------------------------------------ before the cache
 
@@ -321,10 +324,12 @@ class SiteRules:
         for pattern, redirect in self._redirects:
             stars = pattern.match(path)
             if stars is not None:
+                if is_traversal(redirect.to, stars):
+                    return _TRAVERSAL
                 query = rules_signed.strip(facts.target)[len(path) :]
                 location = fill_target(redirect.to, stars, query)
-                if location == facts.scheme + b"://" + facts.authority + facts.target:
-                    continue  # who was sent to https has arrived
+                if location.removeprefix(facts.scheme + b"://" + facts.authority) == facts.target:
+                    continue  # The client is already there, and a redirect would loop.
                 return Denial(redirect.status, "", "redirect", ((b"Location", location),))
         if facts.method == b"OPTIONS":
             lines = self.cors.preflight(fields)
@@ -339,6 +344,18 @@ class SiteRules:
             )
             if fault is not None:
                 return Denial(403, "This address has no valid signature, or it has expired", fault)
+        return self.refuse_traversal(facts.target)
+
+    def refuse_traversal(self, target: bytes) -> Denial | None:
+        """Return a 400 if the rewrite of `target` could lead out of its rule's directory."""
+        found = self._find_rewrite(path_of(target))
+        return _TRAVERSAL if found is not None and is_traversal(*found) else None
+
+    def _find_rewrite(self, path: bytes) -> tuple[str, tuple[bytes, ...]] | None:
+        """Return the template and the captures of the first rewrite that matches."""
+        for pattern, rewrite in self._rewrites:
+            if (stars := pattern.match(path)) is not None:
+                return rewrite.to, stars
         return None
 
     def bypasses(self, facts: AnyRequest, fields: Fields) -> bool:
@@ -389,14 +406,9 @@ class SiteRules:
             target = target_of_key(facts.key, facts.authority)
         else:
             target = rules_signed.strip(facts.target) if self._secrets else facts.target
-        if not self._rewrites:
-            return target
         path = path_of(target)
-        for pattern, rewrite in self._rewrites:
-            stars = pattern.match(path)
-            if stars is not None:
-                return fill_target(rewrite.to, stars, target[len(path) :])
-        return target
+        found = self._find_rewrite(path)
+        return target if found is None else fill_target(*found, target[len(path) :])
 
     def origin_fields(self, facts: RequestEvent, fields: Fields) -> Fields:
         """The request's fields after the operator's edits."""

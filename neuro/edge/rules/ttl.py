@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cache.audience import FOR_ALL, GRACE_FIELD, RULE_FIELD
 from neuro.config.sites.rules import TtlRule
 from neuro.edge.rules.match import PathSet, is_status, path_of
+from neuro.http.caching.deception import is_deceptive
 from neuro.http.caching.directives import DEFAULT_TARGETS, Directives, response_directives
 from neuro.http.caching.freshness import WINDOWS, explicit_lifetime_s
 from neuro.http.semantics import HEURISTIC_STATUSES
@@ -26,41 +27,6 @@ if TYPE_CHECKING:
 
 _S: Final = 1_000
 _KEPT: Final = (b"public", b"must-revalidate", b"proxy-revalidate", b"must-understand")
-
-_SCRIPT: Final = (b"text/javascript", b"application/javascript", b"application/x-javascript")
-_FONT: Final = (b"font/", b"application/font", b"application/x-font", b"application/vnd.ms-font")
-_JSON: Final = (b"application/json", b"application/manifest+json", b"text/json")
-_ARCHIVE: Final = (b"application/",)
-_OPAQUE: Final = b"application/octet-stream"
-_TYPES: Final[dict[bytes, tuple[bytes, ...]]] = {
-    **dict.fromkeys((b"js", b"mjs", b"cjs"), _SCRIPT),
-    **dict.fromkeys((b"woff", b"woff2", b"ttf", b"otf", b"eot"), _FONT),
-    **dict.fromkeys((b"json", b"map", b"webmanifest"), _JSON),
-    **dict.fromkeys((b"zip", b"gz", b"tgz", b"bz2", b"xz", b"7z", b"rar", b"zst"), _ARCHIVE),
-    **dict.fromkeys((b"exe", b"dmg", b"iso", b"apk", b"jar", b"deb", b"rpm", b"msi"), _ARCHIVE),
-    **dict.fromkeys((b"png", b"jpg", b"jpeg", b"gif", b"webp", b"avif", b"ico"), (b"image/",)),
-    **dict.fromkeys((b"svg", b"bmp", b"tif", b"tiff", b"heic"), (b"image/",)),
-    **dict.fromkeys((b"mp4", b"webm", b"mov", b"m4v", b"mkv", b"ts"), (b"video/",)),
-    **dict.fromkeys((b"mp3", b"ogg", b"wav", b"flac", b"m4a"), (b"audio/", b"video/")),
-    b"css": (b"text/css",),
-    b"pdf": (b"application/pdf",),
-    b"txt": (b"text/plain",),
-    b"wasm": (b"application/wasm",),
-}
-
-
-def fits_extension(path: bytes, content_type: bytes | None) -> bool:
-    """Whether a media type is one that the path's extension promises; True where none is known.
-
-    A page of somebody's account below a path that ends in `.css` is the classic way to make a cache
-    keep and show it (web cache deception).
-    """
-    _, dot, extension = path.rpartition(b"/")[2].rpartition(b".")
-    expected = _TYPES.get(extension.lower()) if dot else None
-    if expected is None or content_type is None:
-        return True
-    media_type = content_type.partition(b";")[0].strip().lower()
-    return media_type == _OPAQUE or media_type.startswith(expected)
 
 
 class _Rule:
@@ -84,7 +50,7 @@ class _Rule:
             return self.paths.guards(path, normal)
         if not self.paths.covers(path, normal):
             return False
-        return not config.check_content_type or fits_extension(path, content_type)
+        return not config.check_content_type or not is_deceptive(path, content_type)
 
 
 class TtlRules:

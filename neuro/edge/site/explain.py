@@ -21,6 +21,7 @@ from neuro.cache.plans import WORDS
 from neuro.edge.engine.facts import RequestFacts
 from neuro.edge.rules.match import normal_path, path_of
 from neuro.http.caching.vary import selecting_values
+from neuro.http.dot_segments import remove_dot_segments
 from neuro.http.fields import Fields
 from neuro.http.proxying.asking import asks_otherwise
 from neuro.http.semantics import CACHEABLE_METHODS
@@ -38,7 +39,6 @@ if TYPE_CHECKING:
     from neuro.edge.site.table import SiteTable
 
 SCHEMA_VERSION: Final = 1
-_OBJECT_PATH: Final = b"/cache/"
 _JUDGED: Final = ("STORED", "NOT-STORED", "RENEWED")
 _FORWARDED: Final = ("MISS", "REVALIDATE", "BYPASS")
 _FLAGS: Final = (
@@ -71,7 +71,7 @@ class Explainer:
         """The whole story; texts are Latin-1 readings of what is bytes on the wire."""
         now_s = self._clock.wall_s()
         document: dict[str, Any] = {"schema_version": SCHEMA_VERSION, "now": now_s}
-        if question.target.startswith(_OBJECT_PATH):
+        if self._get_sites().is_object_api(question.authority, question.target):
             return document | self._explain_object(question, now_s)
         site = self._get_sites().find(question.authority)
         if site is None:
@@ -79,7 +79,7 @@ class Explainer:
         scheme = question.scheme if self.knows_schemes else b"http"
         facts = RequestFacts(
             method=question.method,
-            target=question.target,
+            target=remove_dot_segments(question.target),
             authority=question.authority,
             key=site_key(
                 question.authority,

@@ -108,7 +108,9 @@ class EdgeHandler:
         if site is None:
             self._refuse(
                 exchange,
-                404,
+                # Browsers reuse a connection for every name in its certificate. After a 421 they
+                # retry on a new one, which may reach another server (RFC 9110 section 15.5.20).
+                421 if request.scheme == b"https" else 404,
                 "No site is configured for this host; start NeuroCache with `--origin URL` "
                 "or add the host to its configuration",
                 b"unknown-host",

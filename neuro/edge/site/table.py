@@ -11,11 +11,13 @@ from dataclasses import dataclass, fields, replace
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from neuro.cache.key import OBJECT_PATH
 from neuro.config.sites.schema import SiteConfig
 from neuro.edge.rules.hosts import (
     ENGINE_ROWS_MAX,
     ENGINE_SITES_MAX,
     HostTable,
+    encode_host_options,
     encode_rows,
     encode_sites,
 )
@@ -24,9 +26,8 @@ from neuro.edge.site.profiles import make_rules
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Sequence
 
-    from neuro.config.sites.kinds import Network
     from neuro.edge.rules.rulebook import SiteRules
     from neuro.edge.settings import SiteSettings
     from neuro.edge.site.caching import SiteHandler
@@ -78,8 +79,15 @@ class SiteTable:
         settings = settings or EdgeSettings()
         self._open_site = open_site
         self._trusted = settings.trusted_proxies  # each handler knows them
+        self._trusts_forwarded_host = settings.trusts_forwarded_host
+        self._object_hosts = settings.object_api.hosts
+        self._object_host_table = HostTable((host, True) for host in self._object_hosts)
         self._likenesses: dict[object, _Likeness] = {}
-        is_same = in_force is not None and in_force._trusted == self._trusted
+        is_same = (
+            in_force is not None
+            and in_force._trusted == self._trusted
+            and in_force._trusts_forwarded_host == self._trusts_forwarded_host
+        )
         known = {s.settings.hosts: s for s in in_force._sites} if in_force and is_same else {}
         unused = {id(s.settings): s for s in checked._sites if not s.handler} if checked else {}
         self._sites: list[_Site] = []
@@ -111,6 +119,12 @@ class SiteTable:
         site = self._hosts.find(authority)
         return None if site is None else site.handler or self._open(site)
 
+    def is_object_api(self, authority: bytes, target: bytes) -> bool:
+        """Whether a URL belongs to the object API, as `Table.isObjectApi` decides in the engine."""
+        return target.startswith(OBJECT_PATH) and (
+            self._hosts.find(authority) is None or bool(self._object_host_table.find(authority))
+        )
+
     def is_host_of(self, title: str, authority: str) -> bool:
         """Whether that site answers for it; opens none, so any thread may ask."""
         site = self._hosts.find(authority.encode("latin-1"))
@@ -128,11 +142,16 @@ class SiteTable:
         wanted = (site for site in self._sites if site.handler or site.rules)
         return [site.handler or self._open(site) for site in wanted]
 
-    def encode(self, text_every: int, trusted: Iterable[Network]) -> bytes:
+    def encode(self, text_every: int) -> bytes:
         """The table for the engine."""
-        table = encode_sites(self._own, text_every=text_every, trusted=trusted, alike=self._alike)
+        table = encode_sites(
+            self._own, text_every=text_every, trusted=self._trusted, alike=self._alike
+        )
         rows = ((host, self.rows.get(s.title, 0)) for s in self._sites for host in s.hosts)
-        return table + encode_rows(rows)
+        options = encode_host_options(
+            self._object_hosts, trusts_forwarded_host=self._trusts_forwarded_host
+        )
+        return table + encode_rows(rows) + options
 
     def _open(self, site: _Site) -> SiteHandler:
         site.handler = self._open_site(site.settings, site.rules or make_rules(site.settings))

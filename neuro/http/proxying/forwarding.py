@@ -25,6 +25,7 @@ from neuro.http.proxying.request_names import (
     SWITCHES,
     is_claim,
     is_internal,
+    is_url_claim,
 )
 from neuro.records import record
 
@@ -64,6 +65,7 @@ class Hop:
     minor_version: int = 1
     origin_host: bytes | None = None
     is_relayed: bool = False  # a trusted proxy stands between the client and this one
+    trusts_forwarded_host: bool = False  # that proxy also vouches for X-Forwarded-Prefix
 
 
 def is_client_claim(name: bytes) -> bool:
@@ -112,7 +114,10 @@ def origin_request_fields(request: Fields, hop: Hop) -> Fields:
     Source: RFC 9110 sections 7.2 and 7.6.1 to 7.6.3; RFC 8586 section 2.
     """
     kept = without_own_cookies(remove_hop_by_hop(request))
-    kept = kept.without_set(_names_kept_back(request.names(), is_relayed=hop.is_relayed))
+    dropped = _names_kept_back(
+        request.names(), is_relayed=hop.is_relayed, trusts_url=hop.trusts_forwarded_host
+    )
+    kept = kept.without_set(dropped)
     hops = max_forwards(kept) if b"max-forwards" in kept else None
     if hops is not None:
         kept = kept.replace(b"Max-Forwards", b"%d" % max(0, hops - 1))
@@ -154,10 +159,12 @@ def _retell(fields: Fields, hop: Hop) -> Fields:
 
 
 @lru_cache(maxsize=256)  # clients of one kind all send the same fields
-def _names_kept_back(names: tuple[bytes, ...], *, is_relayed: bool) -> frozenset[bytes]:
+def _names_kept_back(
+    names: tuple[bytes, ...], *, is_relayed: bool, trusts_url: bool
+) -> frozenset[bytes]:
     """Which of a request's fields are not for an origin, beside those of one hop."""
     is_dropped = is_internal if is_relayed else is_client_claim
-    claims = {name for name in names if is_dropped(name)}
+    claims = {name for name in names if is_dropped(name) or (not trusts_url and is_url_claim(name))}
     return PROXY_FIELDS | claims | _REWRITTEN
 
 

@@ -12,6 +12,7 @@ cookies have a table of their own (cookie_names.py).
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
@@ -86,6 +87,10 @@ _OF_ONE_PROXY: Final = tuple(
     b"x-vercel-".split()
 )
 _CLAIM_PREFIXES: Final = (*_OF_ONE_PROXY, b"x-forwarded-", b"x-original-")
+_URL_CLAIM: Final = re.compile(
+    rb"x-(forwarded|original|envoy-original)-"
+    rb"(authority|base.*|context.*|host.+|path.*|prefix|root|script.*|ur[il])|x-forward-port"
+)
 
 # As whom the client has been authenticated: such an answer is never for others.
 _IDENTITIES: Final = frozenset(
@@ -173,6 +178,11 @@ def is_claim(name: bytes) -> bool:
         or plain in _IDENTITIES
         or plain.startswith((*_CLAIM_PREFIXES, *_IDENTITY_PREFIXES))
     )
+
+
+def is_url_claim(name: bytes) -> bool:
+    """Whether a header tells the origin under which public URL or path prefix it is mounted."""
+    return _URL_CLAIM.fullmatch(_plain(name)) is not None
 
 
 def names_client(name: bytes) -> bool:

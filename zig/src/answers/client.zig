@@ -1,7 +1,7 @@
 //! Who asks, by which scheme and for which host: decided here for each request, and nowhere else.
 //!
 //! Owns: what is believed of the proxies that the operator trusts (Forwarded,
-//! RFC 7239; X-Forwarded-For, -Proto and -Host). Never: what follows from it: keys, rules, logs and origins
+//! RFC 7239; X-Forwarded-For, -Proto and, if enabled, -Host). Never: what follows from it: keys, rules, logs and origins
 //! take it from here. Who is not trusted is the client itself, whatever it says of others.
 //!
 //! Lists are read from their end, which the last proxy wrote, and only over addresses that are trusted: what
@@ -15,12 +15,14 @@ const Request = @import("../http/request.zig").Request;
 const Scheme = @import("../http/request.zig").Scheme;
 const Exchange = @import("exchange.zig").Exchange;
 const Slab = @import("../slab/slab.zig").Slab;
+const Table = @import("../bridge/sites.zig").Table;
 const Address = peer_of.Address;
 const Network = peer_of.Network;
 const isTrusted = peer_of.isTrusted;
 
 /// Fills in what `exchange` and `request` say of the client. Before the first look at the request's site.
-pub fn identify(networks: []const Network, slab: *const Slab, exchange: *Exchange, request: *Request) void {
+pub fn identify(sites: *const Table, slab: *const Slab, exchange: *Exchange, request: *Request) void {
+    const networks = sites.trusted;
     const peer = exchange.peer;
     request.scheme = peer.scheme;
     if (request.scheme == .https) authority_of.dropPort(&request.authority, ":443");
@@ -28,17 +30,17 @@ pub fn identify(networks: []const Network, slab: *const Slab, exchange: *Exchang
     if (is_relayed or exchange.is_relayed) {
         // Each request behind a proxy may be another client's.
         var address = peer.client.address;
-        if (is_relayed) believe(networks, &address, request);
+        if (is_relayed) believe(networks, sites.trusts_forwarded_host, &address, request);
         exchange.client = .at(address, slab);
     }
     exchange.is_relayed = is_relayed;
 }
 
-fn believe(networks: []const Network, client: *Address, request: *Request) void {
+fn believe(networks: []const Network, trusts_host: bool, client: *Address, request: *Request) void {
     var host: ?[]const u8 = null;
     var scheme: ?[]const u8 = null;
     // Proxies that write X-Forwarded-* hand on a client's Forwarded as it came, so it counts only without them.
-    if (hasOldFields(request)) {
+    if (hasOldFields(request, trusts_host)) {
         var hops: usize = 0;
         var chain = List.of(request, "x-forwarded-for");
         while (isTrusted(networks, client)) {
@@ -58,15 +60,16 @@ fn believe(networks: []const Network, client: *Address, request: *Request) void 
     }
     if (scheme) |name| request.scheme = schemeOf(name) orelse request.scheme;
     var named = authority_of.Authority{};
-    if (host) |name| if (authority_of.normalize(name, &named)) {
+    // Most proxies pass on a client's X-Forwarded-Host, which would then select the site.
+    if (host) |name| if (trusts_host and authority_of.normalize(name, &named)) {
         request.authority = named;
     };
     if (request.scheme == .https) authority_of.dropPort(&request.authority, ":443");
 }
 
-fn hasOldFields(request: *const Request) bool {
+fn hasOldFields(request: *const Request, trusts_host: bool) bool {
     return request.hasNamed("x-forwarded-for") or request.hasNamed("x-forwarded-proto") or
-        request.hasNamed("x-forwarded-host");
+        (trusts_host and request.hasNamed("x-forwarded-host"));
 }
 
 /// What the proxy wrote that the client spoke to: as many from the end as proxies are believed. A proxy that
@@ -130,6 +133,7 @@ const Case = struct {
     client: []const u8,
     scheme: Scheme = .http,
     host: []const u8 = "own.example",
+    trusts_host: bool = true,
 };
 
 fn expectClient(networks: []const Network, case: Case) !void {
@@ -141,7 +145,7 @@ fn expectClient(networks: []const Network, case: Case) !void {
     try testing.expect(head_of.parse(bytes, .{}, &table, &request.head) == .complete);
     try testing.expectEqual(0, @import("../http/request.zig").interpret(&request));
     var client = Address.parse(case.peer).?;
-    if (isTrusted(networks, &client)) believe(networks, &client, &request);
+    if (isTrusted(networks, &client)) believe(networks, case.trusts_host, &client, &request);
     try testing.expectEqual(Address.parse(case.client).?, client);
     try testing.expectEqual(case.scheme, request.scheme);
     try testing.expectEqualStrings(case.host, request.authority.slice());
@@ -160,6 +164,7 @@ test "only trusted proxies are believed, from right to left" {
         .{ .peer = "2001:db8::1", .fields = own, .client = "2001:db8::1" },
         .{ .peer = "2001:db8:8000::1", .fields = own, .client = "192.0.2.1", .scheme = .https, .host = "a.example" },
         .{ .fields = own, .client = "192.0.2.1", .scheme = .https, .host = "a.example" },
+        .{ .fields = own, .client = "192.0.2.1", .scheme = .https, .trusts_host = false },
         .{ .fields = "", .client = "127.0.0.1" },
         .{ .fields = "X-Forwarded-For: 6.6.6.6, 192.0.2.1, 10.200.0.1\r\n", .client = "192.0.2.1" },
         .{ .fields = "X-Forwarded-For: 6.6.6.6\r\nx-forwarded-for: 192.0.2.1:4711\r\n", .client = "192.0.2.1" },

@@ -78,7 +78,7 @@ pub fn pushRequest(
     const head = request.head;
     const fields_bytes = head.fields.len * @sizeOf(Field);
     const authority = request.authority.slice();
-    // The target is a part of the head, except for an absolute-form without a path.
+    // The target is a part of the head, unless it had dot segments or was an absolute-form without a path.
     const is_inside = @intFromPtr(request.target.ptr) >= @intFromPtr(head.bytes.ptr) and
         @intFromPtr(request.target.ptr) < @intFromPtr(head.bytes.ptr) + head.bytes.len;
     const outside: []const u8 = if (is_inside) "" else request.target;

@@ -12,6 +12,7 @@ const bodies = @import("../slab/bodies.zig");
 const request_of = @import("../http/request.zig");
 const client_of = @import("client.zig");
 const conditional = @import("../http/conditional.zig");
+const dot_segments = @import("../http/dot_segments.zig");
 const account = @import("account.zig");
 const ahead = @import("ahead.zig");
 const audience = @import("audience.zig");
@@ -47,10 +48,15 @@ pub fn answerRequest(turn: *Turn, exchange: *Exchange, request: *Request) void {
     exchange.minor_version = request.head.minor_version;
     exchange.sequel = sequelOf(turn, request);
     exchange.decoder = .{};
-    client_of.identify(turn.sites.trusted, turn.slab, exchange, request);
+    client_of.identify(turn.sites, turn.slab, exchange, request);
     const host = turn.sites.findHost(request.authority.slice());
     const site = host.site;
+    request.is_object_api = turn.sites.isObjectApi(site, request);
     exchange.row = if (request.is_object_api) 0 else host.row;
+    // An object's key is an opaque name. For a site, the key, the rules and the origin all get the normalized path.
+    if (!request.is_object_api) {
+        request.target = dot_segments.remove(request.target, &turn.target) orelse return refuse(turn, exchange, 414);
+    }
     request.has_own_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
     const serial = account.noteTexts(turn, exchange, request);
     const key_length = site.writeKey(request, &turn.key) orelse return refuse(turn, exchange, 414);

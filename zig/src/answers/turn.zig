@@ -69,6 +69,8 @@ pub const Turn = struct {
 
     out_length: usize = 0,
     batch_count: usize = 0,
+    /// The target of the current request, if it had dot segments.
+    target: [types.key_bytes_max]u8 = undefined,
     key: [types.key_bytes_max]u8 = undefined,
     variant_key: [types.key_bytes_max]u8 = undefined,
     /// Finished answers that wait for their flush.

@@ -5,9 +5,9 @@
 //! answered natively must obey the same rules as one that Python answers, and the key is made once.
 //!
 //! Keys. The cache key of a site request is its target URI: scheme, `://`, authority and origin-form target,
-//! byte for byte as sent but for query parameters that the site's rules leave out or sort.
+//! byte for byte as sent but for dot segments, and for query parameters that the site's rules leave out or sort.
 //! Whoever asks for another answer than the page has a key with a mark at its end (http/asking.zig).
-//! Below `/cache/` (the object API) it is `cache:` + path, without the query. No other file builds keys;
+//! For the object API it is `cache:` + path, without the query. No other file builds keys;
 //! NC_EVENT_REQUEST hands this one to Python.
 
 const std = @import("std");
@@ -21,7 +21,9 @@ const row_count = @import("site_counts.zig").row_count;
 
 /// What Python writes: version, sampling of the text log, trusted networks, count of sites, then the sites.
 /// A list of hosts may follow, each behind the 16 bits of the row in which it counts.
+/// After it may follow a word that is 1 if the forwarded host is trusted, and the hosts of the object API.
 pub const format_version = 4;
+const object_api_prefix = "/cache/";
 /// More parameters than this are left as they came: sorting stays cheap.
 const parameter_count_max = 128;
 const site_count_max = 4096;
@@ -183,6 +185,10 @@ pub const Table = struct {
     text_every: u32 = 0,
     /// Where proxies are whose word on their clients counts.
     trusted: []const Network = &.{},
+    /// Whether a trusted proxy's X-Forwarded-Host or `Forwarded: host=` replaces Host.
+    trusts_forwarded_host: bool = false,
+    /// Patterns of the hosts on which the object API answers although they have a site.
+    object_hosts: []const []const u8 = &.{},
     generation: u64 = 0,
     next: ?*Table = null,
 
@@ -220,6 +226,15 @@ pub const Table = struct {
             }
         }
         return .{ .site = self.default orelse &unknown, .row = self.default_row };
+    }
+
+    /// Whether the request is for the object API: below /cache/, on a host that is listed for it or has no site.
+    pub fn isObjectApi(self: *const Table, site: *const Site, request: *const Request) bool {
+        if (!std.mem.startsWith(u8, request.target, object_api_prefix)) return false;
+        if (site == &unknown or site == &plain) return true;
+        const host = hostOf(request.authority.slice());
+        for (self.object_hosts) |pattern| if (isMatch(pattern, host)) return true;
+        return false;
     }
 
     fn lookUp(self: *const Table, name: []const u8) ?*Host {
@@ -275,6 +290,10 @@ pub const Table = struct {
         }
         self.hosts = hosts.items;
         if (!reader.isAtEnd()) for (try reader.texts(memory)) |text| try self.readRow(text);
+        if (!reader.isAtEnd()) {
+            self.trusts_forwarded_host = try reader.word() == 1;
+            self.object_hosts = try reader.texts(memory);
+        }
         if (!reader.isAtEnd()) return error.Invalid;
     }
 

@@ -13,7 +13,6 @@ const list_limits = @import("list_limits.zig");
 pub const Field = head_of.Field;
 pub const Head = head_of.Head;
 pub const length_unknown = std.math.maxInt(u64);
-const object_api_prefix = "/cache/";
 
 pub const Method = enum { get, head, options, other };
 
@@ -55,11 +54,12 @@ const absent = std.math.maxInt(u16);
 pub const Request = struct {
     head: Head = undefined,
     method: Method = .other,
-    /// Origin-form, or "*".
+    /// Origin-form, or "*". answers/hit.zig removes its dot segments before any rule sees it.
     target: []const u8 = "",
     authority: authority_of.Authority = .{},
     /// Set by answers/client.zig, which also corrects the authority.
     scheme: Scheme = .http,
+    /// Set by answers/hit.zig, when the host is known.
     is_object_api: bool = false,
     /// NC_LENGTH_UNKNOWN for chunked.
     content_length: u64 = 0,
@@ -218,7 +218,6 @@ fn interpretFraming(request: *Request) u16 {
 fn interpretTarget(request: *Request) u16 {
     const head = request.head;
     request.authority.length = 0;
-    request.is_object_api = false;
     if (std.mem.eql(u8, head.method, "CONNECT")) return 501;
     if (request.isRepeated(.host)) return 400;
     if (request.has(.host)) {
@@ -243,7 +242,6 @@ fn interpretTarget(request: *Request) u16 {
         request.authority = named;
         if (request.target.len == 0) request.target = if (request.method == .options) "*" else "/";
     }
-    request.is_object_api = std.mem.startsWith(u8, request.target, object_api_prefix);
     return 0;
 }
 
@@ -263,7 +261,7 @@ fn interpretPersistence(request: *Request) void {
         }
     }
     request.is_upgrade = says_upgrade and request.method == .get and request.head.minor_version == 1 and
-        !request.hasBody() and !request.is_object_api and request.has(.upgrade) and
+        !request.hasBody() and request.has(.upgrade) and
         !request.isRepeated(.upgrade) and scan.equalsIgnoringCase(request.value(.upgrade), "websocket");
     // What follows such a request may be no request: nothing is read as one, whatever the answer is.
     request.keep_alive = !says_close and !request.is_upgrade and
