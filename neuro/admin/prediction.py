@@ -75,6 +75,8 @@ def list_prediction_operations(view: PredictionView) -> Iterator[Operation]:
         prefix = document.get("url_prefix")
         if not isinstance(prefix, str) or not prefix.startswith(("http://", "https://")):
             raise ExplainInvalid("give `client`, an address, or `url_prefix`: http://HOST/...")
+        if "*" in (prefix := prefix.removesuffix("*")):
+            raise ExplainInvalid("`*` is supported only at the end of `url_prefix`")
         return await view.forget_urls(prefix)
 
     yield Operation(

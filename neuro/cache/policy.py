@@ -6,7 +6,7 @@ ones, so that a cache without a configuration file never leaks and never guesses
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 
 from neuro.http.caching.directives import DEFAULT_TARGETS
@@ -68,7 +68,7 @@ class SharedCachePolicy:
     # Request fields by which those answers differ that are not the page; names in lower case.
     asking_names: frozenset[bytes] = ASKING_NAMES
     # Request fields that the site's rules change on the way to the origin. Lower case.
-    edited_names: frozenset[bytes] = frozenset()
+    edited_names: Container[bytes] = frozenset()
     # What nodes call the rules that shape what is stored; none: no rule is set.
     rules_digest: bytes = b""
     # Targeted cache control (RFC 9213), first match wins.

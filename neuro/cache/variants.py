@@ -122,7 +122,7 @@ def place_variant(
             vary_names=names,
             variants=variants[:first] + variants[end:],
         ),
-        is_native=policy.edited_names.isdisjoint(names) and not any(map(is_rewritten, names)),
+        is_native=not any(name in policy.edited_names or is_rewritten(name) for name in names),
     )
     gone = (variant_key(request.key, tag, old) for old in variants[first:end])
     return Place(key, own, plan, (*hiding, *(key for key in gone if key is not None)))

@@ -81,7 +81,29 @@ def _read(document: Mapping[str, Any], name: str, kind: Kind) -> list[Selector]:
         raise PurgeInvalid(f"`{name}` is a list of texts")
     if len(texts) > SELECTORS_MAX:
         raise PurgeInvalid(f"a purge names 1 to {SELECTORS_MAX} things, not {len(texts)}")
-    return [parse_selector(kind.value, text) for text in texts]
+    return [_parse_pattern(kind.value, text) for text in texts]
+
+
+def _parse_pattern(kind: str, text: str) -> Selector:
+    """Parse a selector. A URL or prefix that ends with `*` or `.*` selects by prefix.
+
+    Raises:
+        PurgeInvalid: The text has any other `*`. Taken literally, it would purge nothing.
+    """
+    selector = parse_selector(kind, text)
+    if b"*" not in selector.text:
+        return selector
+    if selector.kind in (Kind.HOST, Kind.TAG):
+        raise PurgeInvalid(
+            f"`*` is not supported in a {kind}: `{text[:80]}`; name each {kind}, or purge all"
+        )
+    prefix = re.sub(rb"(\.?\*|\(\.\*\))\$?$", b"", selector.text)
+    if b"*" in prefix:
+        raise PurgeInvalid(
+            f"`*` is supported only at the end of a path: `{text[:80]}`; "
+            "purge a prefix that ends before the first `*`"
+        )
+    return Selector(Kind.PREFIX, prefix)
 
 
 def parse_method(url: str, fields: Fields) -> PurgeRequest:
@@ -99,14 +121,14 @@ def parse_method(url: str, fields: Fields) -> PurgeRequest:
     if not what:
         selectors = (_read_plugin(url, fields),)
     elif what == Kind.TAG:
-        selectors = tuple(Selector(Kind.TAG, tag) for tag in parse_tags(fields))
+        selectors = tuple(_parse_pattern(what, tag.decode("latin-1")) for tag in parse_tags(fields))
         if not selectors:
             raise PurgeInvalid("`Surrogate-Key` or `Cache-Tag` names the tags")
     elif what == Kind.HOST:
         authority = url.partition("://")[2].partition("/")[0]
-        selectors = (parse_selector(what, authority),)
+        selectors = (_parse_pattern(what, authority),)
     else:
-        selectors = (parse_selector(what, "" if what == Kind.ALL else url),)
+        selectors = (_parse_pattern(what, "" if what == Kind.ALL else url),)
     return PurgeRequest(selectors, _is_on(fields, SOFT), _is_on(fields, DRY_RUN))
 
 
@@ -119,8 +141,10 @@ def _read_plugin(url: str, fields: Fields) -> Selector:
     method = (fields.combined(b"x-purge-method") or b"default").decode("latin-1").lower()
     if method not in ("default", "exact", "regex"):
         raise PurgeInvalid(f"`X-Purge-Method` is default, exact or regex; or {_WAYS}")
-    if method == "exact" or (method == "default" and not url.endswith("*")):
+    if method == "exact":
         return parse_selector(Kind.URL, url)
+    if method == "default" and not url.endswith("*"):
+        return _parse_pattern(Kind.URL, url)
     authority, slash, rest = url.partition("://")[2].partition("/")
     if method == "default" and not rest.endswith(".*") and rest.count("*") == 1:
         return parse_selector(Kind.PREFIX, url.removesuffix("*"))

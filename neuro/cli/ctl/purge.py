@@ -30,7 +30,12 @@ def add_verbs(verbs: Verbs) -> None:
         epilog="Without `--soft` the responses are gone; with it they are stale: served while\n"
         "they are renewed, where the origin allowed that.",
     )
-    verb.add_argument("urls", nargs="*", metavar="URL", help="with all variants; `-`: from stdin")
+    verb.add_argument(
+        "urls",
+        nargs="*",
+        metavar="URL",
+        help="with all variants; `URL*`: a prefix; `-`: from stdin",
+    )
     verb.add_argument(
         "--prefix", action="append", default=[], metavar="URL", help="all that begins so"
     )

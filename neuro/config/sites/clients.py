@@ -13,16 +13,8 @@ from typing import TYPE_CHECKING
 
 from neuro.config.kinds import choice
 from neuro.config.secret import read_secret
-from neuro.config.sites.kinds import (
-    COOKIE_NAME,
-    FIELD_VALUE,
-    NETWORK,
-    PATH_PATTERN,
-    RATE,
-    Network,
-    Rate,
-    array,
-)
+from neuro.config.sites.kinds import NETWORK, RATE, Network, Rate, array
+from neuro.config.sites.patterns import AGENT_PATTERN, COOKIE_PATTERN, PATH_PATTERN
 from neuro.config.table import setting
 from neuro.errors import ConfigError
 
@@ -50,8 +42,8 @@ class LineConfig:
         _PATHS, "Paths that are let in front and never get the page, like `/checkout*`", default=()
     )
     members: tuple[str, ...] = setting(
-        array(COOKIE_NAME, plural="cookies"),
-        "Cookies of a login, for which the same holds; a name may end with `*`",
+        array(COOKIE_PATTERN, plural="cookies"),
+        "Cookies of a login, for which the same holds; `*` matches any characters",
         default=(),
         default_text="any but the harmless ones",
     )
@@ -65,8 +57,9 @@ class ClientRule:
     """
 
     agents: tuple[str, ...] = setting(
-        array(FIELD_VALUE, plural="texts"),
-        "Requests whose `User-Agent` has one of these in it, in capitals or not",
+        array(AGENT_PATTERN, plural="texts"),
+        "Requests whose `User-Agent` has one of these in it, in capitals or not; `*` matches "
+        "any characters",
         default=(),
     )
     networks: tuple[Network, ...] = setting(

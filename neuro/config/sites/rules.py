@@ -17,13 +17,9 @@ from neuro.config.kinds import BOOLEAN, DURATION, INTEGER, NAME, ONE_IN, PATH, c
 from neuro.config.secret import read_secret
 from neuro.config.sites.clients import find_password_fault
 from neuro.config.sites.kinds import (
-    COOKIE_NAME,
     CORS_ORIGIN,
-    FIELD_NAME,
-    FIELD_VALUE,
     MEDIA_TYPE,
     NETWORK,
-    PATH_PATTERN,
     RATE,
     STATUS,
     TARGET,
@@ -33,6 +29,15 @@ from neuro.config.sites.kinds import (
     array,
     mapping,
 )
+from neuro.config.sites.patterns import (
+    ALLOWED_HEADER_PATTERN,
+    CONSTANT_VALUE,
+    COOKIE_PATTERN,
+    EXACT_HEADER,
+    HEADER_PATTERN,
+    PATH_PATTERN,
+    find_variable_error,
+)
 from neuro.config.table import setting, tables
 from neuro.errors import ConfigError
 
@@ -41,7 +46,8 @@ DAY_MS = 86_400_000
 YEAR_MS = 365 * DAY_MS
 PAGE_BYTES_MAX = 1 << 20
 _PATHS = array(PATH_PATTERN, plural="path patterns")
-_FIELDS = array(FIELD_NAME, plural="field names")
+_FIELDS = array(HEADER_PATTERN, plural="field names")
+_CORS_NAMES = array(ALLOWED_HEADER_PATTERN, plural="field names")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -130,11 +136,13 @@ class BypassRule:
         default=False,
     )
     cookies: tuple[str, ...] = setting(
-        array(COOKIE_NAME, plural="cookies"),
-        "Requests with one of these cookies; a name may end with `*`, and `*` alone is any cookie",
+        array(COOKIE_PATTERN, plural="cookies"),
+        "Requests with one of these cookies; `*` matches any characters",
         default=(),
     )
-    headers: tuple[str, ...] = setting(_FIELDS, "Requests with one of these fields", default=())
+    headers: tuple[str, ...] = setting(
+        _FIELDS, "Requests with one of these headers; `*` matches any characters", default=()
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -177,6 +185,10 @@ class RedirectRule:
 
 
 def _find_reference_faults(pattern: str, target: str) -> Iterator[Fault]:
+    if (error := find_variable_error(target)) is not None:
+        yield "to", error
+    if "*" in target:
+        yield "to", f"`{target}`: `*` is not expanded; write `$1`, or `%2A` for a literal `*`"
     stars = pattern.count("*")
     for number in range(1, 10):
         if f"${number}" in target and number > stars:
@@ -188,10 +200,12 @@ class HeaderEdit:
     """Fields that are removed, then set, in requests to the origin or in its responses."""
 
     path: tuple[str, ...] = setting(_PATHS, "Paths it is for", default=("/*",))
-    remove: tuple[str, ...] = setting(_FIELDS, "Fields to take away", default=())
+    remove: tuple[str, ...] = setting(
+        _FIELDS, "Headers to remove; `*` matches any characters", default=()
+    )
     set: tuple[tuple[str, str], ...] = setting(
-        mapping(FIELD_NAME, FIELD_VALUE, plural="fields"),
-        "Fields to set, in the place of those of the same name",
+        mapping(EXACT_HEADER, CONSTANT_VALUE, plural="fields"),
+        "Headers to set, replacing those of the same name. Values are constants: no variables",
         default=(),
     )
 
@@ -199,11 +213,11 @@ class HeaderEdit:
         """Framing and routing belong to the proxy."""
         for key, names in (("remove", self.remove), ("set", tuple(name for name, _ in self.set))):
             for name in names:
-                if name.lower() in _RESERVED_FIELDS:
+                if name.lower() in RESERVED_FIELDS:
                     yield key, f"`{name}` belongs to the proxy itself"
 
 
-_RESERVED_FIELDS = frozenset(
+RESERVED_FIELDS = frozenset(
     (
         *("connection", "content-length", "transfer-encoding", "te", "trailer", "upgrade", "host"),
         *("keep-alive", "proxy-connection", "cdn-loop", "via", "age", "cache-status", "date"),
@@ -337,10 +351,16 @@ class CorsConfig:
         default=(),
     )
     methods: tuple[str, ...] = setting(
-        _FIELDS, "Methods that a preflight allows", default=("GET", "HEAD", "POST")
+        _CORS_NAMES, "Methods that a preflight allows; `*` is any", default=("GET", "HEAD", "POST")
     )
-    headers: tuple[str, ...] = setting(_FIELDS, "Fields that a preflight allows", default=())
-    expose: tuple[str, ...] = setting(_FIELDS, "Fields that pages may read", default=())
+    headers: tuple[str, ...] = setting(
+        _CORS_NAMES, "Headers that a preflight allows; `*` matches any characters", default=()
+    )
+    expose: tuple[str, ...] = setting(
+        _CORS_NAMES,
+        "Headers that pages may read; `*` alone is all, but only without `credentials`",
+        default=(),
+    )
     credentials: bool = setting(BOOLEAN, "Whether cookies may be sent along", default=False)
     max_age_ms: int = setting(
         DURATION, "How long a browser keeps a preflight", default=600_000, minimum=0, maximum=DAY_MS
@@ -352,6 +372,9 @@ class CorsConfig:
             yield "credentials", "not together with the origin `*`: name the origins"
         if "*" in self.origins and len(self.origins) > 1:
             yield "origins", "`*` stands alone"
+        for name in self.expose:
+            if "*" in name and (name != "*" or self.credentials):
+                yield "expose", f"`{name}`: browsers expand only a lone `*`, without `credentials`"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,21 +23,20 @@ from neuro.config.kinds import (
     choice,
 )
 from neuro.config.sites.clients import ClientRule, LineConfig
-from neuro.config.sites.kinds import (
-    COOKIE_NAME,
-    FIELD_NAME,
-    HOST_PATTERN,
-    ORIGIN,
-    PARAMETER,
-    OriginEntry,
-    array,
-)
+from neuro.config.sites.kinds import HOST_PATTERN, ORIGIN, OriginEntry, array
 from neuro.config.sites.origins import (
     BalanceConfig,
     BreakerConfig,
     HealthConfig,
     RetryConfig,
     TimeoutsConfig,
+)
+from neuro.config.sites.patterns import (
+    ALLOWED_COOKIE_PATTERN,
+    ALLOWED_HEADER_PATTERN,
+    COOKIE_PATTERN,
+    EXACT_HEADER,
+    PARAMETER_PATTERN,
 )
 from neuro.config.sites.rules import (
     DAY_MS,
@@ -97,12 +96,14 @@ class KeyConfig:
     )
     query: str = setting(choice("all", "none"), "Whether the query counts at all", default="all")
     query_allow: tuple[str, ...] = setting(
-        array(PARAMETER, plural="query parameters"),
+        array(PARAMETER_PATTERN, plural="query parameters"),
         "The only parameters that count; none: all",
         default=(),
     )
     query_deny: tuple[str, ...] = setting(
-        array(PARAMETER, plural="query parameters"), "Parameters that do not count", default=()
+        array(PARAMETER_PATTERN, plural="query parameters"),
+        "Parameters that do not count",
+        default=(),
     )
     query_sort: bool = setting(
         BOOLEAN, "Whether the order of differently named parameters does not count", default=False
@@ -113,24 +114,28 @@ class KeyConfig:
         default=False,
     )
     headers: tuple[str, ...] = setting(
-        array(FIELD_NAME, plural="field names"), "Request fields that count", default=()
+        array(EXACT_HEADER, plural="field names"),
+        "Request headers in the key, by exact name",
+        default=(),
     )
     harmless_headers: tuple[str, ...] = setting(
-        array(FIELD_NAME, plural="field names"),
-        "Request fields on which no response depends, beside the well-known ones; a name may end "
-        "with `*`. The answer to a request with any other field that does not count is not stored. "
+        array(ALLOWED_HEADER_PATTERN, plural="field names"),
+        "Request fields on which no response depends, beside the well-known ones; `*` matches any "
+        "characters. The response to a request with any other unkeyed header is not stored. "
         "`Accept`, `X-Requested-With`, `Content-Type` and `Sec-Purpose` are well-known, but what "
         "scripts, programs and prefetches get by them is kept apart from the page, unless they "
         "stand here",
         default=(),
     )
     cookies: tuple[str, ...] = setting(
-        array(COOKIE_NAME, plural="cookies"), "Cookies that count, each by its value", default=()
+        array(COOKIE_PATTERN, plural="cookies"),
+        "Cookies whose values are part of the key; `*` matches any characters",
+        default=(),
     )
     harmless_cookies: tuple[str, ...] = setting(
-        array(COOKIE_NAME, plural="cookies"),
-        "Cookies that say nothing about a person, beside the well-known ones; a name may end with "
-        "`*`, and `*` alone is any cookie. Who sends another one gets no page that only a guess or "
+        array(ALLOWED_COOKIE_PATTERN, plural="cookies"),
+        "Cookies that say nothing about a person, beside the well-known ones; `*` matches any "
+        "characters. Who sends another one gets no page that only a guess or "
         "a rule has made cacheable",
         default=(),
     )

@@ -20,10 +20,9 @@ from neuro.cache import Freshen, SlicePlan, StorePlan, Write
 from neuro.cache.key import url_of
 from neuro.cache.messages import PREFETCHED
 from neuro.edge.engine.facts import STRANGER, RequestFacts, asker_of
-from neuro.edge.rules.select import COOKIE_PREFIX
+from neuro.edge.rules.select import find_keyed_cookies
 from neuro.errors import UpstreamError
 from neuro.http.caching.directives import parse_delta_seconds
-from neuro.http.proxying.cookie_names import cookies_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -111,11 +110,7 @@ def speak_for_all(fields: Fields, selecting: Iterable[bytes]) -> Fields:
     """
     names = frozenset(selecting)
     kept = fields.only(_OF_PROGRAMS | _OF_THIS_NODE | names)
-    cookies = [
-        name + b"=" + value
-        for name, value in cookies_of(fields)
-        if COOKIE_PREFIX + name.lower() in names
-    ]
+    cookies = [name + b"=" + value for name, value in find_keyed_cookies(fields, names)]
     if cookies:
         kept = kept.replace(b"Cookie", b"; ".join(cookies))
     if b"x-forwarded-for" in names:

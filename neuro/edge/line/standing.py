@@ -23,6 +23,7 @@ from neuro.edge.rules.match import NetworkSet, PathSet, has_cookie, normal_path,
 from neuro.http.fields import Fields
 from neuro.http.proxying.asking import GROUPS
 from neuro.http.proxying.cookie_names import cookies_of
+from neuro.http.proxying.name_patterns import NamePatterns
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -109,7 +110,7 @@ class SiteLine:
         self._lines = lines
         self._engines = engines
         self._first = PathSet(config.first)
-        self._members = tuple(name.encode("ascii") for name in config.members)
+        self._members = NamePatterns(name.encode("ascii") for name in config.members)
         self._harmless = rules.harmless_cookies
         self._exempt = NetworkSet(rules.config.limits.exempt)
         self._waited: Recent[bool] = Recent(600.0)

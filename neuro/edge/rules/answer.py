@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from neuro.http.caching.vary import add_vary
+from neuro.http.fields import is_token
+from neuro.http.proxying.name_patterns import is_listed
 from neuro.http.semantics import GATEWAY_STATUSES
 
 if TYPE_CHECKING:
@@ -67,8 +69,9 @@ class Cors:
 
     def __init__(self, config: CorsConfig) -> None:
         self._origins = frozenset(origin.encode("ascii") for origin in config.origins)
-        self._methods = ", ".join(config.methods).encode("ascii")
-        self._headers = ", ".join(config.headers).encode("ascii")
+        self._methods = [name.encode("ascii") for name in config.methods]
+        self._headers = [name.encode("ascii") for name in config.headers]
+        self._has_credentials = config.credentials
         self._max_age = b"%d" % (config.max_age_ms // 1_000)
         self._extra: list[FieldLine] = []
         if config.credentials:
@@ -105,9 +108,21 @@ class Cors:
         allowed = self.lines(origin)
         if allowed:
             allowed = [line for line in allowed if b"Expose" not in line[0]]
-            allowed.append((b"Access-Control-Allow-Methods", self._methods))
-            if self._headers:
-                allowed.append((b"Access-Control-Allow-Headers", self._headers))
+            methods = self._expand(self._methods, fields, b"access-control-request-method")
+            allowed.append((b"Access-Control-Allow-Methods", methods))
+            if headers := self._expand(self._headers, fields, b"access-control-request-headers"):
+                allowed.append((b"Access-Control-Allow-Headers", headers))
             allowed.append((b"Access-Control-Max-Age", self._max_age))
         vary = b"Origin, Access-Control-Request-Method, Access-Control-Request-Headers"
         return [*allowed, (b"Vary", vary)]
+
+    def _expand(self, allowed: list[bytes], request: Fields, header: bytes) -> bytes:
+        """Join the allowed names, replacing patterns with the names in `header` that they match.
+
+        Browsers expand only a lone `*`, and only in requests without credentials.
+        """
+        names = [n for n in allowed if b"*" not in n or (n == b"*" and not self._has_credentials)]
+        if patterns := [name.lower() for name in allowed if name not in names]:
+            requested = filter(is_token, request.list_members(header))
+            names += [name for name in requested if is_listed(name.lower(), patterns)]
+        return b", ".join(names)

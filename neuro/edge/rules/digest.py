@@ -33,6 +33,8 @@ def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
     if site.tasted_as:
         return site.tasted_as
     written = {**_find_set(config, _TABLES), **_find_set(site, _INHERITED)}
+    if any("*" in name for name in config.key.cookies):
+        written["cookie_patterns"] = True  # Earlier versions stored such pages for all clients.
     if not written:
         return b""
     text = json.dumps(written, sort_keys=True)

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from neuro.config.sites.rules import RESERVED_FIELDS
 from neuro.edge.rules.match import PathSet, normal_path
+from neuro.http.proxying.name_patterns import NamePatterns
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator
 
     from neuro.config.sites.rules import HeaderEdit
-    from neuro.http.fields import FieldLine, Fields
+    from neuro.http.fields import Fields
 
 _CACHE_FIELDS: Final = frozenset(
     (b"cache-control", b"cdn-cache-control", b"surrogate-control", b"expires", b"last-modified")
@@ -26,32 +28,38 @@ _FOR_THIS_CACHE: Final = frozenset(
         *(b"if-unmodified-since", b"pragma", b"range"),
     )
 )
-_Edit = tuple[PathSet, set[bytes], "list[FieldLine]"]
+_RESERVED: Final = frozenset(name.encode("ascii") for name in RESERVED_FIELDS)
+
+
+class _Edit:
+    def __init__(self, config: HeaderEdit) -> None:
+        self.paths = PathSet(config.path)
+        self.lines = [
+            (name.encode("ascii"), value.strip().encode("ascii")) for name, value in config.set
+        ]
+        self.set_names = frozenset(name.lower() for name, _ in self.lines)
+        self.remove_patterns = [name.lower().encode("ascii") for name in config.remove]
+        self._removed = NamePatterns(self.remove_patterns)
+
+    def removes(self, name: bytes) -> bool:
+        """Whether the header with this lower-case name is removed. No pattern removes `Host`,
+        framing or the other reserved headers."""
+        return name in self._removed and name not in _RESERVED
 
 
 class Edits:
     """The edits of requests, or of responses, in the order of the configuration."""
 
     def __init__(self, configs: tuple[HeaderEdit, ...]) -> None:
-        self._edits: list[_Edit] = [
-            (
-                PathSet(config.path),
-                {name.lower().encode("ascii") for name in config.remove},
-                [
-                    (name.encode("ascii"), value.strip().encode("ascii"))
-                    for name, value in config.set
-                ],
-            )
-            for config in configs
-        ]
+        self._edits = [_Edit(config) for config in configs]
 
     def __bool__(self) -> bool:
         return bool(self._edits)
 
     @property
-    def names(self) -> frozenset[bytes]:
-        """The lower-case names that are removed or set for some path."""
-        return frozenset().union(*(_names_of(edit) for edit in self._edits))
+    def patterns(self) -> list[bytes]:
+        """The lower-case names and patterns that are removed or set for some path."""
+        return [name for edit in self._edits for name in (*edit.remove_patterns, *edit.set_names)]
 
     @staticmethod
     def have_changed_lifetime(told: Fields, edited: Fields) -> bool:
@@ -60,7 +68,7 @@ class Edits:
 
     def takes_away(self, name: bytes) -> bool:
         """Whether a field of that lower-case name stays behind on every path."""
-        return any(paths.is_any and name in removed for paths, removed, _ in self._edits)
+        return any(edit.paths.is_any and edit.removes(name) for edit in self._edits)
 
     def strip(self, fields: Fields, path: bytes, kept: Container[bytes]) -> Fields:
         """A request without the fields that the edits would remove or replace.
@@ -68,27 +76,22 @@ class Edits:
         Args:
             kept: lower-case names that this cache has to know nevertheless.
         """
-        met = [_names_of(edit) for edit in self._find(path, normal_path(path))]
-        edited = frozenset().union(*met) - _FOR_THIS_CACHE
-        return fields.without_set({name for name in edited if name not in kept})
+        edited: set[bytes] = set()
+        for edit in self._find(path, normal_path(path)):
+            edited.update(edit.set_names, filter(edit.removes, fields.names()))
+        return fields.without_set({name for name in edited - _FOR_THIS_CACHE if name not in kept})
 
     def apply(self, fields: Fields, path: bytes, normal: bytes) -> Fields:
         """The fields after the edits."""
-        for _, removed, lines in self._find(path, normal):
-            fields = fields.without_set(removed)
-            for name, value in lines:
+        for edit in self._find(path, normal):
+            fields = fields.without_set(set(filter(edit.removes, fields.names())))
+            for name, value in edit.lines:
                 fields = fields.replace(name, value)
         return fields
 
     def _find(self, path: bytes, normal: bytes) -> Iterator[_Edit]:
         for edit in self._edits:
-            paths, _, lines = edit
             # An edit that may let more be stored must not be led astray by an odd spelling.
-            widens = any(name.lower() in _CACHE_FIELDS for name, _ in lines)
-            if (paths.covers if widens else paths.guards)(path, normal):
+            widens = not edit.set_names.isdisjoint(_CACHE_FIELDS)
+            if (edit.paths.covers if widens else edit.paths.guards)(path, normal):
                 yield edit
-
-
-def _names_of(edit: _Edit) -> frozenset[bytes]:
-    _, removed, lines = edit
-    return frozenset((*removed, *(name.lower() for name, _ in lines)))

@@ -23,7 +23,7 @@ from urllib.parse import quote_from_bytes
 from neuro.http.proxying.cookie_names import cookies_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Container, Iterable, Sequence
 
     from neuro.config.sites.kinds import Network, StatusRange
     from neuro.http.fields import Fields
@@ -285,12 +285,6 @@ class NetworkSet:
         )
 
 
-def has_cookie(fields: Fields, names: Iterable[bytes]) -> bool:
-    """Whether a request has one of the cookies; a name may end with `*`."""
-    present = [name for name, _ in cookies_of(fields)]
-    return any(
-        any(name.startswith(wanted[:-1]) for name in present)
-        if wanted.endswith(b"*")
-        else wanted in present
-        for wanted in names
-    )
+def has_cookie(fields: Fields, names: Container[bytes]) -> bool:
+    """Whether a request has a cookie with one of the names."""
+    return any(name in names for name, _ in cookies_of(fields))

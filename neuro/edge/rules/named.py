@@ -18,6 +18,7 @@ from neuro.config.sites.kinds import Rate
 from neuro.edge.rules.clients import networks_of
 from neuro.edge.rules.limits import EVERYBODY, RateLimit
 from neuro.edge.rules.match import NetworkSet, PathSet, normal_path, path_of
+from neuro.http.proxying.name_patterns import NamePatterns
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -40,7 +41,7 @@ class NamedRule:
         self.action = config.action
         self.counts_hits = config.counts == "all" and config.action != "allow"
         self.paths = PathSet(config.path)
-        self._agents = tuple(text.lower().encode("ascii") for text in config.agents)
+        self._agents = NamePatterns(f"*{text.lower()}*".encode("ascii") for text in config.agents)
         self._networks = NetworkSet(config.networks)
         self._limit = None if config.rate is None else RateLimit(config.rate, BURST, 1)
         interval_ms = 0.0 if config.rate is None else config.rate.period_ms / config.rate.events
@@ -48,7 +49,7 @@ class NamedRule:
 
     def is_for(self, address: str, agent: bytes, path: bytes) -> bool:
         """Whether all its conditions hold; `agent` is in lower case."""
-        if self._agents and not any(text in agent for text in self._agents):
+        if self._agents and agent not in self._agents:
             return False
         if self._networks and address not in self._networks:
             return False

@@ -40,14 +40,14 @@ from neuro.edge.rules.match import (
     plainest_path,
 )
 from neuro.edge.rules.named import NamedRule, Password, find_rule
-from neuro.edge.rules.select import Selection, make_query
+from neuro.edge.rules.select import COOKIE_PREFIX, Selection, make_query
 from neuro.edge.rules.shape import BodySource, EncodedResponse, ReplacedResponse
 from neuro.edge.rules.ttl import TtlRules, judge_edit
 from neuro.http.caching.surrogate import SURROGATE_CONTROL, TAG_FIELDS
 from neuro.http.caching.vary import add_vary, parse_vary
 from neuro.http.proxying.asking import GROUPS
 from neuro.http.proxying.cookie_names import HarmlessCookies
-from neuro.http.proxying.request_names import is_listed
+from neuro.http.proxying.name_patterns import NamePatterns, is_listed
 from neuro.records import record
 
 if TYPE_CHECKING:
@@ -128,8 +128,8 @@ class _Bypass:
         self.cookie_flag = rules_hosts.PYTHON_WITH_COOKIE if config.cookies else 0
         if config.signed_in:
             self.cookie_flag = rules_hosts.PYTHON_WITH_OWN_COOKIE
-        self.cookies = tuple(name.encode("ascii") for name in config.cookies)
-        self.headers = tuple(name.encode("ascii") for name in config.headers)
+        self.cookies = NamePatterns(name.encode("ascii") for name in config.cookies)
+        self.headers = NamePatterns(name.lower().encode("ascii") for name in config.headers)
 
     def is_for(self, fields: Fields, path: bytes) -> bool:
         if not self.paths.protects(path):
@@ -140,7 +140,7 @@ class _Bypass:
             return False
         if self._exceptions.patterns and self._exceptions.covers(path, normal_path(path)):
             return False
-        return not self.headers or any(name in fields for name in self.headers)
+        return not self.headers or any(name in self.headers for name in fields.names())
 
 
 class SiteRules:
@@ -175,7 +175,7 @@ class SiteRules:
         self._redirects = [(PathPattern(rule.path), rule) for rule in config.redirect]
         self._rewrites = [(PathPattern(rule.path), rule) for rule in config.rewrite]
         self._request_edits = Edits(config.request_headers)
-        self.edited_names = self._request_edits.names
+        self.edited_names = NamePatterns((*self._request_edits.patterns, COOKIE_PREFIX + b"*"))
         self.harmless_names = tuple(
             name.lower().encode("ascii") for name in config.key.harmless_headers
         )
@@ -186,9 +186,8 @@ class SiteRules:
         app = b"x-requested-with"
         self.shares_apps = app in self.asking and app not in self.selection.names
         """Whether Android's apps, which name themselves in that field, get the page of all."""
-        # A cookie in the key is asked for by its value; there `*` is a letter like others.
-        keyed = [name for name in config.key.cookies if not name.endswith("*")]
-        names = ["*"] if is_cut(b"cookie") else [*keyed, *config.key.harmless_cookies]
+        # A cookie in the key is asked for by its value.
+        names = ["*"] if is_cut(b"cookie") else [*config.key.cookies, *config.key.harmless_cookies]
         self.harmless_cookies = HarmlessCookies(name.encode("ascii") for name in names)
         self._bypass = [_Bypass(rule, self.harmless_cookies) for rule in config.bypass]
         self._response_edits = Edits(config.response_headers)

@@ -11,15 +11,20 @@ digits, so that no normalisation of field values makes two of them one.
 from __future__ import annotations
 
 import re
+from binascii import hexlify
 from functools import lru_cache
+from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache.key import QueryRules
 from neuro.edge.rules.signed import PARAMETERS
 from neuro.http.caching.vary import add_vary
 from neuro.http.proxying.cookie_names import cookies_of
+from neuro.http.proxying.name_patterns import is_listed
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from neuro.config.sites.schema import KeyConfig, SiteConfig
     from neuro.http.fields import FieldLine, Fields
 
@@ -29,6 +34,8 @@ _TABLET: Final = re.compile(rb"iPad|Tablet|PlayBook|Kindle")
 _TABLET_UNLESS_MOBILE: Final = re.compile(rb"Silk|Android")
 _USER_AGENT_BYTES_MAX: Final = 1_024
 """Only this prefix decides the device class. In-app browsers send up to about 400 bytes."""
+# Earlier versions took `*` literally. The mark keeps what they stored from being selected.
+_PATTERN_PREFIX: Final = COOKIE_PREFIX + b"~"
 _MOBILE: Final = re.compile(rb"Mobi|iPhone|iPod|Windows Phone|BlackBerry|Opera Mini|IEMobile")
 
 
@@ -41,6 +48,32 @@ def _copies_among(names: tuple[bytes, ...]) -> frozenset[bytes]:
 def is_stand_in(name: bytes) -> bool:
     """Whether a selecting field is this node's own word for what a client has sent otherwise."""
     return name.startswith(COOKIE_PREFIX) or name == DEVICE_FIELD.lower()
+
+
+def find_keyed_cookies(fields: Fields, selecting: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
+    """Return the cookies of a request that these lower-case selecting names stand for."""
+    patterns = [
+        name.removeprefix(_PATTERN_PREFIX).removeprefix(COOKIE_PREFIX)
+        for name in selecting
+        if name.startswith(COOKIE_PREFIX)
+    ]
+    return [pair for pair in cookies_of(fields) if is_listed(pair[0].lower(), patterns)]
+
+
+def _selecting_name(cookie: bytes) -> bytes:
+    return (_PATTERN_PREFIX if b"*" in cookie else COOKIE_PREFIX) + cookie.lower()
+
+
+def _encode_cookies(wanted: bytes, present: list[tuple[bytes, bytes]]) -> list[bytes]:
+    """Encode the values of the matching cookies. For a pattern, their names count too."""
+    if b"*" not in wanted:
+        return [hexlify(value) for name, value in present if name == wanted]
+    matching = [pair for pair in present if is_listed(pair[0], (wanted,))]
+    matching.sort(key=lambda pair: pair[0])
+    if not matching:
+        return []
+    # A digest, because any number of cookies may match and the length of a key is bounded.
+    return [hexlify(sha256(b";".join(map(b"=".join, matching))).digest())]
 
 
 def device_class(user_agent: bytes | None) -> bytes:
@@ -74,7 +107,7 @@ class Selection:
         self._cookies = tuple(name.encode("ascii") for name in config.cookies)
         self._device = config.device
         names = [name.lower() for name in self._headers]
-        names += [COOKIE_PREFIX + name.lower() for name in self._cookies]
+        names += map(_selecting_name, self._cookies)
         names += [DEVICE_FIELD.lower()] if self._device else []
         self.names = tuple(sorted(set(names)))
         self.is_needed = bool(names)
@@ -91,10 +124,8 @@ class Selection:
         if self._cookies:
             present = cookies_of(fields)
             for wanted in self._cookies:
-                values = [value for name, value in present if name == wanted]
-                if values:
-                    text = b"-".join(value.hex().encode("ascii") for value in values)
-                    lines.append((COOKIE_PREFIX + wanted.lower(), b"v" + text))
+                if values := _encode_cookies(wanted, present):
+                    lines.append((_selecting_name(wanted), b"v" + b"-".join(values)))
         if self._device:
             lines.append((DEVICE_FIELD, device_class(fields.get(b"user-agent"))))
         return kept.extend(lines) if lines else kept

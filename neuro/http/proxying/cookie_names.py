@@ -14,6 +14,8 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
+from neuro.http.proxying.name_patterns import NamePatterns
+
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
@@ -71,10 +73,13 @@ every port of its host (RFC 6265 section 8.5). No origin sees them, so no page d
 class HarmlessCookies:
     """The names that say nothing about a person: the table's, and those that an operator adds."""
 
-    __slots__ = ("_beginnings", "_names", "patterns")
+    __slots__ = ("_beginnings", "_names", "_wildcards", "patterns")
 
     def __init__(self, more: Iterable[bytes] = ()) -> None:
         wanted = {*_VISITS, *_CONSENT, *_ON_THE_WAY, OWN_COOKIES + b"*", *more}
+        wildcards = sorted(name for name in wanted if b"*" in name[:-1])
+        wanted.difference_update(wildcards)
+        self._wildcards = NamePatterns(wildcards)
         beginnings = {name[:-1] for name in wanted if name.endswith(b"*")}
         # None that another one covers, so that the engine finds a name by one look.
         self._beginnings = tuple(
@@ -89,12 +94,12 @@ class HarmlessCookies:
         )
         sortable = [(start, b"*") for start in self._beginnings]
         sortable += [(name, b"") for name in self._names]
-        self.patterns = tuple(name + end for name, end in sorted(sortable))
-        """All of them, sorted without their stars."""
+        self.patterns = (*(name + end for name, end in sorted(sortable)), *wildcards)
+        """Names and prefixes, sorted without their stars, then the patterns with an inner `*`."""
 
     def __contains__(self, name: object) -> bool:
         return isinstance(name, bytes) and (
-            name in self._names or name.startswith(self._beginnings)
+            name in self._names or name.startswith(self._beginnings) or name in self._wildcards
         )
 
     def are_all_of(self, fields: Fields) -> bool:

@@ -13,9 +13,10 @@ cookies have a table of their own (cookie_names.py).
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
+
+from neuro.http.proxying.name_patterns import is_listed
 
 # Of a gateway's inside, where a server that maps fields to variables (CGI, WSGI, Rack, FastCGI) or
 # a framework that talks to itself takes them for its own: no client and no proxy sends them.
@@ -217,20 +218,12 @@ def unkeyed_names(names: tuple[bytes, ...], harmless: tuple[bytes, ...] = ()) ->
 
     Args:
         names: lower-case names of a request's fields.
-        harmless: the operator's, in lower case; a `*` at the end stands for any ending.
+        harmless: the operator's, in lower case; `*` matches any characters.
     """
     return frozenset(
         name
         for name in names
         if not (is_harmless(name) or _BESIDE.get(name) in names or is_listed(name, harmless))
-    )
-
-
-def is_listed(name: bytes, patterns: Iterable[bytes]) -> bool:
-    """Whether a lower-case name is one of those that an operator wrote, `*` at the end included."""
-    return any(
-        name.startswith(pattern[:-1]) if pattern.endswith(b"*") else name == pattern
-        for pattern in patterns
     )
 
 

@@ -24,16 +24,22 @@ const Name = struct {
 
 pub const Harmless = struct {
     names: []const Name = &.{},
+    /// Patterns with a "*" before their last byte. They are rare, and tried one by one.
+    wildcards: []const []const u8 = &.{},
 
     /// Names, and beginnings of names with a "*" at their end; sorted, and none is covered by another one.
+    /// Patterns with an inner "*" come last.
     pub fn init(memory: std.mem.Allocator, patterns: []const []const u8) error{OutOfMemory}!Harmless {
-        const names = try memory.alloc(Name, patterns.len);
-        for (patterns, names) |pattern, *name| {
+        const count = for (patterns, 0..) |pattern, index| {
+            if (std.mem.indexOfScalar(u8, pattern[0 .. pattern.len -| 1], '*') != null) break index;
+        } else patterns.len;
+        const names = try memory.alloc(Name, count);
+        for (patterns[0..count], names) |pattern, *name| {
             const is_open = std.mem.endsWith(u8, pattern, "*");
             name.* = .of(pattern[0 .. pattern.len - @intFromBool(is_open)]);
             name.is_open = is_open;
         }
-        return .{ .names = names };
+        return .{ .names = names, .wildcards = patterns[count..] };
     }
 
     /// Whether none of a request's cookies may mean a person.
@@ -67,6 +73,7 @@ pub const Harmless = struct {
             if (std.mem.startsWith(u8, text, name.text) and (name.is_open or text.len == name.text.len)) return true;
             if (name.start != start) break;
         }
+        for (self.wildcards) |pattern| if (matchesWildcard(pattern, text)) return true;
         return false;
     }
 
@@ -82,6 +89,20 @@ pub const Harmless = struct {
         return low + @intFromBool(self.names[low].start <= start);
     }
 };
+
+/// Whether a pattern with at least one "*" matches all of `name`, case-sensitively.
+/// Mirrored in neuro/http/proxying/name_patterns.py.
+fn matchesWildcard(pattern: []const u8, name: []const u8) bool {
+    var parts = std.mem.splitScalar(u8, pattern, '*');
+    const first = parts.first();
+    if (!std.mem.startsWith(u8, name, first)) return false;
+    var rest = name[first.len..];
+    while (parts.next()) |part| {
+        if (parts.peek() == null) return std.mem.endsWith(u8, rest, part);
+        rest = rest[(std.mem.indexOf(u8, rest, part) orelse return false) + part.len ..];
+    }
+    return false;
+}
 
 const testing = std.testing;
 

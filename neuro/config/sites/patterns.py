@@ -1,0 +1,80 @@
+"""Value kinds that accept the wildcard `*`, and checks for syntax that other proxies expand.
+
+`*` is the only pattern syntax. A regular expression or a variable such as `$remote_addr` would be
+compared or sent literally, so it is rejected wherever it can be told from an ordinary value.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from typing import Final
+
+from neuro.config.kinds import Kind
+from neuro.config.sites import kinds
+from neuro.errors import UnitError
+
+_REGEX_IN_NAME: Final = re.compile(r"^[\^~]|\$$|[|\\]|\.\+|\(\?|(^|[_-])\.\*|\[\w(-?\w)+\][+*]")
+_REGEX_IN_AGENT: Final = re.compile(_REGEX_IN_NAME.pattern + r"|\[[A-Za-z]{2}\]")
+_REGEX_IN_PATH: Final = re.compile(r"\$$|\\[.dw]|\.\+|\(\.\*\)|\(.*\|.*\)|\{.*,.*\}|\[(\^|\w-\w)")
+_VARIABLE: Final = re.compile(
+    r"^\$([a-z_]+|\d)$|\$\{\w+\}|%\{[\w:-]+\}|%\[[a-z][\w.(),-]*\]"  # shell, Apache, HAProxy
+    r"|\{(http\.[\w.-]+|env\.\w+|remote\w*|client_ip|host|scheme|uri)\}"  # Caddy
+    r"|\$((remote|request|server|proxy|upstream|http|ssl|cookie|arg|geoip2?|time)_\w+"  # nginx
+    r"|(host|hostname|scheme|uri|args|is_args|query_string|https|msec)\b)"
+)
+
+
+def find_variable_error(text: str) -> str | None:
+    """Return an error message if `text` contains a variable of another proxy, else None."""
+    found = _VARIABLE.search(text)
+    if found is None:
+        return None
+    return f"variables are not supported: `{found[0]}` would be sent literally"
+
+
+def _wildcard(kind: Kind, regex_syntax: re.Pattern[str], *, widens: bool = False) -> Kind:
+    """Derive a kind that rejects regular expressions.
+
+    Args:
+        widens: Read `.*` as `*`, which matches everything that either reading does. Only for
+            settings in which matching too few names would be the unsafe mistake.
+    """
+
+    def parse(text: str) -> str:
+        pattern: str = kind.parse(text)
+        pattern = pattern.replace(".*", "*") if widens else pattern
+        if regex_syntax.search(pattern):
+            raise UnitError(
+                f"`{text}` looks like a regular expression, which is not supported: "
+                "use `*` for any characters, and one list item for each alternative",
+                text=text,
+            )
+        return pattern
+
+    return replace(kind, parse=parse)
+
+
+def _parse_exact_header(text: str) -> str:
+    name: str = _wildcard(kinds.FIELD_NAME, _REGEX_IN_NAME).parse(text)
+    if "*" in name:
+        raise UnitError(f"`{text}`: this setting does not support `*`; name each header", text=text)
+    return name
+
+
+def _parse_constant(text: str) -> str:
+    value: str = kinds.FIELD_VALUE.parse(text)
+    if (error := find_variable_error(value)) is not None:
+        raise UnitError(error, text="")  # The value may be a secret.
+    return value
+
+
+COOKIE_PATTERN: Final = _wildcard(kinds.COOKIE_NAME, _REGEX_IN_NAME, widens=True)
+HEADER_PATTERN: Final = _wildcard(kinds.FIELD_NAME, _REGEX_IN_NAME, widens=True)
+AGENT_PATTERN: Final = _wildcard(kinds.FIELD_VALUE, _REGEX_IN_AGENT, widens=True)
+ALLOWED_COOKIE_PATTERN: Final = _wildcard(kinds.COOKIE_NAME, _REGEX_IN_NAME)
+ALLOWED_HEADER_PATTERN: Final = _wildcard(kinds.FIELD_NAME, _REGEX_IN_NAME)
+PARAMETER_PATTERN: Final = _wildcard(kinds.PARAMETER, _REGEX_IN_NAME)
+PATH_PATTERN: Final = _wildcard(kinds.PATH_PATTERN, _REGEX_IN_PATH)
+EXACT_HEADER: Final = replace(kinds.FIELD_NAME, parse=_parse_exact_header)
+CONSTANT_VALUE: Final = replace(kinds.FIELD_VALUE, parse=_parse_constant)

@@ -1,0 +1,19 @@
+"""Site rules written as TOML, read by the same code as a configuration file."""
+
+from __future__ import annotations
+
+import tomllib
+from pathlib import Path
+
+from neuro.config.sites.reading import read_sites
+from neuro.config.sites.schema import SiteConfig
+
+_HEAD = '[[site]]\nhosts = ["site.test"]\norigins = ["http://unused"]\n'
+
+
+def read_site(text: str) -> SiteConfig:
+    """Parse the tables of one site. Raise ValueError with the errors if they are rejected."""
+    sites, errors, _ = read_sites(tomllib.loads(_HEAD + text)["site"], lambda *_: "", Path)
+    if errors:
+        raise ValueError("\n".join(errors))
+    return sites[0]
