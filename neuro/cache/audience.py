@@ -53,9 +53,14 @@ def is_for_all(fields: Fields, meta: EntryMeta, lifetime_s: int) -> bool:
         lifetime_s: for how long it is fresh. Who says 0 has not said that others may have it: each
             of them is to be asked about, whatever may be served stale.
     """
-    if _is_type(fields, _OF_PAGES + _MEDIA):
+    if is_static(fields):
         return True
     return _has_leave(meta, by_origin=meta.is_explicit and lifetime_s > 0)
+
+
+def is_static(fields: Fields) -> bool:
+    """Whether the media type is that of a stylesheet, script, font, image, audio or video."""
+    return _is_type(fields, _OF_PAGES + _MEDIA)
 
 
 def may_keep_authorized(meta: EntryMeta, *, is_public: bool) -> bool:

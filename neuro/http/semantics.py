@@ -16,6 +16,8 @@ CACHEABLE_METHODS: Final = frozenset((b"GET", b"HEAD"))
 
 # May be stored without explicit freshness (RFC 9110 section 15.1).
 HEURISTIC_STATUSES: Final = frozenset((200, 203, 204, 206, 300, 301, 308, 404, 405, 410, 414, 501))
+# A URL's regular content or its permanent location: not an error, and not a temporary redirect.
+CONTENT_STATUSES: Final = frozenset(status for status in HEURISTIC_STATUSES if status < 400)
 
 # Final status codes whose caching requirements this cache implements (RFC 9111 section 3). Not 304,
 # which is handled apart, nor codes that a cache must never store.

@@ -16,7 +16,9 @@ from neuro.errors import UnitError
 
 _REGEX_IN_NAME: Final = re.compile(r"^[\^~]|\$$|[|\\]|\.\+|\(\?|(^|[_-])\.\*|\[\w(-?\w)+\][+*]")
 _REGEX_IN_AGENT: Final = re.compile(_REGEX_IN_NAME.pattern + r"|\[[A-Za-z]{2}\]")
-_REGEX_IN_PATH: Final = re.compile(r"\$$|\\[.dw]|\.\+|\(\.\*\)|\(.*\|.*\)|\{.*,.*\}|\[(\^|\w-\w)")
+_REGEX_IN_PATH: Final = re.compile(
+    r"\$$|\\[.dw]|\.\+|\w/\.\*$|\(\.\*\)|\(.*\|.*\)|\{.*,.*\}|\[(\^|\w-\w)"
+)
 _VARIABLE: Final = re.compile(
     r"^\$([a-z_]+|\d)$|\$\{\w+\}|%\{[\w:-]+\}|%\[[a-z][\w.(),-]*\]"  # shell, Apache, HAProxy
     r"|\{(http\.[\w.-]+|env\.\w+|remote\w*|client_ip|host|scheme|uri)\}"  # Caddy

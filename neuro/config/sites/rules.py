@@ -67,7 +67,8 @@ class TtlRule:
     path: tuple[str, ...] = setting(_PATHS, "Paths it is for", default=("/*",))
     status: tuple[StatusRange, ...] = setting(
         array(STATUS, plural="statuses"),
-        "Statuses it is for; none: 200, 203, 300, 301, 308, 404 and 410",
+        "Statuses it is for. If empty: 200, 203, 204, 206, 300, 301 and 308; the TTL of a 404, 405, "
+        "410, 414 or 501 is then only shortened",
         default=(),
     )
     ttl_ms: int = setting(
@@ -197,7 +198,11 @@ def _find_reference_faults(pattern: str, target: str) -> Iterator[Fault]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HeaderEdit:
-    """Fields that are removed, then set, in requests to the origin or in its responses."""
+    """Fields that are removed, then set, in requests to the origin or in its responses.
+
+    On errors, temporary redirects, personal responses and responses to methods other than GET and
+    HEAD, an edit of a caching header applies only if it does not extend caching.
+    """
 
     path: tuple[str, ...] = setting(_PATHS, "Paths it is for", default=("/*",))
     remove: tuple[str, ...] = setting(

@@ -207,7 +207,8 @@ class SiteCacheConfig:
     set_cookie: str | None = setting(
         choice("refuse", "strip", "store"),
         "Responses with Set-Cookie: `refuse` to store them, `strip` the field and store, or "
-        "`store` it for everybody who asks",
+        "`store` it for everybody who asks. With `strip`, a response that is not shared keeps its "
+        "cookie",
         default_text="as the profile says: `refuse` or, where it is `permissive`, `store`",
     )
     stale_when_disconnected_ms: int | None = setting(

@@ -115,10 +115,10 @@ def find_difference(site: SiteHandler, facts: RequestEvent, report: Report) -> s
     head = ResponseHead(report.origin_status, report.minor_version, fields, length or None)
     shaped = site.fetcher.shape(facts, request, HeadAlone(head, site.origin_url), asked, now_s)
     nonce = 0 if kept is None else EntryMeta.from_bytes(kept.meta).nonce
-    plan = shaped.plan(request, asked, (report.request_time_s, now_s), policy, nonce=nonce)
+    plan, own = shaped.plan(request, asked, (report.request_time_s, now_s), policy, nonce=nonce)
     if not _is_kept_alike(plan, kept, stale) or getattr(plan, "reason", "") != report.reason:
         return STORED_DIFFERS
-    status, lines = _write_answer(request, asked, plan, shaped.shown, report)
+    status, lines = _write_answer(request, asked, plan, own, report)
     if site.rules.x_cache:
         lines = lines.append(b"X-Cache", WORDS[report.outcome])
     return None if (status, lines.to_bytes()) == (report.status, shown) else "the answer"

@@ -59,6 +59,7 @@ _READ_NAMES: Final = frozenset(TAG_FIELDS) | frozenset(
 )
 """Their values count, and are another each time."""
 _VALIDATORS: Final = (b"date", b"etag", b"expires", b"last-modified")
+_SET_COOKIE: Final = frozenset((b"set-cookie", b"set-cookie2"))
 _SOURCES: Final = {EXPIRES: 1, HEURISTIC: 2}
 _NO_TERMS: Final = Terms("none", 0, False, False, 0, 0)
 
@@ -150,6 +151,7 @@ def _check(site: SiteHandler, question: Question) -> None:
         _require(not is_repeated and not own.has_any(_READ_NAMES))
         _require(not rules.x_cache or b"x-cache" not in own)
     _require(status not in (206, 416) and not site.origins.settings.is_failure(status))
+    _require(question.renewed is None or not fields.has_any(_SET_COOKIE))
     _require(not is_live_stream(fields) and (status < 500 or not question.is_stale))
     _require(question.kind.method == b"GET" or b"location" not in fields)  # it spoils that, too
     is_confirmed = status == 304 and question.renewed is None and rules.compression.is_needed
@@ -180,7 +182,13 @@ class _Teacher:
             first,
             self._judge(has_lifetime=True, age_s=spent_s),
         ]
-        outcomes = [self._read_outcome(case.plan) for case in cases]
+        # A template has one action for each header, but stripping a cookie depends on the plan.
+        outcomes = [
+            self._read_outcome(case.plan)
+            if case.shown.only(_SET_COOKIE) == first.shown.only(_SET_COOKIE)
+            else (Does.PYTHON, 0, b"")
+            for case in cases
+        ]
         if spent_s == _NOW_S:  # none can be that old
             outcomes[1] = outcomes[3] = (Does.PYTHON, 0, b"")
         pairs = zip(cases, outcomes, strict=True)
@@ -212,8 +220,8 @@ class _Teacher:
         response = HeadAlone(head, self._site.origin_url)
         shaped = self._site.fetcher.shape(self._facts, request, response, asked, _NOW_S)
         _require(shaped.response is response and RULE_FIELD not in shaped.judged)
-        plan = shaped.plan(request, asked, (_NOW_S, _NOW_S), self._policy, nonce=1)
-        return _Case(fields, shaped.shown, shaped.judged, plan)
+        plan, shown = shaped.plan(request, asked, (_NOW_S, _NOW_S), self._policy, nonce=1)
+        return _Case(fields, shown, shaped.judged, plan)
 
     def _suppose_stale(self, has_lifetime: bool) -> StoredResponse:
         speech, key = self._question.renewed, self._request.key

@@ -44,7 +44,14 @@ from neuro.errors import ObjectTooLarge, SlabFull, UpstreamError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cache import CacheRequest, Fetch, ResponsePlan, Revalidate, SharedCachePolicy
+    from neuro.cache import (
+        CacheRequest,
+        Fetch,
+        ResponsePlan,
+        Revalidate,
+        SharedCachePolicy,
+        StoredResponse,
+    )
     from neuro.clock import Clock
     from neuro.edge.ahead.hints import SiteHints
     from neuro.edge.engine.background import Background
@@ -68,6 +75,14 @@ QUESTIONS_MAX: Final = 2
 """How often the origin is asked: again once, when it sent a part that fits nothing."""
 _MS_PER_S: Final = 1_000
 _ALONE: Final = 0  # in place of a leader's number: no exchange has it
+
+
+def _with_own_cookies(stored: StoredResponse, not_modified: Fields) -> StoredResponse:
+    """Add the cookies that a 304 sets to the copy of a response that only its client gets."""
+    cookies = not_modified.only({b"set-cookie"})
+    if not cookies:
+        return stored
+    return stored.with_fields(stored.fields.without(b"set-cookie").extend(cookies))
 
 
 class OriginFetcher:
@@ -272,7 +287,7 @@ class OriginFetcher:
         stored = None if isinstance(asked, PassThrough) else asked.stored
         return self._rules.shape(
             facts,
-            request.fields,
+            request,
             response,
             self._forwarder.response_fields(facts, response, now_s),
             now_s,
@@ -297,13 +312,12 @@ class OriginFetcher:
         shaped = self.shape(facts, request, response, asked, now_s)
         times, marker = (now_s - elapsed_s, now_s), None if found is None else found.marker
         nonce = next(self._nonces)
-        after = shaped.plan(request, asked, times, self._policy, marker=marker, nonce=nonce)
+        after, fields = shaped.plan(request, asked, times, self._policy, marker=marker, nonce=nonce)
         status, is_kept = response.head.status, not isinstance(after, StreamOnly)
         self._shelf.decisions.note_response(request.key, after, status, response.origin)
         self._shelf.costs.note(request.key, self._clock.monotonic_ms() - sent_ms, is_kept=is_kept)
         if not is_for_everybody(facts):
             self._shelf.costs.note_miss(request.key, status, is_kept=is_kept)
-        fields = shaped.shown
         if isinstance(after, StorePlan) and (lines := self._hints.find_lines(after)):
             after, fields = replace(after, fields=after.fields.extend(lines)), fields.extend(lines)
         return after, shaped.response, fields
@@ -333,7 +347,7 @@ class OriginFetcher:
         if isinstance(plan, Freshen):
             await discard(response)
             await self._freshen(request, plan, found, leader)
-            return Freshened(plan.stored, status)
+            return Freshened(_with_own_cookies(plan.stored, fields), status)
         if isinstance(plan, Serve):
             await discard(response)
             failure = UpstreamError(f"origin answered {status}", origin=self._origins.url)

@@ -161,7 +161,7 @@ class SliceSource:
         try:
             shaped = self._rules.shape(
                 job.facts,
-                job.request.fields,
+                job.request,
                 response,
                 self._forwarder.response_fields(job.facts, response, now_s),
                 now_s,

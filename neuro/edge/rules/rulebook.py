@@ -11,13 +11,22 @@ import math
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache import OriginResponse, plan_response
+from neuro.cache import (
+    Freshen,
+    OriginResponse,
+    SlicePlan,
+    StorePlan,
+    StreamOnly,
+    Write,
+    plan_response,
+)
 from neuro.cache.audience import GRACE_FIELD, RULE_FIELD
 from neuro.cache.key import target_of_key
 from neuro.config.secret import read_secret
 from neuro.edge.rules import hosts as rules_hosts
 from neuro.edge.rules import signed as rules_signed
 from neuro.edge.rules.answer import Cors, Page, read_pages
+from neuro.edge.rules.caching_headers import CACHING_HEADERS, Scope, classify_response, limit_edits
 from neuro.edge.rules.compress import (
     Compression,
     confirmed_fields,
@@ -70,6 +79,8 @@ _ACCEPT_ENCODING: Final = b"accept-encoding"
 _FOR_US: Final = frozenset((SURROGATE_CONTROL, *TAG_FIELDS))
 _MS_PER_S: Final = 1_000
 _PLAIN_METHODS: Final = (b"GET", b"HEAD")
+_SET_COOKIE: Final = frozenset((b"set-cookie", b"set-cookie2"))
+_UNSTRIPPED: Final = CACHING_HEADERS | _SET_COOKIE
 # What describes the body that a page of ours replaces.
 _BODY_FIELDS: Final = (
     *(b"content-type", b"content-encoding", b"content-language", b"content-length"),
@@ -99,11 +110,8 @@ class Shaped:
     fields: Fields
     judged: Fields
     length: int | None
-
-    @property
-    def shown(self) -> Fields:
-        """The fields as a client gets them."""
-        return self.fields.without_set(_FOR_US)
+    unstripped: Fields | None = None
+    """If `Set-Cookie` was stripped: the cookies and caching headers to use if it is not shared."""
 
     def plan(
         self,
@@ -114,10 +122,36 @@ class Shaped:
         *,
         marker: StoredResponse | None = None,
         nonce: int,
-    ) -> ResponsePlan:
-        """What becomes of it; see `plan_response`."""
-        response = OriginResponse(self.response.head.status, self.judged, self.length)
-        return plan_response(request, response, asked, *times, policy, marker=marker, nonce=nonce)
+    ) -> tuple[ResponsePlan, Fields]:
+        """Return the plan for the response (see `plan_response`) and the headers for its client.
+
+        `Set-Cookie` stays stripped only if other clients can be served from the response.
+        """
+
+        def plan_for(fields: Fields) -> ResponsePlan:
+            response = OriginResponse(self.response.head.status, fields, self.length)
+            return plan_response(
+                request, response, asked, *times, policy, marker=marker, nonce=nonce
+            )
+
+        plan, fields = plan_for(self.judged), self.fields
+        if self.unstripped is not None and not _is_reusable(plan, times[1]):
+            fields = fields.without_set(_UNSTRIPPED).extend(self.unstripped)
+            if not isinstance(plan, StreamOnly):
+                plan = plan_for(self.judged.without_set(_UNSTRIPPED).extend(self.unstripped))
+        return plan, fields.without_set(_FOR_US)
+
+
+def _is_reusable(plan: ResponsePlan, now_s: int) -> bool:
+    """Whether the plan stores a response that can be served without revalidation."""
+    stored: StorePlan | StoredResponse
+    if isinstance(plan, StorePlan | SlicePlan):
+        stored = plan.manifest if isinstance(plan, SlicePlan) else plan
+    elif isinstance(plan, Freshen) and plan.write is not Write.NOTHING:
+        stored = plan.stored
+    else:
+        return False
+    return stored.expires_s + max(stored.stale_while_revalidate_s, stored.stale_if_error_s) > now_s
 
 
 class _Bypass:
@@ -422,7 +456,7 @@ class SiteRules:
     def shape(
         self,
         facts: RequestEvent,
-        request: Fields,
+        cache_request: CacheRequest,
         response: BodySource,
         fields: Fields,
         now_s: int,
@@ -434,12 +468,11 @@ class SiteRules:
         """An origin's response after edits, pages, compression and lifetimes.
 
         Args:
-            request: the fields that the cache looked up with.
             fields: the response's, end to end.
             method: of the request to the origin.
             stored: what a 304 will renew, with its status.
         """
-        status = response.head.status
+        request, status = cache_request.fields, response.head.status
         length = 0 if status in (204, 304) else response.head.content_length
         if not self._reshapes and stored is None:  # what was compressed once stays so in a 304
             plain = fields.without(RULE_FIELD, GRACE_FIELD)
@@ -448,12 +481,22 @@ class SiteRules:
         normal = normal_path(path) if self._response_edits or self._ttl else path
         told = fields.without(RULE_FIELD, GRACE_FIELD)
         fields = self._https.add_hsts(facts, told, self.query)
-        fields = self._response_edits.apply(fields, path, normal)
-        is_edited = self._response_edits.have_changed_lifetime(told, fields)
-        if self._strips_set_cookie and method in _PLAIN_METHODS:
-            fields = fields.without(b"set-cookie", b"set-cookie2")
-        fields = self.selection.response(self.cors.stored_fields(fields))
         renewed = stored if status == 304 else None
+        scope = Scope.SHARED
+        if self._response_edits:
+            basis = told if renewed is None else renewed.without(*told.names()).extend(told)
+            meant = (stored_status or 200) if status == 304 else status
+            scope = self._find_scope(cache_request, path, normal, meant, basis)
+            fields = limit_edits(told, self._response_edits.apply(fields, path, normal), scope)
+        unstripped = None
+        if fields.has_any(_SET_COOKIE) and self.config.cache.set_cookie != "store":
+            personal = limit_edits(told, fields, Scope.BROWSER) if scope is Scope.SHARED else fields
+            if self._strips_set_cookie and method in _PLAIN_METHODS:
+                fields, unstripped = fields.without_set(_SET_COOKIE), personal.only(_UNSTRIPPED)
+            else:
+                fields = personal
+        is_edited = self._response_edits.have_changed_lifetime(told, fields)
+        fields = self.selection.response(self.cors.stored_fields(fields))
         if renewed is not None:
             fields = updated_encoded_fields(fields, renewed)
         elif status == 304:
@@ -472,7 +515,14 @@ class SiteRules:
             judged = judge_edit(judged, told, now_s)
         if renewed is None and self._is_of_one_person(request, told):
             judged = judged.without(b"vary").extend([(b"Vary", b"*")])
-        return Shaped(response, fields, judged, length)
+        return Shaped(response, fields, judged, length, unstripped)
+
+    def _find_scope(
+        self, request: CacheRequest, path: bytes, normal: bytes, status: int, fields: Fields
+    ) -> Scope:
+        scope = classify_response(request, status, fields)
+        is_forced = scope is Scope.BROWSER and self._ttl.is_forced(path, normal, status, fields)
+        return Scope.SHARED if is_forced else scope
 
     def _is_of_one_person(self, request: Fields, told: Fields) -> bool:
         """Whether its origin says that an answer depends on cookies, of which the key knows only

@@ -17,7 +17,7 @@ from neuro.edge.rules.match import PathSet, is_status, path_of
 from neuro.http.caching.deception import is_deceptive
 from neuro.http.caching.directives import DEFAULT_TARGETS, Directives, response_directives
 from neuro.http.caching.freshness import WINDOWS, explicit_lifetime_s
-from neuro.http.semantics import HEURISTIC_STATUSES
+from neuro.http.semantics import CONTENT_STATUSES, HEURISTIC_STATUSES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -43,7 +43,8 @@ class _Rule:
     def is_for(self, path: bytes, normal: bytes, status: int, content_type: bytes | None) -> bool:
         config = self.config
         statuses = config.status
-        has_status = is_status(statuses, status) if statuses else status in HEURISTIC_STATUSES
+        implied = HEURISTIC_STATUSES if config.mode == "cap" else CONTENT_STATUSES
+        has_status = is_status(statuses, status) if statuses else status in implied
         if not has_status:
             return False
         if config.mode == "cap":
@@ -58,6 +59,12 @@ class TtlRules:
 
     def __init__(self, configs: Iterable[TtlRule]) -> None:
         self._rules = [_Rule(config) for config in configs]
+        # A rule without `status` never extends the TTL of an error, but it may shorten it.
+        self._error_caps = [
+            _Rule(TtlRule(path=rule.config.path, ttl_ms=rule.config.ttl_ms, mode="cap"))
+            for rule in self._rules
+            if not rule.config.status and rule.config.mode in ("override", "force")
+        ]
 
     def __bool__(self) -> bool:
         return bool(self._rules)
@@ -84,6 +91,17 @@ class TtlRules:
             named.append(f"{name} (not applied: {reason})" if reason else name)
         return named
 
+    def is_forced(self, path: bytes, normal: bytes, status: int, fields: Fields) -> bool:
+        """Whether a rule with `mode = "force"` declares the response the same for all clients."""
+        rule = self._find(path, normal, status, fields.get(b"content-type"))
+        return rule is not None and rule.config.mode == "force"
+
+    def _find(
+        self, path: bytes, normal: bytes, status: int, content_type: bytes | None
+    ) -> _Rule | None:
+        rules = self._rules if status in CONTENT_STATUSES else self._rules + self._error_caps
+        return next((r for r in rules if r.is_for(path, normal, status, content_type)), None)
+
     def apply(
         self,
         target: bytes,
@@ -104,13 +122,12 @@ class TtlRules:
             return fields
         path = path_of(target)
         basis = fields if stored is None else _merged(stored, fields)
-        content_type = basis.get(b"content-type")
-        for rule in self._rules:
-            if rule.is_for(path, normal, status, content_type):
-                value = _speak(rule.config, basis, now_s)
-                fields = fields.append(GRACE_FIELD, rule.grace) if rule.grace else fields
-                return fields if value is None else fields.append(RULE_FIELD, value)
-        return fields
+        rule = self._find(path, normal, status, basis.get(b"content-type"))
+        if rule is None:
+            return fields
+        value = _speak(rule.config, basis, now_s)
+        fields = fields.append(GRACE_FIELD, rule.grace) if rule.grace else fields
+        return fields if value is None else fields.append(RULE_FIELD, value)
 
 
 def judge_edit(judged: Fields, told: Fields, now_s: int) -> Fields:
