@@ -16,6 +16,7 @@ from neuro.cache.plans import Fetch, Outcome, PassThrough, Plan, Refuse, Revalid
 from neuro.cache.policy import SharedCachePolicy
 from neuro.cache.reply import build_reply
 from neuro.cache.slicing import parts, slices
+from neuro.cache.variants import selecting_names
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.caching.directives import Directives, request_directives, response_directives
 from neuro.http.caching.freshness import HEURISTIC
@@ -125,8 +126,11 @@ def _usable(
     meta = stored.meta
     if meta.is_marker or not _is_selected(request, stored, policy):
         return None, b"vary-miss"
-    # Stored before the operator made these fields a part of every key.
-    if not set(policy.selecting_names).issubset(meta.vary_names):
+    # After a reload, headers may select that did not when the response was stored.
+    needed = policy.selecting_names
+    if meta.rules_digest != policy.rules_digest:
+        needed = selecting_names(request.key, stored.fields, policy)
+    if not set(needed).issubset(meta.vary_names):
         return None, b"vary-miss"
     return stored, None if includes(request, stored) else b"bypass"
 

@@ -9,6 +9,7 @@ first half of the places, and in the other half the oldest goes.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
 from dataclasses import replace
 from itertools import accumulate
 
@@ -17,6 +18,7 @@ from neuro.cache.key import is_otherwise, variant_key, variant_suffix
 from neuro.cache.messages import NEEDS_PYTHON, VARIANTS, CacheRequest, StoredResponse
 from neuro.cache.plans import MarkerPlan
 from neuro.cache.policy import SharedCachePolicy
+from neuro.http.caching.validation import stored_etag
 from neuro.http.caching.vary import SelectingValues, fitting_values, kept_values, parse_vary
 from neuro.http.fields import Fields
 from neuro.http.proxying.forwarding import is_rewritten
@@ -70,6 +72,41 @@ def _shown_names(fields: Fields) -> set[bytes]:
     return shown
 
 
+def needs_wider_selection(
+    key: bytes,
+    response: Fields,
+    variants: Sequence[StoredResponse],
+    now_s: int,
+    policy: SharedCachePolicy,
+) -> bool:
+    """Whether a fresh variant still depends on a request header that `response` does not vary by.
+
+    Some origins list a header in `Vary` only if the request has it, so one response with a shorter
+    list does not retire the header. A variant does not count if the origin has also sent the same
+    representation with the shorter list: a 304 keeps the old list, and can keep it fresh forever.
+
+    Args:
+        key: The primary key.
+        variants: Stored responses of that key.
+    """
+    names = set(selecting_names(key, response, policy))
+    narrow, wide = {_identify(response)}, set()
+    for variant in variants:
+        needed = set(selecting_names(key, variant.fields, policy))
+        if needed.intersection(variant.meta.vary_names) <= names:
+            narrow.add(_identify(variant.fields))
+        elif variant.is_fresh(now_s):
+            wide.add(_identify(variant.fields))
+    return None in wide or not wide <= narrow
+
+
+def _identify(fields: Fields) -> tuple[bytes, bytes | None] | None:
+    """Return what identifies a representation, or None if it has no validator."""
+    validator = stored_etag(fields) or fields.get(b"last-modified")
+    # Object stores send the same validator with and without CORS headers.
+    return (validator, fields.get(b"access-control-allow-origin")) if validator else None
+
+
 def place_variant(
     request: CacheRequest,
     meta: EntryMeta,
@@ -82,7 +119,8 @@ def place_variant(
     """Where a response with `fields` and the Vary names of `meta` is stored, or why not.
 
     A marker that exists keeps its nonce as long as it selects by all names; when a response brings
-    a new name, the old variants become unreachable and a new marker starts.
+    a new name, the old variants become unreachable and a new marker starts. To drop a name, the
+    caller passes no marker (see `needs_wider_selection`).
     Source: RFC 9111 section 4.1.
     """
     if not meta.vary_names:

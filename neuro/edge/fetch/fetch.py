@@ -239,7 +239,7 @@ class OriginFetcher:
             return None
         if not may_ask_peers(facts, request, plan):
             return None
-        if (answer := await peers.fetch(facts, request, found)) is None:
+        if (answer := await peers.fetch(facts, request, found, self._shelf)) is None:
             return None
         if isinstance(answer, UpstreamError):
             return Failed(answer)
@@ -311,6 +311,8 @@ class OriginFetcher:
         elapsed_s = (self._clock.monotonic_ms() - sent_ms) // _MS_PER_S
         shaped = self.shape(facts, request, response, asked, now_s)
         times, marker = (now_s - elapsed_s, now_s), None if found is None else found.marker
+        if response.head.status != 304 and asked.method != b"HEAD":  # These may omit Vary.
+            marker = self._shelf.choose_marker(found, shaped.judged, now_s, self._policy)
         nonce = next(self._nonces)
         after, fields = shaped.plan(request, asked, times, self._policy, marker=marker, nonce=nonce)
         status, is_kept = response.head.status, not isinstance(after, StreamOnly)

@@ -15,6 +15,7 @@ from neuro.cache.group_index import GroupIndex
 from neuro.cache.key import primary_of
 from neuro.cache.messages import PREFETCHED, SOFT_PURGED, TAGGED
 from neuro.cache.purging.window import PurgeWindow
+from neuro.cache.variants import needs_wider_selection, selecting_names
 from neuro.edge.fetch.found import Found
 from neuro.errors import InvalidFieldError, SlabError, SlabFull
 from neuro.http.caching.invalidation import origin_of
@@ -26,13 +27,14 @@ from neuro.store.transfers import EARLY_BYTES
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from neuro.cache import CacheRequest, Freshen, MarkerPlan, StorePlan
+    from neuro.cache import CacheRequest, Freshen, MarkerPlan, SharedCachePolicy, StorePlan
     from neuro.cache.entry import EntryMeta
     from neuro.cache.group_index import Group
     from neuro.cache.purging.purge import Purge
     from neuro.edge.fetch.costs import Costs
     from neuro.edge.fetch.fill import FillRun
     from neuro.edge.site.decisions import Decisions
+    from neuro.http.fields import Fields
     from neuro.native import Fill, Object
     from neuro.store import ObjectStore
 
@@ -44,6 +46,9 @@ PURGES_OF_LATE_MAX: Final = 32
 
 LANGUAGE_LOOKS_MAX: Final = 32
 """Variants that are read in search of a language, for each request: the common ones came first."""
+
+VARIANT_SAMPLE_HALF: Final = 16
+"""This many of a URL's oldest variants, and of its newest, are read to represent all of them."""
 
 FILLING_EIGHTHS: Final = 4
 """Of the slab: what a slow origin sends cannot leave before it is whole, so without a bound a few
@@ -92,6 +97,33 @@ class Shelf:
                 return variant
         variant = self._find_by_language(request, marker) if selects_language else None
         return variant if variant is not None else Found(marker, 0, None, marker, found.mark)
+
+    def choose_marker(
+        self, found: Found | None, response: Fields, now_s: int, policy: SharedCachePolicy
+    ) -> StoredResponse | None:
+        """Return the Vary marker to store a new response under, or None to start a new one.
+
+        A marker is replaced once it selects by a header that no fresh variant depends on.
+        """
+        marker = None if found is None else found.marker
+        if marker is None:
+            return None
+        names = selecting_names(marker.key, response, policy)
+        if not names or set(names).issuperset(marker.meta.vary_names):
+            return marker
+        variants = self._sample_variants(marker)
+        is_needed = needs_wider_selection(marker.key, response, variants, now_s, policy)
+        return marker if is_needed else None
+
+    def _sample_variants(self, marker: StoredResponse) -> list[StoredResponse]:
+        suffixes, half = marker.meta.variants, VARIANT_SAMPLE_HALF
+        variants = []
+        for suffix in suffixes[:half] + suffixes[half:][-half:]:
+            key = variant_key(marker.key, marker.meta.nonce, suffix)
+            if key is not None and (found := self.acquire(key, marker)) is not None:
+                variants.append(found.stored)
+                found.release()
+        return variants
 
     async def check(self, found: Found) -> None:
         """Ends the doubt about what was found, and releases it: it is looked for anew."""

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from neuro.cache import CacheRequest, SharedCachePolicy, StoredResponse
     from neuro.clock import Clock
     from neuro.edge.fetch.found import Found
+    from neuro.edge.fetch.shelf import Shelf
     from neuro.edge.peer.sources import PeerEntry, PeerSources
     from neuro.edge.rules.limits import Limits
     from neuro.edge.rules.shape import BodySource
@@ -90,7 +91,7 @@ class PeerFetcher:
         return self._sources.is_alone
 
     async def fetch(
-        self, facts: RequestEvent, request: CacheRequest, found: Found | None
+        self, facts: RequestEvent, request: CacheRequest, found: Found | None, shelf: Shelf
     ) -> Copying | Relaying | PeerPlain | UpstreamError | None:
         """What a peer gives, its body unread; None: the origin is to be asked. An error: the owner
         has asked it, and got no answer that anybody could use."""
@@ -121,13 +122,13 @@ class PeerFetcher:
                 return None
             keeping = Keeping.STORE
         if keeping is Keeping.STORE:
-            plan = self._plan(request, answer, found)
+            plan = self._plan(request, answer, found, shelf)
             if plan is not None:
                 return Copying(answer.node, plan, answer.body)
         return Relaying(answer.node, stored, answer.body)
 
     def _plan(
-        self, request: CacheRequest, answer: PeerEntry, found: Found | None
+        self, request: CacheRequest, answer: PeerEntry, found: Found | None, shelf: Shelf
     ) -> StorePlan | None:
         """How to store a copy; a variant gets this node's own key."""
         stored = answer.entry.stored
@@ -135,7 +136,7 @@ class PeerFetcher:
         place = place_variant(
             request,
             stored.meta,
-            None if found is None else found.marker,
+            shelf.choose_marker(found, stored.fields, now_s, self._policy),
             secrets.randbits(62),
             now_s,
             self._policy,
