@@ -50,6 +50,11 @@ class CacheRequest:
     has_own_cookie: bool = False
 
     @property
+    def is_personal(self) -> bool:
+        """Whether the request has credentials or a session cookie."""
+        return self.has_own_cookie or b"authorization" in self.fields
+
+    @property
     def flight_key(self) -> bytes:
         """What requests have in common that may wait for one answer.
 

@@ -17,7 +17,7 @@ from neuro.cache.audience import (
     may_keep_authorized,
 )
 from neuro.cache.entry import EntryMeta
-from neuro.cache.key import target_uri_keys
+from neuro.cache.key import target_uri_keys, url_of
 from neuro.cache.lifecycle import on_origin_failure
 from neuro.cache.messages import (
     NEEDS_PYTHON,
@@ -57,6 +57,7 @@ from neuro.cache.variants import place_variant, selecting_names
 from neuro.http.caching.deception import is_deceptive
 from neuro.http.caching.freshness import Freshness, single_date_s, with_date
 from neuro.http.caching.invalidation import (
+    REPEAT_STATUSES,
     origin_of,
     same_origin_uri,
     spoiled_destination,
@@ -74,11 +75,19 @@ from neuro.http.caching.vary import add_vary
 from neuro.http.content.ranges import parse_content_range
 from neuro.http.fields import Fields
 from neuro.http.proxying.asking import asks_otherwise
-from neuro.http.semantics import SERVER_ERROR_STATUSES, is_live_stream, is_successful
+from neuro.http.semantics import (
+    FORBIDDEN_STATUSES,
+    REQUEST_FAULT_STATUSES,
+    SERVER_ERROR_STATUSES,
+    is_live_stream,
+    is_successful,
+)
 from neuro.records import record
 
 # Describe the content of a request, which a GET has not.
 _OF_BODY: Final = (b"content-type", b"content-encoding", b"content-length", b"content-language")
+# These report a problem with one request or one client, not the state of the URL.
+_CLIENT_STATUSES: Final = FORBIDDEN_STATUSES | REQUEST_FAULT_STATUSES | {405, 414}
 
 
 def plan_response(
@@ -151,7 +160,11 @@ def _spoiled_keys(
     # Site keys are target URIs themselves; the object API invalidates by its own rules.
     uris = spoiled_uris(method, request.key, response.status, response.fields)
     uris += spoiled_destination(method, request.key, response.status, request.fields)
-    return tuple(key for uri in uris for key in target_uri_keys(uri))
+    keys = tuple(key for uri in uris for key in target_uri_keys(uri))
+    if response.status in REPEAT_STATUSES:
+        # Nothing has changed. In particular, a redirect to HTTPS must not drop the HTTPS copy.
+        return tuple(key for key in keys if url_of(key) == url_of(request.key))
+    return keys
 
 
 def _store_answer_to_post(
@@ -257,14 +270,16 @@ def _store_or_stream(
 def _refusal(
     reason: str, request: CacheRequest, response: OriginResponse, plan: Fetch | Revalidate
 ) -> StreamOnly:
-    # What was stored is superseded by a definite answer, but survives an error of the origin, and
-    # what it says to somebody who may have signed in.
-    delete: tuple[bytes, ...] = ()
-    is_definite = response.status < 500
+    # A response that describes the URL supersedes the stored one. A server error does not, and
+    # neither does a response that the client has provoked.
+    status = response.status
+    is_definite = status < 500 and status not in _CLIENT_STATUSES and reason != "request-no-store"
+    if plan.forward == b"request" and status >= 400 and status not in (404, 410):
+        is_definite = False  # The client forced a fetch and was rejected, perhaps by a firewall.
     is_ours = b"authorization" not in request.fields and b"range" not in plan.fields
-    if plan.stored is not None and is_definite and is_ours and not request.has_own_cookie:
-        delete = (plan.stored.key,)
-    return StreamOnly(reason, delete=delete, is_uncacheable=is_definite and is_ours)
+    if plan.stored is not None and is_definite and is_ours and not request.is_personal:
+        return StreamOnly(reason, delete=(plan.stored.key,), is_uncacheable=True)
+    return StreamOnly(reason, is_uncacheable=is_definite and is_ours)
 
 
 # -- Renewing what is stored: what a 304, or a 200 to HEAD, changes in it.
@@ -300,7 +315,7 @@ def renew_by_head(renewal: Renewal, stored: StoredResponse | None) -> Freshen | 
     if not includes(renewal.request, stored):
         return StreamOnly("bypass")
     if not matches_head(stored.fields, stored.whole_length, renewal.response.fields):
-        is_his = renewal.request.has_own_cookie
+        is_his = renewal.request.is_personal
         return StreamOnly("head-mismatch", delete=() if is_his else (stored.key,))
     return _renew(renewal, stored, "head")
 
@@ -331,7 +346,9 @@ def _renew(renewal: Renewal, stored: StoredResponse, reason: str) -> Freshen:
     )
     verdict = judge(request, stored.status, merged, policy)
     if not verdict.storable:
-        return Freshen(fresh, Write.NOTHING, verdict.reason, False, delete=(stored.key,))
+        is_kept = request.is_personal or verdict.reason == "request-no-store"
+        delete = () if is_kept else (stored.key,)
+        return Freshen(fresh, Write.NOTHING, verdict.reason, False, delete=delete)
     may_share = freshness.expires_s > times[1]
     names = selecting_names(request.key, merged, policy)
     if not set(names).issubset(stored.meta.vary_names):

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from neuro.http.fields import Fields
 
-SAFE_METHODS: Final = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE"))
+# As marked in the IANA HTTP Method Registry.
+SAFE_METHODS: Final = frozenset(b"GET HEAD OPTIONS PROPFIND QUERY REPORT SEARCH TRACE".split())
 # May be answered from a stored GET response (RFC 9110 section 9.2.3).
 CACHEABLE_METHODS: Final = frozenset((b"GET", b"HEAD"))
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from neuro.cache.audience import is_for_one
 from neuro.cache.messages import NEEDS_PYTHON, CacheRequest, OriginResponse
 from neuro.cache.plans import Fetch, Refetch, Revalidate, SlicePlan, StorePlan, StreamOnly
 from neuro.cache.policy import SharedCachePolicy
@@ -120,7 +121,13 @@ def _own_question(request: CacheRequest, plan: Fetch | Revalidate) -> Refetch:
     """As the client put it, and without slices."""
     fields: Fields = request.fields
     again = Fetch(plan.method, fields, plan.forward, "no-slices", may_collapse=False)
-    return Refetch(again, delete=() if plan.stored is None else (plan.stored.key,))
+    if (
+        plan.stored is None
+        or request.is_personal
+        or is_for_one(request, plan.stored.meta.vary_names)
+    ):
+        return Refetch(again, delete=())
+    return Refetch(again, delete=(plan.stored.key,))
 
 
 def _is_own(request: CacheRequest, response: OriginResponse, now_s: int) -> bool:

@@ -19,6 +19,7 @@ from neuro.cache.variants import needs_wider_selection, selecting_names
 from neuro.edge.fetch.found import Found
 from neuro.errors import InvalidFieldError, SlabError, SlabFull
 from neuro.http.caching.invalidation import origin_of
+from neuro.http.caching.validation import stored_etag
 from neuro.http.caching.vary import best_language, is_language_match, is_match
 from neuro.store import ObjectHead
 from neuro.store.head import SECONDS_MAX as TIME_NEVER
@@ -114,6 +115,16 @@ class Shelf:
         variants = self._sample_variants(marker)
         is_needed = needs_wider_selection(marker.key, response, variants, now_s, policy)
         return marker if is_needed else None
+
+    def has_etag(self, key: bytes, etag: bytes) -> bool:
+        """Whether the response stored at a primary key, or one of its variants, has this ETag."""
+        found = self.acquire(key, None)
+        if found is None:
+            return False
+        found.release()
+        stored = found.stored
+        responses = self._sample_variants(stored) if stored.meta.is_marker else [stored]
+        return any(stored_etag(response.fields) == etag for response in responses)
 
     def _sample_variants(self, marker: StoredResponse) -> list[StoredResponse]:
         suffixes, half = marker.meta.variants, VARIANT_SAMPLE_HALF

@@ -24,7 +24,7 @@ from neuro.cache import (
     Verdict,
     plan_request,
 )
-from neuro.cache.key import is_otherwise, url_of
+from neuro.cache.key import all_keys, is_otherwise, url_of
 from neuro.cache.purging.purge import Kind, Selector
 from neuro.edge.engine.tunnels import TUNNELS_FULL
 from neuro.edge.fetch.result import (
@@ -44,6 +44,7 @@ from neuro.edge.origin.response import SWITCHING_PROTOCOLS
 from neuro.edge.peer.request import is_lookup, peer_question
 from neuro.edge.site.answers import answer_failure, count_request
 from neuro.errors import TurnedAway, UpstreamError
+from neuro.http.caching.invalidation import find_current_etag
 from neuro.http.fields import Fields
 from neuro.http.proxying.asking import asks_ahead
 from neuro.http.proxying.forwarding import remove_own_hop
@@ -361,6 +362,13 @@ class SiteHandler:
             after, response, fields = self.fetcher.judge(
                 facts, request, answer, plan, sent_ms, found
             )
+            etag = find_current_etag(plan.method, answer.head.status, fields)
+            if etag is not None and isinstance(after, StreamOnly):
+                own = all_keys(request.key)
+                kept = [
+                    key for key in after.delete if key in own and self._shelf.has_etag(key, etag)
+                ]
+                after = replace(after, delete=tuple(key for key in after.delete if key not in kept))
             if isinstance(after, StorePlan | StreamOnly) and (after.delete or after.delete_groups):
                 self._invalidate(after)
                 self.lender.touch(after.delete)

@@ -31,6 +31,7 @@ _TYPES: Final[dict[bytes, tuple[bytes, ...]]] = {
     b"zip": (b"application/zip", b"application/x-zip"),
 }
 _OPAQUE: Final = b"application/octet-stream"
+STATIC_SUFFIXES: Final = tuple(b"." + suffix for suffix in _TYPES)
 
 
 def is_deceptive(target_uri: bytes, content_type: bytes | None) -> bool:

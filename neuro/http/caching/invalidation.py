@@ -10,10 +10,14 @@ from urllib.parse import urljoin, urlsplit
 
 from neuro.errors import HttpSyntaxError
 from neuro.http import structured
+from neuro.http.caching.deception import STATIC_SUFFIXES
+from neuro.http.caching.validation import stored_etag
 from neuro.http.fields import Fields, is_field_value
-from neuro.http.semantics import is_non_error, is_safe
+from neuro.http.semantics import is_non_error, is_safe, is_successful
 
-_LOCATIONS: Final = (b"location", b"content-location")
+REPEAT_STATUSES: Final = frozenset((301, 307, 308))
+"""Redirects that send the request elsewhere instead of reporting its result."""
+_WRITING_METHODS: Final = frozenset((b"PUT", b"PATCH", b"DELETE", b"MOVE"))
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 CACHE_GROUPS: Final = b"cache-groups"
 CACHE_GROUP_INVALIDATION: Final = b"cache-group-invalidation"
@@ -25,26 +29,47 @@ GROUP_BYTES_MAX: Final = 128
 def spoiled_uris(method: bytes, target_uri: bytes, status: int, response: Fields) -> list[bytes]:
     """Absolute URIs to invalidate after a response: the target, then same-origin locations.
 
-    Empty for safe methods and error responses. Methods we do not know count as unsafe.
+    Empty for safe methods and error responses. Methods we do not know count as unsafe. Invalidating
+    locations is optional, and a client can often choose where it is redirected. A redirect
+    therefore counts only if it can be the result of a form: not permanent, and not to a static file.
     Source: RFC 9111 section 4.4.
     """
     if is_safe(method) or not is_non_error(status):
         return []
     uris = [target_uri]
-    for name in _LOCATIONS:
-        for value in response.get_all(name):
-            uri = same_origin_uri(target_uri, value)
-            if uri is not None and uri not in uris:
-                uris.append(uri)
+    if status in REPEAT_STATUSES:
+        return uris
+    for value in (*response.get_all(b"location"), *response.get_all(b"content-location")):
+        uri = same_origin_uri(target_uri, value)
+        if uri is None or uri in uris:
+            continue
+        if is_successful(status) or not uri.partition(b"?")[0].lower().endswith(STATIC_SUFFIXES):
+            uris.append(uri)
     return uris
+
+
+def find_current_etag(method: bytes, status: int, response: Fields) -> bytes | None:
+    """Return the strong ETag that the target has after an unsafe request, if the response says.
+
+    File servers respond to POST as they do to GET. A stored response with this ETag is as good as
+    revalidated. Methods that write are excluded, since their responses may repeat the old ETag.
+    Source: RFC 9110 section 8.8.
+    """
+    etag = stored_etag(response) if status == 200 and method not in _WRITING_METHODS else None
+    return None if etag is None or etag.startswith(b"W/") else etag
 
 
 def spoiled_destination(
     method: bytes, target_uri: bytes, status: int, request: Fields
 ) -> list[bytes]:
     """The URI that WebDAV has copied or moved something to: programs save by moving a new file
-    over the old one, and no field of the response names that. Source: RFC 4918 section 10.3."""
-    if method not in (b"COPY", b"MOVE") or not is_non_error(status):
+    over the old one, and no field of the response names that.
+
+    The client chooses `Destination`, so only WebDAV's own success statuses count. An application
+    that ignores the method responds with 200 or a redirect.
+    Source: RFC 4918 sections 9.8.5, 9.9.4 and 10.3.
+    """
+    if method not in (b"COPY", b"MOVE") or status not in (201, 204, 207):
         return []
     uri = same_origin_uri(target_uri, request.get_single(b"destination") or b"")
     return [] if uri is None else [uri]
