@@ -346,8 +346,8 @@ def _renew(renewal: Renewal, stored: StoredResponse, reason: str) -> Freshen:
     )
     verdict = judge(request, stored.status, merged, policy)
     if not verdict.storable:
-        is_kept = request.is_personal or verdict.reason == "request-no-store"
-        delete = () if is_kept else (stored.key,)
+        # A 304 describes the stored representation itself, whichever client it is sent to.
+        delete = () if verdict.reason == "request-no-store" else (stored.key,)
         return Freshen(fresh, Write.NOTHING, verdict.reason, False, delete=delete)
     may_share = freshness.expires_s > times[1]
     names = selecting_names(request.key, merged, policy)

@@ -28,7 +28,7 @@ from neuro.config.option import Option, option
 from neuro.config.sections.cache import CacheConfig
 from neuro.config.sections.cluster import ClusterConfig, EtcdConfig, SharingConfig
 from neuro.config.sections.dns import DnsConfig, ZoneConfig
-from neuro.config.sections.https import HOST_NAMES, HttpsConfig
+from neuro.config.sections.https import EXACT_HOST_NAMES, HttpsConfig
 from neuro.config.sections.log import LogConfig, TracesConfig
 from neuro.config.sections.node import NodeConfig
 from neuro.config.sections.policy import PolicyConfig
@@ -312,7 +312,7 @@ class AdminConfig:
         derive=lambda values: Address("127.0.0.1", _ADMIN_PORT_BASE + values["node.id"]),
     )
     names: tuple[str, ...] = option(
-        HOST_NAMES,
+        EXACT_HOST_NAMES,
         "Further host names by which this port may be asked. It answers to its addresses, to this "
         "machine's name, to the names of the certificate and, beyond loopback, to names of private "
         "networks; a web page could point any other name here, and read what the node tells",

@@ -217,7 +217,7 @@ async def test_a_cookie_in_the_key_says_nothing_of_the_others(
             assert reply.body == b"hello " + name
         replies = [await edge.get(b"/", b"Cookie: currency=eur") for _ in range(2)]
         assert {reply.body for reply in replies} == {b"hello stranger"}
-        assert (b"; hit" in replies[1].cache_status) is (counting == "currency")
+        assert b"; hit" in replies[1].cache_status
 
 
 async def test_a_cookie_in_the_key_does_not_undo_an_origins_vary_for_who_has_signed_in(
@@ -246,7 +246,7 @@ async def test_a_field_that_an_edit_takes_away_still_forbids_to_store(
         for _ in range(2):
             reply = await edge.get(b"/")
             assert b"; hit" not in reply.cache_status
-            assert reply.get(b"cache-control") is None
+            assert reply.get(b"cache-control") == word
 
 
 async def test_a_cap_leaves_the_origins_word_that_all_may_share(
@@ -307,7 +307,8 @@ async def test_a_lifetime_that_the_operator_writes_into_responses_is_his_word(
     async with start_edge(origin.url, rules=rules) as edge:
         for path, hits in ((b"/own", 0), (b"/page", 1), (b"/a.css", 2)):
             replies = [await edge.get(path, *who) for who in ((BOB,), (), (ALICE,), ())]
-            assert {reply.get(b"cache-control") for reply in replies} == {b"max-age=60"}
+            expected = ([b"private"] * 4, [None, b"max-age=60"] * 2, [b"max-age=60"] * 4)[hits]
+            assert [reply.get(b"cache-control") for reply in replies] == expected
             if hits < 2:
                 names = [reply.body.removeprefix(b"hello ") for reply in replies]
                 assert names == [b"bob", b"stranger", b"alice", b"stranger"]

@@ -78,7 +78,6 @@ async def test_response_for_one_client_keeps_the_stale_fallback(edge: Any, origi
     private = b"Cache-Control: private"
     cases = [
         *((status, (), ()) for status in (400, 406, 414, 429, 431)),
-        (304, (b"Cookie: session=1",), (private,)),
         (200, (b"Cookie: session=1", b"Range: bytes=0-1"), (private,)),
     ]
     for number, (status, sent, lines) in enumerate(cases):

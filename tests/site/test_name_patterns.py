@@ -130,6 +130,7 @@ async def test_cors_patterns_are_expanded_in_a_preflight(start_edge: Any, origin
         ('bypass = [{ cookies = ["a|b"] }]', "cookies"),
         ('bypass = [{ path = ["*.(php|asp)"] }]', "path"),
         ('bypass = [{ path = ["*.{php,asp}"] }]', "path"),
+        ('bypass = [{ path = ["/account/.*"] }]', "path"),
         ('line.members = ["session$"]', "line.members"),
         ('client = [{ agents = ["GPTBot|CCBot"] }]', "agents"),
         ('client = [{ agents = ["[Bb]ot"] }]', "agents"),
@@ -165,8 +166,7 @@ def test_purge_with_a_trailing_star_selects_the_prefix(member: str, ending: str)
     url = "http://a.test/news/" + ending
     expected = parse_document({"prefixes": ["http://a.test/news/"]})
     assert parse_document({member: [url]}) == expected
-    for what in (b"url", b"prefix"):
-        assert parse_method(url, Fields([(b"NeuroCache-Purge", what)])) == expected
+    assert parse_method(url, Fields([(b"NeuroCache-Purge", b"prefix")])) == expected
 
 
 @pytest.mark.parametrize(

@@ -127,6 +127,8 @@ def parse_method(url: str, fields: Fields) -> PurgeRequest:
     elif what == Kind.HOST:
         authority = url.partition("://")[2].partition("/")[0]
         selectors = (_parse_pattern(what, authority),)
+    elif what == Kind.URL:  # The way to name a URL that contains a literal `*`.
+        selectors = (parse_selector(what, url),)
     else:
         selectors = (_parse_pattern(what, "" if what == Kind.ALL else url),)
     return PurgeRequest(selectors, _is_on(fields, SOFT), _is_on(fields, DRY_RUN))

@@ -68,6 +68,12 @@ def _parse_names(text: str) -> tuple[str, ...]:
     return names
 
 
+def _parse_exact_names(text: str) -> tuple[str, ...]:
+    if "*" in text:
+        raise UnitError(f"`{text}`: this setting does not support `*`; name each host", text=text)
+    return _parse_names(text)
+
+
 def _parse_email(text: str) -> str:
     if re.fullmatch(r"[!-?A-~]+@[A-Za-z0-9.-]+", text, re.ASCII) is None:
         raise UnitError(f"`{text}` is no address: write `you@example.org`", text=text)
@@ -98,6 +104,9 @@ CERTIFICATES: Final = Kind(
     is_list=True,
 )
 HOST_NAMES: Final = Kind("names", "`NAME,...`", "NAME,...", _parse_names, ",".join, is_list=True)
+EXACT_HOST_NAMES: Final = Kind(
+    "names", "`NAME,...`", "NAME,...", _parse_exact_names, ",".join, is_list=True
+)
 EMAIL: Final = Kind("address", "`you@example.org`", "EMAIL", _parse_email, str)
 DIRECTORY_URL: Final = Kind("URL", "an `https://` URL", "URL", _parse_directory, str)
 

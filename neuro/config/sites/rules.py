@@ -67,8 +67,8 @@ class TtlRule:
     path: tuple[str, ...] = setting(_PATHS, "Paths it is for", default=("/*",))
     status: tuple[StatusRange, ...] = setting(
         array(STATUS, plural="statuses"),
-        "Statuses it is for. If empty: 200, 203, 204, 206, 300, 301 and 308; the TTL of a 404, 405, "
-        "410, 414 or 501 is then only shortened",
+        "Statuses it is for. If empty: 200, 203, 204, 206, 300, 301 and 308; the TTL of a 404, "
+        "405, 410, 414 or 501 is then only shortened",
         default=(),
     )
     ttl_ms: int = setting(

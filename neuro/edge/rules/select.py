@@ -123,9 +123,11 @@ class Selection:
         lines: list[FieldLine] = []
         if self._cookies:
             present = cookies_of(fields)
-            for wanted in self._cookies:
-                if values := _encode_cookies(wanted, present):
-                    lines.append((_selecting_name(wanted), b"v" + b"-".join(values)))
+            lines += [
+                (_selecting_name(wanted), b"v" + b"-".join(values))
+                for wanted in self._cookies
+                if (values := _encode_cookies(wanted, present))
+            ]
         if self._device:
             lines.append((DEVICE_FIELD, device_class(fields.get(b"user-agent"))))
         return kept.extend(lines) if lines else kept

@@ -31,7 +31,7 @@ def spoiled_uris(method: bytes, target_uri: bytes, status: int, response: Fields
 
     Empty for safe methods and error responses. Methods we do not know count as unsafe. Invalidating
     locations is optional, and a client can often choose where it is redirected. A redirect
-    therefore counts only if it can be the result of a form: not permanent, and not to a static file.
+    therefore counts only if it can be the result of a form: a 302 or 303 that leads to a page.
     Source: RFC 9111 section 4.4.
     """
     if is_safe(method) or not is_non_error(status):
