@@ -140,7 +140,9 @@ def test_each_kind_of_purge_takes_out_what_it_names_and_nothing_else(
         purged("/a/1", "/ab", urls=[f"{base}/a/1", f"{base}/ab"])
         purged("/a/1", "/a/2", prefixes=[f"{base}/a/"])
         purged("/ab", tags=["page-ab"])
-        purged(tags=["page-a.", "page.*", "page", ".*"])
+        purged(tags=["page-a.", "page"])
+        assert purge(node, tags=["page.*"])[0] == 400
+        purged("/a/1", "/a/2", urls=[f"{base}/a/*"])
         purged("/b?x=.*", urls=[f"{base}/b?x=.*"])
         purged("/a/1", "/a/2", "/ab", "/b?x=.*", hosts=[node.edge.host])
         purged("/a/1", "/a/2", "/ab", "/b?x=.*", tags=["all-pages"])
