@@ -31,7 +31,7 @@ pub const Harmless = struct {
     /// Patterns with an inner "*" come last.
     pub fn init(memory: std.mem.Allocator, patterns: []const []const u8) error{OutOfMemory}!Harmless {
         const count = for (patterns, 0..) |pattern, index| {
-            if (std.mem.indexOfScalar(u8, pattern[0 .. pattern.len -| 1], '*') != null) break index;
+            if (std.mem.indexOfScalar(u8, pattern[0..pattern.len -| 1], '*') != null) break index;
         } else patterns.len;
         const names = try memory.alloc(Name, count);
         for (patterns[0..count], names) |pattern, *name| {
