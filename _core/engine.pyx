@@ -170,6 +170,7 @@ cdef class Engine:
         options.client_bytes_per_s_min = listen.client_bytes_per_s_min
         options.proxy_protocol = listen.proxy_protocol
         options.alt_svc_port = listen.alt_svc_port
+        options.buffer_bytes_max = listen.buffer_bytes_max
         cdef nc_status status = api.create(slab.open_pointer(), &options, &self.pointer, &error)
         if status == NC_SYSTEM:
             raise OSError(error, f"{os.strerror(error)}: `{listen.host}:{listen.port}`")
@@ -451,6 +452,9 @@ cdef class Engine:
             "access_dropped": stats.access_dropped,
             "text_dropped": stats.text_dropped,
             "requests_in_flight": stats.requests_in_flight,
+            "buffer_bytes": stats.buffer_bytes,
+            "buffer_pressure": stats.buffer_pressure,
+            "buffer_drops": stats.buffer_drops,
             "outcomes": {OUTCOME_NAMES[i]: stats.outcomes[i] for i in range(NC_OUTCOME_COUNT)},
             "status_class": [stats.status_class[i] for i in range(6)],
             "hit_duration": [stats.hit_duration[i] for i in range(NC_DURATION_BUCKETS)],

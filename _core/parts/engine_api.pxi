@@ -25,6 +25,7 @@ cdef extern from "neurocache.h" nogil:
         uint32_t header_timeout_ms, idle_timeout_ms, body_timeout_ms, send_timeout_ms
         uint32_t access_ring_count, access_text_bytes, client_bytes_per_s_min, proxy_protocol
         uint32_t alt_svc_port
+        uint64_t buffer_bytes_max
 
     ctypedef struct nc_field:
         uint32_t name_offset, name_length, value_offset, value_length
@@ -65,6 +66,7 @@ cdef extern from "neurocache.h" nogil:
         uint64_t hits_native, hits_not_modified, hits_partial, handed_over, shed
         uint64_t bytes_received, bytes_sent
         uint64_t rejected_400, rejected_408, rejected_414, rejected_431, rejected_501, rejected_505
+        uint64_t buffer_bytes, buffer_pressure, buffer_drops
         uint64_t timeouts_idle, timeouts_send, timeouts_body, access_recorded, access_dropped
         uint64_t text_dropped
         uint64_t requests_in_flight

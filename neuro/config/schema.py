@@ -116,10 +116,21 @@ class EdgeConfig:
         INTEGER,
         "Open client connections; a further one takes the place of that which has been idle "
         "longest, and gets 503 where none is idle",
-        reason="about 100 MB of kernel and engine memory at worst",
+        reason="an idle connection takes 4 KiB, or 40 KiB with TLS and HTTP/2; "
+        "`edge.buffer_bytes_max` limits the memory of all",
         default=16_384,
         minimum=1,
         maximum=1_000_000,
+    )
+    buffer_bytes_max: int | None = option(
+        SIZE,
+        "Memory budget for the buffers of all client connections and their origin requests, "
+        "including kernel socket buffers. Above half of it, windows and read-ahead shrink; "
+        "above all of it, the slowest connections are closed",
+        reason="slow clients must not exhaust the memory of the node",
+        default_text="half of the memory limit that remains after `node.memory` and 128 MiB",
+        minimum=4 << 20,
+        maximum=1 << 40,
     )
     requests_in_flight_max: int = option(
         INTEGER,

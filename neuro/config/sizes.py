@@ -24,6 +24,12 @@ machine where that is more."""
 MEMORY_BYTES_MIN: Final = 32 * _MIB
 """No machine is taken to be smaller than this."""
 
+PROCESS_BYTES: Final = 128 * _MIB
+"""Memory that a node needs without cache and clients: the interpreter, code and tables."""
+
+BUFFER_BYTES_MIN: Final = 16 * _MIB
+"""The smallest default for the buffer budget."""
+
 ARENA_FILE_NAME: Final = "arena"
 SIZE_BYTES_MIN: Final = 8 * _MIB
 SIZE_BYTES_MAX: Final = 256 * 1024 * _MIB
@@ -67,6 +73,16 @@ def choose_memory_bytes(size_bytes: int, memory_bytes: int | None, machine_bytes
     """How much of a cache is kept in memory: what was asked for, or all, as far as it fits."""
     spare = machine_bytes - max(OTHER_BYTES, machine_bytes // 4)
     return min(size_bytes, memory_bytes or size_bytes, max(MEMORY_BYTES_MIN, spare // _MIB * _MIB))
+
+
+def choose_buffer_bytes(size_bytes: int, memory_bytes: int | None, machine_bytes: int) -> int:
+    """Compute the default buffer budget from the arguments of `choose_memory_bytes`.
+
+    The budget is half of the memory that the cache and the process leave. The other half covers
+    allocator overhead, temporary copies and growth between two measurements.
+    """
+    cache_bytes = choose_memory_bytes(size_bytes, memory_bytes, machine_bytes)
+    return max(BUFFER_BYTES_MIN, (machine_bytes - cache_bytes - PROCESS_BYTES) // 2)
 
 
 def describe_sizes(size_bytes: int, memory_bytes: int) -> str:

@@ -23,6 +23,7 @@ from neuro.edge.alone.errands import Errands
 from neuro.edge.engine.access import AccessFeed
 from neuro.edge.engine.background import Background
 from neuro.edge.engine.bridge import POLL_COUNT_MAX, EngineBridge
+from neuro.edge.engine.buffer_monitor import BufferMonitor
 from neuro.edge.engine.places import Places
 from neuro.edge.engine.tunnels import Tunnels
 from neuro.edge.engine.words import Word
@@ -151,6 +152,7 @@ class EdgeService:
         self._text_every = settings.access_text_every
         self._checked = self._handler.sites
         self.access = AccessFeed(self._engine.poll_access)
+        self._buffer_monitor = BufferMonitor(self._engine, settings.listen.buffer_bytes_max)
         self.lending = Lending(store.slab, self.access, clock, lambda: self._handler.sites)
         self._shelf.on_purge = self.lending.note_purge
         self.prediction = self._make_prediction()
@@ -222,6 +224,7 @@ class EdgeService:
         )
         self._errands.start()
         self._bridge.start()
+        self._buffer_monitor.start()
         if self.prediction is not None:
             self.prediction.start()
 
@@ -257,6 +260,7 @@ class EdgeService:
     async def stop(self) -> None:
         """Ends everything now, fills included; every pin is given back. Idempotent."""
         if self._bridge is None:
+            self._buffer_monitor.stop()
             self._engine.stop()
             await self.lines.stop()
             if self.peers is not None:
@@ -284,6 +288,7 @@ class EdgeService:
     def stats(self) -> dict[str, Any]:
         """The engine's counters, and what Python counts beside them."""
         figures: dict[str, Any] = dict(self._engine.stats())
+        figures["buffer_bytes_max"] = self._buffer_monitor.budget_bytes
         figures["handler_failures"] = 0 if self._bridge is None else self._bridge.failures
         figures["fetched_alone"] = self._errands.count_answered()
         figures["questions"] = self._errands.question_count

@@ -226,6 +226,7 @@ class ListenSettings:
     access_text_bytes: int = 0  # room for the texts of the access log
     proxy_protocol: bool = False  # spoken by the trusted proxies
     alt_svc_port: int = 0  # where clients find HTTP/3; 0: at the port bound
+    buffer_bytes_max: int = 4 << 30  # for all connections; a node derives it from its memory limit
     also: tuple[tuple[str, int], ...] = ()  # further addresses, served alike
 
 

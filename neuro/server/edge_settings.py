@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from neuro.config.schema import EdgeConfig
 from neuro.config.sections.https import OFF, REQUIRED, sends_to_https
+from neuro.config.sizes import choose_buffer_bytes, find_machine_bytes
 from neuro.edge.settings import (
     EdgeLimits,
     EdgeSettings,
@@ -92,6 +93,9 @@ def make_edge_settings(
     """
     tokens = tokens or NodeTokens()
     edge = config.edge
+    buffer_bytes_max = edge.buffer_bytes_max or choose_buffer_bytes(
+        config.node.cache_size_bytes, config.node.memory_bytes, find_machine_bytes()
+    )
     return EdgeSettings(
         listen=ListenSettings(
             host=edge.bind.host,
@@ -100,7 +104,8 @@ def make_edge_settings(
             access_ring_count=_ACCESS_RING_COUNT if config.log.access else _VISIT_RING_COUNT,
             access_text_bytes=_ACCESS_TEXT_BYTES,
             **{name: getattr(edge, name) for name in _ENGINE_OPTIONS}
-            | {"connections_max": share_clients(edge.connections_max, edge.tunnels_max)},
+            | {"connections_max": share_clients(edge.connections_max, edge.tunnels_max)}
+            | {"buffer_bytes_max": buffer_bytes_max},
         ),
         sites=_make_sites(config, known, cas or {}),
         object_api=ObjectApiSettings(

@@ -53,6 +53,7 @@ LOOKUP_OUTCOMES = (*HIT_OUTCOMES, "miss", "revalidated", "collapsed")
 _ENGINE_COUNTERS = (
     ("connections_accepted", "connections_accepted", "Client connections accepted"),
     ("connections_refused", "connections_refused", "Client connections over the limit"),
+    ("buffer_drops", "buffer_drops", "Client connections closed to stay within the buffer budget"),
     ("requests", "http_requests", "Complete and valid request heads"),
     ("hits_native", "native_hits", "Requests answered from the slab without Python"),
     ("hits_not_modified", "native_hits_not_modified", "Native hits answered with 304"),
@@ -268,6 +269,9 @@ def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         ),
     )
     yield gauge("connections_open", "Client connections", stats["connections_open"])
+    yield gauge("buffer_bytes", "Memory in use for connection buffers", stats["buffer_bytes"])
+    yield gauge("buffer_max_bytes", "Budget for connection buffers", stats["buffer_bytes_max"])
+    yield gauge("buffer_pressure", "1 while buffers are being reduced", stats["buffer_pressure"])
     yield gauge("tunnels_open", "WebSocket connections", stats["tunnels_open"])
     yield gauge("requests_in_flight", "Requests waiting for an answer", stats["requests_in_flight"])
     yield gauge(

@@ -438,6 +438,7 @@ typedef struct nc_engine_options {
     uint32_t client_bytes_per_s_min;   /* taken or sent by a client that is waited for, over each timeout; 0: any pace */
     uint32_t proxy_protocol;           /* 1: connections of trusted proxies begin with a header of the PROXY protocol */
     uint32_t alt_svc_port;             /* where clients find HTTP/3; 0: at the port that is bound */
+    uint64_t buffer_bytes_max;         /* budget for the buffers of all connections: engine/buffer_census.zig */
 } nc_engine_options;
 
 /* Binds and listens (SO_REUSEPORT, one listener a thread) so that address errors show before start. */
@@ -641,6 +642,9 @@ typedef struct nc_engine_stats {
     uint64_t hit_duration_sum_us;
     uint64_t other_duration[NC_DURATION_BUCKETS]; /* answers from Python */
     uint64_t other_duration_sum_us;
+    uint64_t buffer_bytes;            /* part of buffer_bytes_max in use, as last measured */
+    uint64_t buffer_pressure;         /* 1 while windows and read-ahead are reduced */
+    uint64_t buffer_drops;            /* connections closed to stay within buffer_bytes_max */
 } nc_engine_stats;
 
 void nc_engine_read_stats(nc_engine *engine, nc_engine_stats *out);
@@ -745,6 +749,8 @@ enum { /* what threads that fetch by themselves and Python tell each other: brid
     NC_WORD_TAKE_OVER,            /* the lead that came with a REQUEST */
     NC_WORD_IS_FLYING,            /* gives 1 where a thread may lead any flight of its page */
     NC_WORD_REMEMBER_UNCACHEABLE, NC_WORD_FORGET_UNCACHEABLE, NC_WORD_UNCACHEABLE_FOR, /* gives milliseconds */
+    /* Without a key: */
+    NC_WORD_ENCODER_BYTES, /* number: memory of Python's compressors, for the buffer budget; gives buffer_drops */
 };
 /* -1 also: the engine has stopped. */
 int64_t nc_flights_say(nc_engine *engine, uint32_t word, uint64_t number, const uint8_t *key, uint64_t length);

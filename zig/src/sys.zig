@@ -42,6 +42,7 @@ extern "c" fn listen(fd: c_int, backlog: c_int) c_int;
 extern "c" fn accept4(fd: c_int, address: ?*anyopaque, length: ?*u32, flags: c_int) c_int;
 extern "c" fn getsockname(fd: c_int, address: *anyopaque, length: *u32) c_int;
 extern "c" fn setsockopt(fd: c_int, level: c_int, name: c_int, value: *const c_int, length: u32) c_int;
+extern "c" fn getsockopt(fd: c_int, level: c_int, name: c_int, value: *anyopaque, length: *u32) c_int;
 extern "c" fn inet_pton(family: c_int, text: [*:0]const u8, out: *anyopaque) c_int;
 extern "c" fn inet_ntop(family: c_int, address: *const anyopaque, out: [*]u8, size: u32) [*:0]const u8;
 extern "c" fn poll(fds: *PollFd, count: c_ulong, timeout: c_int) c_int;
@@ -79,6 +80,37 @@ pub fn unacknowledgedBytes(fd: c_int) u64 {
 pub fn unreadBytes(fd: c_int) u64 {
     var count: c_int = 0;
     return if (ioctl(fd, SIOCINQ, &count) == 0) @intCast(@max(count, 0)) else 0;
+}
+
+/// Kernel memory in the queues of a socket, including the overhead of each packet.
+pub const QueuedMemory = struct {
+    receive_bytes: u64,
+    send_bytes: u64,
+
+    pub fn total(self: QueuedMemory) u64 {
+        return self.receive_bytes + self.send_bytes;
+    }
+};
+
+/// Source: SO_MEMINFO, whose fields sock_diag(7) describes. If it is unsupported, the queue lengths are used.
+pub fn queuedMemory(fd: c_int) QueuedMemory {
+    const SO_MEMINFO = 55;
+    var info: extern struct { rmem_alloc: u32, rcvbuf: u32, wmem_alloc: u32, sndbuf: u32, fwd_alloc: u32, wmem_queued: u32 } = undefined;
+    var length: u32 = @sizeOf(@TypeOf(info));
+    if (getsockopt(fd, 1, SO_MEMINFO, &info, &length) != 0) return .{ .receive_bytes = unreadBytes(fd), .send_bytes = unacknowledgedBytes(fd) };
+    // TCP counts its send queue in wmem_queued, a Unix socket in wmem_alloc.
+    return .{ .receive_bytes = info.rmem_alloc, .send_bytes = @max(info.wmem_queued, info.wmem_alloc) };
+}
+
+/// Limit the bytes that the kernel accepts before it can send them; 0 restores the system default.
+pub fn limitUnsentBytes(fd: c_int, count: c_int) void {
+    _ = setsockopt(fd, 6, 25, &count, 4); // IPPROTO_TCP, TCP_NOTSENT_LOWAT
+}
+
+/// Return freed heap memory to the system, if the C library can. It may take milliseconds.
+pub fn trimHeap() void {
+    const trim = @extern(?*const fn (usize) callconv(.c) c_int, .{ .name = "malloc_trim", .linkage = .weak });
+    _ = (trim orelse return)(0);
 }
 
 pub fn fillRandom(out: []u8) bool {

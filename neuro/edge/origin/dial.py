@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 
     from neuro.native import Connection, Origin
 
+UNSENT_BYTES_MAX: Final = 131_072
+"""Unsent upload bytes that the kernel accepts; by default a slow origin would tie up megabytes."""
+
 ATTEMPT_DELAY_S: Final = 0.25
 """A head start for each address before the next one is tried; RFC 8305 section 5."""
 ADDRESSES_MAX: Final = 8
@@ -87,6 +90,7 @@ async def dial_address(address: str, port: int) -> socket.socket:
         own = undo.enter_context(socket.socket(family))
         own.setblocking(False)
         own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
         # Only a zone of IPv6 needs this; nobody is asked.
         flags, kind = socket.AI_NUMERICHOST, socket.SOCK_STREAM
         code = own.connect_ex(socket.getaddrinfo(address, port, family, kind, flags=flags)[0][4])

@@ -9,6 +9,8 @@ looked up: a URL then has at most one variant for each coding, whatever browsers
 
 from __future__ import annotations
 
+import sys
+import weakref
 import zlib
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -19,8 +21,6 @@ from neuro.http.caching.directives import request_directives, response_directive
 from neuro.http.caching.vary import OLD_CODINGS, add_vary
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from neuro.config.sites.rules import CompressionConfig
     from neuro.http.fields import Fields
 
@@ -30,6 +30,11 @@ _BROTLI_QUALITY: Final = 5
 _ZSTD_LEVEL: Final = 6
 _ZSTD_WINDOW_LOG_MAX: Final = 23  # 8 MiB: all that RFC 9659 lets a browser be asked for
 _GZIP_WINDOW: Final = 31
+_COMPACT_LEVEL: Final = 2
+_COMPACT_WINDOW_LOG: Final = 16
+# Measured memory of an encoder in mid-stream: brotli and zstd at full size, and all others.
+_FULL_SIZE_BYTES: Final = 6 << 20
+_COMPACT_BYTES: Final = 448 << 10
 # These describe bytes that change, or parts of them.
 _SPOILED: Final = (
     *(b"content-length", b"content-md5", b"digest", b"content-digest", b"repr-digest"),
@@ -64,8 +69,12 @@ class _Gzip:
 
 
 class _Brotli:
-    def __init__(self) -> None:
-        self._encoder = brotli.Compressor(quality=_BROTLI_QUALITY)
+    def __init__(self, *, is_compact: bool) -> None:
+        self._encoder = (
+            brotli.Compressor(quality=_COMPACT_LEVEL, lgwin=_COMPACT_WINDOW_LOG)
+            if is_compact
+            else brotli.Compressor(quality=_BROTLI_QUALITY)
+        )
 
     def encode(self, data: bytes) -> bytes:
         return bytes(self._encoder.process(data))
@@ -78,9 +87,10 @@ class _Brotli:
 
 
 class _Zstd:
-    def __init__(self) -> None:
+    def __init__(self, *, is_compact: bool) -> None:
         parameters = zstandard.ZstdCompressionParameters.from_level(
-            _ZSTD_LEVEL, window_log=min(_ZSTD_WINDOW_LOG_MAX, 21)
+            _COMPACT_LEVEL if is_compact else _ZSTD_LEVEL,
+            window_log=_COMPACT_WINDOW_LOG if is_compact else min(_ZSTD_WINDOW_LOG_MAX, 21),
         )
         compressor = zstandard.ZstdCompressor(compression_params=parameters)
         self._encoder = compressor.compressobj()
@@ -95,16 +105,37 @@ class _Zstd:
         return self._encoder.flush()
 
 
-_ENCODERS: Final[dict[bytes, Callable[[], Encoder]]] = {
-    b"gzip": _Gzip,
-    b"br": _Brotli,
-    b"zstd": _Zstd,
-}
+class EncoderMemory:
+    """The estimated memory of all live encoders, which counts against the buffer budget."""
+
+    def __init__(self) -> None:
+        self.used_bytes = 0
+        self.full_size_bytes_max = sys.maxsize
+        """An encoder that would exceed this sum gets a small window and compresses less."""
+
+    def charge(self, encoder: Encoder, size_bytes: int) -> Encoder:
+        """Count `size_bytes` until the encoder is freed, and return the encoder."""
+        self.used_bytes += size_bytes
+        weakref.finalize(encoder, self._release, size_bytes)
+        return encoder
+
+    def _release(self, size_bytes: int) -> None:
+        self.used_bytes -= size_bytes
+
+
+ENCODER_MEMORY: Final = EncoderMemory()
+"""One for the process, like the memory limit."""
+
+_SCALABLE_ENCODERS: Final[dict[bytes, type[_Brotli | _Zstd]]] = {b"br": _Brotli, b"zstd": _Zstd}
 
 
 def make_encoder(coding: bytes) -> Encoder:
     """A fresh encoder of one of the codings of the configuration."""
-    return _ENCODERS[coding]()
+    if coding == b"gzip":
+        return ENCODER_MEMORY.charge(_Gzip(), _COMPACT_BYTES)
+    is_compact = ENCODER_MEMORY.used_bytes + _FULL_SIZE_BYTES > ENCODER_MEMORY.full_size_bytes_max
+    encoder = _SCALABLE_ENCODERS[coding](is_compact=is_compact)
+    return ENCODER_MEMORY.charge(encoder, _COMPACT_BYTES if is_compact else _FULL_SIZE_BYTES)
 
 
 def decode_start(data: bytes, coding: bytes | None, bytes_max: int) -> bytes:

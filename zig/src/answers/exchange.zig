@@ -51,6 +51,9 @@ pub const Exchange = struct {
     row: u16 = 0,
     decoder: body.Decoder = .{},
     credit: u64 = 0,
+    /// Sizes of the head and of the body so far that were passed on for `request`; for the buffer budget.
+    head_bytes: u32 = 0,
+    uploaded_bytes: u64 = 0,
     source: Source = .{},
     /// While it is there, the exchange and its carrier belong to edge/tunnel.zig alone.
     tunnel: ?*Pipe = null,

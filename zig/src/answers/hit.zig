@@ -390,6 +390,8 @@ fn handOver(
         body.Decoder.initLength(request.content_length);
     exchange.is_own = mayFetchAlone(turn, site, request);
     exchange.credit = if (exchange.is_own) request.content_length else 0;
+    exchange.head_bytes = @intCast(request.head.bytes.len);
+    exchange.uploaded_bytes = 0;
     exchange.upload = if (request.expects_continue) .expecting else .flowing;
     const access = types.Access{
         .hash = .{ hash.lo, hash.hi },

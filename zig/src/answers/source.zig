@@ -394,6 +394,14 @@ pub const Source = struct {
         return sum;
     }
 
+    /// Memory of the queued chunks. Stored bytes stay in the slab and are not counted.
+    pub fn bufferedBytes(self: *const Source) u64 {
+        var sum: u64 = 0;
+        var item = self.first;
+        while (item) |command| : (item = command.following) sum += @sizeOf(Command) + if (command.object == null) command.length else 0;
+        return sum;
+    }
+
     fn partOf(slab: *Slab, object: *const Object) u64 {
         return eviction.footprint(slab, object) / @max(1, object.pinCount());
     }

@@ -6,6 +6,7 @@
 const std = @import("std");
 const types = @import("types.zig");
 const Atomic = std.atomic.Value;
+const BufferBudget = @import("buffer_budget.zig").BufferBudget;
 const Flights = @import("flights.zig").Flights;
 const Joins = @import("joins.zig").Joins;
 const Leases = @import("lease.zig").Leases;
@@ -18,6 +19,7 @@ pub const Shared = struct {
     leases: Leases = .{},
     joins: Joins = .{},
     flights: Flights = .{},
+    buffer_budget: BufferBudget = .{},
     /// For misses that threads fetch by themselves. One of so many is judged again by Python; 0: they fetch none.
     check_every: Atomic(u64) align(64) = .init(0),
     /// Python's answers are of one era.

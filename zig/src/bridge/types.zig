@@ -45,6 +45,7 @@ pub const Options = extern struct {
     client_bytes_per_s_min: u32 = 0,
     proxy_protocol: u32 = 0,
     alt_svc_port: u32 = 0,
+    buffer_bytes_max: u64,
 };
 
 pub const EventKind = struct {
@@ -77,6 +78,7 @@ pub const Word = enum(u32) {
     remember_uncacheable,
     forget_uncacheable,
     uncacheable_for,
+    encoder_bytes,
 };
 
 pub const EventFlag = struct {
@@ -212,6 +214,9 @@ pub const Stats = extern struct {
     hit_duration_sum_us: u64 = 0,
     other_duration: [duration_buckets]u64 = @splat(0),
     other_duration_sum_us: u64 = 0,
+    buffer_bytes: u64 = 0,
+    buffer_pressure: u64 = 0,
+    buffer_drops: u64 = 0,
 };
 
 /// Adds the words of `other`, which its thread may be writing.
@@ -228,7 +233,7 @@ pub fn bump(counter: *u64, amount: u64) void {
 
 // The figures of zig/test/engine_abi_check.c.
 comptime {
-    std.debug.assert(@sizeOf(Options) == 72);
+    std.debug.assert(@sizeOf(Options) == 80);
     std.debug.assert(@sizeOf(Field) == 16);
     std.debug.assert(@sizeOf(Event) == 176);
     std.debug.assert(@offsetOf(Event, "hash") == 56);
@@ -241,6 +246,6 @@ comptime {
     std.debug.assert(@offsetOf(Answer, "status") == 36);
     std.debug.assert(@sizeOf(Access) == 64);
     std.debug.assert(@offsetOf(Access, "status") == 52);
-    std.debug.assert(@sizeOf(Stats) == 89 * 8);
+    std.debug.assert(@sizeOf(Stats) == 92 * 8);
     std.debug.assert(@offsetOf(Stats, "outcomes") == 24 * 8);
 }

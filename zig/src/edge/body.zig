@@ -49,6 +49,7 @@ pub fn deliver(worker: *Worker, exchange: *Exchange) void {
             exchange.link.input.skip(step.consumed);
         }
         exchange.credit -= builder.length;
+        exchange.uploaded_bytes += builder.length;
         const is_last = exchange.decoder.isDone();
         if (builder.length == 0 and !is_last) return builder.drop();
         if (is_last) {

@@ -16,6 +16,8 @@ const Worker = @import("worker.zig").Worker;
 /// How long a client that was answered may be silent, and how long it may go on talking.
 const linger_silence_ms = 2_000;
 const linger_total_ms = 30_000;
+/// A socket may be closed with this much in its send queue. Smaller queues are not worth tracking.
+const orphan_bytes_max = 32768;
 
 /// The engine gives up whatever has this link.
 pub fn close(worker: *Worker, link: *Link) void {
@@ -52,7 +54,44 @@ pub fn dropExchange(worker: *Worker, socket: *Socket) void {
     socket.exchange = null;
 }
 
+/// Close a connection; the client still gets what the kernel has accepted.
+///
+/// After close() the kernel would keep that data where the buffer budget can neither measure nor free it. So a socket
+/// with a long send queue stays in the phase `closing` until the queue is sent.
 pub fn closeSocket(worker: *Worker, socket: *Socket) void {
+    releaseContents(worker, socket);
+    if (worker.turn.is_draining or !hasLongSendQueue(socket)) return releaseSocket(worker, socket);
+    socket.phase = .closing;
+    _ = sys.shutdown(socket.descriptor.fd, sys.SHUT_WR);
+    // Edge-triggered, because a socket that both ends have shut down reports EPOLLHUP until it is closed.
+    socket.watch(worker.epoll, sys.EPOLLET);
+    const timeout_ms = worker.options.send_timeout_ms;
+    socket.link = .{
+        .carrier = .socket,
+        .deadline_ms = worker.turn.now_ms + timeout_ms,
+        .window_ms = timeout_ms,
+        .window_start = socket.descriptor.moved(),
+    };
+}
+
+/// Close a connection with a reset, which also frees its kernel buffers.
+pub fn resetSocket(worker: *Worker, socket: *Socket) void {
+    releaseContents(worker, socket);
+    sys.dropOnClose(socket.descriptor.fd);
+    releaseSocket(worker, socket);
+}
+
+/// Release a socket in the phase `closing` if its send queue has been sent or dropped.
+pub fn releaseIfSent(worker: *Worker, socket: *Socket) void {
+    if (!hasLongSendQueue(socket)) releaseSocket(worker, socket);
+}
+
+fn hasLongSendQueue(socket: *const Socket) bool {
+    const descriptor = &socket.descriptor;
+    return descriptor.handed_to_kernel > orphan_bytes_max and sys.queuedMemory(descriptor.fd).send_bytes > orphan_bytes_max;
+}
+
+fn releaseContents(worker: *Worker, socket: *Socket) void {
     if (socket.session) |session| session.operations.destroy.?(session);
     if (socket.exchange) |exchange| if (exchange.isSendingUntilClose()) {
         // An orderly close would tell the client that the body is complete (RFC 9112 sections 8 and 9.8).
@@ -62,7 +101,12 @@ pub fn closeSocket(worker: *Worker, socket: *Socket) void {
     dropExchange(worker, socket);
     socket.link.pending.deinit();
     if (socket.tls) |channel| channel.destroy();
+    socket.tls = null;
     worker.buffers.clear(&socket.link.input);
+}
+
+/// Close the descriptor and free the record of a socket that carries nothing any more.
+pub fn releaseSocket(worker: *Worker, socket: *Socket) void {
     _ = sys.close(socket.descriptor.fd);
     _ = worker.turn.shared.connection_count.fetchSub(1, .monotonic);
     types.bump(&worker.turn.stats.connections_open, @as(u64, 0) -% 1);

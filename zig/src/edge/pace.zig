@@ -3,7 +3,6 @@
 //! Owns: the window in which a client has to move its bytes. Never: the deadlines themselves, which the
 //! thread scans. What counts as taken is what the client has acknowledged: the kernel's queue is not progress.
 
-const sys = @import("../sys.zig");
 const types = @import("../bridge/types.zig");
 const ending = @import("ending.zig");
 const Exchange = @import("../answers/exchange.zig").Exchange;
@@ -54,7 +53,7 @@ pub fn goesOn(worker: *Worker, link: *Link) bool {
 /// The client takes nothing, or too little: what the kernel holds for it goes too.
 pub fn cut(worker: *Worker, link: *Link) void {
     types.bump(&worker.turn.stats.timeouts_send, 1);
-    if (Socket.of(link)) |socket| sys.dropOnClose(socket.descriptor.fd);
+    if (Socket.of(link)) |socket| return ending.resetSocket(worker, socket);
     ending.close(worker, link);
 }
 

@@ -83,13 +83,13 @@ pub const Parent = struct {
     }
 };
 
-/// The end of a turn. What a session sends may end fills that others follow, so there can be more than one round.
-pub fn flushAll(worker: *Worker) void {
-    while (worker.due) |parent| {
-        worker.due = parent.next_due;
-        parent.is_due = false;
-        parent.operations.flush(parent);
-    }
+/// Flush one session that is due, at the end of an event loop iteration. Returns false if none is due.
+pub fn flushNext(worker: *Worker) bool {
+    const parent = worker.due orelse return false;
+    worker.due = parent.next_due;
+    parent.is_due = false;
+    parent.operations.flush(parent);
+    return true;
 }
 
 /// What carries one exchange of a session.
@@ -135,7 +135,8 @@ pub const Stream = struct {
         self.uncredited -= @intCast(count);
         if (count == 0) return;
         const worker = parent.worker;
-        if (!self.is_wide and self.exchange.isBodyOpen() and worker.wide_count < wide_max) {
+        const may_widen = worker.wide_count < wide_max and !worker.turn.shared.buffer_budget.isUnderPressure();
+        if (!self.is_wide and self.exchange.isBodyOpen() and may_widen) {
             // Somebody reads: from now on a long way to the client does not slow its upload down.
             self.is_wide = true;
             worker.wide_count += 1;

@@ -76,7 +76,7 @@ pub fn Share(comptime Record: type) type {
             var held: usize = 0;
             var own: usize = 0;
             for (0..table.used) |index| {
-                held += @intFromBool(table.at(index).isOpen());
+                held += @intFromBool(table.at(index).holder() != null);
                 own += @intFromBool(clientOf(turn, table.at(index)) == self.client);
             }
             if (own * 2 <= held and own <= @max(modest_count, held / modest_part)) self.client = 0;

@@ -11,6 +11,7 @@ const Exchange = @import("../answers/exchange.zig").Exchange;
 const Link = @import("../net/link.zig").Link;
 const Parent = @import("session.zig").Parent;
 const Peer = @import("../net/peer.zig").Peer;
+const Usage = @import("../net/usage.zig").Usage;
 
 /// In the order in which they come; each but `fresh` may be left out.
 pub const Phase = enum(u8) {
@@ -26,6 +27,8 @@ pub const Phase = enum(u8) {
     http2,
     /// Our side is shut; input is read and dropped so that the client gets to see the last answer. It carries nothing.
     lingering,
+    /// Closed for everything but the buffer budget: the kernel still holds a response that the client has not read.
+    closing,
 };
 
 /// The client's side of the connection.
@@ -55,6 +58,7 @@ pub const Socket = struct {
     exchange: ?*Exchange = null,
     session: ?*Parent = null,
     next: ?*Socket = null,
+    usage: Usage = .{},
 
     /// Null: the link is a stream's.
     pub fn of(link: *Link) ?*Socket {
@@ -66,12 +70,12 @@ pub const Socket = struct {
     }
 
     pub fn isOpen(self: *const Socket) bool {
-        return self.phase != .free;
+        return self.phase != .free and self.phase != .closing;
     }
 
     /// Whose it is; null: it is free.
     pub fn holder(self: *const Socket) ?*const Peer {
-        return if (self.isOpen()) &self.peer else null;
+        return if (self.phase != .free) &self.peer else null;
     }
 
     /// Whether encrypted bytes wait for the kernel, so that nothing else can be sent.

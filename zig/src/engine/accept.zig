@@ -40,6 +40,8 @@ const Idlest = struct {
                 if (!is_same or sys.hasBytes(item.socket.descriptor.fd)) continue;
                 types.bump(&worker.turn.stats.timeouts_idle, 1);
                 ending.closeSocket(worker, item.socket);
+                // Its client is still reading the last response, so its slot is not free yet.
+                if (item.socket.phase == .closing) continue;
                 return true;
             }
             if (worker.turn.now_ms < self.next_look_ms) return false;
@@ -73,7 +75,7 @@ const Idlest = struct {
 
 fn isIdle(socket: *const Socket) bool {
     const is_unused = switch (socket.phase) {
-        .free, .handshake, .lingering => false,
+        .free, .handshake, .lingering, .closing => false,
         .preface, .fresh, .http1 => socket.exchange.?.state == .head,
         .http2 => socket.session.?.stream_count == 0,
     };
@@ -141,7 +143,9 @@ pub const Acceptor = struct {
     fn makeRoom(self: *Acceptor, worker: *Worker, peer: *const peer_of.Peer) bool {
         if (self.idlest.close(worker)) return true;
         const newcomer = peer.client.address.network();
-        ending.closeSocket(worker, self.share.pickFor(&worker.turn, &worker.sockets, newcomer) orelse return false);
+        const socket = self.share.pickFor(&worker.turn, &worker.sockets, newcomer) orelse return false;
+        ending.closeSocket(worker, socket);
+        if (socket.phase == .closing) ending.resetSocket(worker, socket);
         return true;
     }
 };
@@ -164,6 +168,7 @@ fn adopt(worker: *Worker, fd: i32, peer: *const peer_of.Peer) bool {
         .peer = peer.*,
         .exchange = exchange,
     };
+    socket.descriptor.limitSendQueue(worker.turn.shared.buffer_budget.isUnderPressure());
     exchange.?.open(&socket.link, &socket.peer);
     socket.link.deadline_ms = worker.turn.now_ms + worker.options.idle_timeout_ms;
     types.bump(&worker.turn.stats.connections_open, 1);

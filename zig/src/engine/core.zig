@@ -16,6 +16,7 @@ const Object = @import("../slab/slab.zig").Object;
 const Exchange = @import("../answers/exchange.zig").Exchange;
 const Shared = @import("../bridge/shared.zig").Shared;
 const Thread = @import("thread.zig").Thread;
+const buffer_census = @import("buffer_census.zig");
 const sites_of = @import("../bridge/sites.zig");
 const credentials_of = @import("../tls/credentials.zig");
 const channel_of = @import("../tls/channel.zig");
@@ -118,7 +119,7 @@ pub const Engine = struct {
             options.header_bytes_max >= 16 and options.header_bytes_max <= header_bytes_ceiling and
             options.field_count_max >= 1 and options.field_count_max <= head_of.field_count_ceiling and
             options.header_timeout_ms > 0 and options.idle_timeout_ms > 0 and
-            options.body_timeout_ms > 0 and options.send_timeout_ms > 0 and
+            options.body_timeout_ms > 0 and options.send_timeout_ms > 0 and options.buffer_bytes_max > 0 and
             options.access_ring_count <= 1 << 24 and options.access_text_bytes <= 1 << 30 and
             (options.access_ring_count == 0 or std.math.isPowerOfTwo(options.access_ring_count));
     }
@@ -403,5 +404,7 @@ pub const Engine = struct {
         out.* = .{};
         for (self.threads) |thread| types.addCounters(types.Stats, out, &thread.worker.turn.stats);
         out.requests_in_flight = self.shared.waiting.taken.load(.monotonic);
+        out.buffer_bytes = buffer_census.usedBytes(self.threads);
+        out.buffer_pressure = @intFromBool(self.shared.buffer_budget.isUnderPressure());
     }
 };

@@ -17,11 +17,13 @@ pub fn scan(worker: *Worker) void {
     const now_ms = worker.turn.now_ms;
     for (0..worker.sockets.used) |index| {
         const socket = worker.sockets.at(index);
+        if (socket.phase == .closing) ending.releaseIfSent(worker, socket);
         if (socket.link.isDue(now_ms)) switch (socket.phase) {
             .free => {},
             .preface, .fresh, .handshake, .http1 => expire(worker, socket.exchange.?),
             .http2 => Session.of(socket).expire(),
             .lingering => ending.closeSocket(worker, socket),
+            .closing => if (!pace.goesOn(worker, &socket.link)) pace.cut(worker, &socket.link),
         };
     }
     for (0..worker.streams.used) |index| {

@@ -103,6 +103,12 @@ pub export fn nc_flights_say(engine: *Engine, word: u32, number: u64, key_start:
         .remember_uncacheable => flights.rememberUncacheable(key, now_ms),
         .forget_uncacheable => flights.forgetUncacheable(key, now_ms),
         .uncacheable_for => return @intCast(flights.uncacheableForMs(key, now_ms)),
+        .encoder_bytes => {
+            shared.buffer_budget.encoder_bytes.store(number, .monotonic);
+            var drops: u64 = 0;
+            for (engine.threads) |thread| drops += @atomicLoad(u64, &thread.worker.turn.stats.buffer_drops, .monotonic);
+            return @intCast(drops);
+        },
     }
     return 0;
 }

@@ -23,6 +23,7 @@ const deadlines = @import("deadlines.zig");
 const doors = @import("doors.zig");
 const greeting = @import("greeting.zig");
 const Acceptor = @import("accept.zig").Acceptor;
+const BufferCensus = @import("buffer_census.zig").BufferCensus;
 const Command = @import("../bridge/command.zig").Command;
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
 const Engine = @import("core.zig").Engine;
@@ -58,6 +59,7 @@ pub const Thread = struct {
     scan_interval_ms: u64,
     acceptor: Acceptor = .{},
     holding: Holding = .{},
+    census: BufferCensus = .{},
     worker: Worker,
     fetches: Fetches,
     errands: Errands,
@@ -73,7 +75,10 @@ pub const Thread = struct {
             worker.tls.hello_count = 0;
             self.takeTables();
             turn.slab.enter(self.reader);
-            for (ready[0..@intCast(@max(count, 0))]) |event| self.serve(event.events, event.data.u64);
+            for (ready[0..@intCast(@max(count, 0))]) |event| {
+                self.serve(event.events, event.data.u64);
+                self.census.runIfDue(self);
+            }
             // Clients first, whose hits wait for nobody; then a few steps of what waits for an origin anyway.
             steps.takeEvents(&self.errands);
             self.fetches.work();
@@ -88,10 +93,11 @@ pub const Thread = struct {
             }
             self.holding.look(worker, self.engine.threads);
             if (!turn.is_draining and self.engine.is_draining.load(.acquire)) self.beginDrain();
-            session_of.flushAll(worker);
+            self.census.runIfDue(self);
+            self.flushSessions();
             while (turn.own_events.first != null) {
                 steps.takeEvents(&self.errands);
-                session_of.flushAll(worker);
+                self.flushSessions();
             }
             turn.slab.leave(self.reader);
             if (count < event_count_few and self.fetches.isTorrent()) _ = std.c.nanosleep(&nap, null);
@@ -99,6 +105,11 @@ pub const Thread = struct {
         turn.slab.enter(self.reader);
         self.closeAll();
         turn.slab.leave(self.reader);
+    }
+
+    /// What a session sends may end fills that other sessions follow, so those can become due meanwhile.
+    fn flushSessions(self: *Thread) void {
+        while (session_of.flushNext(&self.worker)) self.census.runIfDue(self);
     }
 
     fn takeTables(self: *Thread) void {
@@ -116,7 +127,7 @@ pub const Thread = struct {
     fn timeoutMs(self: *Thread) c_int {
         const own: ?u64 = if (self.acceptor.resumes_ms != 0)
             scan_interval_ms_min
-        else if (self.worker.turn.stats.connections_open == 0) null else self.scan_interval_ms;
+        else if (self.worker.turn.stats.connections_open == 0 and self.census.ownBytes() == 0) null else self.scan_interval_ms;
         const theirs = self.fetches.sleepMs() orelse return if (own) |sleep_ms| @intCast(sleep_ms) else -1;
         return @intCast(@min(theirs, own orelse std.math.maxInt(c_int)));
     }
@@ -165,6 +176,7 @@ pub const Thread = struct {
         for (0..worker.sockets.used) |index| {
             const socket = worker.sockets.at(index);
             if (socket.phase == .http2) Session.of(socket).drain();
+            if (socket.phase == .closing) ending.releaseSocket(worker, socket);
             const exchange = socket.exchange orelse continue;
             if (exchange.state != .head or socket.link.is_blocked or socket.link.input.length() > 0) continue;
             if (!sys.hasBytes(socket.descriptor.fd)) ending.closeSocket(worker, socket);
@@ -178,6 +190,7 @@ pub const Thread = struct {
         for (0..worker.sockets.used) |index| {
             const socket = worker.sockets.at(index);
             if (socket.isOpen()) ending.closeSocket(worker, socket);
+            if (socket.phase == .closing) ending.releaseSocket(worker, socket);
         }
         steps.takeEvents(&self.errands);
         self.errands.memory.deinit();
@@ -233,6 +246,7 @@ fn serveSocket(worker: *Worker, socket: *Socket, ready: u32) void {
         .free => return, // closed by an earlier event of this turn
         .http2 => return Session.of(socket).serve(ready),
         .lingering => return ending.discard(worker, socket),
+        .closing => return ending.releaseIfSent(worker, socket),
         .preface, .fresh, .handshake, .http1 => {},
     }
     const exchange = socket.exchange.?;

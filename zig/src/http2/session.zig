@@ -18,6 +18,7 @@ const edge = @import("../edge/session.zig");
 const HeadText = @import("../http/fields.zig").HeadText;
 const Pair = @import("../http/fields.zig").Pair;
 const Patience = @import("patience.zig").Patience;
+const SessionMemory = @import("../net/blocks.zig").SessionMemory;
 const Worker = @import("../edge/worker.zig").Worker;
 const Socket = @import("../edge/socket.zig").Socket;
 const Stream = edge.Stream;
@@ -54,6 +55,7 @@ pub const Session = struct {
     parent: Parent,
     socket: *Socket,
     library: *nghttp2.Session,
+    library_memory: SessionMemory,
     patience: Patience = .{},
     /// The request whose fields arrive; its buffer is ours while there is one.
     head: HeadText = .{ .buffer = &.{} },
@@ -79,16 +81,18 @@ pub const Session = struct {
     pub fn begin(worker: *Worker, socket: *Socket) bool {
         const raw = sys.malloc(@sizeOf(Session)) orelse return false;
         const self: *Session = @ptrCast(@alignCast(raw));
-        var library: ?*nghttp2.Session = null;
-        if (nghttp2.nghttp2_session_server_new3(&library, callbacks.library_callbacks.?, self, callbacks.library_options.?, worker.blocks.functions()) != 0) {
-            sys.free(raw);
-            return false;
-        }
         self.* = .{
             .parent = .{ .operations = &operations, .worker = worker, .peer = socket.peer },
             .socket = socket,
-            .library = library.?,
+            .library = undefined,
+            .library_memory = .{ .blocks = &worker.blocks },
         };
+        var library: ?*nghttp2.Session = null;
+        if (nghttp2.nghttp2_session_server_new3(&library, callbacks.library_callbacks.?, self, callbacks.library_options.?, self.library_memory.functions()) != 0) {
+            sys.free(raw);
+            return false;
+        }
+        self.library = library.?;
         self.parent.peer.protocol = .http2;
         ending.dropExchange(worker, socket);
         socket.session = &self.parent;

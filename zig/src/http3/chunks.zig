@@ -50,6 +50,11 @@ pub const Pool = struct {
 pub const Unacknowledged = struct {
     first: ?*Chunk = null,
     last: ?*Chunk = null,
+    count: u32 = 0,
+
+    pub fn memoryBytes(self: *const Unacknowledged) u64 {
+        return @as(u64, self.count) * @sizeOf(Chunk);
+    }
 
     pub fn push(self: *Unacknowledged, chunk: *Chunk, length: usize) void {
         chunk.next = null;
@@ -57,6 +62,7 @@ pub const Unacknowledged = struct {
         chunk.acknowledged = 0;
         if (self.last) |last| last.next = chunk else self.first = chunk;
         self.last = chunk;
+        self.count += 1;
     }
 
     pub fn acknowledge(self: *Unacknowledged, pool: *Pool, count: u64) void {
@@ -78,6 +84,7 @@ pub const Unacknowledged = struct {
     fn pop(self: *Unacknowledged, pool: *Pool) void {
         const chunk = self.first.?;
         self.first = chunk.next;
+        self.count -= 1;
         if (self.first == null) self.last = null;
         pool.give(chunk);
     }

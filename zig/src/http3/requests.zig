@@ -148,7 +148,7 @@ pub fn open(session: *Session) bool {
     // WebSocket (RFC 9220).
     settings.has_extended_connect = 1;
     var made: ?*nghttp3.Connection = null;
-    if (nghttp3.nghttp3_conn_server_new_versioned(&made, 1, &callbacks, 1, &settings, session.parent.worker.blocks.functions(), session) != 0) return false;
+    if (nghttp3.nghttp3_conn_server_new_versioned(&made, 1, &callbacks, 1, &settings, session.library_memory.functions(), session) != 0) return false;
     const http = made.?;
     session.http = http;
     var ids: [3]i64 = undefined;

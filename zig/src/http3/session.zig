@@ -21,6 +21,8 @@ const kernel = @import("kernel.zig");
 const Patience = @import("../http2/patience.zig").Patience;
 const timers_of = @import("timers.zig");
 const Endpoint = @import("endpoint.zig").Endpoint;
+const SessionMemory = @import("../net/blocks.zig").SessionMemory;
+const Usage = @import("../net/usage.zig").Usage;
 const run_of = @import("run.zig");
 const Id = ngtcp2.Id;
 
@@ -41,6 +43,8 @@ pub const Session = struct {
     endpoint: *Endpoint,
     quic: *ngtcp2.Connection,
     http: ?*nghttp3.Connection = null,
+    library_memory: SessionMemory,
+    usage: Usage = .{},
     requests: ?*requests.Request = null,
     /// Whose bytes libnghttp3 reads.
     fed: ?*requests.Request = null,
@@ -94,6 +98,7 @@ pub const Session = struct {
             },
             .endpoint = endpoint,
             .quic = undefined,
+            .library_memory = .{ .blocks = &endpoint.worker.blocks },
             .tls = undefined,
             .reference = .{ .find = findConnection, .user_data = self },
             .first_id = first.head.destination,
@@ -144,7 +149,7 @@ pub const Session = struct {
         parameters.has_stateless_reset_token = 1;
         var made: ?*ngtcp2.Connection = null;
         const path = run_of.pathOf(route);
-        const code = ngtcp2.ngtcp2_conn_server_new_versioned(&made, &first.head.source, &source, &path, first.head.version, 1, &callbacks, 2, &settings, 1, &parameters, endpoint.worker.blocks.functions(), self);
+        const code = ngtcp2.ngtcp2_conn_server_new_versioned(&made, &first.head.source, &source, &path, first.head.version, 1, &callbacks, 2, &settings, 1, &parameters, self.library_memory.functions(), self);
         if (code != 0) return false;
         self.quic = made.?;
         ngtcp2.ngtcp2_conn_set_tls_native_handle(self.quic, self.tls);

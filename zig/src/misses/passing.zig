@@ -54,7 +54,7 @@ pub fn begin(errand: *Errand, request: *const Request, verdict: *const verdict_o
         return errand.give(answer);
     }
     errand.stage = .passing;
-    fetch.window = fetch_of.window_bytes;
+    fetch.openWindow();
     fetch.alarm_ms = fetch_of.never;
     errand.give(answer);
     goOn(errand);
@@ -94,6 +94,7 @@ pub fn goOn(errand: *Errand) void {
 pub fn makeRoom(errand: *Errand) void {
     const fetch = errand.fetch orelse return;
     fetch.lent = 0;
+    fetch.openWindow();
     fetch.wake();
 }
 

@@ -21,23 +21,29 @@ comptime {
 
 /// Same layout as nghttp2_mem, nghttp3_mem and ngtcp2_mem.
 pub const Functions = extern struct {
+    memory: *SessionMemory,
+    malloc: *const fn (usize, *SessionMemory) callconv(.c) ?*anyopaque = allocate,
+    free: *const fn (?*anyopaque, *SessionMemory) callconv(.c) void = release,
+    calloc: *const fn (usize, usize, *SessionMemory) callconv(.c) ?*anyopaque = allocateZeroed,
+    realloc: *const fn (?*anyopaque, usize, *SessionMemory) callconv(.c) ?*anyopaque = resize,
+};
+
+/// The allocator of one session's libraries. It counts their memory for the buffer budget.
+pub const SessionMemory = struct {
     blocks: *Blocks,
-    malloc: *const fn (usize, *Blocks) callconv(.c) ?*anyopaque = allocate,
-    free: *const fn (?*anyopaque, *Blocks) callconv(.c) void = release,
-    calloc: *const fn (usize, usize, *Blocks) callconv(.c) ?*anyopaque = allocateZeroed,
-    realloc: *const fn (?*anyopaque, usize, *Blocks) callconv(.c) ?*anyopaque = resize,
+    used_bytes: usize = 0,
+    table: Functions = undefined,
+
+    /// For the libraries; good as long as this is not moved.
+    pub fn functions(self: *SessionMemory) *const Functions {
+        self.table = .{ .memory = self };
+        return &self.table;
+    }
 };
 
 pub const Blocks = struct {
-    table: Functions = undefined,
     free: [class_count]?*Head = @splat(null),
     kept_bytes: usize = 0,
-
-    /// For the libraries; good as long as this is not moved.
-    pub fn functions(self: *Blocks) *const Functions {
-        self.table = .{ .blocks = self };
-        return &self.table;
-    }
 
     pub fn deinit(self: *Blocks) void {
         for (&self.free) |*first| while (first.*) |head| {
@@ -60,35 +66,40 @@ fn blockOf(head: *Head) *anyopaque {
     return @ptrFromInt(@intFromPtr(head) + @sizeOf(Head));
 }
 
-fn allocate(wanted_bytes: usize, self: *Blocks) callconv(.c) ?*anyopaque {
+fn allocate(wanted_bytes: usize, memory: *SessionMemory) callconv(.c) ?*anyopaque {
+    const self = memory.blocks;
     const size_bytes = if (wanted_bytes > pooled_bytes_max) wanted_bytes else std.mem.alignForward(usize, @max(wanted_bytes, 1), step_bytes);
     if (size_bytes <= pooled_bytes_max) if (self.free[classOf(size_bytes)]) |head| {
         self.free[classOf(size_bytes)] = head.next;
         self.kept_bytes -= size_bytes;
+        memory.used_bytes += size_bytes;
         return blockOf(head);
     };
     const total_bytes = std.math.add(usize, size_bytes, @sizeOf(Head)) catch return null;
     const head: *Head = @ptrCast(@alignCast(sys.malloc(total_bytes) orelse return null));
     head.* = .{ .size_bytes = size_bytes };
+    memory.used_bytes += size_bytes;
     return blockOf(head);
 }
 
-fn release(block: ?*anyopaque, self: *Blocks) callconv(.c) void {
+fn release(block: ?*anyopaque, memory: *SessionMemory) callconv(.c) void {
+    const self = memory.blocks;
     const head = headOf(block orelse return);
+    memory.used_bytes -= head.size_bytes;
     if (head.size_bytes > pooled_bytes_max or self.kept_bytes + head.size_bytes > kept_bytes_max) return sys.free(head);
     self.kept_bytes += head.size_bytes;
     head.next = self.free[classOf(head.size_bytes)];
     self.free[classOf(head.size_bytes)] = head;
 }
 
-fn allocateZeroed(count: usize, item_bytes: usize, self: *Blocks) callconv(.c) ?*anyopaque {
+fn allocateZeroed(count: usize, item_bytes: usize, self: *SessionMemory) callconv(.c) ?*anyopaque {
     const wanted_bytes = std.math.mul(usize, count, item_bytes) catch return null;
     const block = allocate(wanted_bytes, self) orelse return null;
     @memset(@as([*]u8, @ptrCast(block))[0..wanted_bytes], 0);
     return block;
 }
 
-fn resize(block: ?*anyopaque, wanted_bytes: usize, self: *Blocks) callconv(.c) ?*anyopaque {
+fn resize(block: ?*anyopaque, wanted_bytes: usize, self: *SessionMemory) callconv(.c) ?*anyopaque {
     const old = block orelse return allocate(wanted_bytes, self);
     const size_bytes = headOf(old).size_bytes;
     if (wanted_bytes <= size_bytes) return old;
@@ -103,6 +114,7 @@ const testing = std.testing;
 test "blocks keep their bytes, and none is given twice" {
     var blocks = Blocks{};
     defer blocks.deinit();
+    var memory = SessionMemory{ .blocks = &blocks };
     var held: [200]?[]u8 = @splat(null);
     var random = std.Random.DefaultPrng.init(11);
     for (0..20_000) |round| {
@@ -112,16 +124,16 @@ test "blocks keep their bytes, and none is given twice" {
         if (place.*) |bytes| {
             for (bytes) |byte| try testing.expectEqual(mark, byte);
             if (round % 3 == 0) {
-                const larger = resize(bytes.ptr, bytes.len + wanted, &blocks).?;
+                const larger = resize(bytes.ptr, bytes.len + wanted, &memory).?;
                 place.* = @as([*]u8, @ptrCast(larger))[0 .. bytes.len + wanted];
                 for (place.*.?[0..bytes.len]) |byte| try testing.expectEqual(mark, byte);
                 @memset(place.*.?, mark);
             }
             if (round % 3 == 0 and bytes.len < 10 * pooled_bytes_max) continue;
-            release(place.*.?.ptr, &blocks);
+            release(place.*.?.ptr, &memory);
             place.* = null;
         } else {
-            const block = allocateZeroed(wanted, 1, &blocks).?;
+            const block = allocateZeroed(wanted, 1, &memory).?;
             try testing.expectEqual(0, @intFromPtr(block) % 16);
             place.* = @as([*]u8, @ptrCast(block))[0..wanted];
             for (place.*.?) |byte| try testing.expectEqual(0, byte);
@@ -129,8 +141,9 @@ test "blocks keep their bytes, and none is given twice" {
         }
         try testing.expect(blocks.kept_bytes <= kept_bytes_max);
     }
-    for (held) |bytes| if (bytes) |one| release(one.ptr, &blocks);
-    release(null, &blocks);
-    try testing.expectEqual(null, allocateZeroed(std.math.maxInt(usize), 2, &blocks));
-    try testing.expectEqual(null, allocate(std.math.maxInt(usize), &blocks));
+    for (held) |bytes| if (bytes) |one| release(one.ptr, &memory);
+    release(null, &memory);
+    try testing.expectEqual(0, memory.used_bytes);
+    try testing.expectEqual(null, allocateZeroed(std.math.maxInt(usize), 2, &memory));
+    try testing.expectEqual(null, allocate(std.math.maxInt(usize), &memory));
 }

@@ -4,8 +4,12 @@
 
 const sys = @import("../sys.zig");
 
+/// Unsent bytes that the kernel accepts under buffer pressure. Bytes in flight are not limited, so throughput remains.
+const unsent_bytes_max = 32768;
+
 pub const Descriptor = struct {
     fd: i32 = -1,
+    is_send_queue_limited: bool = false,
     received: u64 = 0,
     handed_to_kernel: u64 = 0,
 
@@ -25,6 +29,12 @@ pub const Descriptor = struct {
         self.handed_to_kernel += count;
         @atomicStore(u64, total, total.* +% count, .monotonic);
         return count;
+    }
+
+    pub fn limitSendQueue(self: *Descriptor, is_limited: bool) void {
+        if (is_limited == self.is_send_queue_limited) return;
+        self.is_send_queue_limited = is_limited;
+        sys.limitUnsentBytes(self.fd, if (is_limited) unsent_bytes_max else 0);
     }
 
     /// In both directions. What the other end has not acknowledged has not moved.

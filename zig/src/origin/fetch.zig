@@ -31,6 +31,8 @@ const scan_interval_ms_min = 5;
 /// Body bytes that may wait for whoever takes them: until he has shown that he does, and then.
 pub const window_bytes_first = 65536;
 pub const window_bytes = 262144;
+/// The window under buffer pressure. It exceeds the low mark, or no WRITABLE event would reopen it.
+const window_bytes_min = types.write_low_bytes + 1;
 
 /// NC_MANNER_*.
 pub const Manner = packed struct(u8) {
@@ -120,6 +122,11 @@ pub const Fetch = struct {
     /// Whether the origin is held back, because nobody takes what it has sent.
     pub fn isHeld(self: *const Fetch) bool {
         return self.reading.body.items.len + self.lent >= self.window;
+    }
+
+    /// Set the read-ahead window for a body that is passed on as it arrives.
+    pub fn openWindow(self: *Fetch) void {
+        self.window = if (self.fetches.turn.shared.buffer_budget.isUnderPressure()) window_bytes_min else window_bytes;
     }
 
     /// Bytes of the request: first its head, with or without its body, and then, where it goes on, more of that.
@@ -251,6 +258,7 @@ pub const Fetch = struct {
     fn take(self: *Fetch, bytes: []const u8) void {
         const had_head = self.hasHead();
         self.received_bytes += bytes.len;
+        self.fetches.received_bytes += bytes.len;
         self.moved_ms = self.fetches.turn.now_ms;
         types.bump(&self.stats().bytes_received, bytes.len);
         self.reading.take(bytes, &self.origin.options) catch |reason| {
@@ -333,6 +341,7 @@ pub const Fetches = struct {
     counted_ms: u64 = 0,
     named: std.AutoHashMapUnmanaged(u64, *Fetch) = .empty,
     name_count: u48 = 0,
+    received_bytes: u64 = 0,
     next_scan_ms: u64 = never,
     next_sweep_ms: u64 = never,
     inbox: [window_bytes_first]u8 = undefined,
@@ -390,6 +399,20 @@ pub const Fetches = struct {
         }
         if (now_ms >= self.next_scan_ms) self.scan(now_ms);
         if (now_ms >= self.next_sweep_ms) self.next_sweep_ms = if (self.pool.sweep(now_ms)) now_ms + pool_of.sweep_interval_ms else never;
+    }
+
+    /// Memory that all fetches hold in the engine, in the kernel and in Python's queues.
+    pub fn bufferedBytes(self: *const Fetches) u64 {
+        var sum: u64 = 0;
+        var next = self.all.first;
+        while (next) |node| : (next = node.next) {
+            const fetch: *const Fetch = @fieldParentPtr("in_all", node);
+            sum += fetch.request.capacity + fetch.reading.begun.capacity + fetch.reading.body.capacity;
+            // On the fast path, lent bytes are in the client's queue and are counted there.
+            if (fetch.context == null) sum += fetch.lent;
+            if (fetch.connection) |connection| sum += sys.queuedMemory(connection.wire.fd).total();
+        }
+        return sum;
     }
 
     /// Whether the next answers are microseconds away, and nothing is left to do until then.

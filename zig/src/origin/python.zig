@@ -33,7 +33,7 @@ pub fn execute(fetches: *Fetches, command: *Command) void {
         },
         .read => {
             fetch.lent -|= command.count;
-            fetch.window = fetch_of.window_bytes;
+            fetch.openWindow();
         },
         .be_patient => fetch.patience_ms = command.count,
         .close => return fetch.destroy(),

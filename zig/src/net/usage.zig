@@ -1,0 +1,90 @@
+//! The memory that one client connection uses, and its recent data rate. See engine/buffer_census.zig.
+
+const std = @import("std");
+
+/// A connection with this many buffered bytes is backlogged. Most complete requests and small responses are smaller.
+const backlog_bytes_min = 16384;
+/// Backlogged connections up to this size are ranked by their data rate alone.
+const ranked_bytes_min = 4 << 20;
+/// Closing an idle or waiting connection frees little, so its size counts by this fraction.
+const idle_divisor = 8;
+/// The data rate is averaged over at most this time, so an earlier fast transfer does not protect a stalled one.
+const rate_window_ms = 20_000;
+/// These are added to the measured time and bytes, so that a new connection has a finite rate.
+const rate_offset_ms = 10;
+const rate_offset_bytes = 4096;
+/// Neither a higher rate nor the start of a backlog earns credit: a burst that only fills buffers must not hide the
+/// stall that follows.
+const credited_bytes_per_ms_max = 128;
+const uncredited_ms = 250;
+
+/// One measurement of a connection.
+pub const Sample = struct {
+    /// Records and library state, which an idle connection keeps too.
+    base_bytes: u64 = 0,
+    /// Data that waits in the process or in the kernel.
+    buffered_bytes: u64 = 0,
+    /// Requests that may have an origin fetch or a compressor.
+    request_count: u32 = 0,
+    has_partial_head: bool = false,
+
+    pub fn bytes(self: Sample) u64 {
+        return self.base_bytes + self.buffered_bytes;
+    }
+
+    pub fn isBacklogged(self: Sample) bool {
+        return self.has_partial_head or self.buffered_bytes >= backlog_bytes_min;
+    }
+};
+
+pub const Usage = struct {
+    sample: Sample = .{},
+    /// Monotonic time of `sample`; 0 before the first one.
+    sampled_ms: u64 = 0,
+    /// Bytes transferred in both directions up to `sample`.
+    transferred_bytes: u64 = 0,
+    window_ms: u64 = 0,
+    window_bytes: u64 = 0,
+
+    /// Store a sample and update the data rate, which starts anew when a backlog begins or ends.
+    pub fn record(self: *Usage, sample: Sample, transferred_bytes: u64, now_ms: u64) void {
+        if (self.sampled_ms == 0 or sample.isBacklogged() != self.sample.isBacklogged()) {
+            self.window_ms = 0;
+            self.window_bytes = 0;
+        } else {
+            self.window_ms += now_ms - self.sampled_ms;
+            const new_bytes = transferred_bytes -| self.transferred_bytes;
+            self.window_bytes = @min(self.window_bytes + new_bytes, (self.window_ms -| uncredited_ms) * credited_bytes_per_ms_max);
+        }
+        while (self.window_ms > rate_window_ms) {
+            self.window_ms /= 2;
+            self.window_bytes /= 2;
+        }
+        self.sample = sample;
+        self.sampled_ms = now_ms;
+        self.transferred_bytes = transferred_bytes;
+    }
+
+    /// The rank for closing, highest first: about the milliseconds needed to transfer `held_bytes` at the recent rate.
+    pub fn slowness(self: *const Usage, held_bytes: u64) u64 {
+        const weight = if (self.sample.isBacklogged()) @max(held_bytes, ranked_bytes_min) else held_bytes / idle_divisor;
+        return weight *| (self.window_ms + rate_offset_ms) / (self.window_bytes + rate_offset_bytes);
+    }
+};
+
+fn simulate(usage: *Usage, buffered_bytes: u64, bytes_per_s: u64, seconds: usize) u64 {
+    for (0..seconds + 1) |_| {
+        usage.record(.{ .buffered_bytes = buffered_bytes }, usage.transferred_bytes + bytes_per_s, usage.sampled_ms + 1000);
+    }
+    return usage.slowness(buffered_bytes);
+}
+
+test "a stalled connection ranks above a slow download and an idle connection" {
+    var usages: [4]Usage = @splat(.{});
+    const stalled = simulate(&usages[0], 100_000, 0, 1);
+    const download = simulate(&usages[1], 4 << 20, 50_000, 60);
+    try std.testing.expect(stalled > download);
+    try std.testing.expect(stalled > simulate(&usages[2], 4096, 0, 60));
+    _ = simulate(&usages[3], 100_000, 1 << 20, 60);
+    try std.testing.expect(simulate(&usages[3], 100_000, 0, 120) > download);
+}
