@@ -25,6 +25,7 @@ from neuro.edge.site.visits import VisitSettings, VisitWatch
 from neuro.errors import ConfigError, SlabError, StartError
 from neuro.server.dns.service import DnsService
 from neuro.server.edge_settings import SettingsMaker
+from neuro.server.https.keeper import create_ca_early
 from neuro.server.https.service import HttpsService
 from neuro.server.models.keeper import following_models
 from neuro.server.node_token import open_tokens
@@ -141,6 +142,7 @@ class Node:
         stack.callback(directory.close)
         self._maker = SettingsMaker(directory.read_name())
         tokens = open_tokens(config)
+        create_ca_early(config)
 
         store = await self._start_store(stack)
         purge_log = self._open_purge_log()

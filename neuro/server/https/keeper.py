@@ -9,6 +9,7 @@ what it got.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -58,6 +59,18 @@ class Prepared:
     def source(self) -> Source:
         """Where the certificates come from."""
         return OFF if self.config is None else self.config.certificates
+
+
+def create_ca_early(config: Config) -> None:
+    """Create the node's own CA if the configuration uses it. Call this before binding the edge.
+
+    A script can then wait for the port and read the CA certificate at once. A failure is left to
+    `CertificateKeeper.prepare`, which reports it.
+    """
+    source = config.https.certificates
+    if source != OFF and not isinstance(source, tuple):
+        with contextlib.suppress(CertificateError, OSError):
+            local.ensure_local_ca(config.node.data_dir)
 
 
 class CertificateKeeper:

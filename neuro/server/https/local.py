@@ -39,11 +39,11 @@ def find_authority(data_dir: Path) -> Path:
     return data_dir / DIRECTORY_NAME / CERTIFICATE_NAME
 
 
-def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
-    """A certificate for this machine and the names; makes the authority where there is none.
+def ensure_local_ca(data_dir: Path) -> Path:
+    """Create the node's own CA unless it exists, and return the path of its certificate.
 
     Raises:
-        CertificateError: the authority can not be read or written.
+        CertificateError: The CA cannot be written.
     """
     authority = find_authority(data_dir)
     if not authority.exists() or not authority.stat().st_size:
@@ -52,6 +52,16 @@ def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
         authority.with_suffix(".key").unlink(missing_ok=True)
         host = socket.gethostname()[:_HOST_LENGTH_MAX]
         ca.init_authority(authority.parent, name=f"NeuroCache on {host}:")
+    return authority
+
+
+def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
+    """A certificate for this machine and the names; makes the authority where there is none.
+
+    Raises:
+        CertificateError: the authority can not be read or written.
+    """
+    authority = ensure_local_ca(data_dir)
     issuer, issuer_key = ca.read_authority(authority.parent)
     hosts = tuple(dict.fromkeys((*_LOOPBACK, *_find_machine_names(), *names)))[:NAMES_MAX]
     key = ec.generate_private_key(ec.SECP256R1())
