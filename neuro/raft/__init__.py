@@ -11,7 +11,7 @@ The order in which a shell performs a Ready
 2. `snapshot`, then `entries` (an entry replaces whatever was written at its index and
    after it), then `hard_state`, are made durable: one write and one fsync, and one fsync may
    cover many Readies. `must_sync` false means that only the commit hint changed: it may be
-   written without fsync. A failed write or fsync ends the node; it is never tried again.
+   written without fsync. A failed write or fsync ends the member; it is never retried.
 3. Then, and never before, `messages_after_persist` go out and `advance(number)` is called,
    both in the order of the numbers: never while an earlier Ready is not durable yet. The
    leader's own log counts towards commitment from here on, not from step 2.

@@ -116,13 +116,16 @@ def _encode(configuration: Configuration) -> bytes:
 
 @lru_cache(CACHE_COUNT)
 def _decode(data: bytes) -> Configuration:
-    raw = json.loads(data)
-    if not isinstance(raw, dict):
-        raise ValueError("a configuration is a JSON object")
-    addresses = tuple((int(node), str(text)) for node, text in raw.pop("addresses", ()))
-    group = str(raw.pop("group", ""))
-    sets = {name: tuple(int(node) for node in ids) for name, ids in raw.items()}
-    return Configuration(**sets, addresses=addresses, group=group)
+    try:
+        raw = json.loads(data)
+        if not isinstance(raw, dict):
+            raise ValueError("a configuration is a JSON object")
+        addresses = tuple((int(node), str(text)) for node, text in raw.pop("addresses", ()))
+        group = str(raw.pop("group", ""))
+        sets = {name: tuple(int(node) for node in ids) for name, ids in raw.items()}
+        return Configuration(**sets, addresses=addresses, group=group)
+    except (TypeError, OverflowError, RecursionError) as error:
+        raise ValueError(f"invalid configuration: {error}") from error
 
 
 def change_configuration(base: Configuration, changes: Iterable[Change]) -> Configuration:

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from neuro.checks import check
 from neuro.raft import (
     election,
     membership,
@@ -46,7 +45,6 @@ _ANY_TERM: Final = (m.Propose, m.ProposeReply, m.ReadRequest, m.ReadReply)
 
 def dispatch(core: Core, message: m.Message) -> None:
     """Applies the term rules, then the message's own rule."""
-    check(message.to == core.id != message.sender, "the message is from another to this member")
     if not strangers.is_heeded(core, message):
         if message.term < core.term:
             # It may lead those who have not heard of its end, either: to be told costs nothing.

@@ -98,7 +98,10 @@ def on_pre_vote(core: Core, message: PreVote) -> None:
 
 def on_pre_vote_reply(core: Core, message: PreVoteReply) -> None:
     """Counts a pre-vote of the round under way."""
-    if message.removed:
+    # This takes the node out of service, so a witness is not trusted with it. A member that has a
+    # leader did not ask.
+    is_credible = core.leader == NOBODY and message.sender not in core.log.configuration.witnesses
+    if message.removed and is_credible:
         core.is_removed = True
     if core.role is not Role.PRE_CANDIDATE:
         return

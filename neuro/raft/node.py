@@ -19,6 +19,7 @@ from neuro.raft import (
     replication,
     strangers,
     transfer,
+    validation,
 )
 from neuro.raft.configuration import Change, Configuration
 from neuro.raft.core import Core, RandomSource, Role, Write
@@ -171,10 +172,21 @@ class Node:
         """True while a snapshot from the leader is not durable here yet."""
         return self._core.is_installing
 
-    def step(self, message: Message, now: int) -> None:
-        """Takes a message that arrived."""
+    def step(self, message: Message, now: int) -> str:
+        """Process a message from a peer, unless `find_violation` rejects it.
+
+        Returns:
+            Why the message was dropped, for the log. Empty if it was valid.
+        """
         self._at(now)
-        dispatch.dispatch(self._core, message)
+        violation = self.find_violation(message)
+        if not violation:
+            dispatch.dispatch(self._core, message)
+        return violation
+
+    def find_violation(self, message: Message) -> str:
+        """Return why no correct member could have sent the message, or an empty string."""
+        return validation.find_violation(self._core, message)
 
     def heeds(self, message: Message) -> bool:
         """False when the message would have no effect: it is from nobody this member knows."""

@@ -160,7 +160,8 @@ class Group:
         """Hands one message to its receiver, whatever the network thinks of it."""
         node = self.members[message.to].node
         if node is not None:
-            node.step(message, self.now)
+            violation = node.step(message, self.now)
+            assert not violation, message
             self.pump(message.to)
 
     def deliver_between(self, sender: int, to: int) -> int:

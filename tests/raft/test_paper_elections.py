@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.checks import InvariantError
 from neuro.raft import (
     HardState,
     Options,
@@ -143,11 +142,13 @@ class TestElection:
             group.deliver(m.VoteReply(voter, 1, term, granted=False))
         assert group.node(1).role is Role.FOLLOWER
 
-    def test_two_leaders_of_one_term_stop_the_process(self) -> None:
+    def test_a_second_leader_of_one_term_is_rejected(self) -> None:
         group = Group()
         group.elect(1)
-        with pytest.raises(InvariantError, match="one leader a term"):
-            group.deliver(m.Heartbeat(2, 1, group.node(1).term, 0, 0))
+        node = group.node(1)
+        violation = node.step(m.Heartbeat(2, 1, node.term, 0, 0), group.now)
+        assert violation == "another node is the leader of this term"
+        assert group.leaders() == [1]
 
 
 class TestTransfer:

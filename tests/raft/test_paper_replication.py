@@ -124,8 +124,11 @@ class TestReplication:
         group.elect(1)
         group.propose(1, b"x")
         term = group.node(1).term
-        with pytest.raises(InvariantError):
-            group.deliver(m.Append(2, 1, term, 2, 2, (command(3, term, b"y"),), 0, 0))
+        before = group.log_of(1)
+        assert group.node(1).step(
+            m.Append(2, 1, term, 2, 2, (command(3, term, b"y"),), 0, 0), group.now
+        )
+        assert group.log_of(1) == before
 
     def test_late_acknowledgement_does_not_take_the_match_index_back(self) -> None:
         group = Group((1, 2))

@@ -12,6 +12,7 @@ from dataclasses import replace
 from random import Random
 from typing import Any, Final
 
+from neuro.checks import check
 from neuro.cluster.log.disk import DiskFull
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
 from neuro.cluster.machine import Ticker
@@ -165,7 +166,8 @@ class Process(Shell):
             return
         self.simulation.monitor.on_receive(self, message)
         self.handled = message
-        self.node.step(message, self.local_now)
+        violation = self.node.step(message, self.local_now)
+        check(not violation, f"a correct member's {kind} was rejected: {violation}")
         if isinstance(message, InstallSnapshot) and not self.node.is_installing:
             self._incoming.clear()
             self.disk.platter.discard_verified()

@@ -22,7 +22,7 @@ from neuro.cluster.log.snapshot_format import (
     SnapshotReader,
     encode_snapshot,
 )
-from neuro.cluster.member.control import WITHHELD
+from neuro.cluster.member.control import WITHHELD, verify_snapshot_fields
 from neuro.cluster.member.seam import SnapshotOffer
 from neuro.raft import SnapshotMeta
 from neuro.raft.messages import InstallSnapshot
@@ -351,6 +351,7 @@ def _read_back(name: str, file: DiskFile, verify: Verify) -> SnapshotHead:
     head = reader.read_head()
     chunks = reader.read_chunks()
     try:
+        verify_snapshot_fields(head.control)
         verify(chunks)
     except ValueError as error:
         raise SnapshotCorrupt(f"`{name}` holds no state ({error})", file=name) from error

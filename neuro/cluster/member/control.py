@@ -13,6 +13,7 @@ spoke are corrupt.
 from __future__ import annotations
 
 import json
+import sys
 from collections import OrderedDict
 from collections.abc import Collection
 from dataclasses import dataclass, replace
@@ -122,7 +123,7 @@ class Control:
         """
         try:
             return self._apply(json.loads(payload[1:]))
-        except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
             # It is in every member's log for good: to fail would end them all, at each start.
             return False
 
@@ -285,6 +286,15 @@ class Control:
         self._compared = compared
         self._states = {int(node): str(said) for node, said in states}
         self.forget_hashes()
+
+
+def verify_snapshot_fields(fields: dict[str, object]) -> None:
+    """Raise ValueError if `Control.restore` would fail because the fields are malformed."""
+    try:
+        # A version that is too new is not malformed: the restore reports it to the operator.
+        Control(known_version=sys.maxsize).restore(fields)
+    except (TypeError, OverflowError, BuildTooOld) as error:
+        raise ValueError(f"invalid control state: {error}") from error
 
 
 def _encode(fields: dict[str, object]) -> bytes:

@@ -10,12 +10,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from neuro.cluster.member.control import encode_version, encode_versions
+from neuro.cluster.member.control import Control, encode_version, encode_versions
 from neuro.cluster.member.replica import CONTROL_MARK, ReplicaError
 from neuro.cluster.versions import FIRST_VERSION, BuildTooOld, MembersTooOld, find_needed
 from neuro.raft import Busy, Role
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from neuro.cluster.member.driver import Driver
     from neuro.raft import NodeId
 
@@ -53,6 +55,20 @@ class GroupVersion:
         driver.propose_control(encode_version(needed))
         text = f"the group begins with version {needed}, try again a little later"
         raise Busy(text, bound="version", limit=control.version)
+
+    def can_apply(self, payloads: Iterable[bytes]) -> bool:
+        """Whether this build can apply the forwarded payloads.
+
+        A committed entry that raises the cluster version too far would stop every member, again at
+        each restart. A correct member proposes only a version that all members support.
+        """
+        try:
+            for payload in payloads:
+                if payload[:1] == _CONTROL_MARK:
+                    Control(self._driver.settings.version).apply(payload)
+        except BuildTooOld:
+            return False
+        return True
 
     def hear(self, peer: NodeId, version: int) -> None:
         """A peer says what it knows.

@@ -6,12 +6,13 @@ what is said: that is the core's.
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING, Any
 
 from neuro.cluster.member.ballot import withhold_round
 from neuro.cluster.member.replica import ReplicaError
 from neuro.cluster.versions import FIRST_VERSION
-from neuro.raft.messages import InstallSnapshot
+from neuro.raft.messages import InstallSnapshot, Propose
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
     from neuro.cluster.member.seam import SnapshotOffer
     from neuro.cluster.member.snapshotter import Snapshotter
     from neuro.raft import Message, NodeId
+
+_log = logging.getLogger("neuro.cluster")  # Rate-limited by `RepetitionFilter`.
 
 
 class Messenger:
@@ -44,7 +47,7 @@ class Messenger:
                 if not driver.ballot.admits(message, node):
                     driver.transport.send(driver.ballot.answer(message, node, now_ms))
                     continue
-                node.step(message, now_ms)
+                self.step(message, now_ms)
         except Exception as error:  # noqa: BLE001  (a broken invariant ends the member)
             driver.fail(error)
             return
@@ -52,6 +55,16 @@ class Messenger:
             driver.run_now()
         else:
             driver.wake()
+
+    def step(self, message: Message, now_ms: int) -> None:
+        """Pass a message to the Raft core, or drop and log it if it is invalid."""
+        driver = self._driver
+        if isinstance(message, Propose) and not driver.version.can_apply(message.payloads):
+            violation = "proposes a cluster version that this build does not support"
+        else:
+            violation = driver.node.step(message, now_ms)
+        if violation:
+            _log_violation(message, violation)
 
     def report_unreachable(self, peer: NodeId) -> None:
         """Messages to that peer were lost; see `MemberReceiver`."""
@@ -114,6 +127,9 @@ class Messenger:
         self._driver.check_runs()
         if not self._driver.node.heeds(offer.message):
             raise ReplicaError("the snapshot is from nobody who could lead")
+        if violation := self._driver.node.find_violation(offer.message):
+            _log_violation(offer.message, violation)
+            raise ReplicaError(f"invalid snapshot offer: {violation}")
         return self._snapshotter.begin_incoming(offer)
 
     def write_snapshot(self, offer: SnapshotOffer, offset: int, data: bytes) -> int:
@@ -125,3 +141,8 @@ class Messenger:
         """See `MemberReceiver.finish_snapshot`."""
         self._driver.check_runs()
         await self._snapshotter.finish_incoming(offer)
+
+
+def _log_violation(message: Message, violation: str) -> None:
+    fields = {"peer": message.sender, "type": type(message).__name__, "reason": violation}
+    _log.warning("invalid raft message dropped", extra=fields)

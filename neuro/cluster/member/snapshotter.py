@@ -260,7 +260,7 @@ class Snapshotter:
             raise ReplicaError("another snapshot took its place")
         driver.incoming[offer.message.snapshot] = offer
         try:
-            driver.node.step(offer.message, driver.now_ms)
+            driver.messenger.step(offer.message, driver.now_ms)
         except Exception as error:  # noqa: BLE001  (a broken invariant ends the member, loudly)
             driver.fail(error)
         driver.wake()

@@ -205,7 +205,7 @@ def _read_configuration(data: bytes) -> Configuration:
     try:
         configuration = Configuration.from_bytes(data)
         is_exact = configuration.to_bytes() == data
-    except (ValueError, TypeError, RecursionError):
+    except ValueError:
         _refuse("configuration")
     if not is_exact:
         _refuse("configuration")
