@@ -162,7 +162,8 @@ async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: L
     )
     supervisor.tell_ready("serving")
     _greet(make_banner(node.reloader.loaded.config, node))
-    ended = node.control.ended if node.control is not None else signals.first
+    # The edge outlives a failed Raft member. A witness has no edge, so it exits to be restarted.
+    ended = node.control.ended if node.control and config.cluster.witness else signals.first
     await asyncio.wait({signals.first, ended}, return_when=asyncio.FIRST_COMPLETED)
     supervisor.tell_stopping()
     timeout = format_duration_ms(config.node.shutdown_timeout_ms)

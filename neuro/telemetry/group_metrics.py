@@ -81,6 +81,8 @@ def store_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     """Families of one member."""
     yield _state("role", "Role of this member: 1 for the one it has", stats["role"], ROLES)
     yield _gauge("ready", "Whether the member serves clients now", stats["ready"])
+    has_ended = "store_ended" in stats["reasons"]
+    yield _gauge("ended", "1 if the Raft member has failed and the node needs a restart", has_ended)
     yield _gauge("votes", "Whether the member may take part in elections", stats["votes"])
     for path, name, text in _GAUGES:
         value: Any = stats

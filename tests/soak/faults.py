@@ -138,13 +138,16 @@ async def slow_disk(cluster: Cluster, chance: random.Random) -> None:
 async def fail_sync(cluster: Cluster, chance: random.Random) -> None:
     """The next sync fails: the member must end itself rather than try again."""
     node = await _pick_victim(cluster, chance)
+    failure_count = cluster.log_of(node).count("raft member failed")
     cluster.slow_disk(node, 0, next_errno=errno.EIO)
     for _ in range(100):
-        if not cluster.is_running(node):
+        if cluster.log_of(node).count("raft member failed") > failure_count:
             break
         await asyncio.sleep(0.1)
     else:
         raise AssertionError(f"node {node} went on after a failed sync")
+    assert cluster.is_running(node), f"node {node} exited with its Raft member"
+    cluster.kill(node)
     cluster.slow_disk(node, 0)
     await _last(chance, 0.0, 2.0)
     cluster.spawn(node)

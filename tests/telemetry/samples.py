@@ -99,6 +99,7 @@ def store_stats() -> dict[str, Any]:
         "role": "leader",
         "ready": True,
         "votes": True,
+        "reasons": [],
         "snapshot": {"index": 1, "bytes": 100, "age_s": 7.5},
         "disk": {"free_bytes": 1 << 30, "wal_bytes": 1 << 24, "segments": 1},
         "queues": dict.fromkeys(

@@ -50,6 +50,8 @@ _REMEDIES: Final = {
     "warming": "wait: it copies from the other nodes what is asked for most",
     "etcd_unreachable": "start etcd; `neurocache ctl status` names what is wrong with it",
     "store_corrupt": "docs/guides/store.md, `A member is damaged`",
+    "store_ended": "the Raft member has failed, so this node misses purges: find `raft member "
+    "failed` in the log, fix the cause, and restart the node",
     "store_removed": "stop it; it may join again with `--join`, an empty data directory and an id "
     "that was never used",
     "draining": "wait: it is being stopped",

@@ -5,7 +5,7 @@ Owns the core and everything a Ready touches: peers, disk queue, state machine, 
 timer. Never decides anything about consensus and never waits for a disk. All on one event loop.
 
 A failure that leaves the disk's content or the state in doubt ends the member: every client
-is told, `ended` resolves with the reason, and whoever runs the process stops it.
+is told and `ended` resolves with the reason. It takes no further part until the process restarts.
 """
 
 from __future__ import annotations
@@ -57,6 +57,7 @@ from neuro.cluster.member.submission import Intake, SubmissionDesk, refuse_all
 from neuro.cluster.member.waiting import Conditions, Waiting
 from neuro.errors import NeuroCacheError
 from neuro.raft import (
+    NOBODY,
     Change,
     Configuration,
     Leadership,
@@ -110,6 +111,8 @@ class Driver(Generic[ResultT]):
         self.ended: asyncio.Future[str] = self.loop.create_future()
         self.is_over = False
         """True once the member has ended."""
+        self.failure: BaseException | None = None
+        """The error that ended the member."""
         self.incoming: dict[SnapshotMeta, SnapshotOffer] = {}
         self.seeds = dict(seeds)
         self._restore_latest()
@@ -239,7 +242,7 @@ class Driver(Generic[ResultT]):
         """Ends the member."""
         if self.is_over:
             return
-        self.is_over = True
+        self.is_over, self.failure = True, error
         reason = f"{type(error).__name__}: {error}"
         self.ended.set_result(reason)
         stopped = ReplicaStopped(f"the member ended ({reason})", reason=reason)
@@ -343,7 +346,7 @@ class Driver(Generic[ResultT]):
 
     def leader_hint(self) -> LeaderHint:
         """See `Replica.leader_hint`."""
-        leader = self.node.leader
+        leader = NOBODY if self.is_over else self.node.leader
         return LeaderHint(leader, self.address_of(leader) if leader else "")
 
     def alarms(self) -> tuple[Alarm, ...]:

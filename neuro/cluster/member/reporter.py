@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.member.replica import AlarmKind, DiskStatus, ReplicaStatus, SnapshotInfo
 from neuro.cluster.member.seam import find_peers
-from neuro.raft import NOBODY
+from neuro.raft import NOBODY, Role
 from neuro.raft.messages import PreVote
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def describe_member(driver: Driver[Any], free_bytes: int) -> ReplicaStatus:
         cluster_id=identity.cluster_id,
         node=node.id,
         incarnation=identity.incarnation,
-        role=node.role,
+        role=Role.FOLLOWER if driver.is_over else node.role,
         term=node.term,
         leader=driver.leader_hint(),
         commit_index=node.commit_index,
@@ -64,7 +64,7 @@ def describe_member(driver: Driver[Any], free_bytes: int) -> ReplicaStatus:
             sync_us_sum=wal.sync_us_sum,
             sync_us_counts=wal.sync_us_counts,
         ),
-        peers=node.peers(),
+        peers=() if driver.is_over else node.peers(),
         version=driver.applier.control.version,
         versions=driver.applier.control.versions,
     )

@@ -1,8 +1,10 @@
 """The member of the replicated store that runs in this node: its parts, and their order.
 
 Owns disk, transport, driver and client API of one member, and the ticks that make the store's time
-pass. Never decides anything about consensus. When the member ends itself (its disk failed), the
-node is told through `ended`: it must not go on as if it still took part.
+pass. Never decides anything about consensus. If the member fails (a disk error, a broken
+invariant), `ended` resolves and the edge keeps serving as it does without a quorum. The member is
+not restarted in this process: after a failed sync, only a fresh read of the log shows what is
+durable.
 """
 
 from __future__ import annotations
@@ -156,7 +158,7 @@ class ControlPlane:
             remedy = RENEW_ENROLLED if config.enrolled else RENEW
             self._certificates = watch_certificates(tls, contexts, others, remedy)
             stack.push_async_callback(self._certificates.close)
-        driver.ended.add_done_callback(self._note_end)
+        stack.callback(asyncio.create_task(self._watch_failure(driver)).cancel)
         if not config.witness:
             secrets = self._start_plane(stack, driver).secrets
             if enrolment is not None:
@@ -333,9 +335,11 @@ class ControlPlane:
             _log.info("the store serves", extra={"leader": driver.node.leader})
             return
 
-    def _note_end(self, ended: asyncio.Future[str]) -> None:
-        if not self.ended.done() and not ended.cancelled():
-            self.ended.set_result(ended.result())
+    async def _watch_failure(self, driver: Driver[Outcome]) -> None:
+        reason = await asyncio.shield(driver.ended)
+        self.ended.set_result(reason)
+        fields = {"reason": reason, "fix": "fix the cause, then restart the node"}
+        _log.error("raft member failed", extra=fields, exc_info=driver.failure)
 
 
 def _find_remedy(error: NeuroCacheError, directory: Path, config: Config) -> str:

@@ -33,7 +33,7 @@ _log = logging.getLogger("neuro.server")
 PATIENCE_S: Final = 15.0
 """Without a word of the group. Some elections, and longer than others take to start beside it."""
 POLL_S: Final = 0.25
-UNHEARD: Final = frozenset(("store_no_leader", "etcd_unreachable"))
+UNHEARD: Final = frozenset(("store_no_leader", "store_ended", "etcd_unreachable"))
 """Reasons for which nobody can say when waiting ends."""
 
 

@@ -51,6 +51,8 @@ _REASONS: Final = {
 _STORE_REASONS: Final = {
     "store_no_leader": "the store has no leader: a majority of members has to run",
     "store_corrupt": "this member's state is not that of most voters; it serves nothing",
+    "store_ended": "the Raft member of this node has failed, so the node misses purges: "
+    "fix the cause given in its log, then restart the node",
     "store_removed": "this member was removed from the cluster",
 }
 

@@ -51,6 +51,8 @@ class StoreStatus:
         """Why the node may not know what its group decides: one of the words below, or none."""
         if self._driver.node.is_removed:
             return ["store_removed"]
+        if self._driver.is_over:
+            return ["store_ended"]
         if not self._driver.node.leader:
             return ["store_no_leader"]
         return [] if self.has_caught_up else ["store_starting"]
@@ -149,14 +151,14 @@ class StoreStatus:
     def _describe_members(self, status: ReplicaStatus) -> list[dict[str, Any]]:
         """Every member; how far it is only its leader knows, and everybody of itself."""
         node, configuration = self._driver.node, status.configuration
-        positions = {position.node: position for position in node.peers()}
+        positions = {position.node: position for position in status.peers}
         links = {link.node: link for link in self._transport.peers()}
         rows = []
         for member in sorted(configuration.members()):
             position, link = positions.get(member), links.get(member)
             match = position.match_index if position else None
             if member == node.id:
-                match = node.last_index if node.role is Role.LEADER else None
+                match = node.last_index if status.role is Role.LEADER else None
             raft, client = split_member_address(self._driver.address_of(member))
             rows.append(
                 {
