@@ -83,6 +83,7 @@ class Core:
         self.leader: NodeId = NOBODY
         self.snapshot = snapshot
         self.is_removed = False
+        self.is_campaign_blocked = False
         # A restarted member behaves as if it had just heard a leader: it may have, and that
         # leader may still count on its lease (dissertation section 6.4.1).
         self.leader_heard_ms = now
@@ -154,6 +155,8 @@ class Core:
 
         Source: dissertation section 4.2.2.
         """
+        if self.is_campaign_blocked:
+            return False
         log = self.log
         if not log.configuration.may_lead(self.id) and (
             log.configuration_index <= log.commit_index

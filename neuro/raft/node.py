@@ -249,6 +249,10 @@ class Node:
             self._core.election_deadline_ms = self._core.now
             election.on_tick(self._core)
 
+    def block_campaigns(self, *, is_blocked: bool) -> None:
+        """Prevent or allow this member's candidacy, even in a configuration where it is alone."""
+        self._core.is_campaign_blocked = is_blocked
+
     def resign(self, now: int) -> None:
         """Gives up leadership, e.g. because the latest snapshot can not be read."""
         self._at(now)

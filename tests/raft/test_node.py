@@ -402,3 +402,12 @@ def test_only_a_refusal_of_a_later_round_below_the_match_index_proves_a_lost_log
     assert not progress.has_lost_log(0, 3), "an answer about the term carries no round"
     assert not progress.has_lost_log(8, 30)
     assert progress.has_lost_log(8, 29)
+
+
+def test_a_sole_voter_does_not_elect_itself_while_campaigns_are_blocked() -> None:
+    group = Group((1,))
+    group.node(1).block_campaigns(is_blocked=True)
+    group.pass_time(60_000)
+    assert not group.leaders()
+    group.node(1).block_campaigns(is_blocked=False)
+    group.elect(1)

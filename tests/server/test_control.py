@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from contextlib import closing
 from typing import TYPE_CHECKING
 
@@ -9,6 +10,8 @@ import pytest
 
 from neuro.clock import BootClock
 from neuro.cluster.log.disk import RealDisk
+from neuro.cluster.log.identity import name_group
+from neuro.cluster.log.membership_record import MembershipRecord
 from neuro.cluster.log.offline import force_new
 from neuro.cluster.member.replica import ReplicaTimeout
 from neuro.config import load_config
@@ -102,3 +105,43 @@ async def test_peers_that_were_removed_since_are_no_reason_not_to_start(tmp_path
     with closing(RealDisk(tmp_path / "raft")) as disk:
         force_new(disk, "rescued")
     await start_member(tmp_path, data=str(tmp_path), id="1", peers=THREE, cluster_name="rescued")
+
+
+async def list_members_after_start(directory: Path, **flags: str) -> list[int]:
+    """Start node 1 on the directory. No members means that it waits to rejoin its cluster."""
+    given = {"--raft-bind": "127.0.0.1:0", "--client-bind": "127.0.0.1:0", "--id": "1"}
+    given |= {f"--{name.replace('_', '-')}": value for name, value in flags.items()}
+    plane = ControlPlane(load_config(given | {"--data": str(directory)}, {}).config)
+    await plane.start()
+    try:
+        return list(plane.list_members())
+    finally:
+        await plane.stop()
+
+
+@pytest.mark.parametrize(
+    ("former_peers", "flags", "members"),
+    [
+        pytest.param((), {}, [1], id="always alone"),
+        pytest.param((2,), {}, [], id="had a peer"),
+        pytest.param((2,), {"cluster_name": "other"}, [1], id="another cluster"),
+        pytest.param((2, 3), {"peers": THREE}, [1, 2, 3], id="the initial members"),
+        pytest.param((2, 3, 4), {"peers": THREE}, [], id="grown since"),
+    ],
+)
+async def test_a_node_without_a_log_bootstraps_only_if_no_other_cluster_can_exist(
+    tmp_path: Path, former_peers: tuple[int, ...], flags: dict[str, str], members: list[int]
+) -> None:
+    peers = dict.fromkeys(former_peers, "127.0.0.1:1")
+    MembershipRecord("neurocache", 1, name_group("neurocache", (1, 2, 3)), peers).save(tmp_path)
+    for _ in range(2):  # The decision holds after a restart.
+        assert await list_members_after_start(tmp_path, **flags) == members
+
+
+async def test_a_damaged_membership_record_matters_only_without_a_log(tmp_path: Path) -> None:
+    assert await list_members_after_start(tmp_path) == [1]
+    (tmp_path / "members.json").write_text("[")
+    assert await list_members_after_start(tmp_path) == [1]
+    (tmp_path / "members.json").write_text("[")
+    shutil.rmtree(tmp_path / "raft")
+    assert "members.json" in (await refuse_start(tmp_path, id="1")).message

@@ -21,6 +21,7 @@ from neuro.cli.messages import print_warnings
 from neuro.cli.store_link import StoreLink
 from neuro.cli.words import refuse_words
 from neuro.cluster.enrolment.doorkeeper import MEMBER_DAYS
+from neuro.cluster.log.membership_record import MembershipRecord
 from neuro.cluster.trust import ca
 from neuro.config.revision import is_shared
 from neuro.errors import StartError
@@ -104,6 +105,8 @@ def _found(home: Home, host: str, shared: Settings, sites: str, first: str) -> N
     first_file = home.file.with_name(_FIRST_NAME)
     homes.write_file(first_file, first.encode(), 0o600)  # secrets may be written into it
     settings |= {"cluster.shared_config": "true", "cluster.first_config": str(first_file)}
+    # A record without peers permits the first start to bootstrap the cluster.
+    MembershipRecord(config.cluster.name, 1).save(home.data_dir)
     home.write("up", settings, 1, f"1={format_address(host, home.port)}/{home.port + 1}")
 
 

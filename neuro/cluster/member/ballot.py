@@ -53,6 +53,15 @@ class Ballot:
         """The founders a new group still waits for; none for a member that joins."""
         return tuple(sorted(self._unheard))
 
+    @property
+    def is_joining(self) -> bool:
+        """Whether the member joins a running cluster and must not campaign yet.
+
+        It may replay a configuration in which it was the only voter. It would then elect itself
+        without any message, which `admits` could not prevent.
+        """
+        return self.is_voteless and self._founding is None
+
     def admits(self, message: Message, node: Node) -> bool:
         """False when the core must not see the message."""
         if not self.is_voteless:

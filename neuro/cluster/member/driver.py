@@ -128,6 +128,7 @@ class Driver(Generic[ResultT]):
             snapshot=latest.meta if latest else None,
             has_withheld=self.applier.is_blind,
         )
+        self.node.block_campaigns(is_blocked=self.ballot.is_joining)
         self.writer = Writer(
             storage,
             self.on_durable,
@@ -540,6 +541,7 @@ class Driver(Generic[ResultT]):
             self.fail(error)
             return
         self.ballot.open()
+        self.node.block_campaigns(is_blocked=False)
         if not self.is_over and self.node.id == min(self.node.configuration.voters, default=0):
             self.node.campaign(self.now_ms)
         self.wake()

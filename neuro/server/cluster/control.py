@@ -41,8 +41,10 @@ from neuro.server.cluster.certificates import (
     watch_certificates,
 )
 from neuro.server.cluster.enrolment import Enrolment
+from neuro.server.cluster.rejoin import MembershipRecorder, find_peers_to_rejoin
 from neuro.server.reports.store_status import StoreStatus
 from neuro.server.resources import describe_bind_error
+from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -53,6 +55,7 @@ if TYPE_CHECKING:
     from neuro.cluster.transport import MemberTransport
     from neuro.cluster.trust.ca import TlsFiles
     from neuro.config import Config
+    from neuro.raft import NodeId
     from neuro.server.cluster.certificates import CertificateWatch
 
 _log = logging.getLogger("neuro.server")
@@ -81,6 +84,8 @@ class ControlPlane:
         # is later than all its former incarnations.
         self._first_incarnation = self._clock.wall_ms()
         self._driver: Driver[Outcome] | None = None
+        self._is_joining = config.cluster.join
+        self._former_peers: dict[NodeId, str] = {}
         self._certificates: CertificateWatch | None = None
         self.status: StoreStatus | None = None
         self.plane: GroupPlane | None = None
@@ -114,6 +119,7 @@ class ControlPlane:
             if tls is not None:
                 self.content_tls = ContentTls.make(tls)
             disk = open_disk(directory)
+            self._decide_rejoin(disk)
             transport = make_transport(self._settings(disk, tls))
             driver = self._driver = await self._start_driver(disk, transport)
         except StartError:
@@ -130,7 +136,10 @@ class ControlPlane:
                 hint=_find_remedy(error, directory, self._config),
             ) from error
         stack.push_async_callback(driver.close)
-        self._check_founding(driver.node.configuration, directory)
+        if not driver.ballot.is_voteless:
+            self._check_founding(driver.node.configuration, directory)
+        recorder = MembershipRecorder(driver, self._config.node.data_dir)
+        stack.push_async_callback(_cancel, keep_running(recorder.run, "record the membership"))
         self.raft_address, self.company = transport.address, transport.company
         api = ClientApi(driver, self._state.keys)
         stack.push_async_callback(api.close)
@@ -210,7 +219,19 @@ class ControlPlane:
     def has_peers(self) -> bool:
         """Whether other nodes may have purged while this one was down."""
         config = self._config.cluster
-        return len(self.list_members()) > 1 or config.join or len(config.peers or ()) > 1
+        return len(self.list_members()) > 1 or self._is_joining or len(config.peers or ()) > 1
+
+    def _decide_rejoin(self, disk: Disk) -> None:
+        """Join instead of bootstrapping if the log is lost and other members may still run."""
+        identity, founders = load_identity(disk), self._founders()
+        has_log = identity is not None and identity.is_complete and not identity.is_voteless
+        if has_log or founders is None:
+            return
+        peers = find_peers_to_rejoin(self._config, founders)
+        if peers is not None:
+            self._is_joining, self._former_peers = True, peers
+            fix = "if no other member is left, restore a snapshot (docs/guides/upkeep.md)"
+            _log.warning("raft log missing, rejoining", extra={"peers": sorted(peers), "fix": fix})
 
     async def _start_driver(self, disk: Disk, transport: MemberTransport) -> Driver[Outcome]:
         config = self._config
@@ -222,6 +243,7 @@ class ControlPlane:
             self._first_incarnation,
         )
         seeds = {peer.node: _address_of(peer) for peer in config.cluster.peers or ()}
+        seeds = self._former_peers | seeds
         seeds.pop(config.node.id, None)
         has_lease = config.cluster.lease_reads
         try:
@@ -246,7 +268,7 @@ class ControlPlane:
     def _founders(self) -> Configuration | None:
         """The configuration every founder begins with; it must be the same on each."""
         config = self._config
-        if config.cluster.join:
+        if self._is_joining:
             return None
         peers = config.cluster.peers
         if not peers:
@@ -316,7 +338,7 @@ class ControlPlane:
             tls=tls,
             is_insecure=config.node.insecure,
             carrier=CarrierKind(config.cluster.transport),
-            waits_for_peers=not config.cluster.join,
+            waits_for_peers=not self._is_joining,
             version=find_spoken_version(),
         )
 
@@ -354,10 +376,15 @@ def _find_remedy(error: NeuroCacheError, directory: Path, config: Config) -> str
         return ""
     return (
         f"see all of it with `neurocache ctl wal verify {directory}`; if the other members are "
-        "well, move the directory away and start with `--join`: this member gets all from them "
+        "well, move the directory away and start again: this member gets all from them "
         "(docs/guides/store.md, `A member is damaged`); a node alone goes on from a backup "
         "(`neurocache ctl snapshot restore`)"
     )
+
+
+async def _cancel(task: asyncio.Task[None]) -> None:
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
 
 
 def _address_of(peer: Any) -> str:

@@ -1,0 +1,68 @@
+"""The last known cluster membership, stored in the data directory outside the Raft directory.
+
+A node with an empty Raft directory cannot tell a first start from a lost log. This record can: if
+it lists other members, they may still run the cluster, and the node must rejoin them instead of
+bootstrapping a second cluster. The Raft log remains the only authority on membership.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from neuro.store.files import replace_file
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from neuro.raft import Configuration, NodeId
+
+FILE_NAME: Final = "members.json"
+
+
+@dataclass(frozen=True, slots=True)
+class MembershipRecord:
+    """The cluster that a node belongs to, and the other members."""
+
+    cluster_id: str
+    node: NodeId
+    group: str = ""
+    """`Configuration.group`; empty before the cluster is bootstrapped."""
+    peers: dict[NodeId, str] = field(default_factory=dict)
+    """Addresses of the other members, including learners and witnesses."""
+
+    def allows_bootstrap(self, founders: Configuration) -> bool:
+        """Whether bootstrapping with these initial members cannot create a second cluster.
+
+        The original initial members may bootstrap again if the cluster has no other member: none
+        of them votes until all have an empty log (see `Ballot`).
+        """
+        is_unchanged = self.group == founders.group and self.peers.keys() <= set(founders.voters)
+        return not self.peers or is_unchanged
+
+    def save(self, data_dir: Path) -> None:
+        """Replace the record atomically and durably.
+
+        Raises:
+            OSError: The file cannot be written.
+        """
+        fields = {"cluster_id": self.cluster_id, "node": self.node, "group": self.group}
+        replace_file(data_dir / FILE_NAME, json.dumps(fields | {"peers": self.peers}).encode())
+
+
+def load_membership_record(data_dir: Path) -> MembershipRecord | None:
+    """Read the record. Return None if there is none.
+
+    Raises:
+        OSError: The file cannot be read.
+        ValueError: The file is damaged.
+    """
+    try:
+        fields = json.loads((data_dir / FILE_NAME).read_bytes())
+        peers = {int(node): str(address) for node, address in fields["peers"].items()}
+        return MembershipRecord(fields["cluster_id"], fields["node"], fields["group"], peers)
+    except FileNotFoundError:
+        return None
+    except (KeyError, TypeError, AttributeError) as error:
+        raise ValueError(f"missing or invalid field: {error}") from error
