@@ -251,6 +251,15 @@ class EdgeService:
         """Raises what `reload` would, and changes nothing; that takes less time afterwards."""
         await asyncio.to_thread(self._make_table, settings)
 
+    async def probe_origin(self, settings: OriginSettings) -> str:
+        """Connect to an origin as a fetch would. Return the error, or an empty string."""
+        pool = OriginPool(settings, self._exchanges)
+        try:
+            return await pool.probe()
+        finally:
+            pool.close()
+            del self._exchanges.pools[pool.origin.number]
+
     async def drain(self, deadline_s: float) -> bool:
         """Takes no new connections; whether all requests in flight ended within the deadline."""
         if self._bridge is None:

@@ -185,6 +185,13 @@ class SiteSettings:
     tasted_as: bytes = b""  # names rules that only this node tries: nothing of them is shared
 
     @property
+    def title(self) -> str:
+        """The site's name in logs and metrics."""
+        if self.rules is not None:
+            return self.rules.title
+        return self.hosts[0] if self.hosts and self.hosts[0] != "*" else "default"
+
+    @property
     def all_origins(self) -> OriginsSettings:
         """The origins of the site, also where it has only one."""
         if self.origins is not None:

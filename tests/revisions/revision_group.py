@@ -18,10 +18,12 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 HOST = "www.site.test"
+STATUSES = {"/wrong": 404, "/crash": 500}
+"""By the start of the path."""
 
 
 class PathOrigin(ThreadingHTTPServer):
-    """Answers with the path that it was asked for, good for an hour; below `/wrong` with 404."""
+    """Answers with the path that it was asked for, good for an hour; see also `STATUSES`."""
 
     daemon_threads = True
 
@@ -34,7 +36,7 @@ class PathOrigin(ThreadingHTTPServer):
 
             def do_GET(self) -> None:
                 asked[self.path] += 1
-                self.send_response(404 if self.path.startswith("/wrong") else 200)
+                self.send_response(STATUSES.get(self.path[:6], 200))
                 self.send_header("Content-Length", str(len(self.path)))
                 self.send_header("Cache-Control", "max-age=3600")
                 self.end_headers()

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from neuro.server.revisions import rollout
-from neuro.server.revisions.rollout import Counts, Entry, Report, State
+from neuro.server.revisions.rollout import Counts, Entry, Report, Sample, State, Statuses
 
 
 def push(state: State, size_bytes: int = 1) -> State:
@@ -100,3 +100,62 @@ def test_the_way_back_outlasts_any_number_of_revisions_that_are_given_up(size_by
         assert len(state.entries) <= rollout.KEPT_COUNT_MAX
         assert sum(entry.size_bytes for entry in state.entries) <= rollout.KEPT_BYTES_MAX
     assert state.find(1) and state.find(2) and state.find(52)
+
+
+NONE = Statuses()
+BUSY = Statuses(50_000, 15_000, 500)
+
+
+def judge_site(
+    before: Statuses, canary: Statuses, others: Statuses, *, is_old: bool = False
+) -> int:
+    """Return the stable revision after a canary phase in which a busy site was changed too."""
+
+    def report(during: Statuses) -> Report:
+        total = Sample("", Statuses.total((BUSY, before)), Statuses.total((BUSY, during)))
+        samples = (Sample("quiet", before, during), Sample("busy", BUSY, BUSY), total)
+        counts = Counts(*total.during[:2])
+        return Report(about=2, before=counts, during=counts, tasted_s=30, samples=samples)
+
+    state = replace(push(FIRST), step=rollout.TASTE, taster=1)
+    other = replace(report(others), samples=None) if is_old else report(others)
+    return rollout.advance(state, {1: report(canary), 2: other}, 30).stable
+
+
+@pytest.mark.parametrize(
+    ("before", "canary", "others"),
+    [
+        pytest.param(Statuses(2), Statuses(15, 15, 15), Statuses(30), id="quiet site"),
+        pytest.param(NONE, Statuses(3, 3, 3), Statuses(6), id="three requests"),
+        pytest.param(Statuses(20), Statuses(8, 8, 8), NONE, id="idle peers"),
+        pytest.param(NONE, Statuses(5, 5, 5), NONE, id="new site"),
+        pytest.param(Statuses(20), Statuses(10, 10, 0), Statuses(20), id="403 for everything"),
+        pytest.param(Statuses(99, 90), Statuses(99, 99, 40), Statuses(200, 190), id="scanner"),
+    ],
+)
+def test_a_broken_site_is_rolled_back(before: Statuses, canary: Statuses, others: Statuses) -> None:
+    assert judge_site(before, canary, others) == 1
+
+
+@pytest.mark.parametrize(
+    ("before", "canary", "others"),
+    [
+        pytest.param(Statuses(9, 9, 9), Statuses(5, 5, 5), NONE, id="origin was down"),
+        pytest.param(Statuses(900), Statuses(5, 5, 5), Statuses(2, 2, 2), id="origin goes down"),
+        pytest.param(Statuses(50), Statuses(2, 2, 2), Statuses(50), id="two errors"),
+        pytest.param(NONE, Statuses(9, 9, 0), NONE, id="new site with a password"),
+        pytest.param(Statuses(60, 50), Statuses(30, 28), Statuses(60), id="scanner at one node"),
+    ],
+)
+def test_unrelated_errors_do_not_cause_a_rollback(
+    before: Statuses, canary: Statuses, others: Statuses
+) -> None:
+    assert judge_site(before, canary, others) == 2
+
+
+def test_whole_nodes_are_compared_while_one_runs_an_older_build() -> None:
+    assert judge_site(NONE, Statuses(5, 5, 5), NONE, is_old=True) == 2
+
+
+def test_the_p_value_matches_the_hypergeometric_distribution() -> None:
+    assert rollout.compute_p_value(Counts(4, 3), Counts(4, 1)) == pytest.approx(17 / 70)

@@ -59,7 +59,8 @@ def add_verbs(config: Verbs) -> None:
         "--taste",
         metavar="DURATION",
         type=duration_ms,
-        help="for how long one node tries it first; 0s: all take it at once (default: 30s)",
+        help="duration of the canary phase; 0s skips it and the connection check of new origins "
+        "(default: 30s)",
     )
     push.add_argument(
         "--base", metavar="N", type=whole_number, help="refuse unless revision N is still in force"

@@ -65,6 +65,7 @@ def answer_turned_away(exchange: ClientExchange, error: TurnedAway, *, now_s: in
     lines = [(proxy.PROXY_STATUS, why), (b"Retry-After", b"%d" % LATER_S)]
     if rating.is_of_client:
         visitors.note_told(facts.client_address, facts.key)
+        visitors.shed_by_site[claim.site.title] += 1
         line.counts.sent_away += rating.is_page
         line.counts.refused += not rating.is_page
         line.counts.regulars_noticed += rating.is_regular

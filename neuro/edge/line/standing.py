@@ -104,6 +104,7 @@ class SiteLine:
         self, rules: SiteRules, lines: Sequence[Line], visitors: Visitors, engines: SearchEngines
     ) -> None:
         config = rules.config.line
+        self.title = rules.title
         self.has_line = config.mode == "auto"
         self.is_watching = config.mode == "watch"
         self.visitors = visitors

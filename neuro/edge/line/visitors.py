@@ -144,6 +144,8 @@ class Visitors:
         self._light_at: Recent[float] = Recent(2 * (HAD_MAX + 1) * PAGE_S)
         self.told_count = 0
         """Requests that were sent away since the start, with the page or without."""
+        self.shed_by_site = Counter[str]()
+        """Requests shed since the start, by site title."""
 
     @property
     def regular_count(self) -> int:

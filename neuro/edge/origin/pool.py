@@ -155,6 +155,14 @@ class OriginPool:
         task.add_done_callback(self._dialing.discard)
         return task
 
+    async def probe(self) -> str:
+        """Open and close one connection, including TLS. Return the error, or an empty string."""
+        connection = await self._try_open(self.settings.timeouts.connect_ms)
+        if connection is None:
+            return self.dial_failure.message
+        connection.close()
+        return ""
+
     def close(self) -> None:
         """Closes idle connections and refuses new ones; exchanges in flight end by themselves."""
         self.retire()
@@ -327,6 +335,14 @@ class OriginPool:
     # ------------------------------------------------------------- dialing
 
     async def _connect(self, fetch: int, timeout_ms: int) -> None:
+        connection = None
+        try:
+            connection = await self._try_open(timeout_ms)
+        finally:
+            self._exchanges.connect(fetch, connection)
+
+    async def _try_open(self, timeout_ms: int) -> Connection | None:
+        """Return a new connection, or set `dial_failure` and return None."""
         url, connection = self.settings.url, None
         try:
             async with limit_dialing(timeout_ms / 1_000):
@@ -340,8 +356,7 @@ class OriginPool:
             text = f"cannot connect to {url}: {error}"
             self.dial_failure = UpstreamConnectError(text, origin=url)
             self.dial_failure.__cause__ = error  # Proxy-Status names its kind
-        finally:
-            self._exchanges.connect(fetch, connection)
+        return connection
 
     async def _open(self) -> Connection:
         path = self.settings.socket_path

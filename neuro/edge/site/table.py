@@ -57,8 +57,7 @@ class _Site:
 
     @property
     def title(self) -> str:
-        config = self.settings.rules
-        return config.title if config else "default" if self.hosts[0] == "*" else self.hosts[0]
+        return self.settings.title
 
 
 class SiteTable:

@@ -19,8 +19,10 @@ from neuro.config.revision import Revision
 from neuro.errors import ConfigError, NeuroCacheError
 from neuro.server.revisions import rollout, tasting
 from neuro.server.revisions.ledger import Ledger
+from neuro.server.revisions.origin_check import check_new_origins
 from neuro.server.revisions.replay import RecentRequests, replay
 from neuro.server.revisions.rollout import Counts, Report
+from neuro.server.revisions.site_samples import SiteSampler, find_changed_titles
 from neuro.store.files import replace_file
 
 if TYPE_CHECKING:
@@ -61,6 +63,16 @@ class Parts:
     store: ObjectStore
 
 
+@dataclass(frozen=True, slots=True)
+class CheckResult:
+    """The effects that a valid revision would have on this node."""
+
+    changes: list[Change]
+    """How recent requests would be handled differently."""
+    site_titles: frozenset[str] | None
+    """The affected sites; None means all."""
+
+
 @dataclass(slots=True)
 class _Taste:
     number: int
@@ -83,6 +95,7 @@ class Follower:
         self._recent = RecentRequests(parts.store.find_key)
         self._now_s = asyncio.get_running_loop().time
         self._counts: deque[Counts] = deque([Counts()], maxlen=BEFORE_TURNS + 1)
+        self._sampler = SiteSampler(parts.edge)
         self._counted_s = self._heard_s = self._now_s()
         self._report = Report()
         self._taste: _Taste | None = None
@@ -118,11 +131,14 @@ class Follower:
         there = {self._node, *(node.id for node in self._parts.plane.nodes())}
         return {node: each for node, each in self.ledger.read_reports().items() if node in there}
 
-    async def check(self, revision: Revision, name: str) -> list[Change]:
-        """Does all but put it in force; what would become of the last requests.
+    async def check(self, revision: Revision, name: str, *, probes_origins: bool) -> CheckResult:
+        """Validate a revision on this node without activating it.
+
+        Args:
+            probes_origins: Whether new origins must accept a connection.
 
         Raises:
-            ConfigError: it could not be.
+            ConfigError: The revision cannot be used on this node.
         """
         parts = self._parts
         try:
@@ -132,8 +148,11 @@ class Follower:
             old = await self._find_settings()
             new = await asyncio.to_thread(parts.maker.make, config)
             await parts.edge.check(new)
+            if probes_origins:
+                await check_new_origins(old, new, parts.edge.probe_origin)
             parts.edge.access.drain()
-            return await asyncio.to_thread(replay, self._recent.gather(), old, new)
+            changes = await asyncio.to_thread(replay, self._recent.gather(), old, new)
+            return CheckResult(changes, await asyncio.to_thread(find_changed_titles, old, new))
         except OSError as error:
             raise revisions.refuse(str(error)) from error
 
@@ -259,7 +278,11 @@ class Follower:
         fault = ""
         try:
             revision = await asyncio.to_thread(Revision.from_bytes, packed)
-            changes = await self.check(revision, f"revision {entry.number}")
+            # Rollbacks and the first revision have no canary phase, and no origin may block them.
+            name, has_canary = f"revision {entry.number}", entry.taste_s > 0
+            result = await self.check(revision, name, probes_origins=has_canary)
+            changes = result.changes
+            self._sampler.select(result.site_titles)
         except ConfigError as error:
             fault = _describe(error)
         self._report = Report(
@@ -268,6 +291,7 @@ class Follower:
             fault=fault,
             replay=tuple(changes),
             before=self._read_counts().since(self._counts[0]),
+            samples=(),
         )
 
     async def _begin_taste(self, state: State) -> None:
@@ -308,6 +332,7 @@ class Follower:
             return
         await self._reloader.put_shared(taste.stable)
         self._taste = None
+        self._sampler.reset_baseline()
         self._parts.purger.refuse_rules(taste.name)
         self._doubts.condemn()
         reason = self._report.fault or (entry.verdict if entry else "")
@@ -316,9 +341,11 @@ class Follower:
     def _count(self, state: State) -> None:
         """Once a second, or each report would make another one."""
         now_s = self._now_s()
+        self._sampler.tick(now_s)
         is_watching = state.step == rollout.TASTE and self._report.about == state.next
         if is_watching and (self._watched is None or self._watched[0] != state.next):
             self._watched = state.next, now_s, self._read_counts()
+            self._sampler.start()
         if now_s < self._counted_s + TURN_S:
             return
         self._counted_s = now_s
@@ -326,7 +353,8 @@ class Follower:
         if is_watching and self._watched is not None:
             _, since_s, first = self._watched
             during, tasted_s = counts.since(first), int(now_s - since_s)
-            self._report = replace(self._report, during=during, tasted_s=tasted_s)
+            samples = self._sampler.sample()
+            self._report = replace(self._report, during=during, tasted_s=tasted_s, samples=samples)
 
     async def _advance(self, version: int, state: State) -> None:
         if not state.next:

@@ -15,7 +15,7 @@ import msgpack
 
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.config.revision import name_bytes
-from neuro.server.revisions.rollout import Counts, Entry, Report, State
+from neuro.server.revisions.rollout import Counts, Entry, Report, Sample, State, Statuses
 
 if TYPE_CHECKING:
     from neuro.cluster.control_plane.group_secrets import GroupSecrets
@@ -65,8 +65,16 @@ class Ledger:
         reports = {}
         for name, data in self._secrets.items(_NODES).items():
             report = Report(**_keep_known(Report, msgpack.unpackb(data, use_list=False)))
-            counts = {"before": Counts(*report.before), "during": Counts(*report.during)}
-            reports[int(name.removeprefix(_NODES))] = replace(report, **counts)  # type: ignore[arg-type]
+            samples = report.samples and tuple(
+                Sample(title, Statuses(*before), Statuses(*during))
+                for title, before, during in report.samples
+            )
+            reports[int(name.removeprefix(_NODES))] = replace(
+                report,
+                before=Counts(*report.before),
+                during=Counts(*report.during),
+                samples=samples,
+            )
         return reports
 
     async def report(self, node: int, report: Report) -> None:

@@ -145,12 +145,12 @@ class Orders:
         stable = await self._read(state, state.stable)
         revision = await asyncio.to_thread(complete_files, order["text"], order["files"], stable)
         packed = await asyncio.to_thread(self._pack, revision)
-        changes = await self.follower.check(revision, order["name"])
+        taste_s = order.get("taste_s", rollout.TASTE_S)
+        result = await self.follower.check(revision, order["name"], probes_origins=taste_s > 0)
         lines = await asyncio.to_thread(tell_difference, stable, revision)
-        answer = {"number": 0, "lines": lines, "replay": tell_replay(changes)}
+        answer = {"number": 0, "lines": lines, "replay": tell_replay(result.changes)}
         if order["dry_run"] or (state.stable and revision == stable):
             return answer
-        taste_s = order.get("taste_s", rollout.TASTE_S)
         entry = self._enter(packed, note=order["note"], taste_s=taste_s, before=state.stable)
         number = await self._begin(version, state, entry, packed)
         _log.warning("a revision was pushed", extra={"by": by, "revision": number})

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
 CHECK: Final = "check"
 TASTE: Final = "taste"
@@ -22,8 +22,12 @@ TASTE_S: Final = 30
 """At 5 requests a second a tenth that fail are seen in 18 s, at 50 a fiftieth."""
 REQUESTS_MIN: Final = 30
 FAILURES_MIN: Final = 3
-SIGMAS: Final = 4
-"""The question is asked every second, so chance gets many tries."""
+P_VALUE_MAX: Final = 3e-5
+"""Four standard deviations. The test is repeated every second, so chance gets many tries."""
+FINAL_P_VALUE_MAX: Final = 0.02
+"""For a quiet site on which most requests have failed. This test is made once, at the end."""
+ALL_CHANGED: Final = ""
+"""Title of the sample that sums all changed sites."""
 KEPT_COUNT_MAX: Final = 20
 KEPT_BYTES_MAX: Final = 6 << 20
 PACKED_BYTES_MAX: Final = KEPT_BYTES_MAX // 3
@@ -45,6 +49,27 @@ class Counts(NamedTuple):
     def since(self, earlier: Counts) -> Counts:
         """What came in between; who is told is counted a moment before his answer."""
         return Counts(*(max(0, now - then) for now, then in zip(self, earlier, strict=True)))
+
+
+class Statuses(NamedTuple):
+    """Response counts of a site. `failures` are 4xx and 5xx; `server_errors` are only 5xx."""
+
+    requests: int = 0
+    failures: int = 0
+    server_errors: int = 0
+
+    @classmethod
+    def total(cls, parts: Iterable[Statuses]) -> Statuses:
+        """Add up the counts."""
+        return cls(*map(sum, zip(*parts, strict=True)))
+
+
+class Sample(NamedTuple):
+    """Responses of one changed site on one node, before and during the canary phase."""
+
+    title: str
+    before: Statuses
+    during: Statuses
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -99,6 +124,8 @@ class Report:
     """Of the minute before."""
     during: Counts = Counts()  # noqa: RUF009
     tasted_s: int = 0
+    samples: tuple[Sample, ...] | None = None
+    """By changed site. None from an older build, which counts only the whole node."""
 
 
 def begin(state: State, entry: Entry) -> State:
@@ -156,29 +183,102 @@ def _judge_taste(state: State, entry: Entry, heard: Mapping[int, Report], age_s:
     taster = heard.get(state.taster)
     if taster is None or age_s > entry.taste_s + CHECK_S:
         return end(state, f"node {state.taster} fell silent while it tasted")
-    counts = [report.during for node, report in heard.items() if node != state.taster]
-    others = Counts(sum(each.requests for each in counts), sum(each.failures for each in counts))
+    others = [report for node, report in heard.items() if node != state.taster]
     is_over = taster.tasted_s >= entry.taste_s
-    # An origin that is down fails all nodes alike; a scanner was at this node before, too.
-    measures = [each for each in (others, taster.before) if each.requests >= REQUESTS_MIN]
-    can_tell = others.requests >= REQUESTS_MIN or (is_over and bool(measures))
-    told = (
-        f"{taster.during.failures} of {taster.during.requests} requests failed on node "
-        f"{state.taster}, {others.failures} of {others.requests} on the others"
-    )
-    if can_tell and all(is_worse(taster.during, measure) for measure in measures):
-        return end(state, told)
+    comparisons = _compare(taster, others)
+    for each in comparisons:
+        if each.is_regression(is_final=is_over):
+            return end(state, each.describe(state.taster))
     if not is_over:
         return state
-    is_shown = can_tell and taster.during.requests >= REQUESTS_MIN
+    total = comparisons[-1]
+    told = total.describe(state.taster)
+    baseline_requests = max(total.others.requests, total.before.requests)
+    is_shown = min(total.canary.requests, baseline_requests) >= REQUESTS_MIN
     return end(state, told if is_shown else f"{told}: too few to tell", is_taken=True)
 
 
-def is_worse(own: Counts, other: Counts) -> bool:
-    """Whether more fail than chance explains: two proportions, by the normal approximation."""
-    if own.requests < REQUESTS_MIN or own.failures < FAILURES_MIN:
-        return False
-    theirs = (other.failures + 0.5) / (other.requests + 1)
-    mean = (own.failures + other.failures + 0.5) / (own.requests + other.requests + 1)
-    spread = math.sqrt(mean * (1 - mean) * (1 / own.requests + 1 / (other.requests + 1)))
-    return own.failures / own.requests - theirs > SIGMAS * spread
+class _Comparison(NamedTuple):
+    """One kind of failure on the canary node, and its two baselines."""
+
+    canary: Counts
+    others: Counts
+    """The other nodes at the same time: an origin outage affects them too."""
+    before: Counts
+    """The canary node before the revision: a scanner was there already."""
+    scope: str = ""
+    has_server_errors_only: bool = False
+
+    def is_regression(self, *, is_final: bool) -> bool:
+        """Whether the canary node fails more often than both baselines, beyond chance."""
+        canary = self.canary
+        if canary.failures < FAILURES_MIN:
+            return False
+        if not is_final and min(canary.requests, self.others.requests) < REQUESTS_MIN:
+            return False
+        is_broken = is_final and 2 * canary.failures >= canary.requests
+        baselines = [each for each in (self.others, self.before) if each.requests]
+        if not baselines:
+            # A new site. Its 4xx responses may be intended.
+            return is_broken and self.has_server_errors_only
+        limit = FINAL_P_VALUE_MAX if is_broken else P_VALUE_MAX
+        pooled = Counts(*map(sum, zip(*baselines, strict=True)))
+        return compute_p_value(canary, pooled) < limit and all(
+            compute_p_value(canary, each) < limit
+            if each.requests >= REQUESTS_MIN
+            # Too small to prove a difference, but it can show that there is none.
+            else 2 * each.failures * canary.requests < canary.failures * each.requests
+            for each in baselines
+        )
+
+    def describe(self, canary_node: int) -> str:
+        """Return the counts as a sentence for the revision history."""
+        canary, others = self.canary, self.others
+        return (
+            f"{canary.failures} of {canary.requests} requests failed on node {canary_node}, "
+            f"{others.failures} of {others.requests} on the others{self.scope}"
+        )
+
+
+def _compare(canary: Report, others: list[Report]) -> list[_Comparison]:
+    """Return the comparisons to make. The last one covers all failures of all changed sites."""
+    if not canary.samples or any(report.samples is None for report in others):
+        during = Counts(*map(sum, zip(*(report.during for report in others), strict=True)))
+        return [_Comparison(canary.during, during, canary.before)]
+    elsewhere = [{each.title: each.during for each in report.samples or ()} for report in others]
+    comparisons = []
+    for title, before, own in canary.samples:
+        rows = own, Statuses.total(each[title] for each in elsewhere if title in each), before
+        scope = "changed sites" if title == ALL_CHANGED else f"site {title}"
+        now, there, earlier = (Counts(row.requests, row.server_errors) for row in rows)
+        comparisons.append(_Comparison(now, there, earlier, f" ({scope}, 5xx)", True))
+        now, there, earlier = (Counts(row.requests, row.failures) for row in rows)
+        comparisons.append(_Comparison(now, there, earlier, f" ({scope}, 4xx and 5xx)"))
+    return comparisons
+
+
+def compute_p_value(canary: Counts, baseline: Counts) -> float:
+    """Return the probability of at least this many canary failures if both fail equally often.
+
+    Returns 1 if the canary's failure rate is not the higher one.
+
+    Source: Fisher's exact test, one-sided. It is valid for few requests, too.
+    """
+    # The counters are not read atomically, so failures can briefly exceed requests.
+    canary, baseline = (Counts(each.requests, min(each)) for each in (canary, baseline))
+    if canary.failures * baseline.requests <= baseline.failures * canary.requests:
+        return 1.0
+    failures = canary.failures + baseline.failures
+    log_total = _log_binomial(canary.requests + baseline.requests, failures)
+    p_value = 0.0
+    for own in range(canary.failures, min(failures, canary.requests) + 1):
+        log_ways = _log_binomial(canary.requests, own)
+        term = math.exp(log_ways + _log_binomial(baseline.requests, failures - own) - log_total)
+        p_value += term
+        if term <= p_value * 1e-6:
+            break
+    return p_value
+
+
+def _log_binomial(n: int, k: int) -> float:
+    return math.lgamma(n + 1) - math.lgamma(k + 1) - math.lgamma(n - k + 1)
