@@ -43,7 +43,7 @@ def wait_for_certificate(node: ServedNode, name: str, root: Path) -> None:
         return any(each["names"] == [name] for each in certificates)
 
     wait_until(has_it, f"a certificate for {name}")
-    assert get(node.edge, name, root, "/")[0] == 404  # no site: only the handshake matters
+    assert get(node.edge, name, root, "/")[0] == 421  # no site: only the handshake matters
 
 
 def read_asked(node: ServedNode) -> list[tuple[str, str]]:
