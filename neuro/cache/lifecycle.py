@@ -299,8 +299,7 @@ def may_be_lent(stored: StoredResponse, policy: SharedCachePolicy) -> bool:
 
 def may_borrow(request: CacheRequest) -> bool:
     """Whether it is for this client: not if he may have a page of his own, or reloads."""
-    is_person = request.has_own_cookie or b"authorization" in request.fields
-    return not is_person and not request_directives(request.fields).members
+    return not request.is_personal and not request_directives(request.fields).members
 
 
 def plan_loan(

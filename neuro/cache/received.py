@@ -121,7 +121,7 @@ def _with_grace(
 
     What a person was given for no time at all gets none: nobody has said that others may have it.
     """
-    if not freshness.lifetime_s and (request.has_own_cookie or b"authorization" in request.fields):
+    if not freshness.lifetime_s and request.is_personal:
         renewing_s = failing_s = 0
     if renewing_s is not None:
         freshness = replace(freshness, stale_while_revalidate_s=renewing_s)

@@ -315,8 +315,8 @@ def renew_by_head(renewal: Renewal, stored: StoredResponse | None) -> Freshen | 
     if not includes(renewal.request, stored):
         return StreamOnly("bypass")
     if not matches_head(stored.fields, stored.whole_length, renewal.response.fields):
-        is_his = renewal.request.is_personal
-        return StreamOnly("head-mismatch", delete=() if is_his else (stored.key,))
+        delete = () if renewal.request.is_personal else (stored.key,)
+        return StreamOnly("head-mismatch", delete=delete)
     return _renew(renewal, stored, "head")
 
 

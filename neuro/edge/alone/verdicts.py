@@ -29,6 +29,7 @@ from neuro.cache.variants import selecting_names
 from neuro.edge.alone.routes import PYTHONS, SUPPOSED, Kind, read_lines
 from neuro.edge.engine.words import Note, pack
 from neuro.edge.origin.response import HeadAlone, ResponseHead
+from neuro.edge.rules.caching_headers import SET_COOKIE_HEADERS
 from neuro.http.caching.freshness import EXPIRES, HEURISTIC, Terms
 from neuro.http.caching.surrogate import TAG_FIELDS
 from neuro.http.caching.validation import not_modified_fields
@@ -59,7 +60,6 @@ _READ_NAMES: Final = frozenset(TAG_FIELDS) | frozenset(
 )
 """Their values count, and are another each time."""
 _VALIDATORS: Final = (b"date", b"etag", b"expires", b"last-modified")
-_SET_COOKIE: Final = frozenset((b"set-cookie", b"set-cookie2"))
 _SOURCES: Final = {EXPIRES: 1, HEURISTIC: 2}
 _NO_TERMS: Final = Terms("none", 0, False, False, 0, 0)
 
@@ -151,7 +151,7 @@ def _check(site: SiteHandler, question: Question) -> None:
         _require(not is_repeated and not own.has_any(_READ_NAMES))
         _require(not rules.x_cache or b"x-cache" not in own)
     _require(status not in (206, 416) and not site.origins.settings.is_failure(status))
-    _require(question.renewed is None or not fields.has_any(_SET_COOKIE))
+    _require(question.renewed is None or not fields.has_any(SET_COOKIE_HEADERS))
     _require(not is_live_stream(fields) and (status < 500 or not question.is_stale))
     _require(question.kind.method == b"GET" or b"location" not in fields)  # it spoils that, too
     is_confirmed = status == 304 and question.renewed is None and rules.compression.is_needed
@@ -185,7 +185,7 @@ class _Teacher:
         # A template has one action for each header, but stripping a cookie depends on the plan.
         outcomes = [
             self._read_outcome(case.plan)
-            if case.shown.only(_SET_COOKIE) == first.shown.only(_SET_COOKIE)
+            if case.shown.only(SET_COOKIE_HEADERS) == first.shown.only(SET_COOKIE_HEADERS)
             else (Does.PYTHON, 0, b"")
             for case in cases
         ]

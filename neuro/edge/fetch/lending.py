@@ -330,7 +330,7 @@ class Lender:
 
         if isinstance(result, Freshened):
             learn(is_changed=False)
-        elif request.has_own_cookie or b"authorization" in request.fields:
+        elif request.is_personal:
             return  # he may have got a page of his own
         elif isinstance(result, Filling):
             if result.run.stored.born_s < stored.born_s + bool(result.peer):

@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 
 _DIRECTIVE_HEADERS: Final = frozenset((b"cache-control", *DEFAULT_TARGETS))
 CACHING_HEADERS: Final = _DIRECTIVE_HEADERS | {b"expires", b"last-modified", b"pragma"}
+SET_COOKIE_HEADERS: Final = frozenset((b"set-cookie", b"set-cookie2"))
 _YEAR_2020_S: Final = 1_577_836_800
+"""An `Expires` date before this is in the past, whatever the current time is."""
 
 
 class Scope(Enum):

@@ -26,7 +26,13 @@ from neuro.config.secret import read_secret
 from neuro.edge.rules import hosts as rules_hosts
 from neuro.edge.rules import signed as rules_signed
 from neuro.edge.rules.answer import Cors, Page, read_pages
-from neuro.edge.rules.caching_headers import CACHING_HEADERS, Scope, classify_response, limit_edits
+from neuro.edge.rules.caching_headers import (
+    CACHING_HEADERS,
+    SET_COOKIE_HEADERS,
+    Scope,
+    classify_response,
+    limit_edits,
+)
 from neuro.edge.rules.compress import (
     Compression,
     confirmed_fields,
@@ -79,8 +85,7 @@ _ACCEPT_ENCODING: Final = b"accept-encoding"
 _FOR_US: Final = frozenset((SURROGATE_CONTROL, *TAG_FIELDS))
 _MS_PER_S: Final = 1_000
 _PLAIN_METHODS: Final = (b"GET", b"HEAD")
-_SET_COOKIE: Final = frozenset((b"set-cookie", b"set-cookie2"))
-_UNSTRIPPED: Final = CACHING_HEADERS | _SET_COOKIE
+_UNSTRIPPED: Final = CACHING_HEADERS | SET_COOKIE_HEADERS
 # What describes the body that a page of ours replaces.
 _BODY_FIELDS: Final = (
     *(b"content-type", b"content-encoding", b"content-language", b"content-length"),
@@ -220,7 +225,7 @@ class SiteRules:
         app = b"x-requested-with"
         self.shares_apps = app in self.asking and app not in self.selection.names
         """Whether Android's apps, which name themselves in that field, get the page of all."""
-        # A cookie in the key is asked for by its value.
+        # A cookie in the key selects its own variant, so it does not make a request personal.
         names = ["*"] if is_cut(b"cookie") else [*config.key.cookies, *config.key.harmless_cookies]
         self.harmless_cookies = HarmlessCookies(name.encode("ascii") for name in names)
         self._bypass = [_Bypass(rule, self.harmless_cookies) for rule in config.bypass]
@@ -489,10 +494,11 @@ class SiteRules:
             scope = self._find_scope(cache_request, path, normal, meant, basis)
             fields = limit_edits(told, self._response_edits.apply(fields, path, normal), scope)
         unstripped = None
-        if fields.has_any(_SET_COOKIE) and self.config.cache.set_cookie != "store":
+        if fields.has_any(SET_COOKIE_HEADERS) and self.config.cache.set_cookie != "store":
             personal = limit_edits(told, fields, Scope.BROWSER) if scope is Scope.SHARED else fields
             if self._strips_set_cookie and method in _PLAIN_METHODS:
-                fields, unstripped = fields.without_set(_SET_COOKIE), personal.only(_UNSTRIPPED)
+                unstripped = personal.only(_UNSTRIPPED)
+                fields = fields.without_set(SET_COOKIE_HEADERS)
             else:
                 fields = personal
         is_edited = self._response_edits.have_changed_lifetime(told, fields)
