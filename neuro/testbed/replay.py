@@ -125,7 +125,6 @@ def plan_replay(file: Path, options: ReplayOptions) -> list[Planned]:
                 if record.method == "GET"
                 and record.status in _ANSWERED
                 and record.url.startswith("/")
-                and not record.url.startswith("/cache/")
             ]
     except OSError as error:
         raise LocalClusterError(f"`{file}` can not be read: {error.strerror}") from error
