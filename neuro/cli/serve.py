@@ -37,6 +37,8 @@ usage: neurocache serve [OPTIONS]
 
 Run a node: a cache in front of an origin, and an object store below /cache/
 
+The object store is served on hosts that have no origin, and on those in `--object-hosts`.
+
 Stop it with Ctrl-C: requests in flight are finished, a second Ctrl-C ends it at once.
 
 Each option can also stand in the environment (`NEUROCACHE_` and the flag in capitals) and in a

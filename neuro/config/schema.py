@@ -70,9 +70,9 @@ class EdgeConfig:
     )
     trusted_proxies: tuple[Network, ...] = option(
         NETWORKS,
-        "Addresses and networks of the proxies and load balancers in front of this node. From "
-        "them alone `X-Forwarded-For` and `-Proto`, or `Forwarded`, are believed: "
-        "who the client is, and whether it came by https",
+        "Addresses and networks of the proxies and load balancers in front of this node. Only "
+        "their `X-Forwarded-For` and `X-Forwarded-Proto`, or `Forwarded`, are trusted for the "
+        "client's address and scheme",
         reason="anybody else could claim to be anybody",
         default=(),
         flag="--trusted-proxies",
@@ -301,8 +301,8 @@ class ObjectsConfig:
     )
     hosts: tuple[str, ...] = option(
         HOST_PATTERNS,
-        "Hosts on which the object API answers below `/cache/` instead of their site; "
-        "`*.example.org` and `*` are allowed. The API always answers on hosts that have no site",
+        "Hosts on which `/cache/` belongs to the object API instead of the site; "
+        "`*.example.org` and `*` are allowed. Hosts without a site always serve the API",
         reason="a site may have its own URLs below `/cache/`",
         default_text="none; `localhost,127.0.0.1,[::1]` with `objects.local_writes`",
         flag="--object-hosts",

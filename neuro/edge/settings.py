@@ -205,7 +205,7 @@ class SiteSettings:
 class ObjectApiSettings:
     """The object API below /cache/."""
 
-    hosts: tuple[str, ...] = ()  # where it answers although the host has a site
+    hosts: tuple[str, ...] = ()  # Hosts that serve the API although they have a site.
     token: str | None = None  # None: only this machine writes, and only where no site is served
     own_token: str | None = None  # of the node itself, always good enough
     takes_local_writes: bool = False  # also without the token, whatever else is served

@@ -98,8 +98,8 @@ def on_pre_vote(core: Core, message: PreVote) -> None:
 
 def on_pre_vote_reply(core: Core, message: PreVoteReply) -> None:
     """Counts a pre-vote of the round under way."""
-    # This takes the node out of service, so a witness is not trusted with it. A member that has a
-    # leader did not ask.
+    # A removal notice takes the node out of service, so it is not accepted from a witness. A member
+    # that has a leader has requested no pre-vote, so it ignores the notice too.
     is_credible = core.leader == NOBODY and message.sender not in core.log.configuration.witnesses
     if message.removed and is_credible:
         core.is_removed = True

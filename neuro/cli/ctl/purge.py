@@ -34,7 +34,7 @@ def add_verbs(verbs: Verbs) -> None:
         "urls",
         nargs="*",
         metavar="URL",
-        help="with all variants; `URL*`: a prefix; `-`: from stdin",
+        help="URL to purge with all variants; `URL*` purges a prefix; `-` reads stdin",
     )
     verb.add_argument(
         "--prefix", action="append", default=[], metavar="URL", help="all that begins so"

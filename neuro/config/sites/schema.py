@@ -120,8 +120,8 @@ class KeyConfig:
     )
     harmless_headers: tuple[str, ...] = setting(
         array(ALLOWED_HEADER_PATTERN, plural="field names"),
-        "Request fields on which no response depends, beside the well-known ones; `*` matches any "
-        "characters. The response to a request with any other unkeyed header is not stored. "
+        "Request headers that affect no response, in addition to the built-in list; `*` matches "
+        "any characters. The response to a request with any other unkeyed header is not stored. "
         "`Accept`, `X-Requested-With`, `Content-Type` and `Sec-Purpose` are well-known, but what "
         "scripts, programs and prefetches get by them is kept apart from the page, unless they "
         "stand here",
@@ -206,9 +206,9 @@ class SiteCacheConfig:
     )
     set_cookie: str | None = setting(
         choice("refuse", "strip", "store"),
-        "Responses with Set-Cookie: `refuse` to store them, `strip` the field and store, or "
-        "`store` it for everybody who asks. With `strip`, a response that is not shared keeps its "
-        "cookie",
+        "Responses with Set-Cookie: `refuse` to store them, `strip` the header and store, or "
+        "`store` it and send it to every client. With `strip`, a response that is not shared "
+        "keeps its cookie",
         default_text="as the profile says: `refuse` or, where it is `permissive`, `store`",
     )
     stale_when_disconnected_ms: int | None = setting(

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from neuro.native import RequestEvent, Slab
 
 _OF_THE_NODE: Final = b"/.neurocache/"
-"""Paths that it answers by itself: no client's request for them reaches an origin."""
+"""Prefix of the paths that the node serves itself; they never reach an origin."""
 _AS_BROWSERS: Final = ((ENCODING, AS_BROWSERS),)
 """So that what is fetched for the next visitor is the variant that it will ask for."""
 _FOR_PAGES: Final = Fields(

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 SUSPENSION_S: Final = 300.0
 SUSPENSIONS_MAX: Final = 256
-"""One more ends the oldest early."""
+"""At this limit, a new suspension replaces the oldest one."""
 
 
 class Scope(NamedTuple):
@@ -39,7 +39,7 @@ class Scope(NamedTuple):
 
 
 class Suspensions:
-    """The suspensions in force. Calls `on_change` when one begins or expires."""
+    """The active suspensions. Calls `on_change` when one begins or expires."""
 
     def __init__(self, on_change: Callable[[], None]) -> None:
         self._on_change = on_change

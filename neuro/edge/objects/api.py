@@ -79,7 +79,7 @@ _SPOOL_KEY: Final = b"spool:"  # no client can ask for it: keys start with http:
 
 
 class ObjectApi:
-    """Answers requests whose path lies below /cache/."""
+    """Handler for /cache/ on hosts that have no site or are listed in `objects.hosts`."""
 
     def __init__(self, store: ObjectStore, settings: ObjectApiSettings, clock: Clock) -> None:
         self._store = store
