@@ -56,6 +56,7 @@ SITES = {
     "client": f'[[site.client]]\nagents = ["bot"]\naction = "refuse"\ncounts = "all"\n'
     f"path = {PATTERNS}",
     "bypass": f'[[site.bypass]]\ncookies = ["session"]\npath = {PATTERNS}',
+    "edited": '[[site.response_headers]]\npath = ["/up/*"]\nremove = ["Content-Type"]',
     "checked": "[site.cache]\ncheck_content_type = true",
     "ttl": '[[site.ttl]]\npath = ["/account/*"]\nttl = "1h"\nmode = "override"',
 }
@@ -174,6 +175,29 @@ def test_a_cached_response_is_protected_however_the_pattern_is_spelled(
     assert get(node, "client", path, b"User-Agent: bot").status == 403
     assert get(node, "bypass", path).status == 200
     assert not is_hit(get(node, "bypass", path, b"Cookie: session=1"))
+
+
+@pytest.mark.parametrize("path", [b"//up/;/..%2fa", b"/x\\y/..%2fup/a", b"/x%5Cy%2f..%2fup/a"])
+def test_rules_hold_if_the_origin_reads_backslash_and_semicolon_literally(
+    node: Target, path: bytes
+) -> None:
+    """nginx resolves each of these paths to /up/a."""
+    assert get(node, "signed", path).status == 403
+    assert get(node, "client", path, b"User-Agent: bot").status == 403
+    get(node, "bypass", path)
+    assert not is_hit(get(node, "bypass", path, b"Cookie: session=1"))
+    assert get(node, "edited", path).get(b"Content-Type") is None
+
+
+def test_a_path_with_an_encoded_parent_segment_needs_a_signature(node: Target) -> None:
+    """A server that splits at a backslash but keeps `;` resolves this path to /up/a."""
+    assert get(node, "signed", b"/x\\..\\up/;/..%2fa").status == 403
+
+
+def test_a_signature_for_a_prefix_does_not_reach_beyond_it(node: Target) -> None:
+    for rest, status in ((b"x%2Fy", 200), (b"..%2fb/1", 403), (b"x%5Cy/..%2f..%2fb/1", 403)):
+        target = sign(SECRET, "k", b"signed.test", b"/up/a/" + rest, 1 << 33, prefix=b"/up/a/")
+        assert get(node, "signed", target).status == status, rest
 
 
 @pytest.mark.parametrize("path", [path for _, path in SPELLINGS])

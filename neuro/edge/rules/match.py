@@ -52,23 +52,36 @@ def path_of(target: bytes) -> bytes:
 @lru_cache(maxsize=32)  # Every rule of a site needs it for the same path, which may be long.
 def normal_path(path: bytes) -> bytes:
     """The path as the most obliging origin would read it."""
-    decoded = _decode(path).partition(b"\0")[0]
+    decoded = _decode(path).partition(b"\0")[0].replace(b"\\", b"/")
+    return _resolve(decoded, [segment.partition(b";")[0] for segment in decoded.split(b"/")])
+
+
+@lru_cache(maxsize=32)
+def _file_path(path: bytes) -> bytes:
+    """Return the path as nginx reads it: a backslash or `;` is an ordinary character."""
+    decoded = _decode(path)
+    return _resolve(decoded, decoded.split(b"/"))
+
+
+def _resolve(decoded: bytes, names: list[bytes]) -> bytes:
     segments: list[bytes] = []
-    for segment in decoded.replace(b"\\", b"/").split(b"/"):
-        name = segment.partition(b";")[0]
+    for name in names:
         if name == b"..":
             if segments:
                 segments.pop()
         elif name not in (b"", b"."):
             segments.append(name)
-    is_directory = decoded.endswith((b"/", b"/.", b"/..", b"\\"))
+    is_directory = decoded.endswith((b"/", b"/.", b"/.."))
     joined = b"/" + b"/".join(segments)
     return joined + b"/" if is_directory and segments else joined
 
 
 def plainest_path(path: bytes) -> bytes:
-    """The normal form of the normal form, and so on: the second who decodes `%2561` has an `a`."""
-    return _readings(path)[-1]
+    """The normal form of the normal form, and so on: the second who decodes `%2561` has an `a`.
+
+    Empty if the path has a `..` segment in any spelling, because servers resolve it differently.
+    """
+    return b"" if _count_parents(path) else _readings(path)[-1]
 
 
 def _readings(path: bytes) -> list[bytes]:
@@ -195,14 +208,21 @@ class PathSet:
         return [b"*".join(parts) for parts in self._folded]
 
     def protects(self, path: bytes) -> bool:
-        """For rules that keep people out: whether one reading of the path matches, without case."""
+        """For rules that keep people out: whether one reading of the path matches, without case.
+
+        A path with a `..` segment in any spelling always matches. Which segment it removes depends
+        on how the origin treats `%2F`, a backslash, `;` and `//`, so it can lead anywhere.
+        """
         if self.is_any or not self.patterns:
             return self.is_any
-        return _matches_any(self._folded, *(reading.lower() for reading in _readings(path)))
+        if _count_parents(path):
+            return True
+        readings = {*_readings(path), _file_path(path)}
+        return _matches_any(self._folded, *(reading.lower() for reading in readings))
 
     def guards(self, path: bytes, normal: bytes) -> bool:
         """For rules that shorten or take away: whether one spelling of the path matches."""
-        return self.is_any or _matches_any(self._spellings, path, normal)
+        return self.is_any or _matches_any(self._spellings, *{path, normal, _file_path(path)})
 
     def covers(self, path: bytes, normal: bytes) -> bool:
         """For rules that let more be stored: whether the path matches and has one reading."""
@@ -244,6 +264,7 @@ def is_traversal(template: str, stars: tuple[bytes, ...]) -> bool:
     return _count_parents(_substitute(text, stars)) > _count_parents(text)
 
 
+@lru_cache(maxsize=32)
 def _count_parents(text: bytes) -> int:
     for _ in range(DECODINGS_MAX):
         text = _decode(text)
