@@ -57,6 +57,7 @@ async def test_lifetime_is_not_set_on_personal_responses(run: Any, origin: Any) 
         (b"GET", (), COOKIE),
         (b"GET", (b"Authorization: Bearer 1",), b"X-A: 1"),
         (b"GET", (b"Cookie: session=1",), b"X-A: 1"),
+        (b"GET", (b"X-Api-Key: 1",), b"X-A: 1"),
         (b"POST", (), b"X-A: 1"),
     ]
     async with run(SET_YEAR) as edge:
@@ -68,6 +69,22 @@ async def test_lifetime_is_not_set_on_personal_responses(run: Any, origin: Any) 
             assert response.get(b"pragma") == b"no-cache"
         origin.gives(b"/a.css", b"all", b"Content-Type: text/css")
         assert (await edge.get(b"/a.css", b"Cookie: session=1")).get(b"cache-control") == YEAR
+
+
+async def test_lifetime_is_set_if_a_custom_header_is_keyed(run: Any, origin: Any) -> None:
+    origin.gives(b"/", b"", HTML, b"Vary: X-Currency")
+    async with run('key.headers = ["X-Tenant"]' + SET_YEAR) as edge:
+        response = await edge.get(b"/", b"X-Currency: EUR", b"X-Tenant: 1")
+        assert response.get(b"cache-control") == YEAR
+
+
+async def test_wildcard_keeps_the_headers_that_describe_the_body(run: Any, origin: Any) -> None:
+    lines = (b"Content-Range: bytes 0-1/9", b"Content-Encoding: gzip", b"Content-Language: en")
+    origin.gives(b"/", b"ab", *lines, status=b"206 X")
+    async with run('[[site.bypass]]\n[[site.response_headers]]\nremove = ["Content-*"]') as edge:
+        response = await edge.get(b"/", b"Range: bytes=0-1", b"Accept-Encoding: gzip")
+        values = [response.get(line.partition(b":")[0].lower()) for line in lines]
+        assert values == [b"bytes 0-1/9", b"gzip", None]
 
 
 async def test_restrictions_are_not_removed_from_errors_or_private_responses(
@@ -132,6 +149,13 @@ async def test_strip_keeps_the_cookie_of_a_response_that_is_not_shared(
         for _ in range(2):
             assert (await edge.get(b"/shared")).get(b"set-cookie") is None
         assert origin.counts[b"/shared"] == 2
+
+
+async def test_stale_if_error_does_not_strip_the_cookie_of_a_login(run: Any, origin: Any) -> None:
+    origin.gives(b"/", b"", COOKIE, b"Cache-Control: max-age=0", b'ETag: "1"')
+    async with run(STRIP + '[[site.ttl]]\nttl = "1m"\nmode = "cap"\nstale_if_error = "1h"') as edge:
+        for _ in range(2):
+            assert (await edge.get(b"/")).get(b"set-cookie") == b"session=1"
 
 
 async def test_cookie_that_is_kept_does_not_get_a_public_lifetime(run: Any, origin: Any) -> None:

@@ -16,6 +16,7 @@ from neuro.cache.audience import is_static
 from neuro.http.caching.directives import DEFAULT_TARGETS, Directives, response_directives
 from neuro.http.caching.freshness import WINDOWS
 from neuro.http.caching.storability import allows_authorized
+from neuro.http.caching.vary import parse_vary
 from neuro.http.dates import parse_date_s
 from neuro.http.fields import Fields
 from neuro.http.semantics import CACHEABLE_METHODS, CONTENT_STATUSES
@@ -38,8 +39,14 @@ class Scope(Enum):
     NONE = auto()
 
 
-def classify_response(request: CacheRequest, status: int, headers: Fields) -> Scope:
-    """Determine the scope of a response from the origin's headers, ignoring `Set-Cookie`."""
+def classify_response(
+    request: CacheRequest, status: int, headers: Fields, keyed: tuple[bytes, ...]
+) -> Scope:
+    """Determine the scope of a response from the origin's headers, ignoring `Set-Cookie`.
+
+    Args:
+        keyed: Lower-case names of the request headers that the site adds to the cache key.
+    """
     if request.method not in CACHEABLE_METHODS or status not in CONTENT_STATUSES:
         return Scope.NONE
     directives = response_directives(headers)
@@ -47,7 +54,10 @@ def classify_response(request: CacheRequest, status: int, headers: Fields) -> Sc
         return Scope.BROWSER
     if b"authorization" in request.fields and not allows_authorized(directives):
         return Scope.BROWSER
-    if request.has_own_cookie and not is_static(headers) and not _lifetime_s(directives):
+    # An unknown header, such as `X-Api-Key`, may identify the client as a session cookie does.
+    unkeyed = request.unkeyed.difference(keyed, parse_vary(headers) or ())
+    may_be_personal = request.has_own_cookie or unkeyed
+    if may_be_personal and not is_static(headers) and not _lifetime_s(directives):
         return Scope.BROWSER
     return Scope.SHARED
 

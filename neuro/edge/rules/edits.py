@@ -29,6 +29,8 @@ _FOR_THIS_CACHE: Final = frozenset(
     )
 )
 _RESERVED: Final = frozenset(name.encode("ascii") for name in RESERVED_FIELDS)
+# Without these, a partial, compressed or negotiated body would pass as the plain response.
+_REMOVED_ONLY_BY_NAME: Final = frozenset((b"content-encoding", b"content-range", b"vary"))
 
 
 class _Edit:
@@ -44,6 +46,8 @@ class _Edit:
     def removes(self, name: bytes) -> bool:
         """Whether the header with this lower-case name is removed. No pattern removes `Host`,
         framing or the other reserved headers."""
+        if name in _REMOVED_ONLY_BY_NAME:
+            return name in self.remove_patterns
         return name in self._removed and name not in _RESERVED
 
 

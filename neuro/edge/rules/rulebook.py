@@ -148,7 +148,10 @@ class Shaped:
 
 
 def _is_reusable(plan: ResponsePlan, now_s: int) -> bool:
-    """Whether the plan stores a response that can be served without revalidation."""
+    """Whether the plan stores a response that can be served without revalidation.
+
+    `stale-if-error` does not count: while the origin is up, every client gets its own response.
+    """
     stored: StorePlan | StoredResponse
     if isinstance(plan, StorePlan | SlicePlan):
         stored = plan.manifest if isinstance(plan, SlicePlan) else plan
@@ -156,7 +159,7 @@ def _is_reusable(plan: ResponsePlan, now_s: int) -> bool:
         stored = plan.stored
     else:
         return False
-    return stored.expires_s + max(stored.stale_while_revalidate_s, stored.stale_if_error_s) > now_s
+    return stored.expires_s + stored.stale_while_revalidate_s > now_s
 
 
 class _Bypass:
@@ -526,7 +529,7 @@ class SiteRules:
     def _find_scope(
         self, request: CacheRequest, path: bytes, normal: bytes, status: int, fields: Fields
     ) -> Scope:
-        scope = classify_response(request, status, fields)
+        scope = classify_response(request, status, fields, self.selection.names)
         is_forced = scope is Scope.BROWSER and self._ttl.is_forced(path, normal, status, fields)
         return Scope.SHARED if is_forced else scope
 
