@@ -192,3 +192,15 @@ def test_purge_method_with_any_other_star_is_rejected() -> None:
     for url, lines in (("http://a.test/*.css", []), ("http://a.test/", tag)):
         with pytest.raises(PurgeInvalid):
             parse_method(url, Fields(lines))
+
+
+@pytest.mark.parametrize(
+    ("path", "to"),
+    [
+        *((path, "/new") for path in ("/users/:id", "/users/:id/*", "/users/{id}/*")),
+        *(("/old/*", to) for to in ("/new/$0", "/new/:splat", r"/new/\1", "/new/{1}")),
+    ],
+)
+def test_placeholders_of_other_routers_are_rejected(path: str, to: str) -> None:
+    with pytest.raises(ValueError, match="not supported"):
+        read_site(f"[[site.redirect]]\npath = '{path}'\nto = '{to}'")

@@ -19,6 +19,8 @@ _REGEX_IN_AGENT: Final = re.compile(_REGEX_IN_NAME.pattern + r"|\[[A-Za-z]{2}\]"
 _REGEX_IN_PATH: Final = re.compile(
     r"\$$|\\[.dw]|\.\+|\w/\.\*$|\(\.\*\)|\(.*\|.*\)|\{.*,.*\}|\[(\^|\w-\w)"
 )
+_PLACEHOLDER: Final = re.compile(r"(?<=/):[a-z_]\w*(?=[/*?]|$)|\{\w+\}")
+_OTHER_REFERENCE: Final = re.compile(_PLACEHOLDER.pattern + r"|\$0|\\\d")
 _VARIABLE: Final = re.compile(
     r"^\$([a-z_]+|\d)$|\$\{\w+\}|%\{[\w:-]+\}|%\[[a-z][\w.(),-]*\]"  # shell, Apache, HAProxy
     r"|\{(http\.[\w.-]+|env\.\w+|remote\w*|client_ip|host|scheme|uri)\}"  # Caddy
@@ -33,6 +35,14 @@ def find_variable_error(text: str) -> str | None:
     if found is None:
         return None
     return f"variables are not supported: `{found[0]}` would be sent literally"
+
+
+def find_reference_error(target: str) -> str | None:
+    """Return an error message if `target` refers to a capture other than by `$1`, else None."""
+    found = _OTHER_REFERENCE.search(target)
+    if found is None:
+        return None
+    return f"`{found[0]}` is not supported: write `$1` to `$9` for what each `*` matched"
 
 
 def _wildcard(kind: Kind, regex_syntax: re.Pattern[str], *, widens: bool = False) -> Kind:
@@ -57,6 +67,17 @@ def _wildcard(kind: Kind, regex_syntax: re.Pattern[str], *, widens: bool = False
     return replace(kind, parse=parse)
 
 
+def _parse_path(text: str) -> str:
+    pattern: str = _wildcard(kinds.PATH_PATTERN, _REGEX_IN_PATH).parse(text)
+    if (found := _PLACEHOLDER.search(pattern)) is not None:
+        raise UnitError(
+            f"`{text}`: the placeholder `{found[0]}` is not supported; use `*`, "
+            "or percent-encode a literal `:` or `{`",
+            text=text,
+        )
+    return pattern
+
+
 def _parse_exact_header(text: str) -> str:
     name: str = _wildcard(kinds.FIELD_NAME, _REGEX_IN_NAME).parse(text)
     if "*" in name:
@@ -77,6 +98,6 @@ AGENT_PATTERN: Final = _wildcard(kinds.FIELD_VALUE, _REGEX_IN_AGENT, widens=True
 ALLOWED_COOKIE_PATTERN: Final = _wildcard(kinds.COOKIE_NAME, _REGEX_IN_NAME)
 ALLOWED_HEADER_PATTERN: Final = _wildcard(kinds.FIELD_NAME, _REGEX_IN_NAME)
 PARAMETER_PATTERN: Final = _wildcard(kinds.PARAMETER, _REGEX_IN_NAME)
-PATH_PATTERN: Final = _wildcard(kinds.PATH_PATTERN, _REGEX_IN_PATH)
+PATH_PATTERN: Final = replace(kinds.PATH_PATTERN, parse=_parse_path)
 EXACT_HEADER: Final = replace(kinds.FIELD_NAME, parse=_parse_exact_header)
 CONSTANT_VALUE: Final = replace(kinds.FIELD_VALUE, parse=_parse_constant)

@@ -36,6 +36,7 @@ from neuro.config.sites.patterns import (
     EXACT_HEADER,
     HEADER_PATTERN,
     PATH_PATTERN,
+    find_reference_error,
     find_variable_error,
 )
 from neuro.config.table import setting, tables
@@ -186,7 +187,7 @@ class RedirectRule:
 
 
 def _find_reference_faults(pattern: str, target: str) -> Iterator[Fault]:
-    if (error := find_variable_error(target)) is not None:
+    if (error := find_variable_error(target) or find_reference_error(target)) is not None:
         yield "to", error
     if "*" in target:
         yield "to", f"`{target}`: `*` is not expanded; write `$1`, or `%2A` for a literal `*`"
