@@ -446,4 +446,5 @@ def _is_only_part(response: OriginResponse) -> bool:
     if parsed is None:
         return False
     span, total = parsed[0], parsed[1] or parsed[0].end
-    return span.length != total or response.body_length not in (None, total)
+    is_short = response.body_length is not None and response.body_length < total
+    return span.length != total or is_short
