@@ -10,6 +10,7 @@ The runner uses only the standard library, because its first step creates the vi
 from __future__ import annotations
 
 import argparse
+import contextlib
 import re
 import subprocess
 import sys
@@ -91,7 +92,8 @@ def run_step(step: Step, directory: Path) -> Result:
     started_s = time.monotonic()
     code = subprocess.run(command, cwd=directory, check=False).returncode
     result = Result(step, code == 0, time.monotonic() - started_s)
-    if report.exists():
+    # There is no report if the step does not run pytest, and no complete one if pytest was killed.
+    with contextlib.suppress(FileNotFoundError, ElementTree.ParseError):
         read_report(report, result)
     return result
 
