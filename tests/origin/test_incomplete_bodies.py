@@ -19,7 +19,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.certificate_files import issue, write
-from tests.nodes.serving import DEADLINE_S, ServedNode, request, served
+from tests.nodes.serving import DEADLINE_S, ServedNode, request, served, wait_until
+from tests.nodes.tcp_sockets import TcpSocket, list_tcp_sockets
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -170,6 +171,25 @@ def test_http10_readers_of_a_truncated_body_get_no_orderly_close(
         for client in clients:
             with client.makefile("rb") as stream, pytest.raises((ConnectionError, ssl.SSLError)):
                 stream.read()
+
+
+def test_slow_http10_reader_of_a_truncated_body_gets_no_orderly_close(node: ServedNode) -> None:
+    path = "/gated-reset-pass-slow"
+    with socket.socket() as client:
+        client.settimeout(DEADLINE_S)
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
+        client.connect(node.edge)
+        client.sendall(f"GET {path} HTTP/1.0\r\nHost: a.test\r\n\r\n".encode())
+
+        def find_sockets() -> list[TcpSocket]:
+            ports = node.edge.port, client.getsockname()[1]
+            return [each for each in list_tcp_sockets() if each[:2] == ports]
+
+        wait_until(lambda: any(s.unsent_bytes > 60_000 for s in find_sockets()), "a long queue")
+        GATES[path].set()
+        wait_until(lambda: not any(s.is_established for s in find_sockets()), "the close")
+        with client.makefile("rb") as stream, pytest.raises(ConnectionError):
+            stream.read()
 
 
 @pytest.mark.needs("curl")

@@ -102,6 +102,14 @@ pub fn queuedMemory(fd: c_int) QueuedMemory {
     return .{ .receive_bytes = info.rmem_alloc, .send_bytes = @max(info.wmem_queued, info.wmem_alloc) };
 }
 
+/// A socket may be closed with this much in its send queue. The kernel keeps that data outside the buffer budget.
+pub const orphan_bytes_max = 32768;
+
+/// Whether close() would leave more than `orphan_bytes_max` in the kernel.
+pub fn hasLongSendQueue(fd: c_int) bool {
+    return queuedMemory(fd).send_bytes > orphan_bytes_max;
+}
+
 /// Limit the bytes that the kernel accepts before it can send them; 0 restores the system default.
 pub fn limitUnsentBytes(fd: c_int, count: c_int) void {
     _ = setsockopt(fd, 6, 25, &count, 4); // IPPROTO_TCP, TCP_NOTSENT_LOWAT

@@ -16,8 +16,6 @@ const Worker = @import("worker.zig").Worker;
 /// How long a client that was answered may be silent, and how long it may go on talking.
 const linger_silence_ms = 2_000;
 const linger_total_ms = 30_000;
-/// A socket may be closed with this much in its send queue. Smaller queues are not worth tracking.
-const orphan_bytes_max = 32768;
 
 /// The engine gives up whatever has this link.
 pub fn close(worker: *Worker, link: *Link) void {
@@ -59,6 +57,7 @@ pub fn dropExchange(worker: *Worker, socket: *Socket) void {
 /// After close() the kernel would keep that data where the buffer budget can neither measure nor free it. So a socket
 /// with a long send queue stays in the phase `closing` until the queue is sent.
 pub fn closeSocket(worker: *Worker, socket: *Socket) void {
+    if (isTruncating(socket)) return resetSocket(worker, socket);
     releaseContents(worker, socket);
     if (worker.turn.is_draining or !hasLongSendQueue(socket)) return releaseSocket(worker, socket);
     socket.phase = .closing;
@@ -88,15 +87,18 @@ pub fn releaseIfSent(worker: *Worker, socket: *Socket) void {
 
 fn hasLongSendQueue(socket: *const Socket) bool {
     const descriptor = &socket.descriptor;
-    return descriptor.handed_to_kernel > orphan_bytes_max and sys.queuedMemory(descriptor.fd).send_bytes > orphan_bytes_max;
+    return descriptor.handed_to_kernel > sys.orphan_bytes_max and sys.hasLongSendQueue(descriptor.fd);
+}
+
+/// Whether an orderly close would pass a partial body off as complete (RFC 9112 sections 8 and 9.8).
+fn isTruncating(socket: *const Socket) bool {
+    return (socket.exchange orelse return false).isSendingUntilClose();
 }
 
 fn releaseContents(worker: *Worker, socket: *Socket) void {
     if (socket.session) |session| session.operations.destroy.?(session);
-    if (socket.exchange) |exchange| if (exchange.isSendingUntilClose()) {
-        // An orderly close would tell the client that the body is complete (RFC 9112 sections 8 and 9.8).
-        sys.dropOnClose(socket.descriptor.fd);
-        if (socket.tls) |channel| channel.is_failed = true;
+    if (socket.tls) |channel| if (isTruncating(socket)) {
+        channel.is_failed = true; // Suppresses close_notify.
     };
     dropExchange(worker, socket);
     socket.link.pending.deinit();
