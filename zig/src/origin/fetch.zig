@@ -307,7 +307,10 @@ pub const Fetch = struct {
     }
 
     fn dropConnection(self: *Fetch) void {
-        self.fetches.pool.all.destroy(self.connection orelse return);
+        const connection = self.connection orelse return;
+        // The kernel would keep an abandoned upload for as long as the origin does not read it.
+        if (self.phase != .done and sys.hasLongSendQueue(connection.wire.fd)) sys.dropOnClose(connection.wire.fd);
+        self.fetches.pool.all.destroy(connection);
         self.connection = null;
     }
 
