@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import ipaddress
 import logging
 from dataclasses import astuple, replace
 from itertools import starmap
@@ -40,9 +41,24 @@ SHOW_S: Final = 25.0
 """For all nodes to have a proof: a dead one is waited for until its lease has ended."""
 TELL_S: Final = 10.0
 """For the group to learn that a node leaves: some elections. Without a majority it never does."""
+_PORT_MAX: Final = 65_535
 _REPORTS: Final = "dns/node/"
 _PROOFS: Final = "dns/proof/"
 _log = logging.getLogger("neuro.server")
+
+
+def parse_report(data: bytes) -> Report | None:
+    """Decode a node's report. Return None if it is malformed, so that it cannot stop the zone."""
+    try:
+        host, *facts = msgpack.unpackb(data, use_list=False)[:6]  # later builds may say more
+        report = Report(Host(*host), *facts)
+        for address in report.host.addresses:
+            ipaddress.ip_address(str(address))
+        numbers = report.host.node, report.port, report.proofs_revision
+        is_valid = all(type(each) is int for each in numbers + report.reached + report.unreached)
+    except (ValueError, TypeError, KeyError):
+        return None
+    return report if is_valid and 0 <= report.port <= _PORT_MAX else None
 
 
 class DnsService:
@@ -309,9 +325,8 @@ class DnsService:
         members = () if self._control is None else self._control.list_members()
         reports = {}
         for value in values.values():
-            host, *facts = msgpack.unpackb(value, use_list=False)[:6]  # later builds may say more
-            if host[0] in members:
-                reports[host[0]] = Report(Host(*host), *facts)
+            if (report := parse_report(value)) is not None and report.host.node in members:
+                reports[report.host.node] = report
         return serial, reports
 
     async def _report(self) -> None:

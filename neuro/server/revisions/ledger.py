@@ -8,6 +8,7 @@ afterwards, so that whatever the state does not name is rubbish.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from dataclasses import asdict, fields, replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -61,20 +62,12 @@ class Ledger:
             await self._secrets.put(f"{_PARTS}{number}/{index:03}", part)
 
     def read_reports(self) -> dict[int, Report]:
-        """Of each node that has ever taken part."""
+        """Of each node that has ever taken part. Malformed reports are ignored."""
         reports = {}
         for name, data in self._secrets.items(_NODES).items():
-            report = Report(**_keep_known(Report, msgpack.unpackb(data, use_list=False)))
-            samples = report.samples and tuple(
-                Sample(title, Statuses(*before), Statuses(*during))
-                for title, before, during in report.samples
-            )
-            reports[int(name.removeprefix(_NODES))] = replace(
-                report,
-                before=Counts(*report.before),
-                during=Counts(*report.during),
-                samples=samples,
-            )
+            # A malformed report stays in the state, so an error here would block every rollout.
+            with contextlib.suppress(ValueError, TypeError):
+                reports[int(name.removeprefix(_NODES))] = _parse_report(data)
         return reports
 
     async def report(self, node: int, report: Report) -> None:
@@ -97,6 +90,32 @@ class Ledger:
             return None
         finally:
             leave()
+
+
+def _parse_report(data: bytes) -> Report:
+    """Decode a report. Raise ValueError or TypeError if it is malformed."""
+    report = Report(**_keep_known(Report, msgpack.unpackb(data, use_list=False)))
+    samples = None
+    if report.samples is not None:
+        samples = tuple(
+            Sample(title, Statuses(*before), Statuses(*during))
+            for title, before, during in report.samples
+        )
+    texts: list[object] = [report.behind, report.fault]
+    numbers: list[object] = [report.runs, report.about, report.tasted_s]
+    numbers += *report.before, *report.during
+    for title, before, during in samples or ():
+        texts.append(title)
+        numbers += *before, *during
+    for kind, text, changed, total, example in report.replay:
+        texts += kind, text, example
+        numbers += changed, total
+    has_valid_numbers = all(isinstance(each, int) and each >= 0 for each in numbers)
+    if not has_valid_numbers or not all(isinstance(each, str) for each in texts):
+        raise ValueError("a value has the wrong type or is negative")
+    return replace(
+        report, before=Counts(*report.before), during=Counts(*report.during), samples=samples
+    )
 
 
 def _keep_known(kind: type[Any], found: dict[str, Any]) -> dict[str, Any]:

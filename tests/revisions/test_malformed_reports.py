@@ -1,0 +1,69 @@
+"""A malformed report in the replicated state is ignored, and the other nodes' reports are used."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, astuple
+from types import SimpleNamespace
+from typing import Any
+
+import msgpack
+import pytest
+
+from neuro.dns import roster
+from neuro.server.dns.service import parse_report
+from neuro.server.revisions.ledger import Ledger
+from neuro.server.revisions.rollout import Counts, Report, Sample, Statuses
+
+VALID = Report(
+    runs=1,
+    replay=(("hit", "text", 1, 2, "/"),),
+    before=Counts(5, 1),
+    samples=(Sample("a", Statuses(3, 2, 1), Statuses()),),
+)
+
+
+def read_reports(name: str, data: bytes) -> dict[int, Report]:
+    values = {"config/node/1": msgpack.packb(asdict(VALID)), f"config/node/{name}": data}
+    secrets: Any = SimpleNamespace(items=lambda _prefix: values)
+    return Ledger(secrets).read_reports()
+
+
+@pytest.mark.parametrize(
+    "report",
+    [
+        7,
+        {"runs": "1"},
+        {"fault": 1},
+        {"before": [1, 2, 3]},
+        {"during": [-1, 0]},
+        {"replay": [["hit", "text", "1", 2, "/"]]},
+        {"samples": 0},
+        {"samples": [["a", [1, 1, None], [0, 0, 0]]]},
+    ],
+    ids=str,
+)
+def test_malformed_rollout_report_is_ignored(report: object) -> None:
+    assert read_reports("2", msgpack.packb(report)) == {1: VALID}
+
+
+def test_rollout_report_with_a_bad_name_or_encoding_is_ignored() -> None:
+    assert read_reports("two", msgpack.packb({})) == {1: VALID}
+    assert read_reports("2", b"\xc1") == {1: VALID}
+
+
+def test_rollout_report_of_another_version_is_read() -> None:
+    assert read_reports("2", msgpack.packb({"runs": 3, "new": 1}))[2] == Report(runs=3)
+
+
+@pytest.mark.parametrize(
+    "report",
+    [7, [], [[1, "", ["nowhere"]], 80], [[1, "", []], 1 << 16], [[1, "", []], 80, True, 5]],
+    ids=str,
+)
+def test_malformed_dns_report_is_ignored(report: object) -> None:
+    assert parse_report(msgpack.packb(report)) is None
+
+
+def test_dns_report_of_a_later_version_is_read() -> None:
+    report = roster.Report(roster.Host(1, "eu", ("192.0.2.1", "::1")), 80, True, (2,), (3,), 9)
+    assert parse_report(msgpack.packb([*astuple(report), "new"])) == report
