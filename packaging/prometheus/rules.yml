@@ -102,8 +102,14 @@ groups:
         annotations:
           summary: "{{ $labels.file }} on {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
           command: neurocache ctl ca renew ./ca
+      - alert: NeuroCacheRaftMemberFailed
+        expr: neurocache_store_ended == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "the Raft member of {{ $labels.instance }} has failed: the node misses purges until it is restarted"
+          command: neurocache doctor
       - alert: NeuroCacheNoLeader
-        expr: neurocache_store_leader == 0
+        expr: neurocache_store_leader == 0 unless neurocache_store_ended == 1
         for: 30s
         labels: { severity: critical }
         annotations:

@@ -74,6 +74,21 @@ tests:
               summary: "a:9001 knows no leader: a majority of members has to run"
               command: neurocache ctl members list
 
+  - name: a failed Raft member has its own alert, and is not reported as a lost quorum
+    interval: 15s
+    input_series:
+      - { series: 'neurocache_store_leader{instance="a:9001"}', values: "2x4 0x16" }
+      - { series: 'neurocache_store_ended{instance="a:9001"}', values: "0x4 1x16" }
+    alert_rule_test:
+      - { eval_time: 3m, alertname: NeuroCacheNoLeader }
+      - eval_time: 3m
+        alertname: NeuroCacheRaftMemberFailed
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: "a:9001" }
+            exp_annotations:
+              summary: "the Raft member of a:9001 has failed: the node misses purges until it is restarted"
+              command: neurocache doctor
+
   - name: a certificate that ends is told by the share of its life, not by days alone
     interval: 1h
     input_series:

@@ -33,6 +33,7 @@ class Cluster:
         self.directory = directory
         self.origin = origin
         self.ports = {node: reserve_ports(2) for node in (1, 2, 3)}
+        self.dns_ports = dict(zip(self.ports, reserve_ports(3), strict=True))
         self.nodes: dict[int, ServedNode] = {}
 
     def spawn(self, node: int) -> ServedNode:
@@ -41,6 +42,7 @@ class Cluster:
         peers = ",".join(f"{n}=127.0.0.1:{self.ports[n][0]}/{self.ports[n][1]}" for n in {1, node})
         url = f"http://127.0.0.1:{self.origin.server_address[1]}"
         words = ["--id", str(node), "--threads", "1", "--origin", url, "--peers", peers]
+        words += ["--zone", "cdn.example.test", "--dns-bind", f"127.0.0.1:{self.dns_ports[node]}"]
         self.nodes[node] = ServedNode(place, *words, *(["--join"] if node > 1 else []))
         return self.nodes[node]
 
@@ -50,6 +52,10 @@ class Cluster:
 
     def read_store(self, node: int) -> Any:
         return self.nodes[node].get_json("/api/v1/status")[1]["store"]
+
+    def list_dns_states(self, node: int) -> list[str]:
+        dns = self.nodes[node].get_json("/api/v1/status")[1]["dns"]
+        return [row["state"] for row in dns["nodes"]]
 
     def list_voters(self, node: int) -> list[int]:
         return [row["node"] for row in self.read_store(node)["members"] if row["kind"] == "voter"]
@@ -117,9 +123,10 @@ def test_false_messages_are_dropped_and_logged(cluster: Cluster) -> None:
 
 
 def test_the_first_node_serves_after_losing_its_raft_directory_and_rejoins(
-    cluster: Cluster,
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node = cluster.nodes[1]
+    wait_until(lambda: cluster.list_dns_states(1) == ["live"] * 3, "all nodes in the zone")
     wait_until(lambda: "; hit" in node.get("/fresh")[1]["cache-status"], "a hit")
     shutil.rmtree(cluster.directory / "1" / "data" / "raft")
 
@@ -137,6 +144,11 @@ def test_the_first_node_serves_after_losing_its_raft_directory_and_rejoins(
     }
     metrics = node.get("/metrics", admin=True)[2].decode()
     assert "neurocache_store_ended 1.0" in metrics and "neurocache_store_leader 0.0" in metrics
+    wait_until(lambda: cluster.list_dns_states(1) == ["unready", "live", "live"], "its DNS exit")
+    capsys.readouterr()
+    main(["doctor", "--json", "--data", str(cluster.directory), "--admin", str(node.admin)])
+    levels = {each["subject"]: each["level"] for each in json.loads(capsys.readouterr().out)}
+    assert levels["node"] == "fail"
     assert cluster.purge(1) != exit_codes.OK
     assert not cluster.fetch_reaches_origin(1)
     assert node.get("/a-miss")[0] == 200

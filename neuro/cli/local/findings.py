@@ -108,7 +108,9 @@ def find_node(config: Config) -> Finding:
     fix = "; ".join(_REMEDIES[word] for word in reasons or warnings if word in _REMEDIES)
     if reasons:
         return Finding("fail", "node", f"not ready: {', '.join(reasons)}", fix)
-    return Finding("warn", "node", f"ready at {address}, but {', '.join(warnings)}", fix)
+    text = f"ready at {address}, but {', '.join(warnings)}"
+    # A failed Raft member does not recover without an operator.
+    return Finding("fail" if "store_ended" in warnings else "warn", "node", text, fix)
 
 
 def look_at_ports(config: Config) -> Iterator[Finding]:

@@ -211,7 +211,10 @@ class DnsService:
         nearness = await self._find_nearness(config)
         proofs_revision, proofs = self._read(_PROOFS)
         serial, reports = self._read_reports()
-        own = Report(self._host, self._port, self._is_ready(), *self._neighbours.list_reached())
+        # A failed member misses purges until a restart: name it only if no other node is live.
+        has_failed = self._control is not None and self._control.ended.done()
+        is_ready = self._is_ready() and not has_failed
+        own = Report(self._host, self._port, is_ready, *self._neighbours.list_reached())
         reports[self._node] = replace(own, proofs_revision=proofs_revision)
         reports, is_current = dict(sorted(reports.items())), self._hears_group()
         self._reports = reports
