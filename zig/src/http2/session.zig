@@ -367,7 +367,7 @@ fn flush(parent: *Parent) void {
     link.is_blocked = progress == .blocked;
     if (progress == .dead) {
         worker.turn.out_length = 0;
-        return ending.closeSocket(worker, socket);
+        return ending.resetSocket(worker, socket);
     }
     if (!link.is_blocked and self.isOver()) {
         self.destroy();
