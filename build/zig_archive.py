@@ -155,7 +155,12 @@ def run_tests(*, race: bool = False, names: Sequence[str] = ()) -> None:
 
     def run_program(path: str) -> None:
         print(f"zig test {path}{' (thread sanitizer)' if race else ''}", flush=True)
-        run_zig("test", *flags, *programs[path], *link_inputs)
+        command = [*zig_command(), "test", *flags, *programs[path], *link_inputs]
+        done = subprocess.run(
+            command, cwd=ROOT, env=zig_environment(), stderr=subprocess.PIPE, text=True, check=False
+        )
+        print(done.stderr, end="", flush=True)  # In one piece, so that programs do not interleave.
+        done.check_returncode()
 
     # Each compilation uses one core. All programs run to their end, even if one fails.
     with ThreadPoolExecutor() as pool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+import pytest
 import schemathesis
 from hypothesis import HealthCheck, Phase, given, settings
 from schemathesis.checks import not_a_server_error
@@ -31,6 +32,7 @@ EXAMPLES: Final = 5
 MODES: Final = (schemathesis.GenerationMode.POSITIVE, schemathesis.GenerationMode.NEGATIVE)
 
 
+@pytest.mark.slow
 def test_a_node_answers_as_it_says(tmp_path: Path) -> None:
     with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:
         node.get("/fresh")

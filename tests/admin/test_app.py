@@ -110,6 +110,7 @@ PRIVATE = ("node", "node:9001", "node.svc.cluster.local", "node.internal", "node
 DIRECT = ("localhost:9001", "127.0.0.1", "[::1]:9001", "10.0.0.1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bound", "refused", "answered"),
     [("127.0.0.1", PUBLIC + PRIVATE, OWN + DIRECT), ("0.0.0.0", PUBLIC, OWN + PRIVATE + DIRECT)],

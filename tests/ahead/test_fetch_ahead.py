@@ -137,6 +137,7 @@ async def test_what_one_client_repeats_is_fetched_for_nobody(origin: Any, start_
     assert sum(origin.counts.values()) < 200
 
 
+@pytest.mark.slow
 async def test_what_a_page_names_is_fetched_and_hinted_at(origin: Any, start_edge: Any) -> None:
     html = b"<html><link rel=stylesheet href=/a.css><script src='/b.js'></script><img src=/c.png>"
     lines = (b"Cache-Control: max-age=%d" % TTL_S, b"Content-Type: text/html")
@@ -315,6 +316,7 @@ class Fooled:
         return {"asked": 0, "experts": []}
 
 
+@pytest.mark.slow
 async def test_who_fools_the_predictor_spends_no_more_than_the_budget(
     origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

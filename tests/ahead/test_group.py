@@ -66,6 +66,7 @@ def nodes(tmp_path: Path) -> Iterator[dict[int, ServedNode]]:
         origin.close()
 
 
+@pytest.mark.slow
 def test_sequences_of_one_node_are_read_at_the_other_and_private_urls_are_nowhere(
     nodes: dict[int, ServedNode], tmp_path: Path
 ) -> None:

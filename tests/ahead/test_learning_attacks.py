@@ -6,6 +6,8 @@ import json
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 
+import pytest
+
 from tests.nodes.recording_origin import whole
 from tests.nodes.serving import request, wait_until
 from tests.nodes.target import FRESH, Target
@@ -33,6 +35,7 @@ ATTACKS: tuple[tuple[str, bytes, dict[str, str]], ...] = (
 )
 
 
+@pytest.mark.slow
 def test_nothing_private_is_learnt_from_clients(start_target: Start) -> None:
     """Every client asks for all of it, several times, between two public pages."""
     words = ("--prediction-pace", "450", "--patterns-exclude", "*/excluded/*")

@@ -6,6 +6,8 @@ import asyncio
 import time
 from typing import Any
 
+import pytest
+
 from neuro.edge.settings import PredictionSettings
 
 TTL_S = 3
@@ -73,6 +75,7 @@ async def test_visitors_of_a_popular_page_never_wait_again(origin: Any, start_ed
     assert state["refresh"]["fetched_bytes"] == 0
 
 
+@pytest.mark.slow
 async def test_a_page_that_has_changed_is_there_before_its_next_visitor(
     origin: Any, start_edge: Any
 ) -> None:
@@ -91,6 +94,7 @@ async def test_a_page_that_has_changed_is_there_before_its_next_visitor(
     assert count_misses(answers) <= 2
 
 
+@pytest.mark.slow
 async def test_what_leaves_no_room_for_it_is_not_renewed(origin: Any, start_edge: Any) -> None:
     gives_pages(origin, b"/cookie", lines=(b"Vary: Cookie",))
     gives_pages(origin, b"/always", lines=(b"Cache-Control: no-cache",))
@@ -101,6 +105,7 @@ async def test_what_leaves_no_room_for_it_is_not_renewed(origin: Any, start_edge
     assert not [request for request in origin.requests if request.get(OWN[0]) is not None]
 
 
+@pytest.mark.slow
 async def test_an_origin_that_refuses_own_requests_changes_nothing_for_clients(
     origin: Any, start_edge: Any
 ) -> None:

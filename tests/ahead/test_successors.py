@@ -13,6 +13,7 @@ from tests.waiting import wait_for
 WEEK = b"Cache-Control: max-age=604800"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_listed", [True, False])
 async def test_the_next_segment_is_there(origin: Any, start_edge: Any, is_listed: bool) -> None:
     names = [b"%c.ts" % letter for letter in b"qwertz"]

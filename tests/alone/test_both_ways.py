@@ -94,6 +94,7 @@ async def play(edge: Edge, origin: Origin, seed: int, attempt: int) -> list[obje
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", [0, CASE_COUNT])
 async def test_nobody_can_tell_which_way_a_miss_took(origin: Origin, start: int) -> None:
     async with (

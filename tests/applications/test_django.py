@@ -12,6 +12,8 @@ from tests.applications.harness import HERE, PASSWORD, Site, is_hit, read
 if TYPE_CHECKING:
     from playwright.async_api import Browser, Page
 
+pytestmark = pytest.mark.slow
+
 STYLE = "/static/admin/css/base.css"
 
 

@@ -14,6 +14,8 @@ import pytest
 
 from tests.applications.harness import Site, stop
 
+pytestmark = pytest.mark.slow
+
 CONTENT = random.Random(1).randbytes(3 << 20)
 """Neither client looks into a package that it only fetches; both compare its hash."""
 LONG_AGO_S = 1_600_000_000

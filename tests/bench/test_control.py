@@ -16,6 +16,8 @@ from bench.control.stores import VALUE, make_call, make_frame
 from neuro.wire import FrameDecoder
 from tests.tidy.repository import ROOT
 
+pytestmark = pytest.mark.slow
+
 
 def make_run(store: str, op: str, rate: float, *, connections: int = 64, errors: int = 0) -> Run:
     return Run(

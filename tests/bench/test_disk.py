@@ -13,6 +13,8 @@ from bench.macro.servers import Nginx
 from tests.disk.memory_group import why_no_groups
 from tests.tidy.repository import ROOT
 
+pytestmark = pytest.mark.slow
+
 
 def make_run(server: str, mib_per_s: float, wait_ms: float, hit_share: float = 1) -> disk.DiskRun:
     waits = disk.Waits(wait_ms, wait_ms)

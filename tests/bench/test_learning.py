@@ -17,6 +17,8 @@ from bench.learning import classic
 from neuro.train.policy.sites import draw_visits
 from neuro.train.policy.traffic import foresee
 
+pytestmark = pytest.mark.slow
+
 
 def test_known_problems_are_played(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(classic, "JUDGED_EPISODES", 1)

@@ -14,6 +14,8 @@ from bench.macro.measure import Disturbance, Run, cpu_time_us
 from bench.macro.run import judge, judge_disturbance, summarize, to_markdown
 from tests.tidy.repository import ROOT
 
+pytestmark = pytest.mark.slow
+
 
 def make_run(server: str, cpu_us: float, size: int = 1024, *, errors: int = 0) -> Run:
     return Run(

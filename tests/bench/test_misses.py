@@ -19,6 +19,8 @@ from bench.misses.liar import Label
 from bench.misses.soak import Asked, WrongAnswerError
 from tests.tidy.repository import ROOT
 
+pytestmark = pytest.mark.slow
+
 needs_load = pytest.mark.needs("wrk", "h2load", "taskset", "nginx")
 LOAD = Load(1_000, 1_000_000, 1_200_000, 0, 1, 1)
 RIGHT = kinds.Run("neurocache", "304", LOAD, 30_000, 1_010, 32, 0, 0)

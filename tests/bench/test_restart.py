@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from bench.restart.crash import run_crashes
 from bench.restart.run import (
     CRASHES,
@@ -16,6 +18,8 @@ from bench.restart.run import (
     to_page,
 )
 from tests.seeds import choose_seed
+
+pytestmark = pytest.mark.slow
 
 SEED = choose_seed(1)
 

@@ -13,6 +13,8 @@ from bench.slab.run import judge, metadata_bytes, summarize
 from bench.slab.sizes import bucket_of, load_mix
 from tests.tidy.repository import ROOT
 
+pytestmark = pytest.mark.slow
+
 
 def results(slab_ns: float, lookup_ns: float, index_bytes: float) -> dict[str, object]:
     def pair(name: str, wall_ns: float) -> dict[str, object]:

@@ -21,6 +21,8 @@ from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.tidy.repository import ROOT
 
+pytestmark = pytest.mark.slow
+
 
 def test_the_bench_of_the_metadata_runs_tiny_and_stays_within_its_memory() -> None:
     done = subprocess.run(

@@ -292,6 +292,7 @@ async def end(load: Load, node: ServedNode, load_s: float) -> None:
     load.is_over = True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("memory", "threads", "is_honest"), [("8MiB", "2", False), ("16MiB", "1", True)]
 )

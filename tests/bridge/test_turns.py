@@ -104,6 +104,7 @@ def wait_for(edge: Any, name: str, count: int) -> None:
         time.sleep(0.001)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_behind_proxy", [False, True])
 async def test_one_request_goes_ahead_of_the_hundredth_of_another_client(
     start_edge: Any, origin: Any, until: Any, is_behind_proxy: bool

@@ -254,11 +254,13 @@ def words_of(example: str) -> list[str]:
     return words[: min(ends, default=len(words))]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("example", ALL)
 def test_an_example_is_a_command(example: str) -> None:
     assert callable(_parse(words_of(example)).run)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", sorted(EXAMPLES))
 def test_help_ends_with_the_examples(verb: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:

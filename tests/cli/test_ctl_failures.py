@@ -26,6 +26,7 @@ def frozen() -> Iterator[str]:
         yield f"127.0.0.1:{listener.getsockname()[1]}"
 
 
+@pytest.mark.slow
 def test_a_silent_member_is_passed_over(ctl: Terminal, running: Running, frozen: str) -> None:
     words = ["--endpoints", f"{frozen},{running.endpoints}", "--timeout", "2s"]
     assert ctl.run("put", "k", "v", *words) == exit_codes.OK
@@ -65,6 +66,7 @@ def test_without_a_leader_each_member_is_named(ctl: Terminal, running: Running) 
     assert ctl.run("get", "k", "--local") == exit_codes.NOT_FOUND
 
 
+@pytest.mark.slow
 def test_a_wrong_certificate_is_told_from_none_and_from_a_wrong_port(
     ctl: Terminal, running: Running, tmp_path: Path
 ) -> None:

@@ -47,6 +47,7 @@ def test_a_value_is_shown_in_each_format(ctl: Terminal) -> None:
     assert ctl.out == "k\ta\\tb\\n\\\\\\x1b[2J\\xff\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "code"),
     [
@@ -260,6 +261,7 @@ def test_history_is_compacted_by_hand(ctl: Terminal) -> None:
     assert "forgotten" in ctl.error
 
 
+@pytest.mark.slow
 def test_certificates_made_by_ctl_open_a_port_that_asks_for_them(
     ctl: Terminal, running: Running, tmp_path: Path
 ) -> None:
@@ -302,6 +304,7 @@ def test_help_tells_of_every_verb(ctl: Terminal, words: list[str]) -> None:
             assert f"\n    {verb} " in ctl.out
 
 
+@pytest.mark.slow
 def test_a_member_is_replaced_however_long_the_group_has_no_leader(
     ctl: Terminal, running: Running
 ) -> None:

@@ -27,6 +27,7 @@ def ctl(
     return Terminal(capsysbinary, monkeypatch)
 
 
+@pytest.mark.slow
 def test_the_node_of_the_file_is_asked_with_its_certificate_and_shows_its_group(
     ctl: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,6 +13,7 @@ from neuro.units import Address
 from tests.cli.store_terminal import Running, Terminal
 
 
+@pytest.mark.slow
 def test_options_may_stand_anywhere(ctl: Terminal, running: Running) -> None:
     endpoints = running.endpoints
     for words in (
@@ -50,6 +51,7 @@ def test_the_words_of_etcdctl_work(ctl: Terminal, running: Running) -> None:
     assert ctl.run("alarm", "list", "-w", "simple") == exit_codes.OK
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(HABITS.verbs))
 def test_each_word_of_another_program_leads_to_a_verb(
     name: str, capsys: pytest.CaptureFixture[str]

@@ -90,6 +90,7 @@ def find_tokens(said: str) -> list[str]:
     return re.findall(r"^neurocache join (\S+)$", said, re.MULTILINE)
 
 
+@pytest.mark.slow
 def test_a_cdn_begins_with_two_machines_and_a_witness_and_outlives_the_first(
     rent: Callable[[], Machine],
 ) -> None:
@@ -126,6 +127,7 @@ def test_a_cdn_begins_with_two_machines_and_a_witness_and_outlives_the_first(
         assert origin.count(b"/before") == 2
 
 
+@pytest.mark.slow
 def test_nothing_that_can_be_found_out_spends_an_invitation(
     rent: Callable[[], Machine],
     clock: Path,  # noqa: F811

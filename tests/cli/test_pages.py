@@ -42,6 +42,7 @@ def complete(shell: str, words: str, last: str) -> set[str]:
     return {word for word in offered if word.startswith(last)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "shell", [pytest.param(shell, marks=pytest.mark.needs(shell)) for shell in SHELLS]
 )

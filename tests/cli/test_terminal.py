@@ -11,6 +11,8 @@ import sys
 import termios
 from typing import TYPE_CHECKING
 
+import pytest
+
 from tests.nodes.serving import (
     DEADLINE_S,
     clean_environment,
@@ -21,6 +23,8 @@ from tests.nodes.serving import (
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+pytestmark = pytest.mark.slow
 
 LINES, COLUMNS = 24, 80
 

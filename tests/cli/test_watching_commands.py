@@ -11,6 +11,8 @@ import threading
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from neuro.cache.explaining.reasons import REASONS
 from tests.nodes.serving import (
     DEADLINE_S,
@@ -25,6 +27,8 @@ from tests.nodes.serving import (
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
+
+pytestmark = pytest.mark.slow
 
 
 def start_ctl(node: ServedNode, *words: str) -> subprocess.Popen[str]:

@@ -6,12 +6,16 @@ import asyncio
 import socket
 from pathlib import Path
 
+import pytest
+
 from neuro.cluster.client.client import Client
 from neuro.cluster.transport.codec import encode_message
 from neuro.cluster.transport.frames import Hello, Lane, Member, Sealer, encode_hello
 from neuro.raft.messages import Heartbeat
 from tests.nodes.serving import DEADLINE_S, served
 from tests.ports import reserve_ports
+
+pytestmark = pytest.mark.slow
 
 HIGHEST = 2**63 - 1
 

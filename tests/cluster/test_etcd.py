@@ -99,6 +99,7 @@ def purge_and_look(group: SharingGroup, origin: TaggingOrigin) -> None:
     assert all(number_of(group.get(node, "/a")) > before for node in NODES)
 
 
+@pytest.mark.slow
 def test_status_and_metrics_tell_of_etcd_and_there_is_no_store(
     group: SharingGroup, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -114,6 +115,7 @@ def test_status_and_metrics_tell_of_etcd_and_there_is_no_store(
     assert capsys.readouterr().out.splitlines()[3].split() == ["NODE", "ADDRESS"]
 
 
+@pytest.mark.slow
 def test_a_new_authority_of_etcd_is_believed_without_a_restart(
     origin: TaggingOrigin, tmp_path: Path
 ) -> None:

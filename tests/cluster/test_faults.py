@@ -26,6 +26,8 @@ from tests.soak.cluster import Cluster, can_mount
 from tests.soak.faults import FAULTS, Fault
 from tests.soak.networks import lay_cables
 
+pytestmark = pytest.mark.slow
+
 NODES = (1, 2, 3)
 DEADLINE_S = 60.0
 DISK_FAULTS = ("full disk", "failed sync", "slow disk", "wiped disk")

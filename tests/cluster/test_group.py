@@ -16,6 +16,8 @@ from neuro.cluster.trust.renewal import renew
 from neuro.testbed.checking.faults import History
 from tests.nodes.serving_group import DEADLINE_S, NODES, Group, running_group
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(params=["tcp", "quic"])
 async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Group]:

@@ -80,6 +80,7 @@ class Writer:
         wait_until(lambda: self.count >= wanted, "writes")
 
 
+@pytest.mark.slow
 def test_each_node_is_upgraded_and_one_goes_back_under_load(cluster: LocalCluster) -> None:
     nodes, chance = cluster.state.nodes, random.Random(3)
     cold = (Page(f"/cold/{number}", 5_000) for number in itertools.count())

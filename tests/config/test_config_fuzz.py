@@ -51,6 +51,7 @@ def engine() -> Iterator[Engine]:
         yield driver.engine
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, suppress_health_check=list(HealthCheck))
 @given(tables(SiteConfig))
 @example({"key": {"scheme": False}})
@@ -66,6 +67,7 @@ def test_a_site_is_read_or_refused_with_the_place_of_each_fault(
         engine.set_sites(encode_sites([SiteRules(site)], text_every=0))  # raises if it is malformed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [range(200), range(200, 400)], ids=str)
 def test_a_damaged_example_is_read_or_refused(seed: range, tmp_path: Path) -> None:
     text = EXAMPLE.read_text()

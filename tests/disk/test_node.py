@@ -84,6 +84,7 @@ def count_faults(node: ServedNode) -> int:
     return sum(kernel.count_major_faults(node.process.pid, name) for name in ("nc-edge", None))
 
 
+@pytest.mark.slow
 def test_it_stores_and_serves_without_waiting_and_has_it_all_after_a_kill(
     folder: Path, origin: RecordingOrigin
 ) -> None:
@@ -109,6 +110,7 @@ def test_it_stores_and_serves_without_waiting_and_has_it_all_after_a_kill(
         assert {asked.target.decode() for asked in origin.take()} == {targets[0], damaged}
 
 
+@pytest.mark.slow
 def test_a_file_that_is_written_from_a_running_node_keeps_its_size(folder: Path) -> None:
     with served(folder, "--cache-size", "128MiB", "--no-cluster") as node:
         words = ["--admin", str(node.admin), "--data", str(folder / "data")]

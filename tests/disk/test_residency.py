@@ -46,6 +46,7 @@ def is_in_memory(slab: Slab, key: bytes) -> bool:
         found.release()
 
 
+@pytest.mark.slow
 def test_bodies_of_every_size_come_back_through_a_sixth_of_their_room(path: str) -> None:
     slab, rng = open_scarce(path), random.Random(1)
     lengths = {b"%d" % number: int(10 ** rng.uniform(2, 6.7)) for number in range(400)}
@@ -149,6 +150,7 @@ def test_pins_on_every_page_of_heads_do_not_keep_other_sizes_out(path: str) -> N
     slab.close()
 
 
+@pytest.mark.slow
 def test_bodies_that_leave_memory_in_parts_leave_nothing_behind_in_the_kernel(path: str) -> None:
     slab, rng = open_scarce(path, mib=256), random.Random(1)
     for number in range(1500):
@@ -254,6 +256,7 @@ def test_after_a_restart_a_body_on_the_disk_is_checked_by_whoever_loads_it(path:
     slab.close()
 
 
+@pytest.mark.slow
 def test_the_scrubber_reads_the_disk_and_leaves_memory_as_it_was(path: str) -> None:
     slab = open_scarce(path)
     for number in range(40):

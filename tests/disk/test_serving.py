@@ -66,6 +66,7 @@ def test_pipelined_ranges_come_in_their_order_and_cost_what_they_are_long(
     assert count(driver.slab, "disk_read_bytes") - before == 9 * 16_384
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("length", [17_000, 100_000, 700_001, MIB])
 def test_a_short_body_gets_memory_only_when_it_is_asked_for_again(
     driver: EngineDriver, length: int

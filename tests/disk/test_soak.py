@@ -14,6 +14,7 @@ from tests.soak.disk_site import MIB, PICTURE, Site
 from tests.soak.disk_visitor import Visitor, Wrong
 
 
+@pytest.mark.slow
 def test_a_full_cache_serves_every_byte_through_a_kill(capsys: pytest.CaptureFixture[str]) -> None:
     if why := why_no_groups():
         pytest.skip(why)

@@ -12,6 +12,8 @@ import pytest
 
 from tests.tidy.repository import ROOT
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def source_copy(tmp_path: Path) -> Path:

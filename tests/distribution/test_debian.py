@@ -11,6 +11,8 @@ import pytest
 
 from tests.tidy.repository import ROOT
 
+pytestmark = pytest.mark.slow
+
 SCRIPT = '#!/bin/sh\necho "$0"\n'
 
 

@@ -17,6 +17,8 @@ from tests.ports import reserve_ports
 from tests.programs import environment_program
 from tests.tidy.repository import ROOT
 
+pytestmark = pytest.mark.slow
+
 
 def test_installed_program_passes_the_smoke_test() -> None:
     assert "; hit" in smoke.smoke(environment_program("neurocache"))

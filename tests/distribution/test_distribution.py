@@ -19,6 +19,8 @@ import protocol_libraries
 import zig_archive
 from tests.tidy.repository import ROOT, name_of, tracked_files
 
+pytestmark = pytest.mark.slow
+
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 BUILD_INPUTS = ("neuro", "_core", "zig", "build", "packaging", "tests", "bench", "docs")
 TOP_FILES = {"setup.py", "pyproject.toml", "constraints.txt", "Makefile", "README.md", "LICENSE"}

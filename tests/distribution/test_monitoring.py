@@ -13,6 +13,8 @@ from neuro.cli.ctl.command import _parse
 from tests.telemetry.samples import collect_all, make_metrics
 from tests.tidy.repository import ROOT
 
+pytestmark = pytest.mark.slow
+
 PROMETHEUS = ROOT / "packaging" / "prometheus"
 GRAFANA = ROOT / "packaging" / "grafana"
 _SUFFIXES = {"counter": ("_total",), "histogram": ("_bucket", "_sum", "_count"), "info": ("_info",)}

@@ -17,13 +17,14 @@ from tests.distribution.test_release import load
 if TYPE_CHECKING:
     from types import ModuleType
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def notices() -> ModuleType:
     return load("packaging/notices.py")
 
 
-@pytest.mark.slow
 @pytest.mark.needs("dpkg-query")
 def test_notices_contain_the_license_texts_of_bundled_files(notices: ModuleType) -> None:
     gnutls = next(Path("/usr/lib").glob("*/libgnutls.so.30"))

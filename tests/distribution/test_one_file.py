@@ -19,6 +19,8 @@ import launcher
 import one_file
 import pytest
 
+pytestmark = pytest.mark.slow
+
 SCRIPT = """#!/bin/sh
 echo "$$ $NEUROCACHE_PROGRAM $*"
 [ "$1" = wait ] && exec sleep 60

@@ -19,6 +19,8 @@ import pytest
 import neuro
 from tests.tidy.repository import ROOT
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = "#!/bin/sh\necho neurocache 0.1.0\n"
 NAMES = ("neurocache-linux-x86_64", "neurocache-linux-aarch64")
 

@@ -94,6 +94,7 @@ def asking_all(port: int, proofs: list[bytes]) -> Iterator[str]:
             server.shutdown()
 
 
+@pytest.mark.slow
 @pytest.mark.needs(*PROGRAMS)
 def test_a_group_names_who_serves_and_proves_a_wildcard_at_all_of_them(tmp_path: Path) -> None:
     port, nobody = reserve_ports(2)
@@ -201,6 +202,7 @@ def test_a_node_alone_answers_once_it_has_a_zone_and_its_port(tmp_path: Path) ->
         wait_until(lambda: not describe() and ask(server, pack_query()) is None, "silence")
 
 
+@pytest.mark.slow
 def test_a_node_that_stops_waits_for_an_election_and_not_for_ever(tmp_path: Path) -> None:
     port = reserve_port()
     write(tmp_path / "first.toml", f'[zone]\nname = "{ZONE}"\nttl = "1s"\n'.encode())
@@ -224,6 +226,7 @@ def test_a_node_that_stops_waits_for_an_election_and_not_for_ever(tmp_path: Path
         assert node.find("the node leaves the zone, and serves on")
 
 
+@pytest.mark.slow
 def test_the_report_of_a_removed_node_leaves_the_store_and_the_serial_grows(tmp_path: Path) -> None:
     port, file = reserve_port(), tmp_path / "snapshot"
     write(tmp_path / "first.toml", f'[zone]\nname = "{ZONE}"\n'.encode())

@@ -119,6 +119,7 @@ def test_the_table_comes_before_the_country_and_that_before_the_continent(
     assert nearness.find_region(ipaddress.ip_address(address).packed) == (region, scope)
 
 
+@pytest.mark.slow
 def test_a_damaged_file_is_refused_or_knows_less() -> None:
     for at in range(len(PLACES)):
         geography = None

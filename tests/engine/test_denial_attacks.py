@@ -40,6 +40,7 @@ def get_large(path: bytes) -> bytes:
     return b"GET " + path + b" HTTP/1.1\r\n" + HOST + b"\r\n"
 
 
+@pytest.mark.slow
 def test_slow_clients_are_cut_and_others_do_not_notice(start_target: Start) -> None:
     """Line 37: slow heads, stalled bodies, clients that read nothing, idle ones."""
     with start_target(*SHORT, "--memory", "64MiB") as target:
@@ -286,6 +287,7 @@ def body_of(path: bytes) -> bytes:
     return path + b"|" + generator.randbytes(generator.randint(1, 60_000))
 
 
+@pytest.mark.slow
 def test_flood_of_unique_urls_neither_stops_hits_nor_mixes_bodies(start_target: Start) -> None:
     """Line 46: forty times the slab, through a slab of the least size."""
     with start_target("--memory", "8MiB") as target:
@@ -339,6 +341,7 @@ def big_body(path: bytes) -> bytes:
     return random.Random(path).randbytes(1_500_000)
 
 
+@pytest.mark.slow
 def test_connections_beyond_the_bound_are_told_so(start_target: Start) -> None:
     """Line 37."""
     with start_target("--edge-connections-max", "50") as target, contextlib.ExitStack() as stack:

@@ -64,6 +64,7 @@ def test_a_slow_reader_above_the_least_pace_gets_everything() -> None:
         assert driver.engine.stats()["timeouts_send"] == 0
 
 
+@pytest.mark.slow
 def test_a_download_may_wait_for_another_one_of_its_connection() -> None:
     """Both are as urgent, so HTTP/2 sends one behind the other (RFC 9218 section 10)."""
     with EngineDriver(send_timeout_ms=LONG_TIMEOUT_MS, client_bytes_per_s_min=500) as driver:
@@ -110,6 +111,7 @@ def test_an_upload_below_the_least_pace_is_cut_although_it_sends() -> None:
         assert client.read_head().status == 408
 
 
+@pytest.mark.slow
 def test_a_steady_upload_goes_through() -> None:
     with EngineDriver(body_timeout_ms=LONG_TIMEOUT_MS, client_bytes_per_s_min=100) as driver:
         client = driver.client()

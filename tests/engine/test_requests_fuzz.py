@@ -62,6 +62,7 @@ def _as_asked(theirs: Meaning, mine: Meaning) -> Meaning:
     return replace(theirs, method=b"GET") if is_widened else theirs
 
 
+@pytest.mark.slow
 @pytest.mark.needs("nginx")
 def test_accepted_requests_mean_the_same_to_h11_and_nginx(tmp_path: Path) -> None:
     """Scenario line 12."""

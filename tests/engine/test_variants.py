@@ -83,6 +83,7 @@ def make_rules(codings: list[str]) -> SiteRules:
     )
 
 
+@pytest.mark.slow
 def test_a_variant_is_found_by_the_key_that_python_makes() -> None:
     """Never another variant; and natively whatever a browser would send."""
     with EngineDriver() as driver:

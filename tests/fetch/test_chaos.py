@@ -8,6 +8,8 @@ import os
 import random
 from typing import Any
 
+import pytest
+
 MIB = 1 << 20
 ROUND_COUNT = 60
 CLIENT_COUNT = 24
@@ -113,6 +115,7 @@ async def object_once(edge: Any, dice: random.Random) -> None:
             assert reply.body == content(b"%d" % len(reply.body), len(reply.body))
 
 
+@pytest.mark.slow
 async def test_random_clients_and_a_failing_origin(start_edge: Any, origin: Any) -> None:
     seed = int(os.environ.get("NEUROCACHE_TEST_SEED", random.randrange(1 << 32)))
     print(f"repeat with NEUROCACHE_TEST_SEED={seed}")

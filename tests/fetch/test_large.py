@@ -9,6 +9,8 @@ import socket
 import threading
 from pathlib import Path
 
+import pytest
+
 from tests.nodes.serving import served, wait_until
 
 MIB = 1 << 20
@@ -94,6 +96,7 @@ def private_bytes(process_id: int) -> int:
     return int(found[1]) * 1024
 
 
+@pytest.mark.slow
 def test_large_body_is_joined_midway_stored_whole_and_costs_no_copy(tmp_path: Path) -> None:
     origin = SlowOrigin()
     words = ("--memory", "256MiB", "--object-bytes-max", "120MiB", "--origin", origin.url)

@@ -228,6 +228,7 @@ async def test_an_edit_ends_trust_in_other_pages_until_some_are_confirmed(
         assert [await is_lent(edge, b"/steady") for _ in range(4)] == [False] * 3 + [True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("has_tag", "check_every"), [(True, 1), (False, 1), (False, 0)])
 async def test_without_a_budget_all_wait_and_the_operator_is_told_what_one_would_bring(
     origin: Origin, has_tag: bool, check_every: int
@@ -249,6 +250,7 @@ async def test_without_a_budget_all_wait_and_the_operator_is_told_what_one_would
     assert '\n    [policy]\n    outdated_max = "1/1000"\n' in text
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("patient_peers")
 async def test_in_a_group_what_another_node_renews_is_confirmed_too(origin: Origin) -> None:
     Page(origin, b"/a", b"max-age=2", is_old=False)

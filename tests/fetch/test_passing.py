@@ -354,6 +354,7 @@ async def test_unread_body_of_a_refused_request_is_never_a_request(
         assert (await edge.get(b"/cache/smuggled")).status == 404
 
 
+@pytest.mark.slow
 async def test_thousand_clients_on_a_cold_url_cause_one_request(
     edge: Any, origin: Any, until: Any
 ) -> None:

@@ -62,6 +62,7 @@ async def test_slow_uploads_make_room_for_another_upload(start_edge: Any, origin
             client.close()
 
 
+@pytest.mark.slow
 async def test_slow_readers_make_room_when_others_wait(start_edge: Any, origin: Any) -> None:
     body = b"z" * (24 << 20)  # more than the socket buffers on the way hold
     origin.gives(b"/large", body, b"Cache-Control: no-store")
@@ -223,6 +224,7 @@ async def test_a_live_stream_too_many_is_refused_and_no_page(start_edge: Any, or
             client.close()
 
 
+@pytest.mark.slow
 async def test_hundreds_who_only_wait_or_listen_keep_nobody_out(
     start_edge: Any, origin: Any, until: Any, tmp_path: Path
 ) -> None:

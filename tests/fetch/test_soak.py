@@ -11,6 +11,7 @@ from tests.soak import cache, cache_origin, crowd
 from tests.soak.cache_record import Record, Sample
 
 
+@pytest.mark.slow
 def test_a_short_soak_passes(capsys: pytest.CaptureFixture[str]) -> None:
     words = ["--minutes", "0.06", "--clients", "8", "--seed", "5"]
     # How soon the slab fills depends on the machine: its pages alone must not look like a leak.
@@ -31,17 +32,20 @@ def test_a_wrong_byte_is_found(
     assert "wrong bytes" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_flood_of_unique_urls_fails_nothing(capsys: pytest.CaptureFixture[str]) -> None:
     words = ["flood", "--seconds", "2", "--clients", "8", "--memory", "16MiB"]
     assert crowd.main(words) == 0, capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_a_stampede_asks_the_origin_once(capsys: pytest.CaptureFixture[str]) -> None:
     assert crowd.main(["stampede", "--clients", "200", "--delay", "1"]) == 0, (
         capsys.readouterr().out
     )
 
 
+@pytest.mark.slow
 def test_slow_clients_and_origins_cost_what_is_promised(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

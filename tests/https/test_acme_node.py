@@ -96,6 +96,7 @@ def test_a_name_is_proven_by_http_or_by_tls_and_its_certificate_kept(tmp_path: P
     assert len(x509.load_pem_x509_certificates(file.read_bytes())) == 2
 
 
+@pytest.mark.slow
 def test_an_authority_of_ones_own_is_asked_for_a_private_name(tmp_path: Path) -> None:
     port = reserve_port()
     with running_pebble(tmp_path / "pebble", http_port=port, tls_port=port) as pebble:
@@ -105,6 +106,7 @@ def test_an_authority_of_ones_own_is_asked_for_a_private_name(tmp_path: Path) ->
             wait_for_certificate(node, "app.internal", root)
 
 
+@pytest.mark.slow
 def test_in_a_group_one_node_asks_another_gives_the_proof_and_all_serve(tmp_path: Path) -> None:
     port, *raft = reserve_ports(3)
     peers = ",".join(f"{node}=127.0.0.1:{each}" for node, each in enumerate(raft, 1))

@@ -130,6 +130,7 @@ class Clients:
                 self.faults.append(f"port {edge}: {error}")
 
 
+@pytest.mark.slow
 def test_https_goes_on_while_a_group_is_made_and_when_it_ends(tmp_path: Path) -> None:
     places = [Place(tmp_path, node) for node in (1, 2, 3)]
     one, *others = places

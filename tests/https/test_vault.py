@@ -170,6 +170,7 @@ async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
         yield made
 
 
+@pytest.mark.slow
 async def test_what_a_node_had_alone_is_the_groups_and_stays_with_the_node(
     group: PlaneGroup, tmp_path: Path
 ) -> None:
@@ -207,6 +208,7 @@ async def test_what_a_node_had_alone_is_the_groups_and_stays_with_the_node(
         await vault.close()
 
 
+@pytest.mark.slow
 async def test_a_node_alone_takes_back_what_a_group_or_a_backup_left_in_its_log(
     group: PlaneGroup, tmp_path: Path
 ) -> None:
@@ -229,6 +231,7 @@ async def test_a_node_alone_takes_back_what_a_group_or_a_backup_left_in_its_log(
     await vault.close()
 
 
+@pytest.mark.slow
 async def test_what_the_group_has_no_room_for_is_offered_once_and_stays_with_its_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -261,6 +264,7 @@ async def test_what_the_group_has_no_room_for_is_offered_once_and_stays_with_its
     assert sum("no room" in record.message for record in caplog.records) == 1
 
 
+@pytest.mark.slow
 async def test_a_group_that_has_lost_its_log_gets_them_back(
     group: PlaneGroup, tmp_path: Path
 ) -> None:
@@ -274,6 +278,7 @@ async def test_a_group_that_has_lost_its_log_gets_them_back(
     await vault.close()
 
 
+@pytest.mark.slow
 async def test_without_a_quorum_what_was_known_is_served_and_nothing_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -294,6 +299,7 @@ async def test_without_a_quorum_what_was_known_is_served_and_nothing_kept(
         await vault.close()
 
 
+@pytest.mark.slow
 async def test_a_founder_waits_for_what_another_one_brings(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

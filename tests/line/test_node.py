@@ -75,6 +75,7 @@ async def test_a_node_that_starts_in_a_wave_knows_it_and_tells_its_operator(
         assert any("suffers" in line["event"] for line in node.log())
 
 
+@pytest.mark.slow
 @pytest.mark.needs("chromium")
 async def test_a_browser_comes_back_by_itself_with_ticket_and_proof(site: Crowded) -> None:
     async with open_browser() as browser:

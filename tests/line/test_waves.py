@@ -10,6 +10,7 @@ from bench.line.run import measure, render
 from tests.line.waves import WAVES, simulate
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("title", "seconds", "soon_min"),
     [
@@ -37,6 +38,7 @@ def test_an_origin_that_is_slow_by_itself_is_not_starved() -> None:
     assert world.nodes[0].line.strain.places > 67 * 2  # all who ask, for 2 s each
 
 
+@pytest.mark.slow
 def test_the_bench_of_the_line_runs() -> None:
     result = asyncio.run(measure(20, "auto", seconds=1.5, quiet_s=0.5))
     assert any(visit.is_served for visit in result.visits)

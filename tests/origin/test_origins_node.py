@@ -83,6 +83,7 @@ interval = "100ms"
         assert (first.count(b"/b"), backup.count(b"/b")) == (1, 0)
 
 
+@pytest.mark.slow
 def test_two_nodes_that_shield_each_other_ask_the_origin_once(tmp_path: Path) -> None:
     with ExitStack() as stack:
         origin = stack.enter_context(RecordingOrigin())

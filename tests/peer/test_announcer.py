@@ -91,6 +91,7 @@ def put(store: ObjectStore, key: bytes, body: bytes, *, status: int = 200, flags
     fill.publish().release()
 
 
+@pytest.mark.slow
 async def test_a_stored_object_is_announced_with_the_hash_of_its_body(
     store: ObjectStore, group: HeldMetadata, running: Announcer
 ) -> None:
@@ -105,6 +106,7 @@ async def test_a_stored_object_is_announced_with_the_hash_of_its_body(
     await wait_for(lambda: name not in group.held)
 
 
+@pytest.mark.slow
 async def test_a_small_page_is_listed_only_for_its_hits_and_while_it_is_the_same(
     store: ObjectStore, group: HeldMetadata, running: Announcer
 ) -> None:

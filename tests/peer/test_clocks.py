@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
+
 from tests.nodes.serving import request, wait_until
 from tests.peer.test_sharing import SharingGroup, found_group, purge_everywhere
 from tests.purge.test_last_machine import origin, start
@@ -20,6 +22,7 @@ __all__ = ["clock", "origin"]
 HOUR_S = 3_600
 
 
+@pytest.mark.slow
 def test_a_page_is_stored_and_shared_by_nodes_whose_clocks_are_wrong(
     origin: TaggingOrigin, tmp_path: Path, clock: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -359,6 +359,7 @@ async def being_silent() -> AsyncIterator[str]:
             writer.transport.abort()
 
 
+@pytest.mark.slow
 async def test_a_peer_that_waits_for_its_origin_is_waited_for_and_a_silent_one_is_not(
     start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -472,6 +473,7 @@ async def test_garbage_at_the_door_for_peers_ends_the_connection(
         assert origin.counts[b"/a"] == 0
 
 
+@pytest.mark.slow
 async def test_nodes_know_each_other_by_their_certificates(
     start_edge: Any, origin: Any, tmp_path: Path
 ) -> None:

@@ -42,6 +42,7 @@ def black_hole() -> Iterator[str]:
         yield f"http://127.0.0.1:{listener.getsockname()[1]}"
 
 
+@pytest.mark.slow
 async def test_an_unreachable_origin_costs_a_group_hardly_more_than_a_node_alone(
     start_edge: Any,
 ) -> None:
@@ -67,6 +68,7 @@ async def test_a_page_is_had_although_its_owner_cannot_reach_the_origin(
         assert (reply.status, reply.body) == (200, b"hello")
 
 
+@pytest.mark.slow
 async def test_a_stale_copy_answers_when_the_owner_hears_nothing_from_the_origin(
     start_edge: Any, origin: Any
 ) -> None:

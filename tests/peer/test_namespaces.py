@@ -18,6 +18,7 @@ FAULT_S = 3.0
 ROUNDS = ["partition", "one-way", "node-loss"]
 
 
+@pytest.mark.slow
 @pytest.mark.needs("ip", "nft")
 async def test_clients_of_a_failing_network_see_no_fault(tmp_path: Path) -> None:
     try:

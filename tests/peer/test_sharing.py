@@ -141,6 +141,7 @@ def wait_for_model(group: SharingGroup, name: str, *nodes: int) -> None:
         wait_until(functools.partial(uses, node), f"node {node} uses the model `{name[:12]}`")
 
 
+@pytest.mark.slow
 def test_nodes_know_what_others_hold_and_those_that_were_down_learn_what_was_decided(
     group: SharingGroup, origin: TaggingOrigin
 ) -> None:
@@ -186,6 +187,7 @@ def test_nodes_know_what_others_hold_and_those_that_were_down_learn_what_was_dec
     wait_until(lambda: all(group.shared(n)["entries"] == 1 for n in NODES), "pages withdrawn")
 
 
+@pytest.mark.slow
 def test_without_a_quorum_hits_go_on_and_purges_are_refused(
     group: SharingGroup, origin: TaggingOrigin
 ) -> None:

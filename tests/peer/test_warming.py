@@ -6,6 +6,8 @@ import contextlib
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from neuro.cache import Outcome
 from neuro.cache.key import variant_key
 from neuro.cache.peers.metadata import CacheEntry, hash_key
@@ -71,6 +73,7 @@ def get(node: ServedNode, path: str, **fields: str) -> str:
     return request(node.edge, "GET", path, headers=fields)[1]["cache-status"]
 
 
+@pytest.mark.slow
 def test_a_new_node_is_ready_when_it_has_what_the_others_are_asked_for(tmp_path: Path) -> None:
     ports = reserve_ports(4)
     peers = f"1=127.0.0.1:{ports[0]}/{ports[1]}", f"2=127.0.0.1:{ports[2]}/{ports[3]}"

@@ -75,6 +75,7 @@ def find_own(node: ServedNode) -> dict[str, Any]:
     return next((each for each in look(node)["advisers"] if each["name"] == "saboteur"), {})
 
 
+@pytest.mark.slow
 def test_an_adviser_is_asked_and_waits_for_its_turn(node: ServedNode) -> None:
     def has_reckoned() -> bool:
         visit(node)
@@ -110,6 +111,7 @@ def test_whoever_configures_an_adviser_keeps_it(node: ServedNode) -> None:
         ask_adviser(node)
 
 
+@pytest.mark.slow
 def test_a_trained_adviser_is_kept_also_after_a_restart(tmp_path: Path) -> None:
     trained = json.loads(make_saboteur())
     with running_origin() as origin:
@@ -123,6 +125,7 @@ def test_a_trained_adviser_is_kept_also_after_a_restart(tmp_path: Path) -> None:
             assert ask_adviser(node) == trained
 
 
+@pytest.mark.slow
 def test_a_reload_sets_a_budget_of_outdated_answers_and_names_what_is_none(tmp_path: Path) -> None:
     file = tmp_path / "neurocache.toml"
     file.write_text("")

@@ -184,6 +184,7 @@ def test_soft_purged_is_stale_and_renewed(
         assert "; hit" in curl(f"http://{node.edge}/soft")[1]
 
 
+@pytest.mark.slow
 def test_only_who_has_the_token_purges(
     origin: TaggingOrigin, words: list[str], tmp_path: Path
 ) -> None:
@@ -294,6 +295,7 @@ def test_what_was_asked_for_before_a_purge_is_not_served_after_it(
         assert {get(node, "/held") for _ in range(20)} == {"/held 2"}
 
 
+@pytest.mark.slow
 def test_purges_survive_kill_9(origin: TaggingOrigin, words: list[str], tmp_path: Path) -> None:
     words += ["--edge", f"127.0.0.1:{reserve_port()}"]  # in the keys, so the same both times
     with served(tmp_path, *words) as node:
@@ -311,6 +313,7 @@ def test_purges_survive_kill_9(origin: TaggingOrigin, words: list[str], tmp_path
         assert purge(node, all=True)[1]["sequence"] == 2
 
 
+@pytest.mark.slow
 def test_purges_go_on_once_a_full_disk_has_room_again(
     origin: TaggingOrigin, words: list[str], tmp_path: Path
 ) -> None:

@@ -103,6 +103,7 @@ def test_a_soft_purge_lets_the_manifest_be_validated_and_keeps_the_slices(
         assert (read(node, 10 * SLICE), film.asked) == (b"a" * 10, 3)
 
 
+@pytest.mark.slow
 def test_slices_are_there_after_a_restart(
     origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:

@@ -16,7 +16,6 @@ from tests.revisions.revision_group import HOST, RevisionGroup, revision_group
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.slow
 NOISY = "noisy.test"
 SERIALS = itertools.count()
 

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 PAGES = [f"/{half}{number}" for number in range(10) for half in "pq"]
 BREAKS_HALF = '[[site.rewrite]]\npath = "/q*"\nto = "/wrong"\n'
 PACE_S = 0.02

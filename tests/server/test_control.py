@@ -43,6 +43,7 @@ async def start_member(directory: Path, **flags: str) -> tuple[Options, bool]:
         await plane.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_asked", [False, True])
 async def test_reads_need_no_round_where_the_lease_is_asked_for(
     tmp_path: Path, is_asked: bool

@@ -8,6 +8,8 @@ import subprocess
 import sys
 from typing import TYPE_CHECKING
 
+import pytest
+
 from neuro.units import Address, parse_address
 from tests.nodes.serving import clean_environment, running_origin, served
 
@@ -26,6 +28,7 @@ def connect_idly(stack: contextlib.ExitStack, address: Address) -> None:
         client.connect((address.host, address.port))
 
 
+@pytest.mark.slow
 def test_idle_clients_of_every_port_leave_files_for_all_others(tmp_path: Path) -> None:
     with (
         running_origin() as origin,

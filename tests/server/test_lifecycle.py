@@ -52,6 +52,7 @@ def accepts_connections(node: ServedNode) -> bool:
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
 def test_the_second_signal_ends_at_once(tmp_path: Path, number: signal.Signals, code: int) -> None:
     with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:
@@ -67,6 +68,7 @@ def test_the_second_signal_ends_at_once(tmp_path: Path, number: signal.Signals, 
     assert f"second signal ({number.name})" in node.log_file.read_text(encoding="utf-8")
 
 
+@pytest.mark.slow
 def test_the_deadline_cuts_what_does_not_end(tmp_path: Path) -> None:
     with (
         running_origin() as origin,
@@ -83,6 +85,7 @@ def test_the_deadline_cuts_what_does_not_end(tmp_path: Path) -> None:
     assert node.find("stopped; requests in flight were cut at the deadline")
 
 
+@pytest.mark.slow
 def test_an_idle_node_stops_without_waiting(tmp_path: Path) -> None:
     with served(tmp_path, "--shutdown-timeout", "1h") as node:
         idle = socket.create_connection(node.edge, timeout=DEADLINE_S)
@@ -92,6 +95,7 @@ def test_an_idle_node_stops_without_waiting(tmp_path: Path) -> None:
         idle.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flag", ["--edge", "--admin"])
 def test_a_port_in_use_is_named_with_the_way_out(tmp_path: Path, flag: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -105,6 +109,7 @@ def test_a_port_in_use_is_named_with_the_way_out(tmp_path: Path, flag: str) -> N
     assert node.output_file.read_bytes() == b""
 
 
+@pytest.mark.slow
 def test_two_nodes_cannot_share_a_directory(tmp_path: Path) -> None:
     with served(tmp_path) as node:
         second = tmp_path / "second"
@@ -115,6 +120,7 @@ def test_two_nodes_cannot_share_a_directory(tmp_path: Path) -> None:
         assert node.process.poll() is None
 
 
+@pytest.mark.slow
 def test_a_port_of_a_running_node_is_in_use_although_listeners_share_it(tmp_path: Path) -> None:
     with served(tmp_path) as node:
         second = tmp_path / "second"
@@ -124,6 +130,7 @@ def test_a_port_of_a_running_node_is_in_use_although_listeners_share_it(tmp_path
         assert f"port {node.edge.port}" in other.log_file.read_text(encoding="utf-8")
 
 
+@pytest.mark.slow
 def test_a_failed_start_leaves_nothing_behind(tmp_path: Path) -> None:
     (tmp_path / "token").write_text("short", encoding="ascii")
     (tmp_path / "token").chmod(0o600)
@@ -192,6 +199,7 @@ def test_other_machines_are_let_in_only_on_demand(tmp_path: Path) -> None:
 # -- A node under systemd: what it says, by a socket like the supervisor's.
 
 
+@pytest.mark.slow
 def test_the_supervisor_hears_of_start_life_reload_and_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -9,6 +9,8 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
+import pytest
+
 from neuro.cli.own_token import read_own_token
 from neuro.local_node import discovery_address
 from neuro.units import Address
@@ -62,6 +64,7 @@ def test_who_runs_a_node_purges_without_setting_anything_up(tmp_path: Path) -> N
         assert "--token-file FILE" in said
 
 
+@pytest.mark.slow
 def test_doctor_and_info_know_how_the_running_node_was_started(tmp_path: Path) -> None:
     with served(tmp_path, "--no-cluster", "--origin", "http://127.0.0.1:9") as node:
         told = [
@@ -79,6 +82,7 @@ def test_doctor_and_info_know_how_the_running_node_was_started(tmp_path: Path) -
     assert f"{tmp_path / 'data' / 'arena'}\n" in told[1]
 
 
+@pytest.mark.slow
 def test_a_token_of_the_operator_takes_the_place_of_the_nodes_own(tmp_path: Path) -> None:
     file = tmp_path / "mine"
     file.write_text("a-token-of-the-operator")

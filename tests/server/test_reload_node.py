@@ -99,6 +99,7 @@ def test_a_reload_changes_what_is_stored_already_and_a_dry_run_nothing(
     assert line["by"] == "admin 127.0.0.1"
 
 
+@pytest.mark.slow
 def test_a_file_with_faults_changes_nothing(node: ServedNode, file: Path) -> None:
     good = file.read_text()
     file.write_text(good + REDIRECT + '[site.limits]\nclient_rate = "fast"\n')
@@ -116,6 +117,7 @@ def test_a_file_with_faults_changes_nothing(node: ServedNode, file: Path) -> Non
     wait_until(lambda: node.get("/fresh")[0] == HTTPStatus.PERMANENT_REDIRECT, "the new rule")
 
 
+@pytest.mark.slow
 def test_what_needs_a_restart_is_named_and_stays_named(node: ServedNode, file: Path) -> None:
     file.write_text("[node]\nmemory = '32MiB'\n" + file.read_text())
     for _ in range(2):
@@ -129,6 +131,7 @@ def test_what_needs_a_restart_is_named_and_stays_named(node: ServedNode, file: P
         assert document["applied"] is True
 
 
+@pytest.mark.slow
 def test_requests_in_flight_finish_by_the_old_rules(
     node: ServedNode, origin: Origin, file: Path
 ) -> None:
@@ -150,6 +153,7 @@ def test_requests_in_flight_finish_by_the_old_rules(
     assert answers[0][2] == b"first halfother half"
 
 
+@pytest.mark.slow
 def test_the_access_log_is_opened_anew_after_rotation(node: ServedNode, tmp_path: Path) -> None:
     log = tmp_path / "access.log"
 
@@ -176,6 +180,7 @@ def test_the_access_log_is_opened_anew_after_rotation(node: ServedNode, tmp_path
     assert lines(log)[-1]["target"] == "/fresh?2"
 
 
+@pytest.mark.slow
 def test_another_eviction_policy_is_in_force_without_a_restart(
     node: ServedNode, file: Path
 ) -> None:
@@ -195,6 +200,7 @@ def test_another_eviction_policy_is_in_force_without_a_restart(
     assert node.get("/fresh")[0] == HTTPStatus.OK
 
 
+@pytest.mark.slow
 def test_a_reload_keeps_what_was_set_while_the_node_ran(node: ServedNode, file: Path) -> None:
     def policy(*words: str) -> str:
         command = [sys.executable, "-m", "neuro.cli.main", "ctl", "policy", *words]

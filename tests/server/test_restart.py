@@ -101,6 +101,7 @@ def change_in_memory(directory: Path, needle: bytes) -> None:
         os.pwrite(arena.fileno(), b"J", arena.read().index(needle))
 
 
+@pytest.mark.slow
 def test_another_origin_or_size_starts_empty_and_says_why(tmp_path: Path) -> None:
     with running_origin() as origin, running_origin() as other:
         with running(tmp_path, origin, "first") as node:

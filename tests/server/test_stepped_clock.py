@@ -35,6 +35,7 @@ def step(control: Path, *, wall_s: int, passed_s: int = 0) -> None:
         file.write(struct.pack("<qq", wall_s, passed_s))
 
 
+@pytest.mark.slow
 def test_ages_and_lifetimes_survive_a_wall_clock_that_steps(tmp_path: Path, clock: Path) -> None:
     with running_origin() as origin:
         words = ("--origin", origin.url, "--no-cluster")

@@ -15,6 +15,8 @@ from tests.sim.mutants.catalogue import MUTANTS, Mutant
 from tests.sim.mutants.hunting import ROOT, hunt, open_grounds, plant
 from tests.sim.mutants.table import read_catches
 
+pytestmark = pytest.mark.slow
+
 FURTHER_SEED_COUNT = 80
 """Tried where sources have shifted what a seed draws; most bugs take one or two."""
 every_bug = pytest.mark.parametrize(

@@ -52,6 +52,7 @@ def test_fresh_seeds_pass() -> None:
     assert counters["write_acknowledged"] > 100 * SEED_COUNT
 
 
+@pytest.mark.slow
 def test_every_fault_fires_and_does_what_it_should() -> None:
     counters: Counter[str] = Counter()
     for seed in range(1, ALL_FAULTS_SEED_COUNT + 1):
@@ -79,6 +80,7 @@ def test_a_write_that_is_gone_at_the_end_is_noticed() -> None:
         simulation._judge()
 
 
+@pytest.mark.slow
 def test_a_seed_replays_to_the_byte_whatever_the_hash_seed() -> None:
     endings = []
     for hash_seed in ("0", "4711"):

@@ -111,6 +111,7 @@ def test_trace_does_not_show_what_is_added_on_the_way(target: Target) -> None:
         assert target.get(b"/", method=b"TRACE").status == 405
 
 
+@pytest.mark.slow
 def test_two_nodes_that_point_at_each_other_stop(tmp_path: Path) -> None:
     """Line 31. Source: RFC 8586 section 2."""
     port = reserve_port()

@@ -165,6 +165,7 @@ def fill_up(slab: Slab, sizes: list[int], total: int, version: int) -> tuple[int
     return kept, stored
 
 
+@pytest.mark.slow
 def test_shifting_sizes_strand_no_memory() -> None:
     """Small, large, small, middling: in each phase the new sizes get the arena of the old ones."""
     arena_bytes = 64 * MIB

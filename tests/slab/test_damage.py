@@ -94,6 +94,7 @@ def test_a_flipped_bit_in_a_header_drops_the_object(path: str) -> None:
     slab.close()
 
 
+@pytest.mark.slow
 def test_no_single_bit_brings_a_removed_object_back(path: str) -> None:
     """Somebody still read it when the process died, and its record has left the journal."""
     held = []

@@ -13,6 +13,7 @@ from tests.slab.slab_driver import MIB, begin, body_of, put, read
 LENGTHS = (0, 1, 100, 1000, 4000, 15_000, 60_000, 250_000, 270_000, 900_000, 2_000_000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("arena_mib", [8, 16, 64])
 def test_slab_agrees_with_a_naive_twin(seed: int, arena_mib: int) -> None:

@@ -63,6 +63,7 @@ async def edge(request: Any, tmp_path: Path, start_edge: Callable[..., Any]) -> 
             yield running
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "body"), [(b"film.bin", BODY), (b"film.txt", TEXT)])
 async def test_every_order_of_questions_is_answered_to_the_byte(
     edge: Any, name: bytes, body: bytes

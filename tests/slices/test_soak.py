@@ -12,6 +12,7 @@ from tests.soak import parts
 VISIT_COUNT = 1_500
 
 
+@pytest.mark.slow
 def test_every_answer_is_what_was_asked_for(capsys: pytest.CaptureFixture[str]) -> None:
     status = parts.main(["--seed", "1", "--count", str(VISIT_COUNT)])
     assert status == 0, capsys.readouterr().out

@@ -202,6 +202,7 @@ def test_each_node_has_the_sums_of_all_access_logs(
         )
 
 
+@pytest.mark.slow
 def test_a_clock_that_was_far_ahead_or_behind_moves_no_other_count(
     tmp_path: Path,
     clock: Path,  # noqa: F811

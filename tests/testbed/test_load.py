@@ -83,6 +83,7 @@ def test_answers_hits_and_bytes_are_counted_for_each_target() -> None:
     assert load.progress() == (first["answered"] + second["answered"], 0)
 
 
+@pytest.mark.slow
 def test_a_rate_is_kept_and_latency_counts_from_when_a_request_was_due() -> None:
     """One connection and answers that take 20 ms, asked for 100 a second: each waits longer."""
 

@@ -50,6 +50,7 @@ TOTAL: dict[str, Any] = {
 }  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["hits", "mixed", "kv", "zipf"])
 def test_a_seed_repeats_a_workload(name: str) -> None:
     one, again = (make_workload(name, seed=3, has_demo_origin=True) for _ in range(2))

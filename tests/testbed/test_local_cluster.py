@@ -94,6 +94,7 @@ def test_the_checks_pass_on_a_healthy_cluster(shell: Shell) -> None:
     assert verdicts["store: watch"] == verdicts["edge: purge by tag"] == "PASS"
 
 
+@pytest.mark.slow
 @pytest.mark.needs("chromium")
 async def test_everybody_can_read_each_page_about_a_busy_group(shell: Shell) -> None:
     nodes = shell.state()["nodes"]
@@ -110,6 +111,7 @@ async def test_everybody_can_read_each_page_about_a_busy_group(shell: Shell) -> 
         await asyncio.gather(visitors, return_exceptions=True)
 
 
+@pytest.mark.slow
 def test_a_broken_cluster_fails_the_checks_and_can_be_healed(shell: Shell) -> None:
     shell.run("fault", "partition", "1")
     shell.run("fault", "slow-disk", "2")
@@ -126,6 +128,7 @@ def test_a_broken_cluster_fails_the_checks_and_can_be_healed(shell: Shell) -> No
     shell.wait_until_well()
 
 
+@pytest.mark.slow
 def test_a_measurement_has_figures_of_each_node_and_a_verdict(shell: Shell) -> None:
     words = ("bench", "--duration", "0.5", "--warmup", "0.1", "--connections", "6")
     document = json.loads(shell.run(*words, "-o", "json", "--target", "errors=0"))
@@ -138,6 +141,7 @@ def test_a_measurement_has_figures_of_each_node_and_a_verdict(shell: Shell) -> N
     assert out.splitlines()[-1] == "FAIL"
 
 
+@pytest.mark.slow
 def test_what_a_crash_left_behind_makes_room_for_a_new_start(shell: Shell) -> None:
     shell.run("start", "-n", "1", "--name", "crashed", "--auto-ports", "--memory", "16MiB")
     state = shell.state("crashed")
@@ -183,6 +187,7 @@ def _count_scraped(port: int) -> int:
         connection.close()
 
 
+@pytest.mark.slow
 def test_a_monitor_tells_afterwards_what_it_saw(shell: Shell) -> None:
     shell.wait_until_well()
     said = shell.call("monitor", "start", "--interval", "0.2").stderr
@@ -210,6 +215,7 @@ def test_a_monitor_tells_afterwards_what_it_saw(shell: Shell) -> None:
     assert "is not being monitored" in shell.run("monitor", "stop", code=1)
 
 
+@pytest.mark.slow
 def test_the_demo_shows_what_it_claims_and_leaves_nothing(shell: Shell) -> None:
     trace = shell.place.parent / "keys"
     trace.write_text(" ".join(str(n % 50) for n in range(300)))

@@ -5,7 +5,11 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.nodes.program import find_one_file
+
+pytestmark = pytest.mark.slow
 
 DEADLINE_S = 250.0
 

@@ -101,6 +101,7 @@ def check(words: list[str]) -> None:
                 option.kind.parse(text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
 def test_the_program_takes_every_command(
     document: Path, capsys: pytest.CaptureFixture[str]

@@ -86,6 +86,7 @@ def carry_out(words: list[str]) -> tuple[int, str]:
     return code, said.getvalue()
 
 
+@pytest.mark.slow
 @pytest.mark.needs("ip")
 def test_what_the_documents_show_works(tmp_path: Path) -> None:
     """In a network of its own, where a node has the ports that the documents name."""

@@ -108,6 +108,7 @@ def test_answers_that_take_more_than_twice_as_long_make_an_origin_busy() -> None
 # -- The command that makes the shipped adviser again, tiny.
 
 
+@pytest.mark.slow
 def test_it_writes_files_that_a_node_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(advisers, "path_of", lambda name: tmp_path / name)
     monkeypatch.setattr(command, "path_of", lambda name: tmp_path / name)

@@ -136,6 +136,7 @@ def test_a_model_has_to_spare_waits_beyond_chance(gains: list[float], is_won: bo
     json.dumps(hits, allow_nan=False)
 
 
+@pytest.mark.slow
 def test_a_model_that_knows_what_counting_cannot_wins_by_hits() -> None:
     """The exit is the one of the door, with three rooms between them that say nothing."""
     random = np.random.default_rng(1)

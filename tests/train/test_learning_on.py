@@ -109,6 +109,7 @@ def test_at_first_only_the_value_function_learns() -> None:
     assert max(shares) == pytest.approx(0.3, abs=0.05)
 
 
+@pytest.mark.slow
 def test_a_log_becomes_an_adviser_that_is_judged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

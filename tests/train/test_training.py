@@ -58,6 +58,7 @@ def test_a_log_becomes_a_model_that_is_judged_and_can_be_used(tmp_path: Path) ->
     assert len(read_card(model).urls) == 25
 
 
+@pytest.mark.slow
 def test_what_can_not_be_trained_says_why(tmp_path: Path) -> None:
     log = tmp_path / "access.log"
     log.write_text("no log\n" * 5)

@@ -13,6 +13,8 @@ from tests.web.test_dashboard import make_link
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.needs("chromium")
 async def test_an_operator_changes_the_configuration_and_goes_back(tmp_path: Path) -> None:

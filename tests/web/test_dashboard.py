@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
     from tests.nodes.serving import ServedNode
 
+pytestmark = pytest.mark.slow
+
 
 def make_link(node: ServedNode) -> str:
     """What `neurocache ctl dashboard` prints."""

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
     from tests.nodes.serving import ServedNode
 
+pytestmark = pytest.mark.slow
+
 AGENT = "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
 THINKS_S = 0.5
 PAGE = b"<!doctype html><link rel=stylesheet href=/a.css><a id=next href=/next>next</a>"

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
     from neuro.units import Address
 
+pytestmark = pytest.mark.slow
+
 ASSET_COUNT = 50
 PAGE = "<!doctype html><title>assets</title>" + "".join(
     f'<script src="/cache/asset-{number}.js"></script>' for number in range(ASSET_COUNT)

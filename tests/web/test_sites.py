@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
     from playwright.async_api import Locator
 
+pytestmark = pytest.mark.slow
+
 SHOP = """[[site]]
 name = "shop"
 hosts = ["b.test", "www.b.test", "*.img.test"]

@@ -66,6 +66,7 @@ def test_every_truncation_is_named_as_such() -> None:
         assert end == ("end" if cut in ends else f"frame_truncated frame_truncated {cut}")
 
 
+@pytest.mark.slow
 def test_every_byte_set_to_every_class_of_value_is_judged_like_the_twin_does() -> None:
     for at in range(len(STREAM)):
         for value in (0, 0x7B, 0x80, 0xA1, 0xC1, 0xC6, 0xCB, 0xDB, 0xDF, 0xFF):

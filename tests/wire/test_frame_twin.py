@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import msgpack
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -76,6 +77,7 @@ def story(decoder: Any, pieces: list[bytes]) -> list[Any]:
     return said
 
 
+@pytest.mark.slow
 @given(messages)
 def test_bytes_equal_those_of_msgpack_python_and_come_back_equal(message: Any) -> None:
     frame = FrameEncoder().encode(message)
@@ -98,6 +100,7 @@ def test_floats_that_other_writers_made_short_are_read(message: Any) -> None:
     assert repr(list(decoder)) == repr([(message, "msgpack")])
 
 
+@pytest.mark.slow
 @given(json_messages)
 def test_json_frames_come_back_equal(message: Any) -> None:
     frame = FrameEncoder().encode(message, "json")
@@ -106,6 +109,7 @@ def test_json_frames_come_back_equal(message: Any) -> None:
     assert repr(list(decoder)) == repr([(message, "json")])
 
 
+@pytest.mark.slow
 @given(wild | messages | json_messages, st.sampled_from(["msgpack", "json"]), limits)
 @settings(max_examples=200)
 def test_both_encoders_write_the_same_bytes_or_the_same_fault(
@@ -115,6 +119,7 @@ def test_both_encoders_write_the_same_bytes_or_the_same_fault(
     assert native == outcome(lambda: PureFrameEncoder(**bounds).encode(message, encoding))
 
 
+@pytest.mark.slow
 @given(json_messages, st.sampled_from(["msgpack", "json"]), limits)
 def test_what_an_encoder_writes_a_decoder_of_the_same_bounds_reads(
     message: Any, encoding: Any, bounds: dict[str, int]
@@ -151,6 +156,7 @@ def streams(draw: Any) -> list[bytes]:
     ]
 
 
+@pytest.mark.slow
 @given(streams(), limits)
 @settings(max_examples=300)
 def test_both_decoders_tell_the_same_story_of_any_stream(

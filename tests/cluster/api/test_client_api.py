@@ -488,6 +488,7 @@ def test_bytes_have_two_spellings_in_json_and_one_in_msgpack() -> None:
     assert take_bytes({}, "v") is None
 
 
+@pytest.mark.slow
 async def test_clients_and_members_show_each_other_certificates(tmp_path: Path) -> None:
     init_authority(tmp_path)
     member = make_server_context(issue_node(tmp_path, 1))

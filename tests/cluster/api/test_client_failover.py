@@ -66,6 +66,7 @@ def test_a_silent_member_has_its_share_of_the_time_and_is_not_asked_again() -> N
     assert set(asked) == {second, third}
 
 
+@pytest.mark.slow
 async def test_a_client_passes_over_a_silent_member(frozen: str) -> None:
     async with serve() as cluster:
         async with Client([frozen, *cluster.endpoints], timeout_ms=2_000) as client:

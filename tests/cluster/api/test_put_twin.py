@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -64,6 +65,7 @@ def shuffled(message: dict[str, Any], order: list[int]) -> dict[str, Any]:
     return {name: message[name] for _, name in sorted(zip(order, names, strict=False))}
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.tuples(REQUESTS, st.permutations(range(6))), max_size=6), st.integers(0, 400))
 def test_what_is_taken_is_what_the_decoder_and_the_checks_say(
@@ -97,6 +99,7 @@ def test_what_is_taken_is_what_the_decoder_and_the_checks_say(
         )
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.binary(max_size=80), st.lists(st.tuples(st.integers(0, 50), st.integers(0, 255))))
 def test_damaged_frames_are_left_to_the_decoder(tail: bytes, flips: list[tuple[int, int]]) -> None:
@@ -127,6 +130,7 @@ RUN = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(RUN, st.integers(0, 3), st.integers(0, 30))
 def test_a_run_of_puts_has_the_results_and_the_state_of_single_ones(

@@ -47,6 +47,7 @@ def unsent_bytes(cluster: Cluster) -> int:
     return sum(known.unsent_bytes for known in cluster.servers[0]._connections)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("request_", "count"),
     [

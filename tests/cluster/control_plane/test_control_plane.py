@@ -66,6 +66,7 @@ async def wait_for_holders(group: PlaneGroup, nodes: tuple[int, ...], key: bytes
     await wait_for(lambda: all(holders(group, node, key) == nodes for node in group.planes))
 
 
+@pytest.mark.slow
 async def test_what_one_node_announces_every_node_finds(group: PlaneGroup) -> None:
     assert group.planes[2].metadata.find(KEY) is None
     group.planes[1].metadata.announce(holding())
@@ -79,6 +80,7 @@ async def test_what_one_node_announces_every_node_finds(group: PlaneGroup) -> No
     await wait_for_holders(group, (1, 3))
 
 
+@pytest.mark.slow
 async def test_what_is_withdrawn_is_not_found_and_the_later_word_wins(group: PlaneGroup) -> None:
     metadata = group.planes[1].metadata
     metadata.announce(holding())
@@ -97,6 +99,7 @@ def _size(plane: object) -> int:
     return entry.size_bytes if entry is not None else 0
 
 
+@pytest.mark.slow
 async def test_other_content_takes_the_place_of_what_others_hold(group: PlaneGroup) -> None:
     for node in (1, 2):
         group.planes[node].metadata.announce(holding())
@@ -105,6 +108,7 @@ async def test_other_content_takes_the_place_of_what_others_hold(group: PlaneGro
     await wait_for_holders(group, (3,))
 
 
+@pytest.mark.slow
 async def test_many_words_travel_together(group: PlaneGroup) -> None:
     plane = group.planes[1]
     before = plane.member.batches_sent
@@ -116,6 +120,7 @@ async def test_many_words_travel_together(group: PlaneGroup) -> None:
     assert plane.member.batches_sent - before <= 3
 
 
+@pytest.mark.slow
 async def test_accesses_are_added_up_over_the_nodes(group: PlaneGroup) -> None:
     group.planes[1].metadata.announce(holding())
     await wait_for_holders(group, (1,))
@@ -129,6 +134,7 @@ async def test_accesses_are_added_up_over_the_nodes(group: PlaneGroup) -> None:
     await wait_for(counted)
 
 
+@pytest.mark.slow
 async def test_a_node_that_leaves_takes_what_it_held_with_it(group: PlaneGroup) -> None:
     group.planes[1].metadata.announce(holding())
     group.planes[2].metadata.announce(holding(OTHER_KEY))
@@ -139,6 +145,7 @@ async def test_a_node_that_leaves_takes_what_it_held_with_it(group: PlaneGroup) 
     await wait_for_holders(group, (2,), OTHER_KEY)
 
 
+@pytest.mark.slow
 async def test_a_node_that_dies_is_withdrawn_by_its_lease_and_comes_back(
     brief_group: PlaneGroup,
 ) -> None:
@@ -164,6 +171,7 @@ async def test_a_node_that_dies_is_withdrawn_by_its_lease_and_comes_back(
     await wait_for_holders(group, (3,))
 
 
+@pytest.mark.slow
 async def test_content_addresses_and_loads_are_told(brief_group: PlaneGroup) -> None:
     group = brief_group
     group.planes[1].metadata.report_load(700)
@@ -192,6 +200,7 @@ async def test_purges_have_one_order_and_say_who_has_applied_them(group: PlaneGr
     assert (progress.applied, progress.pending, progress.down) == ((1, 2, 3), (), ())
 
 
+@pytest.mark.slow
 async def test_a_purge_names_those_that_are_behind_and_those_that_are_down(
     brief_group: PlaneGroup,
 ) -> None:
@@ -204,6 +213,7 @@ async def test_a_purge_names_those_that_are_behind_and_those_that_are_down(
     assert (progress.applied, progress.pending, progress.down) == ((1,), (2,), (3,))
 
 
+@pytest.mark.slow
 async def test_a_node_that_was_down_learns_what_it_missed(group: PlaneGroup) -> None:
     await group.kill(3)
     sequence = await group.planes[1].purges.append(purge_of(b"missed"))
@@ -216,6 +226,7 @@ async def test_a_node_that_was_down_learns_what_it_missed(group: PlaneGroup) -> 
     await wait_for(lambda: True in came)
 
 
+@pytest.mark.slow
 async def test_without_a_quorum_nodes_find_what_they_knew_and_nobody_purges(
     group: PlaneGroup,
 ) -> None:
@@ -259,6 +270,7 @@ def is_told(group: PlaneGroup, node: int, pattern: AccessPattern) -> bool:
     return False
 
 
+@pytest.mark.slow
 async def test_what_one_node_shares_every_node_learns_once_and_in_one_order(
     group: PlaneGroup,
 ) -> None:
@@ -269,6 +281,7 @@ async def test_what_one_node_shares_every_node_learns_once_and_in_one_order(
     assert recent(group, 1) == recent(group, 2) == recent(group, 3)
 
 
+@pytest.mark.slow
 async def test_node_that_was_down_learns_what_it_missed(group: PlaneGroup) -> None:
     await group.kill(3)
     await wait_for(functools.partial(is_told, group, 1, session(1)))
@@ -276,6 +289,7 @@ async def test_node_that_was_down_learns_what_it_missed(group: PlaneGroup) -> No
     await wait_for(lambda: session(1) in recent(group, 3))
 
 
+@pytest.mark.slow
 async def test_more_than_a_batch_is_left_out_and_nothing_waits(group: PlaneGroup) -> None:
     many = [session(number, url_bytes=1_000) for number in range(100)]
     patterns_of(group, 1).share(many)
@@ -285,6 +299,7 @@ async def test_more_than_a_batch_is_left_out_and_nothing_waits(group: PlaneGroup
     assert BATCH_BYTES_MAX // 2 < len(told) * 1_000 < BATCH_BYTES_MAX
 
 
+@pytest.mark.slow
 async def test_without_a_quorum_patterns_are_lost_and_purges_are_not_behind_them(
     group: PlaneGroup,
 ) -> None:
@@ -297,6 +312,7 @@ async def test_without_a_quorum_patterns_are_lost_and_purges_are_not_behind_them
     assert len([each for each in recent(group, 2) if each != session(99)]) <= 1
 
 
+@pytest.mark.slow
 async def test_picture_of_what_is_kept_stays_as_it_was(group: PlaneGroup) -> None:
     patterns_of(group, 1).share([session(1)])
     await wait_for(lambda: recent(group, 2))
@@ -312,6 +328,7 @@ def secrets_of(group: PlaneGroup, node: int) -> GroupSecrets:
     return group.planes[node].secrets
 
 
+@pytest.mark.slow
 async def test_what_one_node_keeps_all_have_until_it_is_forgotten(group: PlaneGroup) -> None:
     heard: list[int] = []
     leave = secrets_of(group, 3).watch(lambda: heard.append(1))
@@ -341,6 +358,7 @@ async def test_a_proof_that_is_shown_is_given_by_a_majority_at_once(
     assert min(known) >= 2
 
 
+@pytest.mark.slow
 async def test_only_one_node_at_a_time_has_its_turn(group: PlaneGroup) -> None:
     now = [1_000.0]
     for node in (1, 2):
@@ -358,6 +376,7 @@ async def test_only_one_node_at_a_time_has_its_turn(group: PlaneGroup) -> None:
     assert not await secrets_of(group, 1).take_turn(60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 async def test_a_turn_ends_by_itself_or_with_the_lease_of_a_node_that_died(
     kind: str, tmp_path: Path

@@ -62,6 +62,7 @@ async def answering(answer: bytes) -> AsyncIterator[Address]:
         yield Address("127.0.0.1", other.sockets[0].getsockname()[1])
 
 
+@pytest.mark.slow
 @needs_etcd
 async def test_a_member_that_is_gone_or_silent_is_passed_over(server: EtcdServer) -> None:
     nobody = Address("127.0.0.1", reserve_port())
@@ -111,6 +112,7 @@ async def test_what_cannot_serve_is_named(answer: bytes, reason: str) -> None:
         client.close()
 
 
+@pytest.mark.slow
 @needs_etcd
 async def test_ranges_come_whole_whatever_the_sizes_of_values(server: EtcdServer) -> None:
     client = connect(parse_address(server.address), timeout_s=10)
@@ -128,6 +130,7 @@ async def test_ranges_come_whole_whatever_the_sizes_of_values(server: EtcdServer
     client.close()
 
 
+@pytest.mark.slow
 @needs_etcd
 async def test_a_user_needs_a_password_and_permission_and_keeps_both(server: EtcdServer) -> None:
     for words in (

@@ -52,6 +52,7 @@ async def start(group: EtcdGroup, *nodes: int) -> None:
     )
 
 
+@pytest.mark.slow
 async def test_etcd_may_be_killed_and_come_back(group: EtcdGroup) -> None:
     await start(group, 1, 2)
     group.planes[1].metadata.announce(holding())
@@ -77,6 +78,7 @@ async def test_a_command_that_some_node_may_not_know_is_refused(
         await group.planes[1].purges.append(purge_of(b"a"))
 
 
+@pytest.mark.slow
 async def test_a_node_may_begin_before_etcd(group: EtcdGroup) -> None:
     group.starts_server = False
     plane = await group.start(1)
@@ -90,6 +92,7 @@ async def test_a_node_may_begin_before_etcd(group: EtcdGroup) -> None:
     assert plane.purges.identity != bytes(16)
 
 
+@pytest.mark.slow
 async def test_history_may_be_forgotten_under_the_watch(group: EtcdGroup) -> None:
     group.log_bytes_min = 1  # who keeps house stores the state all the time, also when it is deaf
     await start(group, 1, 2)
@@ -131,6 +134,7 @@ async def test_a_lease_that_is_lost_is_noticed_and_all_is_announced_anew(group: 
     await wait_for_holders(group, (2,))
 
 
+@pytest.mark.slow
 async def test_a_long_log_becomes_a_stored_state_and_nobody_loses_a_word(group: EtcdGroup) -> None:
     group.log_bytes_min = 100_000
     await start(group, 1, 2)
@@ -210,6 +214,7 @@ async def test_a_writer_that_has_not_heard_of_its_success_leaves_the_state_whole
     client.close()
 
 
+@pytest.mark.slow
 async def test_a_group_that_was_wiped_is_another_log(group: EtcdGroup) -> None:
     await start(group, 1, 2)
     purges = group.planes[1].purges
@@ -223,6 +228,7 @@ async def test_a_group_that_was_wiped_is_another_log(group: EtcdGroup) -> None:
     assert await purges.append(purge_of(b"b")) == 1
 
 
+@pytest.mark.slow
 async def test_a_backup_that_is_restored_is_noticed_and_its_purges_are_replayed(
     group: EtcdGroup, tmp_path: Path
 ) -> None:

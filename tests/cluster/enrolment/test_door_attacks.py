@@ -53,6 +53,8 @@ from tests.certificate_files import write
 from tests.ports import reserve_ports
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 DAY = timedelta(days=1)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -59,6 +60,7 @@ VALUES = (
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=400)
 @given(st.lists(VALUES, max_size=8))
 def test_what_is_no_entry_is_refused_and_never_half_read(values: list[Any]) -> None:

@@ -280,6 +280,7 @@ def state_of(found: Recovered) -> tuple[object, ...]:
     return found.base, tuple(found.entries), found.hard_state
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_every_failing_operation_leaves_a_log_that_restarts_with_all_that_was_committed(
     seed: int,

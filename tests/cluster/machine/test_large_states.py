@@ -66,6 +66,7 @@ def test_all_sessions_together_keep_results_up_to_a_bound(monkeypatch: pytest.Mo
     assert log.run(Op.PUT, "a", b"", 0, session=sessions[3], sequence=2) == "ok"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["lease", "prefix"])
 def test_a_change_of_many_large_keys_is_read_again(ending: str) -> None:
     log = Log()
@@ -89,6 +90,7 @@ def test_a_change_of_many_large_keys_is_read_again(ending: str) -> None:
     assert log.store_and_restore().keys.compacted_revision == count + 1
 
 
+@pytest.mark.slow
 def test_a_state_of_before_with_a_longer_row_is_read() -> None:
     """Sessions had no bound in bytes: their members did not start again."""
     value = bytes(129 << 20)

@@ -11,6 +11,7 @@ from itertools import chain
 from typing import Any
 
 import msgpack
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -239,6 +240,7 @@ print(machine.state_hash.hex(), machine.revision, machine.lease_count, sha256(b"
 """
 
 
+@pytest.mark.slow
 def test_equal_logs_give_equal_bytes_whatever_the_hash_seed() -> None:
     answers = {
         subprocess.run(
@@ -259,6 +261,7 @@ PLAIN_VALUES = st.sampled_from([b"", b"1", b"v" * 255, b"v" * 256, b"v" * 65_535
 PUTS = st.tuples(st.just("put"), PLAIN_KEYS, PLAIN_VALUES, st.just(0))
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(
     st.lists(COMMANDS | PUTS, max_size=30),
@@ -282,6 +285,7 @@ def test_the_compiled_put_gives_the_same_to_the_byte(
     assert machines[0].size_bytes == machines[1].size_bytes
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.data())
 def test_the_compiled_put_takes_any_bytes_for_what_they_are(data: st.DataObject) -> None:

@@ -60,6 +60,7 @@ NUMBERS = st.integers(0, 2**63 - 1) | st.sampled_from([127, 128, 255, 256, 2**16
 RECORDS = st.builds(Record, VALUES, NUMBERS, NUMBERS, NUMBERS, NUMBERS)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.dictionaries(TEXTS, RECORDS), NUMBERS)
 def test_rows_hold_whatever_fits_a_state(records: dict[str, Record], revision: int) -> None:
@@ -78,6 +79,7 @@ PLAIN = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.lists(PLAIN, max_size=4), max_size=3), st.integers(1, 400))
 def test_few_rows_are_written_as_msgpack_does(rows: list[list[Any]], bytes_max: int) -> None:
@@ -93,6 +95,7 @@ def test_what_msgpack_refuses_is_refused(row: list[Any]) -> None:
         snapshot_form._PlainRows(iter([row])).take(1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [15, 16, 255, 256, 65_535, 65_536])
 def test_a_group_has_room_for_all_its_changes(count: int) -> None:
     state = State()
@@ -107,6 +110,7 @@ def seal(payload: bytes) -> bytes:
     return data + blake2b(data, digest_size=16).digest()
 
 
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(st.lists(COMMANDS, max_size=12), st.data())
 def test_damaged_rows_are_refused_or_make_a_whole_state(

@@ -153,6 +153,7 @@ async def test_a_damaged_snapshot_keeps_its_member_out_over_restarts(three: Case
     assert (await three.read(bad))[0] == b"one"
 
 
+@pytest.mark.slow
 async def test_of_two_that_differ_none_serves_until_one_is_made_anew(two: Case) -> None:
     leader = await two.start()
     two.spoil(leader.node.id)

@@ -269,6 +269,7 @@ async def test_leadership_is_handed_over(make_group: MakeGroup) -> None:
         await leader.change_members([Change(ChangeKind.REMOVE, 1)])
 
 
+@pytest.mark.slow
 async def test_a_member_with_a_wiped_disk_does_not_vote(
     make_group: MakeGroup, disks: dict[NodeId, FaultDisk]
 ) -> None:

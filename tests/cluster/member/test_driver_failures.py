@@ -180,6 +180,7 @@ async def cut_power(group: Group, disk: FaultDisk, node: NodeId, random: Random)
     await group.start(node)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 async def test_acknowledged_commands_survive_power_cuts_and_isolation(seed: int) -> None:
     random = Random(seed)

@@ -112,6 +112,7 @@ async def test_a_wiped_member_catches_up_where_nobody_else_could_lead(
     await group.close()
 
 
+@pytest.mark.slow
 async def test_a_wiped_member_confirms_no_read_and_commits_nothing() -> None:
     """It may have helped a later leader into office: with it alone nobody has a majority."""
     case = Case()

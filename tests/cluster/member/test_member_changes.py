@@ -88,6 +88,7 @@ def remove(node: NodeId) -> Change:
     return Change(ChangeKind.REMOVE, node)
 
 
+@pytest.mark.slow
 async def test_a_lone_member_takes_no_voter_that_does_not_run(make_group: MakeGroup) -> None:
     leader = await start(make_group(1))
     await refuse(leader, "2 is not a member", promote(2))

@@ -155,6 +155,7 @@ async def test_a_log_without_a_tail_says_nothing_of_what_was_forgotten(tmp_path:
     await driver.close()
 
 
+@pytest.mark.slow
 async def test_clients_are_served_whatever_is_below(pair: Pair) -> None:
     replica, machine = pair
     server = ClientApi(replica, machine)

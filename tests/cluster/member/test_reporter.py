@@ -38,6 +38,7 @@ async def three(disks: Disks, caplog: pytest.LogCaptureFixture) -> AsyncIterator
     await group.close()
 
 
+@pytest.mark.slow
 async def test_a_leader_and_the_loss_of_the_quorum_are_told_once(
     three: Group, caplog: pytest.LogCaptureFixture
 ) -> None:

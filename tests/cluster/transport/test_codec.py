@@ -117,6 +117,7 @@ def through_a_frame(value: Any) -> Any:
     return message["m"]
 
 
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(MESSAGES)
 def test_every_message_comes_back_equal_through_a_frame(message: Message) -> None:
@@ -272,6 +273,7 @@ def test_damaged_messages_are_refused_or_read_but_never_fail_otherwise() -> None
     assert read > 500
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(
     st.recursive(

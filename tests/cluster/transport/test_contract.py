@@ -60,6 +60,7 @@ async def test_nothing_is_connected_before_there_is_something_to_say(net: Net) -
     assert two.stats.channels_accepted == 1
 
 
+@pytest.mark.slow
 async def test_an_append_of_the_largest_entry_arrives(net: Net) -> None:
     one, _, _, driver = await net.pair()
     big = append(1, 2, 7, 8 << 20)
@@ -77,6 +78,7 @@ async def test_a_message_that_no_frame_holds_is_dropped_and_reported(net: Net) -
     assert driver_one.unreachable == [2]
 
 
+@pytest.mark.slow
 async def test_many_small_entries_are_split_over_frames(net: Net) -> None:
     one, _, _, driver = await net.pair()
     sent: list[Message] = []
@@ -153,6 +155,7 @@ async def test_attempts_back_off(net: Net) -> None:
     assert driver.unreachable
 
 
+@pytest.mark.slow
 async def test_a_cut_link_fills_a_bounded_queue_and_recovers(net: Net) -> None:
     """The peer stops taking bytes: memory stays bounded, losses are reported, and it mends."""
     limits = dataclasses.replace(QUICK, queue_count_max=16, queue_bytes_max=4 << 20)
@@ -185,6 +188,7 @@ async def test_a_cut_link_fills_a_bounded_queue_and_recovers(net: Net) -> None:
     await wait_for(arrived, deadline_s=20)
 
 
+@pytest.mark.slow
 async def test_a_cut_link_is_noticed_when_nothing_is_acknowledged(net: Net) -> None:
     one, driver_one = await net.member(1)
     two, driver_two = await net.member(2)
@@ -199,6 +203,7 @@ async def test_a_cut_link_is_noticed_when_nothing_is_acknowledged(net: Net) -> N
     await wait_for(lambda: driver_one.unreachable)
 
 
+@pytest.mark.slow
 async def test_a_link_that_is_silent_for_long_stays_open(net: Net) -> None:
     one, driver_one, _, driver_two = await net.pair()
     one.send([heartbeat(1, 2, 1)])
@@ -316,6 +321,7 @@ async def test_closing_twice_is_harmless_and_leaves_nothing(net: Net) -> None:
     assert driver.messages == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size_bytes", [0, 1, (64 << 10) - 1, 64 << 10, (3 << 20) + 17])
 async def test_a_snapshot_arrives_whole(net: Net, size_bytes: int) -> None:
     one, driver_one, _, driver_two = await net.pair()
@@ -330,6 +336,7 @@ async def test_a_snapshot_arrives_whole(net: Net, size_bytes: int) -> None:
     assert driver_two.messages == []
 
 
+@pytest.mark.slow
 async def test_messages_overtake_a_snapshot(net: Net) -> None:
     one, driver_one, _, driver_two = await net.pair()
     one.send([heartbeat(1, 2, 0)])
@@ -344,6 +351,7 @@ async def test_messages_overtake_a_snapshot(net: Net) -> None:
     assert seen[0] < seen[-1]
 
 
+@pytest.mark.slow
 async def test_a_broken_transfer_goes_on_where_it_stopped(net: Net) -> None:
     one, driver_one = await net.member(1)
     two, driver_two = await net.member(2)
@@ -419,6 +427,7 @@ async def test_the_same_snapshot_twice_is_one_transfer(net: Net) -> None:
     assert len(driver_two.finished) == 1
 
 
+@pytest.mark.slow
 async def test_a_snapshot_of_a_later_term_goes_on_where_the_other_was(net: Net) -> None:
     """Its leader was elected again: the receiver would refuse what the older term offered."""
     one, driver_one, _, driver_two = await net.pair()

@@ -100,6 +100,7 @@ def test_files_that_can_not_be_read_leave_things_as_they_are(tmp_path: Path) -> 
     judge.check(der_of(files))
 
 
+@pytest.mark.slow
 async def test_a_client_whose_certificate_is_taken_back_is_cut_and_comes_back_in_vain(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -301,6 +301,7 @@ def test_a_stopping_server_says_goodbye_and_finishes(driver: EngineDriver) -> No
     client.read_rest()
 
 
+@pytest.mark.slow
 def test_a_stopping_server_waits_for_a_slow_download() -> None:
     """More than the kernel holds, for a client that reads nothing for longer than the farewell."""
     with EngineDriver(arena_bytes=64 << 20) as driver:

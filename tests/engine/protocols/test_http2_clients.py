@@ -75,6 +75,7 @@ def test_curl_sees_every_head(driver: EngineDriver, certificate_file: Path) -> N
     assert heads[-1] == "done"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is missing")
 def test_curl_sees_what_came_of_a_body_that_broke_off(
     driver: EngineDriver, certificate_file: Path
@@ -128,6 +129,7 @@ def key_digest(certificate: Certificate) -> str:
     return base64.b64encode(hashlib.sha256(data).digest()).decode()
 
 
+@pytest.mark.slow
 @pytest.mark.needs("chromium")
 def test_chromium_loads_a_page_over_http3(tmp_path: Path) -> None:
     certificate = make_certificate(HOST)

@@ -84,6 +84,7 @@ FLOODS: dict[str, Callable[[Http2Client], bytes]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FLOODS)
 def test_floods_are_told_to_calm_down(driver: EngineDriver, name: str) -> None:
     client = connect(driver)
@@ -99,6 +100,7 @@ def test_floods_are_told_to_calm_down(driver: EngineDriver, name: str) -> None:
     assert begun == {event.request for event in events if isinstance(event, ClosedEvent)}
 
 
+@pytest.mark.slow
 def test_who_asks_on_and_reads_no_refusal_is_cut() -> None:
     """Streams beyond those that are allowed, 12 bytes each, while answers block the connection."""
     with EngineDriver(arena_bytes=64 << 20, client_bytes_per_s_min=500) as driver:
@@ -230,6 +232,7 @@ def test_a_body_of_another_length_than_told_is_reset(driver: EngineDriver) -> No
     assert not event.is_complete
 
 
+@pytest.mark.slow
 def test_who_takes_nothing_is_cut_in_time(driver: EngineDriver) -> None:
     client = connect(driver)
     client.opens_windows = False
@@ -237,6 +240,7 @@ def test_who_takes_nothing_is_cut_in_time(driver: EngineDriver) -> None:
     assert client.read_answer(stream).reset is not None
 
 
+@pytest.mark.slow
 def test_who_begins_a_head_and_waits_is_cut(driver: EngineDriver) -> None:
     client = connect(driver)
     client.send(frame(HEADERS, 0, 1, block(*request_fields())))

@@ -130,6 +130,7 @@ def test_hundreds_of_requests_on_one_connection(driver: EngineDriver, client: Qu
         assert [bytes(answer.body) for answer in answers] == bodies
 
 
+@pytest.mark.slow
 def test_browsers_say_what_is_urgent_before_they_ask(
     driver: EngineDriver, client: QuicClient
 ) -> None:
@@ -159,6 +160,7 @@ def test_a_miss_with_an_upload_passes_both_ways(driver: EngineDriver, client: Qu
     assert driver.next_event(ClosedEvent, request.request).is_complete
 
 
+@pytest.mark.slow
 def test_nothing_is_missing_where_datagrams_get_lost(
     driver: EngineDriver, client: QuicClient
 ) -> None:

@@ -146,6 +146,7 @@ def test_a_clients_clock_need_not_run_as_ours(driver: EngineDriver, ahead_s: flo
     assert client.quic.tls.early_data_accepted
 
 
+@pytest.mark.slow
 def test_one_client_after_the_other_comes_again(driver: EngineDriver) -> None:
     """GnuTLS by itself takes one in ten seconds, and none with an older ticket."""
     guests = [come_again(driver) for _ in range(3)]
@@ -155,6 +156,7 @@ def test_one_client_after_the_other_comes_again(driver: EngineDriver) -> None:
         assert client.quic.tls.early_data_accepted
 
 
+@pytest.mark.slow
 def test_what_somebody_has_seen_on_its_way_counts_once(driver: EngineDriver) -> None:
     """Also when the connection that it began is over, which anybody can see to, and after a restart."""
     client = come_again(driver)

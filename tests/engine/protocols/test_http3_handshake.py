@@ -176,6 +176,7 @@ def cut(client: QuicClient, epoch: Epoch, size: int) -> None:
     sender.get_frame = get_less  # type: ignore[method-assign]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_asked", [False, True])
 def test_random_messages_end_their_connection_and_nothing_else(
     driver: EngineDriver, is_asked: bool

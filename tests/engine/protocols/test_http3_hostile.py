@@ -112,6 +112,7 @@ def resident_bytes() -> int:
     return int(pages) * os.sysconf("SC_PAGE_SIZE")
 
 
+@pytest.mark.slow
 def test_random_frames_end_their_connection_and_nothing_else(driver: EngineDriver) -> None:
     honest = connect(driver)
     before = 0
@@ -130,6 +131,7 @@ def test_random_frames_end_their_connection_and_nothing_else(driver: EngineDrive
     assert resident_bytes() - before < (8 << 20) + CONNECTION_COUNT * 100_000
 
 
+@pytest.mark.slow
 def test_random_streams_end_their_connection_and_nothing_else(driver: EngineDriver) -> None:
     honest = connect(driver)
     for number, seed in enumerate(seeds()):
@@ -140,6 +142,7 @@ def test_random_streams_end_their_connection_and_nothing_else(driver: EngineDriv
             assert honest.get("/a").body == b"hello"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_whole", [True, False])
 def test_who_cancels_request_after_request_is_cut(driver: EngineDriver, is_whole: bool) -> None:
     """As in HTTP/2 (CVE-2023-44487): each has reached the origin before the client takes it back."""
@@ -170,6 +173,7 @@ def has_taken(client: QuicClient, upload: int, download: Answer, wanted: int) ->
     return is_over or client.closed is not None
 
 
+@pytest.mark.slow
 def test_who_cancels_slowly_goes_on_by_another_connection(driver: EngineDriver) -> None:
     """Thousands of uploads that are taken back beside a long download are nobody's fault.
 

@@ -1,0 +1,10 @@
+"""Marks the benchmarks as slow: `make test-all` runs each once as a smoke test."""
+
+from __future__ import annotations
+
+import pytest
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark every item below this directory."""
+    item.add_marker("slow")
