@@ -32,13 +32,16 @@ _WANTED: Final = frozenset(("stylesheet", "preload", "modulepreload", "prefetch"
 _NEXT: Final = frozenset(("next",))
 # None looks at a letter more than a few times, whatever a page holds: the event loop waits. So each
 # tag has an end, be it where the next one begins or where the page was cut off.
-_INSIDE: Final = r"""(?:[^<>=]++|=\s*+(?:"[^"]*+(?:"|\Z)|'[^']*+(?:'|\Z))?+)*+(?:>|(?=<)|\Z)"""
+# Repeated groups are written `(?>(?:x)*)`. The equivalent `(?:x)*+` matches incorrectly before
+# Python 3.11.5 (CPython issue 106052), and Debian 12 has 3.11.2.
+_QUOTED: Final = r"""(?>(?:"[^"]*+(?:"|\Z)|'[^']*+(?:'|\Z))?)"""
+_INSIDE: Final = rf"(?>(?:[^<>=]++|=\s*+{_QUOTED})*)(?:>|(?=<)|\Z)"
 _TEXTS: Final = "script|style|textarea|title|noscript|template|iframe|noembed|noframes|xmp"
 _NAMED: Final = rf"(?:{_TEXTS}|link|img|base)[\s/>]"
 _MARKUP: Final = re.compile(
-    rf"(?:[^<]++|<(?!!--|{_NAMED})(?:[a-z]{_INSIDE})?+)*+"  # nothing of interest, then:
-    r"(?:<!--(?:-?>|(?:[^-]++|-(?!-!?>))*+)"
-    rf"|(<({_TEXTS}){_INSIDE})(?:[^<]++|<(?!/\2[\s/>]))*+"  # with all until its end tag
+    rf"(?>(?:[^<]++|<(?!!--|{_NAMED})(?>(?:[a-z]{_INSIDE})?))*)"  # nothing of interest, then:
+    r"(?:<!--(?:-?>|(?>(?:[^-]++|-(?!-!?>))*))"
+    rf"|(<({_TEXTS}){_INSIDE})(?>(?:[^<]++|<(?!/\2[\s/>]))*)"  # with all until its end tag
     rf"|(<[a-z]{_INSIDE})"
     r"|\Z)",
     re.IGNORECASE,

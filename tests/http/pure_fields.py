@@ -24,7 +24,7 @@ _LINE: Final = re.compile(
     rb"([!#$%&'*+\-.^_`|~0-9A-Za-z]+):[ \t]*"
     rb"((?:[\x21-\x7e\x80-\xff](?:[\x20-\x7e\x80-\xff\t]*[\x21-\x7e\x80-\xff])?)?)[ \t]*\r\n"
 )
-_BLOCK: Final = re.compile(rb"(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]++:(?:[\x20-\x7e\x80-\xff\t]*+)\r\n)*+")
+_BLOCK: Final = re.compile(rb"(?>(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]++:[\x20-\x7e\x80-\xff\t]*+\r\n)*)")
 
 
 def _shown(culprit: bytes) -> str:

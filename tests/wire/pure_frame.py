@@ -18,7 +18,7 @@ from neuro.errors import FrameError, FrameMalformed, FrameTooLarge, FrameTruncat
 
 _INTEGER_MIN, _INTEGER_MAX = -(2**63), 2**64 - 1
 _MARK = re.compile(rb'"|[{}\[\],]')
-_STRING = re.compile(rb'(?:[^"\\]|\\.)*+', re.DOTALL)
+_STRING = re.compile(rb'(?>(?:[^"\\]|\\.)*)', re.DOTALL)
 _SURROGATE = re.compile(
     rb"(?P<pair>\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2})"
     rb"|(?P<half>\\u[dD][89a-fA-F][0-9a-fA-F]{2})"
