@@ -11,6 +11,7 @@ import functools
 import logging
 import os
 import re
+import resource
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -27,6 +28,12 @@ pytest_plugins = ("tests.nodes.edge", "tests.nodes.target")
 STARTS_PROCESSES = re.compile(r"tests\.(nodes|soak)|import subprocess")
 TECHNIQUES = ("rfc", "paper", "twin", "fuzz", "attacks")
 """Markers that are words of a file's name."""
+
+
+def pytest_configure() -> None:
+    """Raise the soft limit on open files: a login shell has 1,024, and some tests need more."""
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
 
 @pytest.fixture(autouse=True)

@@ -23,7 +23,10 @@ def begin_and_read_on(origin: Any) -> asyncio.Future[Any]:
     async def answer(request: Any) -> None:
         await request.send(HEAD + b"Content-Length: 6\r\n\r\nhel")
         begun.set_result(request)
-        request.end = await request.reader.read(-1)
+        try:
+            request.end = await request.reader.read(-1)
+        except ConnectionResetError:  # The node resets an upload that it has not finished sending.
+            request.end = None
         request.writer.close()
 
     return begun

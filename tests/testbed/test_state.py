@@ -163,11 +163,12 @@ def test_the_schedule_has_the_logs_clients_sizes_and_pauses(tmp_path: Path) -> N
         ("a", 32, "GET /gone", 404, 5),
         ("a", 33, "GET /cache/object", 200, 5),
     )
-    first, second, third = plan_replay(log, ReplayOptions(ttl_s=300, latency_ms=20))
+    first, second, third, fourth = plan_replay(log, ReplayOptions(ttl_s=300, latency_ms=20))
     assert (first.at_s, second.at_s, third.at_s) == pytest.approx((0, 0.5 / 10, 30 / 10))
     assert first.client == third.client != second.client
     assert first.target == second.target == "/x?bytes=700&ttl=30&delay=20&gzip=1"
     assert third.target == "/y?q=1&bytes=80&ttl=30&delay=20&gzip=1"
+    assert fourth.target.startswith("/cache/object?")
 
 
 def test_a_file_without_requests_is_refused(tmp_path: Path) -> None:
