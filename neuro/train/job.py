@@ -1,8 +1,8 @@
 """A training as a process of its own: what it tells its parent, and how it fails.
 
 Owns the lines on stdout, one JSON object each: `step` with `share` and `note`, `warning`, and last
-the result, or `error` with `code`. It takes the processor only when nobody else wants it, and ends
-when nobody reads its lines any more.
+the result, or `error` with `code`. The parent sets its CPU priority. It ends when the parent stops
+reading its output.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from neuro.learning_packages import open_learning_packages
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-NICENESS: Final = 15
 _TOLD_EVERY_S: Final = 0.25
 
 
@@ -56,7 +55,6 @@ def run_job(work: Callable[[], dict[str, Any]], packages: Sequence[str]) -> int:
     Args:
         packages: what it needs beyond this program; `work` imports them.
     """
-    os.nice(NICENESS)
     # Before torch is loaded: threads of so small a network only wait for each other.
     os.environ["OMP_NUM_THREADS"] = "1"
     try:

@@ -27,7 +27,7 @@ from neuro.predict.price import Copy
 from neuro.server import learning as learnings
 from neuro.server.learning import COMMAND, Learning
 from neuro.server.node import Node
-from neuro.train.job import NICENESS
+from neuro.train.online.job import NICENESS
 from neuro.train.online.update import PPO, find_divergence, find_slopes, improve
 from tests.nodes.serving import request, running_origin
 from tests.waiting import DEADLINE_S, wait_for

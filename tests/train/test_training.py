@@ -21,6 +21,8 @@ VISITS = 500
 
 def run(*words: str | Path) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "neuro.cli.main", "ctl", "model", *map(str, words)]
+    if words[0] == "train":
+        command += ["--nice", "0"]  # At the default priority, a busy machine starves the training.
     return subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.cli import exit_codes
 from neuro.cli.admin_client import ask, fetch
 from neuro.cli.ctl.asking import add_looking_options, ask_node
-from neuro.cli.ctl.training import print_failure, run_training
+from neuro.cli.ctl.training import add_nice_option, print_failure, run_training
 from neuro.cli.ctl.words import whole_number
 from neuro.cli.messages import print_detail
 from neuro.cli.own_token import read_token
@@ -75,6 +75,7 @@ def add_verbs(verbs: Verbs) -> None:
     )
     train.add_argument("logs", nargs="*", type=Path, metavar="ACCESS_LOG")
     train.add_argument("--seed", type=whole_number, default=0, help="of everything that is drawn")
+    add_nice_option(train)
     train.add_argument(
         "--file",
         type=Path,

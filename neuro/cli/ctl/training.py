@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import sys
 import tempfile
 from datetime import datetime
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cli import exit_codes
 from neuro.cli.admin_client import ask
+from neuro.cli.ctl.words import whole_number
 from neuro.cli.messages import print_detail, print_error, unescaped
 from neuro.cli.own_token import read_token
 
@@ -29,6 +31,20 @@ _HINTS: Final = {
 }
 SESSIONS_AT_ONCE: Final = 200
 """An answer stays below the 4 MiB that are read of one."""
+_NICE_DEFAULT: Final = 15
+_NICE_MAX: Final = 19
+
+
+def add_nice_option(train: argparse.ArgumentParser) -> None:
+    """Add `--nice`, which `run_training` reads, to a training command."""
+    train.add_argument(
+        "--nice",
+        metavar="N",
+        type=whole_number,
+        default=_NICE_DEFAULT,
+        help="lower the CPU priority of training by N, as nice(1) does; 0 keeps the priority "
+        f"(default: {_NICE_DEFAULT}, which leaves training little CPU time on a busy host)",
+    )
 
 
 def run_training(
@@ -45,11 +61,11 @@ def run_training(
         AdminError: without logs, and the node can not be asked what it has seen.
     """
     if options.logs:
-        return _run_job(what, [*words, "--", *map(str, options.logs)], steps)
+        return _run_job(what, [*words, "--", *map(str, options.logs)], steps, options.nice)
     with tempfile.TemporaryDirectory(prefix="neurocache-visits-") as folder:
         log = Path(folder) / "visits"
         write_own_visits(options, log)
-        return _run_job(what, [*words, "--", str(log)], steps)
+        return _run_job(what, [*words, "--", str(log)], steps, options.nice)
 
 
 def print_failure(last: Mapping[str, Any]) -> int:
@@ -59,7 +75,9 @@ def print_failure(last: Mapping[str, Any]) -> int:
     return exit_codes.FAILED
 
 
-def _run_job(what: str, words: Sequence[str], steps: Mapping[str, str]) -> dict[str, Any]:
+def _run_job(
+    what: str, words: Sequence[str], steps: Mapping[str, str], nice: int
+) -> dict[str, Any]:
     import subprocess  # noqa: PLC0415 (`ctl` stays light)
 
     is_frozen = getattr(sys, "frozen", False)
@@ -70,6 +88,7 @@ def _run_job(what: str, words: Sequence[str], steps: Mapping[str, str]) -> dict[
         subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child,  # noqa: S603
         _showing_progress(steps) as show,
     ):
+        os.setpriority(os.PRIO_PROCESS, child.pid, min(os.nice(0) + nice, _NICE_MAX))
         for line in child.stdout or ():
             last = json.loads(line)
             if "step" in last:

@@ -9,11 +9,14 @@ from __future__ import annotations
 import json
 import os
 import sys
+from typing import Final
 
 from neuro.policy.advisers import read_adviser, write_adviser
 from neuro.policy.practice import Step
-from neuro.train.job import NICENESS
 from neuro.train.online.update import improve
+
+NICENESS: Final = 15
+"""Updates yield the CPU to serving."""
 
 
 def main(_words: list[str] | None = None) -> int:
