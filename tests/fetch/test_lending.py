@@ -252,6 +252,7 @@ async def test_without_a_budget_all_wait_and_the_operator_is_told_what_one_would
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("patient_peers")
+@pytest.mark.usefixtures("patient_peers")
 async def test_in_a_group_what_another_node_renews_is_confirmed_too(origin: Origin) -> None:
     Page(origin, b"/a", b"max-age=2", is_old=False)
     async with run_group(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:

@@ -29,6 +29,7 @@ def pattern(length: int) -> bytes:
     return (block * (length // len(block) + 1))[:length]
 
 
+@pytest.mark.usefixtures("patient_peers")
 async def test_the_origin_is_asked_once_by_however_many_nodes(start_edge: Any, origin: Any) -> None:
     body = pattern(300_000)
     origin.gives(b"/a", body, FRESH, b'ETag: "1"', b"Content-Type: text/plain")

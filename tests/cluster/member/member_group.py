@@ -244,12 +244,12 @@ class Group:
             await self.stop(node)
 
     async def leader(self) -> Member:
-        """The one leader that a majority follows."""
+        """The leader that a quorum follows, once it has committed an entry in its term."""
 
         def find() -> Member | None:
             for member in self.members.values():
                 status = None if member.is_over else member.status()
-                if status is not None and status.role == 3:
+                if status is not None and status.role == 3 and not member.node.is_change_pending:
                     others = [m for m in self.members.values() if m.node.leader == member.node.id]
                     if len(others) > len(self.founders.voters) // 2:
                         return member
