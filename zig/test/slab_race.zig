@@ -11,7 +11,7 @@ const testing = std.testing;
 const thread_count = 8;
 const key_count = 1500;
 const arena_bytes = 24 << 20;
-const fills_default = 5000;
+const fills_default = 20_000;
 
 const Shared = struct {
     slab: *Slab,
