@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
     from neuro.testbed.cluster import LocalCluster
 
-PAGE: Final = PAGES / "growth.md"
+PAGE: Final = PAGES / "cluster-scaling.md"
 HOST: Final = "growth.example"
 MISSES_PER_S: Final = 200
 """Of one node, measured and simulated."""

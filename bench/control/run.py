@@ -167,7 +167,7 @@ def write(measured: list[Run], pages: Path = PAGES, kept: Path = KEPT) -> None:
         f"Made by `make bench-control BENCH_ARGS=--write` on {describe_machine()}, "
         f"{tell_when(runs)}.\n\n{to_markdown(figures, verdicts)}"
     )
-    (pages / "control.md").write_text(text)
+    (pages / "kv-store.md").write_text(text)
 
 
 def main(arguments: list[str] | None = None) -> int:

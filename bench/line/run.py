@@ -1,6 +1,6 @@
 """People before a weak origin while crawlers flood it, with the line and without.
 
-Owns the waves, the bar and docs/benchmarks/line.md. `make bench-line` runs it.
+Owns the waves, the bar and docs/benchmarks/overload.md. `make bench-line` runs it.
 """
 
 from __future__ import annotations
@@ -152,7 +152,7 @@ def main() -> None:
     parser.add_argument("--quiet-seconds", type=float, default=8)
     parser.add_argument("--only", choices=("waves", "clients"))
     parser.add_argument("--judge", action="store_true", help="exit status 1 where the bar fails")
-    parser.add_argument("--write", action="store_true", help="into docs/benchmarks/line.md")
+    parser.add_argument("--write", action="store_true", help="into docs/benchmarks/overload.md")
     options = parser.parse_args()
     parts: list[str] = []
     is_good = True
@@ -173,7 +173,7 @@ def main() -> None:
             is_good = is_good and bool(is_right)
             tell(f"| {name} | {wave} | {got} | {'yes' if is_right else 'NO'} |\n")
     if options.write:
-        (PAGES / "line.md").write_text("".join(parts), encoding="utf-8")
+        (PAGES / "overload.md").write_text("".join(parts), encoding="utf-8")
     sys.exit(options.judge and not is_good)
 
 

@@ -140,7 +140,7 @@ def write(markdown: str, core_count: int) -> None:
         f"Made by `python -m bench.macro.run --require-all --write` on {machine}, "
         f"{datetime.now(UTC).date().isoformat()}.\n\n{markdown}"
     )
-    (PAGES / "macro.md").write_text(text)
+    (PAGES / "hits.md").write_text(text)
 
 
 def main(arguments: list[str] | None = None) -> int:

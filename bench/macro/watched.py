@@ -37,7 +37,7 @@ BODY_BYTES: Final = 1_024
 TARGET_PERCENT: Final = 1.0
 _CLOSED: Final = (asyncio.IncompleteReadError, ConnectionResetError, BrokenPipeError)
 SERVER_CORE, LOAD_CORE = 0, 1
-PAGE: Final = ROOT / "docs" / "benchmarks" / "watched.md"
+PAGE: Final = ROOT / "docs" / "benchmarks" / "monitoring-overhead.md"
 _HEAD: Final = f"""\
 # What watching costs
 

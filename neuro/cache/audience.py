@@ -8,7 +8,7 @@ one behind. What pages are made of is the same for all and stays shared.
 
 Never: which cookies those are (neuro.http.proxying.cookie_names). The engine asks the same by the
 object's flags: zig/src/answers/audience.zig.
-Source: docs/decisions/0011-cookies-and-explicit-freshness.md.
+Source: docs/development/decisions/0011-cookies-and-explicit-freshness.md.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Owns the form of keys as the engine makes them, the query rules of a site, and the form of variant
 keys. Removes dot segments, but never decodes a target: the origin receives the bytes of the key
-(docs/decisions/0010). A key is only ever hashed and compared, never a file name.
+(docs/development/decisions/0010). A key is only ever hashed and compared, never a file name.
 """
 
 from __future__ import annotations

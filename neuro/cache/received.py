@@ -105,7 +105,7 @@ def measure_freshness(
 def _is_spent_by_making(freshness: Freshness, fields: Fields, times: tuple[int, int]) -> bool:
     """Whether a response that was made for this request has lost half of its lifetime, or more, to
     the time that this took. It is born at its arrival then: else the slower an origin gets, the
-    less of it is cached. Source: docs/decisions/0349.
+    less of it is cached. Source: docs/development/decisions/0349.
     """
     age_s = times[1] - freshness.born_s
     if age_s == 0 or 2 * age_s < freshness.lifetime_s:

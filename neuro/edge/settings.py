@@ -169,7 +169,7 @@ class SiteSettings:
     hosts: tuple[str, ...] = ()
     rules: SiteConfig | None = None  # None: no rules beyond RFC 9111; its hosts are the site's
     profile: str = "careful"  # or "permissive": neuro.edge.site.profiles
-    default_ttl_s: int = 0  # docs/decisions/0011
+    default_ttl_s: int = 0  # docs/development/decisions/0011
     negative_ttl_s: int = 0
     heuristic_percent: int = 10  # of the time since Last-Modified; 0: no guess
     heuristic_max_s: int = 3_600  # a wrong guess is over within the hour

@@ -3,7 +3,7 @@
 Owns each origin's quiet latency, found by watching. The latency of a window is the median of its
 answers, which a few slow pages do not move. A request that nobody waits for makes those slower that
 somebody waits for: with a share u of a latency made by load, another one costs them 4 u / (1 - u)
-(measured in a queue; docs/guides/policy.md says what comes of it).
+(measured in a queue; docs/guides/prefetch/tuning.md says what comes of it).
 
 Never: what one origin takes at once (neuro.predict.own_fetches).
 """

@@ -1,7 +1,7 @@
 """What the operator's words mean in figures.
 
 Owns the two tables. `policy.goal` says what the cache is for, `policy.origin_work` how dear a
-request to the origin is that no visitor waits for. Measured on public logs; docs/guides/policy.md
+request to the origin is that no visitor waits for. Measured on public logs; docs/guides/prefetch/tuning.md
 says what each word changes.
 """
 

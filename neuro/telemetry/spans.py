@@ -2,7 +2,7 @@
 
 Owns spans, the one that a task works for, and who is traced: whoever asks says so in `traceparent`,
 else one request of some. Never sends anything: spans that are over go to a recorder. What the
-engine answers by itself has none (docs/internals/observing.md).
+engine answers by itself has none (docs/development/internals/telemetry.md).
 """
 
 from __future__ import annotations

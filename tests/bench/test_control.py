@@ -64,7 +64,7 @@ def test_parts_measured_one_after_another_are_stored_together(tmp_path: Path) ->
     write(
         [make_run("etcd", "put", 3_000), make_run("neurocache", "put", 9_000)], tmp_path, tmp_path
     )
-    table = (tmp_path / "control.md").read_text()
+    table = (tmp_path / "kv-store.md").read_text()
     rows = [
         line.split(" | ")[:4] for line in table.splitlines() if line.startswith(("| put", "| get"))
     ]

@@ -212,7 +212,7 @@ def flip_a_byte(directory: Path) -> Path:
 async def test_a_damaged_member_refuses_loudly_and_is_brought_back_as_documented(
     tmp_path: Path,
 ) -> None:
-    """docs/guides/store.md, "A member is damaged": emptied under its own id."""
+    """docs/guides/cluster/cluster-operations.md, "A member is damaged": emptied under its own id."""
     async with running(tmp_path) as cluster:
         async with cluster.client() as client:
             for number in range(30):
@@ -232,7 +232,7 @@ async def test_a_damaged_member_refuses_loudly_and_is_brought_back_as_documented
         assert cluster.processes[victim].returncode == 1
         said = cluster.log_of(victim)
         assert log.name in said
-        assert "docs/guides/store.md" in said
+        assert "docs/guides/cluster/cluster-operations.md" in said
 
         cluster.wipe(victim)
         cluster.spawn(victim)

@@ -95,7 +95,7 @@ def test_a_training_that_dies_changes_nothing(
     assert "training ended with code -9" in capsys.readouterr().err
     missing = {"error": "a package is missing: torch", "code": "missing", "status": 1}
     assert train(monkeypatch, missing)[0] == 1
-    assert "docs/guides/models.md" in capsys.readouterr().err
+    assert "docs/guides/prefetch/training-models.md" in capsys.readouterr().err
     assert sent == [None, None]
 
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.needs("nginx")
 
 APPLICATION = Path(__file__).with_name("django_shop.py")
-GUIDE = Path(__file__).parents[2] / "docs" / "guides" / "behind-a-proxy.md"
+GUIDE = Path(__file__).parents[2] / "docs" / "guides" / "traffic" / "behind-a-proxy.md"
 NGINX = """
 daemon off; master_process off; pid {folder}/pid;
 events {{ worker_connections 256; }}

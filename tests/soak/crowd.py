@@ -33,7 +33,7 @@ _ARRIVAL_S: Final = 30.0
 _PATIENCE: Final = ("--origin-first-byte-timeout=5m", "--origin-between-bytes-timeout=5m")
 """These origins share processors with their clients: one that is late is no fault of the node."""
 SLOW_BYTES_MAX: Final = 1536 << 10
-"""What one slow exchange may cost beside the slab (docs/internals/edge-engine.md, Memory)."""
+"""What one slow exchange may cost beside the slab (docs/development/internals/edge-engine.md, Memory)."""
 
 
 def body_of(target: bytes, length: int) -> bytes:

@@ -30,7 +30,7 @@ from tests.nodes.serving import clean_environment, wait_until
 from tests.soak.networks import NamespaceNetwork
 from tests.tidy.repository import ROOT
 
-GUIDE = ROOT / "docs/guides/cdn.md"
+GUIDE = ROOT / "docs/getting-started/deploy-a-cluster.md"
 NAME = "www.example.org"
 HTTPS_S_MAX = 60.0
 

@@ -310,7 +310,7 @@ def find_fault(file: File, ask: Ask, reply: Reply, *, is_packed_here: bool) -> s
 def has_outgrown(reply: Reply) -> bool:
     """Whether this is who joined a body without a length, which then was too large for the slab.
 
-    Source: docs/internals/caching.md.
+    Source: docs/development/internals/caching.md.
     """
     is_joined = b"fwd-status" not in reply.cache_status
     is_chunked = reply.get(b"transfer-encoding") is not None

@@ -26,7 +26,9 @@ if TYPE_CHECKING:
 
 DOCUMENTS = [
     ROOT / "README.md",
-    *sorted((ROOT / "docs/guides").glob("*.md")),
+    *sorted((ROOT / "docs/getting-started").glob("*.md")),
+    *sorted((ROOT / "docs/guides").rglob("*.md")),
+    *sorted((ROOT / "docs/concepts").glob("*.md")),
     *sorted((ROOT / "docs/recipes").glob("*.md")),
     *sorted((ROOT / "docs/reference").glob("*.md")),
 ]

@@ -55,7 +55,7 @@ def test_maps_name_what_is_there() -> None:
 
 
 def test_each_attack_names_tests_that_are_there() -> None:
-    page = (ROOT / "docs/internals/edge-scenarios.md").read_text()
+    page = (ROOT / "docs/development/internals/edge-scenarios.md").read_text()
     rows = re.findall(r"^\| (\d+) \|.*\|(.*)\|$", page, re.MULTILINE)
     assert [int(line) for line, _ in rows] == list(range(1, ATTACK_COUNT + 1))
     for line, names in rows:
@@ -77,12 +77,12 @@ def test_make_verbs_in_documents_exist() -> None:
 
 
 def test_decisions_have_a_number_a_title_and_a_place_in_the_index() -> None:
-    index = (ROOT / "docs" / "decisions" / "README.md").read_text()
-    files = sorted((ROOT / "docs" / "decisions").glob("[0-9]*.md"))
+    index = (ROOT / "docs" / "development" / "decisions" / "README.md").read_text()
+    files = sorted((ROOT / "docs" / "development" / "decisions").glob("[0-9]*.md"))
     numbers = Counter(file.name[:4] for file in files)
     assert files
     assert all(number.isdigit() and count == 1 for number, count in numbers.items()), numbers
     untitled = [name_of(file) for file in files if not file.read_text().startswith("# ")]
     assert not untitled
     unlisted = [file.name for file in files if f"({file.name})" not in index]
-    assert not unlisted, "docs/decisions/README.md lists every decision under its subject"
+    assert not unlisted, "docs/development/decisions/README.md lists every decision under its subject"

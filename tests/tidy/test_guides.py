@@ -12,7 +12,7 @@ import pytest
 
 from tests.tidy.repository import ROOT
 
-PAGE = ROOT / "docs" / "guides" / "before-my-site.md"
+PAGE = ROOT / "docs" / "getting-started" / "quickstart.md"
 SITE = """
 set -e
 ip link set lo up

@@ -63,7 +63,7 @@ _RESPONSE: Final = (
     Rule("sole-candidate", "RFC 9111 section 4.3.4", "the 304 can only mean what was asked about"),
     Rule(
         "unkeyed-field",
-        "site.key; docs/decisions/0241",
+        "site.key; docs/development/decisions/0241",
         "the request had a field that is not known to be harmless and not in the key",
     ),
     Rule("vary-names", "site.cache.variants", "it varies by more fields than are followed"),
@@ -77,9 +77,9 @@ _RESPONSE: Final = (
         "RFC 9111 section 3.3; RFC 9530",
         "it ended early, had another digest than stated, or was purged while it came",
     ),
-    Rule("fills-max", "docs/internals/caching.md", "as many responses are being stored as may be"),
+    Rule("fills-max", "docs/development/internals/caching.md", "as many responses are being stored as may be"),
     Rule("no-freshness-no-validator", "RFC 9111 section 4.2.2", "it could never be reused"),
-    Rule("cookie-without-freshness", "docs/decisions/0011", "a cookie, and no stated lifetime"),
+    Rule("cookie-without-freshness", "docs/development/decisions/0011", "a cookie, and no stated lifetime"),
 )
 _DENIAL: Final = (
     Rule("access", "site.access", "the client's network is not let in"),
@@ -99,12 +99,12 @@ _DENIAL: Final = (
     Rule("signature-malformed", "site.signed", "the signature cannot be read"),
     Rule("signature-expired", "site.signed", "the signature has expired"),
     Rule("signature-wrong", "site.signed", "the signature does not hold"),
-    Rule("unknown-host", "docs/decisions/0010", "no site has this host"),
+    Rule("unknown-host", "docs/development/decisions/0010", "no site has this host"),
     Rule("loop", "RFC 8586 section 2", "the request has passed this node before"),
-    Rule("object-api", "docs/decisions/0021", "the object API below /cache/"),
-    Rule("readiness", "docs/guides/dns.md", "a health check asks whether the node is ready"),
+    Rule("object-api", "docs/development/decisions/0021", "the object API below /cache/"),
+    Rule("readiness", "docs/guides/cluster/geodns.md", "a health check asks whether the node is ready"),
     Rule("acme-challenge", "RFC 8555 section 8.3", "an authority looks whether a name is ours"),
-    Rule("purge", "docs/decisions/0059", "a request with the method PURGE"),
+    Rule("purge", "docs/development/decisions/0059", "a request with the method PURGE"),
     Rule("refused", "RFC 9112", "the request is malformed, too large or too slow"),
     Rule("failure", "neurocache", "the node failed on this request; see its log"),
 )
@@ -118,5 +118,5 @@ _UNKNOWN_SOURCE: Final = "neurocache"
 def rule_of(word: str) -> Rule:
     """The rule of a reason; for the code of an error, which is no rule, the word itself."""
     if peer := _PEER.fullmatch(word):
-        return Rule(word, "docs/decisions/0110", f"it came from node {peer[1]}")
+        return Rule(word, "docs/development/decisions/0110", f"it came from node {peer[1]}")
     return REASONS.get(word) or Rule(word, _UNKNOWN_SOURCE, word.replace("_", " "))

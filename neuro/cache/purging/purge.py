@@ -120,7 +120,7 @@ def _site_key(url: str) -> bytes:
 def _authority(written: str, url: str, *, is_bare: bool) -> bytes:
     """In lower case, without a trailing dot and without the scheme's default port.
 
-    Source: docs/decisions/0010.
+    Source: docs/development/decisions/0010.
     """
     try:
         parts = urlsplit(url)

@@ -29,7 +29,7 @@ def add_verbs(verbs: Verbs) -> None:
         run_line,
         "whether origins have more to do than they can, and who waited or was sent away",
         is_local=True,
-        epilog="Counts are of this node, since its start. docs/guides/crawlers.md explains them.",
+        epilog="Counts are of this node, since its start. docs/guides/traffic/overload-protection.md explains them.",
     )
     add_looking_options(verb)
 

@@ -45,7 +45,7 @@ def add_verbs(verbs: Verbs) -> None:
         "learn from access logs; the group uses the model if a node predicts better with it",
         epilog="Logs of nginx, Apache, Caddy and NeuroCache, also compressed; without any: from "
         "what\nthe nodes have seen, see `neurocache ctl patterns`. Takes minutes.\n"
-        "Needs torch: docs/guides/models.md says how to install it.",
+        "Needs torch: docs/guides/prefetch/training-models.md says how to install it.",
         is_local=True,
     )
     train.add_argument("logs", nargs="*", type=Path, metavar="ACCESS_LOG")

@@ -37,7 +37,7 @@ def add_verbs(verbs: Verbs) -> None:
         "what is kept of the order in which clients ask for URLs",
         is_local=True,
         epilog="The newest sessions of all nodes, the newest last, a line for each URL.\n"
-        "`client` is a number drawn anew each day. docs/guides/cluster.md says what is left out.",
+        "`client` is a number drawn anew each day. docs/guides/cluster/manual-cluster-setup.md says what is left out.",
     )
     verb.add_argument("--limit", type=int, default=20, metavar="N", help="sessions; default: 20")
     add_looking_options(verb)

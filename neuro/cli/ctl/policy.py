@@ -41,7 +41,7 @@ _TRAIN_EPILOG: Final = (
     "Logs of nginx, Apache, Caddy and NeuroCache, also compressed; without any: from what\n"
     "the nodes have seen, see `neurocache ctl patterns`. Takes some minutes.\n"
     "The node keeps the result where it is no worse, and tries it in turns with the rule.\n"
-    "Needs torch: docs/guides/models.md says how to install it."
+    "Needs torch: docs/guides/prefetch/training-models.md says how to install it."
 )
 _SET_EPILOG: Final = (
     "Your word counts until `reset` or a restart, and nothing that the node learns changes it.\n"
@@ -57,7 +57,7 @@ def add_verbs(verbs: Verbs) -> None:
         run_status,
         "what matters to you, how things stand, who has set what, and the latest decisions",
         is_local=True,
-        epilog="docs/guides/policy.md explains the knobs.",
+        epilog="docs/guides/prefetch/tuning.md explains the knobs.",
     )
     setting = policy.add(
         "set", run_set, "set a knob of a running node", is_local=True, epilog=_SET_EPILOG

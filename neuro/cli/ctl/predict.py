@@ -53,7 +53,7 @@ def add_verbs(verbs: Verbs) -> None:
         run_predict,
         "what was fetched before anybody asked, and whether it paid",
         is_local=True,
-        epilog="Counts are since the start; docs/guides/prediction.md explains them.",
+        epilog="Counts are since the start; docs/guides/prefetch/prediction.md explains them.",
     )
     verb.add_argument(
         "what",

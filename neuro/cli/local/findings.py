@@ -42,14 +42,14 @@ SILENT_S_MAX: Final = 10
 _MS_PER_S: Final = 1_000
 _REMEDIES: Final = {
     "store_no_leader": "start the members that are missing, or see in the log why they do not "
-    "reach each other; where a majority is lost for good: docs/guides/store.md",
+    "reach each other; where a majority is lost for good: docs/guides/cluster/cluster-operations.md",
     "store_starting": "wait: it gets from the leader what it has missed",
     "config_missing": "wait for the group; `neurocache ctl config history` says what is wrong",
     "config_behind": "mend what `neurocache ctl config history` names, then reload or push",
     "purges_replaying": "wait: it carries out what was purged while it was down",
     "warming": "wait: it copies from the other nodes what is asked for most",
     "etcd_unreachable": "start etcd; `neurocache ctl status` names what is wrong with it",
-    "store_corrupt": "docs/guides/store.md, `A member is damaged`",
+    "store_corrupt": "docs/guides/cluster/cluster-operations.md, `A member is damaged`",
     "store_ended": "the Raft member has failed, so this node misses purges: find `raft member "
     "failed` in the log, fix the cause, and restart the node",
     "store_removed": "stop it; it may join again with `--join`, an empty data directory and an id "

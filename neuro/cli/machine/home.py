@@ -52,7 +52,7 @@ _DECIDED: Final = (
 )
 _HEAD: Final = """\
 # This machine's own settings, written by `neurocache {command}`. Sites, https and all else that is
-# the same on every machine lie in the group: docs/guides/cdn.md
+# the same on every machine lie in the group: docs/getting-started/deploy-a-cluster.md
 """
 
 

@@ -38,7 +38,7 @@ examples:
   neurocache test stop
 
 A cluster lies in neurocache/clusters/NAME below $XDG_STATE_HOME or ~/.local/state.
-docs/guides/testing.md tells more
+docs/guides/cluster/local-test-cluster.md tells more
 """
 _FAULTS: Final = ("kill", "pause", "partition", "slow-disk", "heal")
 WORKLOADS: Final = ("hits", "mixed", "kv", "zipf", "trace")

@@ -385,7 +385,7 @@ def _take_events(line: dict[str, Any], start: int) -> Events:
 
 # -- HTTP/1.1 with one member of etcd: JSON there and back, on connections that are kept. etcd's
 # gateway translates JSON into the calls of its gRPC API; why not gRPC itself stands in
-# docs/decisions/0001-dependencies.md.
+# docs/development/decisions/0001-dependencies.md.
 
 
 class Exchange:

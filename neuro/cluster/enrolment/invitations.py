@@ -118,7 +118,7 @@ class Invitations:
                 f"this invitation was used by another machine, as node {found.node} at "
                 f"`{found.address.split()[0]}`",
                 hint=f"{INVITE}. If that machine is not yours, see `A line in the wrong hands` "
-                "in docs/reference/joining.md",
+                "in docs/reference/join-protocol.md",
             )
         if now_s > found.ends_s:
             raise EnrolmentError("this invitation has ended", hint=INVITE)

@@ -28,7 +28,7 @@ _MEANING: Final = {
     AlarmKind.NO_SPACE: "its disk is nearly full; puts are refused while this is so on the leader "
     "or on most voters",
     AlarmKind.CORRUPT: "it serves nothing: its state is not that of most voters, or no state is; "
-    "see docs/guides/store.md, `A member is damaged`",
+    "see docs/guides/cluster/cluster-operations.md, `A member is damaged`",
 }
 _log = logging.getLogger("neuro.cluster")
 

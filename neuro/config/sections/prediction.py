@@ -52,7 +52,7 @@ class PatternsConfig:
         BOOLEAN,
         "Keep which public URLs were asked for one after the other, in the replicated store",
         reason="no address, nothing with a login, no URL that few clients know; "
-        "see docs/guides/cluster.md",
+        "see docs/guides/cluster/manual-cluster-setup.md",
         default=True,
         flag="--patterns",
     )

@@ -103,7 +103,7 @@ class Prediction:
     def steer(self, terms: AheadTerms) -> None:
         """Other terms for everything that is bought from now on."""
         # An object of mean size is bought at twice the odds at which one fetch pays: what is likely
-        # now is offered again when it is likelier (docs/internals/advisers.md).
+        # now is offered again when it is likelier (docs/development/internals/learned-policy.md).
         self._price.floor = terms.price
         self._price.set_budgets(Budgets(terms.extra_requests, wasted_bytes=terms.wasted_bytes))
         self._price.cautions["refresh"] = terms.refresh_caution

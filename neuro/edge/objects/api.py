@@ -196,7 +196,7 @@ class ObjectApi:
     # -------------------------------------------------------------- writing
 
     def _may_write(self, exchange: ClientExchange) -> bool:
-        """Whether the client may write; else it has been answered (docs/decisions/0021)."""
+        """Whether the client may write; else it has been answered (docs/development/decisions/0021)."""
         if self._tokens.admit(exchange.fields.get_single(b"authorization")):
             return True
         token = self._settings.token

@@ -3,7 +3,7 @@
 Owns that translation and the two profiles. Never a rule itself. The careful profile is the default:
 it stores less than the standards allow where the leftover has leaked or poisoned pages elsewhere.
 The permissive one believes an origin wherever a standard or common practice lets a cache do so.
-Why which choice is where: docs/decisions/0050-profiles.md.
+Why which choice is where: docs/development/decisions/0050-profiles.md.
 """
 
 from __future__ import annotations

@@ -214,7 +214,7 @@ def guess_by_requests(
     1 / T + requests * T / A is least at T = sqrt(A / requests). Never longer than half of A, or
     than the rule allows; and never 0 where the first guess was more, or a flood of requests would
     reach the origin.
-    Source: RFC 9111 section 4.2.2 leaves the choice; docs/decisions/0291 has figures.
+    Source: RFC 9111 section 4.2.2 leaves the choice; docs/development/decisions/0291 has figures.
     """
     since_s = read_moments(fields, response_time_s, response_time_s).unchanged_s
     if not since_s or requests_per_s <= 0:

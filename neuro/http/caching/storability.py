@@ -52,7 +52,7 @@ _DENIALS: Final = (
     Rule("not-modified", "RFC 9111 section 3", "a 304 renews what is stored and is none itself"),
     Rule(
         "status-never-stored",
-        "RFC 6585; docs/decisions/0050",
+        "RFC 6585; docs/development/decisions/0050",
         "this status speaks of one request or one client, and would shut out everybody",
     ),
     Rule("must-understand", "RFC 9111 section 5.2.2.3", "the status is not understood"),
@@ -66,7 +66,7 @@ _DENIALS: Final = (
     ),
     Rule(
         "set-cookie",
-        "RFC 9111 section 7.3; docs/decisions/0011",
+        "RFC 9111 section 7.3; docs/development/decisions/0011",
         "it sets a cookie, which would become everybody's",
     ),
     Rule("vary-star", "RFC 9111 section 4.1", "`Vary: *` matches no later request"),

@@ -230,7 +230,7 @@ class ControlPlane:
         peers = find_peers_to_rejoin(self._config, founders)
         if peers is not None:
             self._is_joining, self._former_peers = True, peers
-            fix = "if no other member is left, restore a snapshot (docs/guides/upkeep.md)"
+            fix = "if no other member is left, restore a snapshot (docs/guides/operations/maintenance.md)"
             _log.warning("raft log missing, rejoining", extra={"peers": sorted(peers), "fix": fix})
 
     async def _start_driver(self, disk: Disk, transport: MemberTransport) -> Driver[Outcome]:
@@ -377,7 +377,7 @@ def _find_remedy(error: NeuroCacheError, directory: Path, config: Config) -> str
     return (
         f"see all of it with `neurocache ctl wal verify {directory}`; if the other members are "
         "well, move the directory away and start again: this member gets all from them "
-        "(docs/guides/store.md, `A member is damaged`); a node alone goes on from a backup "
+        "(docs/guides/cluster/cluster-operations.md, `A member is damaged`); a node alone goes on from a backup "
         "(`neurocache ctl snapshot restore`)"
     )
 

@@ -3,5 +3,5 @@
     update.py   one update, in plain Python: the small file has neither torch nor numpy
     job.py      the process that makes it; neuro.server.learning starts one for each
 
-docs/internals/advisers.md says what it has learned.
+docs/development/internals/learned-policy.md says what it has learned.
 """

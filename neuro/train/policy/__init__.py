@@ -9,5 +9,5 @@
     neuro.train.ppo        what learns in it
     job.py, lesson.py      learning on from a site's own log: `neurocache ctl policy train`
 
-docs/internals/advisers.md says what it has learned.
+docs/development/internals/learned-policy.md says what it has learned.
 """

@@ -6,5 +6,5 @@
 
 Source: Schulman et al., "Proximal Policy Optimization Algorithms", 2017 (arXiv 1707.06347), and for
 the advantages "High-Dimensional Continuous Control Using Generalized Advantage Estimation", 2015
-(arXiv 1506.02438). docs/internals/ppo.md maps each equation to its line here.
+(arXiv 1506.02438). docs/development/internals/ppo.md maps each equation to its line here.
 """

@@ -1,6 +1,6 @@
 """The planted bugs' table in the documentation: for each a seed that catches it.
 
-Owns the rows between two headings of `docs/internals/raft.md`, which the hunt writes and both the
+Owns the rows between two headings of `docs/development/internals/raft.md`, which the hunt writes and both the
 hunt and the tests begin with. Rows of bugs that are gone go with the next one that is written.
 """
 
@@ -12,7 +12,7 @@ import statistics
 from tests.sim.mutants.catalogue import MUTANTS, Mutant
 from tests.sim.mutants.hunting import ROOT
 
-DOCUMENT = ROOT / "docs/internals/raft.md"
+DOCUMENT = ROOT / "docs/development/internals/raft.md"
 HEAD = "| line | planted bug | seed | caught by |\n|---|---|---|---|\n"
 _ROW = re.compile(r"\| (\d+|own) \| (.+) \| (\d+|-) \| (.+) \|")
 

@@ -9,7 +9,7 @@ const object_of = @import("../slab/object.zig");
 const Object = object_of.Object;
 const Request = @import("../http/request.zig").Request;
 
-/// RFC 9111 section 3.5 for credentials, docs/decisions/0011 for cookies.
+/// RFC 9111 section 3.5 for credentials, docs/development/decisions/0011 for cookies.
 pub fn includes(request: *const Request, object: *const Object) bool {
     const flags = object.flags();
     if (request.has(.authorization) and flags & object_of.flag_authorized_ok == 0) return false;

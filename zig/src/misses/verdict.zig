@@ -63,7 +63,7 @@ pub const Terms = struct {
             .expires => @min((moments.expires_s orelse 0) -| date_s, seconds_max),
             .guess => @min((date_s -| (moments.modified_s orelse date_s)) * self.percent / 100, self.lifetime_s),
         };
-        // What has lost half of its lifetime while it was made is born at its arrival (docs/decisions/0349).
+        // What has lost half of its lifetime while it was made is born at its arrival (docs/development/decisions/0349).
         const is_spent_by_making = 2 * age_s >= lifetime_s and moments.age_s == 0 and now_s - age_s + 1 >= moments.request_time_s;
         const born_s = if (is_spent_by_making) now_s else now_s - age_s;
         return .{ .born_s = born_s, .lifetime_s = lifetime_s };

@@ -2,7 +2,7 @@
 //!
 //! Owns: OpenSSL's object, every byte that this connection's socket receives and sends, ciphertext that the kernel
 //! has not taken. Never: what the plain bytes mean, nor when to read: an HTTP/1.1 connection goes through the same
-//! steps with and without it. See docs/internals/edge-engine.md, "TLS".
+//! steps with and without it. See docs/development/internals/edge-engine.md, "TLS".
 //!
 //! Written records gather in the thread's buffer and leave in one send. A receive takes all records that are
 //! complete: nothing readable ever stays in OpenSSL, where epoll would not tell of it.
