@@ -194,8 +194,8 @@ soak-upgrade: tools ## a rolling upgrade under load, from the version before to 
 freeze: tools ## one-directory program in build/out/freeze/neurocache
 	@$(PYTHON) packaging/freeze.py
 
-docs: tools ## check that links in the documentation resolve
-	@$(PYTHON) -m pytest -q tests/tidy/test_documents.py
+docs: $(TOOLS_STAMP) ## build the documentation site in build/out/docs/site; a broken link is an error
+	@$(PYTHON) build/docs_site.py
 
 clean: ## remove everything that was built, but not .venv
 	rm -rf build/out dist neurocache.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis

@@ -85,4 +85,6 @@ def test_decisions_have_a_number_a_title_and_a_place_in_the_index() -> None:
     untitled = [name_of(file) for file in files if not file.read_text().startswith("# ")]
     assert not untitled
     unlisted = [file.name for file in files if f"({file.name})" not in index]
-    assert not unlisted, "docs/development/decisions/README.md lists every decision under its subject"
+    assert not unlisted, (
+        "docs/development/decisions/README.md lists every decision under its subject"
+    )
