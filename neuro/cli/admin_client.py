@@ -9,9 +9,10 @@ from __future__ import annotations
 import json
 import socket
 import time
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
-from neuro.cli.own_token import read_own_token
+from neuro.cli.own_token import read_own_token, read_token
 from neuro.errors import AdminError, AdminRefused, AdminTimeout, AdminUnreachable
 from neuro.units import Address, format_duration_ms
 
@@ -25,6 +26,40 @@ _INVALID: Final = 400
 _FORBIDDEN: Final = (401, 403)
 _FOLLOW_SILENCE_S: Final = 30.0
 """A node says something every ten seconds, if only that nothing happened."""
+
+
+@dataclass(frozen=True, slots=True)
+class AdminClient:
+    """The admin API of one node. Its methods raise the errors of `ask`."""
+
+    address: Address
+    timeout_ms: int
+    token_file: str | None = None
+
+    def get(self, path: str) -> dict[str, Any]:
+        """Send a GET request and return the JSON response."""
+        return self.request(path, None)
+
+    def post(self, path: str, document: object) -> dict[str, Any]:
+        """Send a JSON document and return the JSON response."""
+        return self.request(path, json.dumps(document).encode("ascii"))
+
+    def request(self, path: str, body: bytes | None) -> dict[str, Any]:
+        """Send a POST request, or a GET request if `body` is None; return the JSON response."""
+        token = read_token(self.token_file)
+        return ask(self.address, path, timeout_ms=self.timeout_ms, body=body, token=token)
+
+    def fetch(self, path: str, method: str = "GET") -> tuple[int, bytes]:
+        """Return the status and body of a response, whatever the status is."""
+        token = read_token(self.token_file)
+        return fetch(self.address, path, timeout_ms=self.timeout_ms, method=method, token=token)
+
+    def follow(self, path: str, deadline_s: float | None = None) -> Iterator[str]:
+        """Yield the lines of a streaming response, until a monotonic deadline if one is given."""
+        token = read_token(self.token_file)
+        return follow(
+            self.address, path, timeout_ms=self.timeout_ms, token=token, deadline_s=deadline_s
+        )
 
 
 def fetch(

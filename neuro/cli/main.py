@@ -1,139 +1,131 @@
-"""Entry point: chooses the command before anything heavy is imported.
+"""Entry point and root command of `neurocache`.
 
-Owns the list of commands and its help. `ctl` has to answer in milliseconds, and what a node is made
-of takes longer than that to load; so the first word decides what is loaded at all.
+Each command lives in a module that is imported only when the command is used. `ctl` runs in loops
+and health checks, and must not pay for importing the server.
 """
 
 from __future__ import annotations
 
-import contextlib
 import gc
-import importlib
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+from typer.main import get_command
 
 import neuro
 from neuro.cli import exit_codes
-from neuro.cli.messages import escaping_output, print_error, suggest
+from neuro.cli.app import App, Group, format_examples
+from neuro.cli.messages import escaping_output, print_error
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-_MODULES = {
-    "serve": "serve",
-    "up": "machine.up",
-    "join": "machine.join",
-    "ctl": "ctl.command",
-    "test": "test.command",
-    "doctor": "local.doctor",
-    "info": "local.info",
-    "config": "local.config",
-    "completion": "pages.completion",
-    "manpage": "pages.manual",
-    "licenses": "pages.licenses",
-}
-"""Where each command stands below this package; loaded when it is asked for, and no other."""
-COMMANDS = (*_MODULES, "version")
-_PRINT_REMOTE_TEXT = ("ctl", "doctor", "info", "join", "up")
-_OTHER_NAMES = {
+_GC_THRESHOLD: Final = 50_000
+"""With Python's default (700), garbage collection takes 1/10 of a node's start time."""
+_EXAMPLES: Final = (
+    "serve --origin http://127.0.0.1:9000",
+    "serve --config neurocache.toml --check-config",
+    "ctl status",
+    'ctl health || echo "not ready"',
+    "test start -n 3",
+)
+_SUGGESTIONS: Final = {
     "run": "serve",
     "start": "serve",
     "server": "serve",
     "reverse-proxy": "serve --origin URL",
     "reload": "ctl config reload",
     "validate": "config validate FILE",
-    "stop": "ctl --help; a node ends with Ctrl-C, or `kill PID`",
+    "stop": "ctl --help; to stop a node, press Ctrl-C or run `kill PID`",
 }
-"""Commands of Caddy, etcd and others."""
+"""Commands of Caddy, etcd and similar programs, and their equivalents."""
 
-_HELP = """\
-NeuroCache {version}: a caching edge for any HTTP origin
 
-usage: neurocache COMMAND [OPTIONS]
+class _RootGroup(Group):
+    lazy = {
+        "Run": {"serve": "serve", "up": "machine.up", "join": "machine.join"},
+        "Operate": {
+            "ctl": "ctl.command",
+            "config": "local.config",
+            "doctor": "local.doctor",
+            "info": "local.info",
+            "test": "test.command",
+        },
+        "About": {"licenses": "pages.licenses"},
+    }
 
-commands:
-  serve       run a node
-  up          make this machine the first of a CDN, with https, for good
-  join        add this machine to one, with the line that a member has printed
-  ctl         ask a node or a cluster: status, health, put, get, scan, watch, members, ...
-  test        try, measure and break a cluster on this machine
-  doctor      look for what keeps a node from working well, and what mends it
-  info        every path and address in use
-  config      write, show and check a configuration file
-  completion  print completions for bash, zsh or fish
-  manpage     write the manual pages
-  licenses    print the licenses of bundled third-party software
-  version     print the version
+    def suggest(self, ctx: Any, name: str) -> str:
+        if name in _SUGGESTIONS:
+            return f"neurocache {_SUGGESTIONS[name]}"
+        if name in self.get_command(ctx, "ctl").list_commands(ctx):
+            return f"neurocache ctl {name}"
+        return super().suggest(ctx, name)
 
-examples:
-  neurocache serve --origin http://127.0.0.1:9000
-  neurocache serve --config neurocache.toml --check-config
-  neurocache ctl status
-  neurocache ctl health || echo "not ready"
-  neurocache test start -n 3
 
-exit codes:
-{exit_codes}
+app = App(
+    cls=_RootGroup,
+    add_completion=True,
+    context_settings={"help_option_names": ["--help", "-h"]},
+    epilog="\n".join(
+        [
+            format_examples(_EXAMPLES),
+            "\nExit codes:",
+            *(f"  {code:>3}  {meaning}" for code, meaning in exit_codes.MEANINGS.items()),
+        ]
+    ),
+)
 
-`neurocache COMMAND --help` tells more"""
 
-_GC_THRESHOLD = 50_000
-"""With Python's own (700), a tenth of a node's start is a search for garbage among modules."""
+@app.command("version", rich_help_panel="About")
+def print_version() -> None:
+    """Print the version."""
+    print(f"neurocache {neuro.__version__}")
+
+
+def _exit_with_version(is_set: bool) -> None:
+    if is_set:
+        print_version()
+        raise typer.Exit
+
+
+@app.callback()
+def _root(
+    *,
+    _version: Annotated[
+        bool,
+        typer.Option(
+            "--version", "-V", "-v", callback=_exit_with_version, help="Print the version and exit."
+        ),
+    ] = False,
+) -> None:
+    """NeuroCache is a self-hosted CDN and caching reverse proxy."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Runs the program; its exit code."""
+    """Run the program and return its exit code."""
     gc.set_threshold(_GC_THRESHOLD)
-    words = list(sys.argv[1:] if arguments is None else arguments)
-    # `neurocache --config FILE serve`: the command comes first here, its options behind it.
-    at = next((at for at, word in enumerate(words) if word in COMMANDS), 0)
-    if words and not words[0].startswith("-"):
-        at = 0
-    command = words.pop(at) if words else "--help"
+    args = list(sys.argv[1:] if arguments is None else arguments) or ["--help"]
     try:
-        return _run(command, words)
-    except BrokenPipeError:
-        # The reader has left (`neurocache ctl status | head -1`): nothing to say, nobody to tell.
-        sys.stderr.close()
+        code = get_command(app).main(args, prog_name="neurocache", standalone_mode=False)
+    except typer.TyperException as error:
+        _print_usage_error(error)
+        return error.exit_code
+    except typer.Abort:
         return exit_codes.FAILED
-    except KeyboardInterrupt:
-        return 130
+    except SystemExit as error:
+        # Typer exits by itself after shell completion and on a broken pipe (`... | head -1`).
+        return int(error.code or 0)
+    return int(code or exit_codes.OK)
 
 
-def _run(command: str, words: list[str]) -> int:
-    if command == "help" and words and words[0] in COMMANDS:
-        command, words = words[0], [*words[1:], "--help"]
-    if command in ("--help", "-h", "help"):
-        print(_make_help())
-        return exit_codes.OK
-    if command in ("--version", "-V", "-v", "version"):
-        print(f"neurocache {neuro.__version__}")
-        return exit_codes.OK
-    if command in _MODULES:
-        module = importlib.import_module(f"neuro.cli.{_MODULES[command]}")
-        with escaping_output() if command in _PRINT_REMOTE_TEXT else contextlib.nullcontext():
-            code: int = module.main(words)
-        return code
-    print_error(f"unknown command `{command}`", _guess(command))
-    return exit_codes.USAGE
-
-
-def _guess(command: str) -> str:
-    """What was probably meant: an option of `serve`, another program's word, a verb of `ctl`."""
-    if command.startswith("-"):
-        return f"neurocache serve {command}"
-    if command in _OTHER_NAMES:
-        return f"neurocache {_OTHER_NAMES[command]}"
-    from neuro.cli.ctl.examples import EXAMPLES  # noqa: PLC0415 (only for this answer)
-
-    if any(command == verb.split()[0] for verb in EXAMPLES):
-        return f"neurocache ctl {command}"
-    return suggest(command, COMMANDS, prefix="neurocache")
-
-
-def _make_help() -> str:
-    lines = (f"  {code:>3}  {meaning}" for code, meaning in exit_codes.MEANINGS.items())
-    return _HELP.format(version=neuro.__version__, exit_codes="\n".join(lines))
+def _print_usage_error(error: typer.TyperException) -> None:
+    """Print typer's errors in the format of all others. A printed help page has no message."""
+    ctx = getattr(error, "ctx", None)
+    if message := error.format_message():
+        with escaping_output():
+            hint = f"{ctx.command_path if ctx else 'neurocache'} --help"
+            print_error(message[0].lower() + message[1:].removesuffix("."), hint)
 
 
 if __name__ == "__main__":

@@ -42,6 +42,11 @@ def print_one(output: str, columns: Sequence[str], row: Row) -> None:
         print_rows(output, columns, [row])
 
 
+def print_json(output: str, document: object) -> None:
+    """Print a document: indented for `json`, on one line for `jsonl`."""
+    print(json.dumps(document, indent=2 if output == "json" else None))
+
+
 def show_cell(row: Row, name: str) -> str:
     """One cell as text that stays on its line."""
     if name not in row and f"{name}_b64" in row:

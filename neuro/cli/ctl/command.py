@@ -1,70 +1,57 @@
-"""`neurocache ctl`: asks a running node, and prints the answer.
-
-Owns the verbs and their output. Loads nothing but small modules of the standard library, because
-operators and health checks run it in loops.
-"""
+"""`neurocache ctl`: the table of subcommands, and the exit code and fix for each kind of error."""
 
 from __future__ import annotations
 
-import argparse
-import json
 import os
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-import neuro
 from neuro.cli import exit_codes
-from neuro.cli.admin_client import fetch
-from neuro.cli.ctl import (
-    cluster,
-    config,
-    explain,
-    line,
-    log,
-    model,
-    node,
-    offline,
-    policy,
-    predict,
-    purge,
-    stat,
-    store,
-    top,
-)
-from neuro.cli.ctl.finding import find_node
-from neuro.cli.ctl.habits import HABITS
-from neuro.cli.ctl.words import Verbs
-from neuro.cli.messages import print_error, print_warnings
-from neuro.cli.rows import print_rows
-from neuro.cli.words import Parser, arrange
+from neuro.cli.app import App, Group, fail, format_examples
+from neuro.cli.messages import escaping_output
 from neuro.errors import AdminError, AdminRefused, AdminTimeout, AdminUnreachable, NeuroCacheError
-from neuro.units import Address, format_size_rounded
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-_HTTP_OK = 200
-_HTTP_UNAVAILABLE = 503
-
-_EPILOG = """\
-examples:
-  neurocache ctl status
-  neurocache ctl status --admin 127.0.0.1:9002 -o json
-  neurocache ctl health || echo "not ready"
-  neurocache ctl config validate neurocache.toml && neurocache ctl config reload --dry-run
-  neurocache ctl purge --tag article-42 --soft
-  neurocache ctl explain http://example.org/logo.png -H 'Accept-Encoding: gzip'
-  neurocache ctl put config/colour blue
-  neurocache ctl get config/colour -o json
-  neurocache ctl put photo - < photo.jpg && neurocache ctl get photo > copy.jpg
-  neurocache ctl cas lock/a me --absent || echo "taken"
-  neurocache ctl scan config/ -o table
-  neurocache ctl watch config/ --prefix --from 1 -o jsonl
-  neurocache ctl lease grant 30s
-  neurocache ctl status --endpoints 10.0.0.1:3001,10.0.0.2:3002,10.0.0.3:3003
-  neurocache ctl members add 4 10.0.0.4:7004 10.0.0.4:3004
-  neurocache ctl ca init ./ca && neurocache ctl ca issue ./ca --node 1
-"""
+_PANELS: Final = {
+    "Cache": {
+        "purge": "ctl.purge",
+        "explain": "ctl.explain",
+        "objects": "ctl.node",
+        "top": "ctl.top",
+        "log": "ctl.log",
+        "stat": "ctl.stat",
+        "overload": "ctl.line",
+        "dashboard": "ctl.node",
+        "sign-url": "ctl.config",
+    },
+    "Cluster": {
+        "status": "ctl.status",
+        "health": "ctl.status",
+        "drain": "ctl.node",
+        "members": "ctl.cluster",
+        "alarm": "ctl.cluster",
+        "ca": "ctl.cluster",
+    },
+    "Configuration": {"config": "ctl.config"},
+    "Prediction": {
+        "predict": "ctl.predict",
+        "policy": "ctl.policy",
+        "model": "ctl.model",
+        "patterns": "ctl.node",
+    },
+    "Key-value store": dict.fromkeys(
+        ("put", "get", "del", "cas", "txn", "scan", "watch", "compact", "lease"), "ctl.store"
+    ),
+    "Recovery": {"snapshot": "ctl.offline", "wal": "ctl.offline", "cluster": "ctl.offline"},
+}
+_EXAMPLES: Final = (
+    "ctl status",
+    "ctl status --admin 127.0.0.1:9002 --json",
+    "ctl purge --tag article-42 --soft",
+    "ctl explain http://example.org/logo.png",
+    "ctl config reload --dry-run",
+    "ctl put config/color blue",
+    "ctl --endpoints 127.0.0.1:3001 get config/color",
+)
 _STORE_FAILURES: Final = {
     "not_found": (exit_codes.NOT_FOUND, ""),
     "lease_not_found": (exit_codes.NOT_FOUND, "neurocache ctl lease list"),
@@ -119,221 +106,56 @@ _STORE_FAILURES: Final = {
 """Code of a failure: exit code, and what to try."""
 
 
-_OF_MEMBERS: Final = {"status": cluster.run_status, "health": cluster.run_health}
+class _CtlGroup(Group):
+    lazy = _PANELS
+    aliases = {"prefetch": "predict"}
+    deprecated_aliases = {"line": "overload"}
+
+    def invoke(self, ctx: Any) -> None:
+        try:
+            super().invoke(ctx)
+        except BrokenPipeError:
+            raise
+        except (OSError, NeuroCacheError) as error:
+            with escaping_output():
+                fail(*_explain(error))
 
 
-def main(words: Sequence[str]) -> int:
-    """Runs one verb; the exit code."""
-    if list(words) in (["version"], ["--version"], ["-V"]):
-        print(f"neurocache {neuro.__version__}")
-        return exit_codes.OK
-    options = _parse(words)
-    if options.output is None:
-        options.output = "table" if sys.stdout.isatty() else "plain"
-    try:
-        code: int = options.run(options)
-        sys.stdout.flush()
-        return code
-    except BrokenPipeError:
-        raise
-    except OSError as error:
-        print_error(_describe_file(error))
-        return exit_codes.FAILED
-    except AdminUnreachable as error:
-        print_error(
-            error.message,
-            "start a node with `neurocache serve`, or name it with `--admin` or `--config`",
-        )
-        return exit_codes.UNREACHABLE
-    except AdminTimeout as error:
-        print_error(error.message, "wait longer with `--timeout 30s`")
-        return exit_codes.TIMEOUT
-    except AdminRefused as error:
-        print_error(error.message, error.hint)
-        return exit_codes.USAGE if error.is_question else exit_codes.FAILED
-    except AdminError as error:
-        print_error(error.message, "name the node's admin address with `--admin HOST:PORT`")
-        return exit_codes.FAILED
-    except NeuroCacheError as error:
+app = App()
+app.group(
+    "ctl",
+    "Inspect and control a running node or cluster.\n\n"
+    "Connection and output options (`--admin`, `--endpoints`, `--json`, ...) work before or after "
+    "the subcommand. Run `neurocache ctl COMMAND --help` to see them.",
+    cls=_CtlGroup,
+    epilog=format_examples(_EXAMPLES),
+)
+
+
+def _explain(error: OSError | NeuroCacheError) -> tuple[str, str, int]:
+    """Return the message, the suggested fix and the exit code for an error."""
+    if isinstance(error, OSError):
+        return _describe_file_error(error), "", exit_codes.FAILED
+    if isinstance(error, AdminUnreachable):
+        hint = "start a node with `neurocache serve`, or select one with `--admin` or `--config`"
+        code = exit_codes.UNREACHABLE
+    elif isinstance(error, AdminTimeout):
+        code, hint = exit_codes.TIMEOUT, "wait longer with `--timeout 30s`"
+    elif isinstance(error, AdminRefused):
+        code, hint = exit_codes.USAGE if error.is_question else exit_codes.FAILED, error.hint
+    elif isinstance(error, AdminError):
+        code, hint = exit_codes.FAILED, "pass the node's admin address with `--admin HOST:PORT`"
+    else:
         known = getattr(error, "remote_code", "") or error.code
         code, hint = _STORE_FAILURES.get(known, (exit_codes.FAILED, ""))
-        print_error(error.message, hint or getattr(error, "hint", ""))
-        return code
+    return error.message, hint or getattr(error, "hint", ""), code
 
 
-def _describe_file(error: OSError) -> str:
-    """What is wrong with a file; one without a name is what the answer is written to."""
+def _describe_file_error(error: OSError) -> str:
+    """Describe an I/O error. One without a file name comes from writing to stdout."""
     reason = error.strerror or str(error)
     if error.filename is not None:
-        return f"`{error.filename}` can not be used: {reason}"
-    # What is left in the buffer would fail once more at the end of the program.
+        return f"cannot access `{error.filename}`: {reason}"
+    # Otherwise, flushing the rest of the buffer would fail again at exit.
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-    return f"the answer can not be written: {reason}"
-
-
-def make_parser() -> Parser:
-    """All verbs."""
-    parser = Parser(
-        prog="neurocache ctl",
-        description="Ask a running node or a cluster",
-        epilog=_EPILOG,
-        allow_abbrev=False,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-    )
-    verbs = Verbs(parser, "verb")
-    for name, run, text in (
-        ("status", _run_status, "what the node holds and does, and its group"),
-        ("health", _run_health, "whether it takes traffic; exit code 5"),
-    ):
-        verb = verbs.add(name, run, f"{text}; with `--endpoints`, of each member")
-        config.add_admin_option(verb)
-        cluster.add_cluster_option(verb)
-    config.add_verbs(verbs)
-    purge.add_verbs(verbs)
-    explain.add_verbs(verbs)
-    top.add_verbs(verbs)
-    line.add_verbs(verbs)
-    log.add_verbs(verbs)
-    stat.add_verbs(verbs)
-    node.add_verbs(verbs)
-    predict.add_verbs(verbs)
-    policy.add_verbs(verbs)
-    model.add_verbs(verbs)
-    store.add_verbs(verbs)
-    offline.add_verbs(verbs, cluster.add_verbs(verbs))
-    return parser
-
-
-def _parse(words: Sequence[str]) -> argparse.Namespace:
-    parser = make_parser()
-    arranged = arrange(parser, words, HABITS)
-    options = parser.parse_args(arranged)
-    if options.verb in _OF_MEMBERS and _asks_members(arranged):
-        options.run = _OF_MEMBERS[options.verb]
-    if "config" in options:
-        asks_members = "admin" not in options or options.run in _OF_MEMBERS.values()
-        find_node(options, asks_members=asks_members)
-    return options
-
-
-def _asks_members(words: Sequence[str]) -> bool:
-    """Whether `status` and `health` are of the members of the store, not of one node."""
-    flags = {word.partition("=")[0] for word in words}
-    names_node = bool(flags & {"--admin", "--node"})
-    is_preset = bool(os.environ.get("NEUROCACHE_ENDPOINTS")) and not names_node
-    return is_preset or bool(flags & {"--endpoints", "--cluster", "--members"})
-
-
-def _run_status(options: argparse.Namespace) -> int:
-    document = _fetch_json(options, "/api/v1/status", _HTTP_OK)
-    if options.output in ("json", "jsonl"):
-        _print_json(options.output, document)
-    elif options.output == "table":
-        _print_table(_summarize(options.admin, document))
-        if len(group := _list_group(document)) > 1:
-            print()
-            print_rows("table", tuple(group[0]), group)
-        _print_remarks(document["slab"])
-    else:
-        for name, value in _flatten("", document):
-            print(name, value)
-    return exit_codes.OK
-
-
-def _run_health(options: argparse.Namespace) -> int:
-    document = _fetch_json(options, "/readyz", _HTTP_OK, _HTTP_UNAVAILABLE)
-    is_ready = document["ready"] is True
-    reasons = ", ".join(document["reasons"] or document.get("warnings", ()))
-    if options.output in ("json", "jsonl"):
-        _print_json(options.output, document)
-    elif options.output == "table":
-        _print_table(
-            {"ENDPOINT": str(options.admin), "READY": "yes" if is_ready else "no", "WHY": reasons}
-        )
-    else:
-        said = f"ready, but {reasons}" if reasons else "ready"
-        print(said if is_ready else f"not ready: {reasons}")
-    return exit_codes.OK if is_ready else exit_codes.UNHEALTHY
-
-
-def _fetch_json(options: argparse.Namespace, path: str, *statuses: int) -> dict[str, Any]:
-    status, body = fetch(options.admin, path, timeout_ms=options.timeout)
-    try:
-        document = json.loads(body) if status in statuses else None
-    except ValueError:
-        document = None
-    if not isinstance(document, dict):
-        raise AdminError(
-            f"`{options.admin}` is not a node's admin port (status {status})", url=path
-        )
-    return document
-
-
-def _summarize(address: Address, document: dict[str, Any]) -> dict[str, str]:
-    """The row of `status -o table`."""
-    cache = document["cache"]
-    ratio = cache["hit_ratio"]
-    used = format_size_rounded(cache["bytes"])
-    slab = document["slab"]
-    size = format_size_rounded(slab["arena_bytes"])
-    memory = (slab[key] for key in ("memory_bytes", "memory_bytes_max") if key in slab)
-    return {
-        "ENDPOINT": str(address),
-        "ID": document["id"],
-        "VERSION": document["version"],
-        "READY": "yes" if document["ready"] else ",".join(document["reasons"]),
-        "UPTIME": f"{document['uptime_s']:.0f}s",
-        "OBJECTS": str(cache["objects"]),
-        "STORED/SIZE": f"{used} / {size}",
-        "IN-MEMORY": " / ".join(map(format_size_rounded, memory)) or "-",
-        "HIT%": "-" if ratio is None else f"{100 * ratio:.1f}",
-        "REQUESTS": str(document["edge"]["requests"]),
-        "CONNECTIONS": str(document["edge"]["connections_open"]),
-    }
-
-
-def _print_remarks(slab: dict[str, Any]) -> None:
-    """Below the table; older nodes have none."""
-    if found := slab.get("restoring"):
-        size = format_size_rounded(found["bytes"])
-        print(f"\nthe cache is coming back: {found['objects']} objects, {size} found so far")
-    print_warnings(f"{each['text']}\n  try: {each['fix']}" for each in slab.get("warnings", ()))
-
-
-def _list_group(document: dict[str, Any]) -> list[dict[str, Any]]:
-    """The nodes of its group as this one knows them; with etcd, those that live."""
-    live = (document["shared"] or {}).get("nodes", [])
-    if document["store"] is None:
-        return [{"node": each["node"], "address": each["content_address"]} for each in live]
-    sharing = {each["node"] for each in live}
-    return [
-        {
-            "node": member["node"],
-            "role": "leader" if member["leader"] else member["kind"],
-            "address": member["raft_address"],
-            "shares": member["node"] in sharing,
-        }
-        for member in document["store"]["members"]
-    ]
-
-
-def _print_json(output: str, document: dict[str, Any]) -> None:
-    print(json.dumps(document, indent=2 if output == "json" else None))
-
-
-def _print_table(row: dict[str, str]) -> None:
-    widths = [max(len(name), len(value)) for name, value in row.items()]
-    for cells in (row.keys(), row.values()):
-        text = "  ".join(cell.ljust(width) for cell, width in zip(cells, widths, strict=True))
-        print(text.rstrip())
-
-
-def _flatten(prefix: str, value: Any) -> list[tuple[str, str]]:
-    """Dotted names and values of a document, in its order; lists by index."""
-    if isinstance(value, dict):
-        items = [(f"{prefix}.{name}" if prefix else name, item) for name, item in value.items()]
-    elif isinstance(value, list):
-        items = [(f"{prefix}.{index}", item) for index, item in enumerate(value)]
-    else:
-        return [(prefix, json.dumps(value) if not isinstance(value, str) else value)]
-    return [row for name, item in items for row in _flatten(name, item)]
+    return f"cannot write the output: {reason}"

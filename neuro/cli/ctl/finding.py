@@ -48,6 +48,12 @@ def find_node(options: argparse.Namespace, *, asks_members: bool) -> None:
         options.admin = options.admin or _reach(values.get("admin.bind", DEFAULT_ADMIN))
 
 
+def find_admin_address(admin: Address | None, config_file: str | None) -> Address:
+    """Return the admin address from the option, else from the configuration, else of node 1."""
+    values = {} if admin and not config_file else _read_values(config_file or "")
+    return admin or _reach(values.get("admin.bind", DEFAULT_ADMIN))
+
+
 def _reach(listener: Address) -> Address:
     return Address(_LOOPBACK_OF.get(listener.host, listener.host), listener.port)
 

@@ -1,77 +1,87 @@
-"""`neurocache ctl purge`: takes responses out of a node's cache, or makes them stale.
+"""`neurocache ctl purge`: remove responses from the cache, or mark them stale."""
 
-Owns its words and output. What a purge means is said by the node.
-"""
-
-from __future__ import annotations
-
-import argparse
-import json
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import Annotated, Any, Final
 
-from neuro.cli import exit_codes
-from neuro.cli.ctl.asking import add_looking_options, ask_node
-from neuro.cli.messages import print_error
+import typer
 
-if TYPE_CHECKING:
-    from neuro.cli.ctl.words import Verbs
+from neuro.cli.app import App, fail
+from neuro.cli.ctl.options import Node, Output
+from neuro.cli.rows import print_json
 
 PATH: Final = "/api/v1/purge"
 
-
-def add_verbs(verbs: Verbs) -> None:
-    """Adds the verb to the command line."""
-    verb = verbs.add(
-        "purge",
-        run_purge,
-        "stop serving URLs, prefixes, hosts or tags; durable when it returns",
-        is_local=True,
-        epilog="Without `--soft` the responses are gone; with it they are stale: served while\n"
-        "they are renewed, where the origin allowed that.",
-    )
-    verb.add_argument(
-        "urls",
-        nargs="*",
-        metavar="URL",
-        help="URL to purge with all variants; `URL*` purges a prefix; `-` reads stdin",
-    )
-    verb.add_argument(
-        "--prefix", action="append", default=[], metavar="URL", help="all that begins so"
-    )
-    verb.add_argument("--host", action="append", default=[], metavar="HOST", help="all of a host")
-    verb.add_argument("--tag", action="append", default=[], metavar="TAG", help="a surrogate key")
-    verb.add_argument("--all", action="store_true", help="everything that came from an origin")
-    verb.add_argument("--soft", action="store_true", help="make stale, do not take out")
-    verb.add_argument("--dry-run", action="store_true", help="only say how many, and some of them")
-    add_looking_options(verb)
+app = App()
 
 
-def run_purge(options: argparse.Namespace) -> int:
-    """Purges; exit code 2 where the node cannot read the purge."""
-    urls = [url for url in options.urls if url != "-"]
-    if "-" in options.urls:
-        urls += [line.strip() for line in sys.stdin if line.strip()]
-    document = {
-        "urls": urls,
-        "prefixes": options.prefix,
-        "hosts": options.host,
-        "tags": options.tag,
-        "all": options.all,
-        "soft": options.soft,
-        "dry_run": options.dry_run,
+@app.command(
+    "purge",
+    examples=[
+        "ctl purge http://example.org/logo.png",
+        "ctl purge --tag article-42 --tag front --soft",
+        "ctl purge --prefix https://example.org/img/ --dry-run",
+        "ctl purge --host example.org",
+        "ctl purge - < urls.txt",
+    ],
+)
+def purge(
+    *,
+    urls: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[URL]...",
+            help="URL to purge with all variants. `URL*` purges a prefix; `-` reads stdin.",
+        ),
+    ] = None,
+    prefixes: Annotated[
+        list[str] | None,
+        typer.Option("--prefix", metavar="URL", help="Purge all URLs with this prefix."),
+    ] = None,
+    hosts: Annotated[
+        list[str] | None,
+        typer.Option("--host", metavar="HOST", help="Purge all URLs of this host."),
+    ] = None,
+    tags: Annotated[
+        list[str] | None,
+        typer.Option("--tag", metavar="TAG", help="Purge responses with this tag (surrogate key)."),
+    ] = None,
+    everything: Annotated[
+        bool, typer.Option("--all", help="Purge every response that came from an origin.")
+    ] = False,
+    soft: Annotated[
+        bool, typer.Option("--soft", help="Mark responses stale instead of removing them.")
+    ] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only print the number of matches and a sample.")
+    ] = False,
+    node: Node,
+    output: Output,
+) -> None:
+    """Purge cached responses by URL, prefix, host or tag.
+
+    The purge is durable when the command returns. After a soft purge, responses are served stale
+    while they are revalidated, if the origin allows that.
+    """
+    targets = [url for url in urls or () if url != "-"]
+    if urls and "-" in urls:
+        targets += [line.strip() for line in sys.stdin if line.strip()]
+    if not (targets or prefixes or hosts or tags or everything):
+        fail("nothing to purge: expected a URL, `--prefix`, `--host`, `--tag` or `--all`")
+    request = {
+        "urls": targets,
+        "prefixes": prefixes or [],
+        "hosts": hosts or [],
+        "tags": tags or [],
+        "all": everything,
+        "soft": soft,
+        "dry_run": dry_run,
     }
-    if not (urls or options.prefix or options.host or options.tag or options.all):
-        print_error("a purge names a URL, `--prefix`, `--host`, `--tag` or `--all`")
-        return exit_codes.USAGE
-    answer = ask_node(options, PATH, document)
-    _print_answer(options.output, answer)
-    return exit_codes.OK
+    _print_answer(output, node.post(PATH, request))
 
 
 def _print_answer(output: str, answer: dict[str, Any]) -> None:
     if output in ("json", "jsonl"):
-        print(json.dumps(answer, indent=2 if output == "json" else None))
+        print_json(output, answer)
         return
     count = answer["objects"]
     what = "an unknown number of objects" if count is None else f"{count} objects"

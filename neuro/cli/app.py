@@ -1,0 +1,277 @@
+"""The project's extensions of typer, shared by all commands.
+
+They add four things: subcommands that are imported only when used, option sets that many commands
+share, options in front of the subcommand, and deprecated spellings that still work.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib
+import inspect
+import re
+import sys
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
+
+import typer
+from typer.core import TyperCommand, TyperGroup, TyperOption
+from typer.main import get_group
+
+from neuro.cli import exit_codes
+from neuro.cli.messages import escaping_output, print_error, print_warnings
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+_NEGATIVE_NUMBER: Final = re.compile(r"-[0-9.]+", re.ASCII)
+_PRINT_REMOTE_TEXT: Final = ("ctl", "doctor", "info", "join", "up")
+
+
+def fail(message: str, hint: str = "", code: int = exit_codes.USAGE) -> NoReturn:
+    """Print an error and its fix on stderr, and exit with `code`."""
+    print_error(message, hint)
+    raise typer.Exit(code)
+
+
+def warn_deprecated(old: str, new: str) -> None:
+    """Warn on stderr about a spelling that still works."""
+    print_warnings([f"`{old}` is deprecated; use `{new}`"])
+
+
+@dataclass(frozen=True, slots=True)
+class Shared:
+    """Marks a parameter that stands for a set of options, like `Depends` in FastAPI.
+
+    For `node: Annotated[AdminClient, Shared(build)]`, the command gets the options that `build`
+    declares, and `node` receives the result of `build`.
+    """
+
+    build: Callable[..., object]
+
+
+def _expand_shared(function: Callable[..., None]) -> Callable[..., None]:
+    """Wrap a command so that typer sees the options behind its `Shared` parameters."""
+    parameters: dict[str, inspect.Parameter] = {}
+    builders = {}
+    for name, parameter in _get_parameters(function).items():
+        marker = getattr(parameter.annotation, "__metadata__", [None])[0]
+        if isinstance(marker, Shared):
+            builders[name] = marker.build
+            parameters |= _get_parameters(marker.build)
+        else:
+            parameters[name] = parameter
+
+    @functools.wraps(function)
+    def run(**values: Any) -> None:
+        built = {
+            name: build(**{option: values[option] for option in _get_parameters(build)})
+            for name, build in builders.items()
+        }
+        arguments = values | built
+        function(**{name: arguments[name] for name in _get_parameters(function)})
+
+    keywords = [each.replace(kind=each.KEYWORD_ONLY) for each in parameters.values()]
+    run.__signature__ = inspect.Signature(keywords)  # type: ignore[attr-defined]
+    run.__annotations__ = {}
+    return run
+
+
+@functools.cache
+def _get_parameters(function: Callable[..., object]) -> Mapping[str, inspect.Parameter]:
+    return inspect.signature(function, eval_str=True).parameters
+
+
+def _escape_markup(text: str | None) -> str | None:
+    """Keep rich from taking `[site.cache]` for a style tag."""
+    return text and text.replace("[", "\\[")
+
+
+def _prepare_help(command: TyperCommand | TyperGroup) -> None:
+    """Treat help as plain text, and let rich wrap its paragraphs to the terminal's width."""
+    command.help = _escape_markup(re.sub(r"(?<=\S)\n(?=\S)", " ", command.help or ""))
+    command.epilog = _escape_markup(command.epilog)
+    parameter: Any
+    for parameter in command.params:
+        parameter.help = _escape_markup(parameter.help)
+
+
+def format_examples(examples: Sequence[str]) -> str:
+    """Format command lines, given without the program's name, for the end of a help page."""
+    return "\n".join(["Examples:", *(f"  neurocache {example}" for example in examples)])
+
+
+class Command(TyperCommand):
+    """A command that accepts deprecated option names, and negative numbers as arguments."""
+
+    examples: ClassVar[Sequence[str]] = ()
+    renamed: ClassVar[Mapping[str, str]] = {}
+
+    def __init__(self, name: str | None, **settings: Any) -> None:
+        super().__init__(name, **settings)
+        _prepare_help(self)
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Replace deprecated option names, then parse."""
+        if ctx.resilient_parsing or ctx.ignore_unknown_options:
+            return super().parse_args(ctx, args)
+        takes_value = {
+            name: not option.is_flag
+            for option in self.params
+            if isinstance(option, TyperOption)
+            for name in (*option.opts, *option.secondary_opts)
+        }
+        renamed = {**getattr(ctx.parent and ctx.parent.command, "renamed", {}), **self.renamed}
+        options, arguments, rest = list[str](), list[str](), iter(args)
+        warnings = {}
+        for arg in rest:
+            name, equals, value = arg.partition("=")
+            if arg == "--":
+                arguments += rest
+            elif arg == "-" or not arg.startswith("-") or _NEGATIVE_NUMBER.fullmatch(arg):
+                arguments.append(arg)
+            else:
+                if name not in takes_value and renamed.get(name) in takes_value:
+                    warnings[name] = renamed[name]
+                    name = renamed[name]
+                options.append(name + equals + value)
+                if takes_value.get(name) and not equals:
+                    if (following := next(rest, None)) is None:
+                        ctx.fail(f"Option '{name}' requires a value.")
+                    options.append(following)
+        for old, new in warnings.items():
+            warn_deprecated(old, new)
+        return super().parse_args(ctx, [*options, "--", *arguments] if arguments else options)
+
+    def invoke(self, ctx: Any) -> Any:
+        """Run the command; text from a server must not be able to control the terminal."""
+        is_remote = ctx.find_root().invoked_subcommand in _PRINT_REMOTE_TEXT
+        with escaping_output() if is_remote else contextlib.nullcontext():
+            try:
+                return super().invoke(ctx)
+            finally:
+                sys.stdout.flush()  # Report a full disk or a closed pipe now, not at exit.
+
+
+class Group(TyperGroup):
+    """A group that imports subcommands on demand and accepts their options in front of them."""
+
+    lazy: ClassVar[Mapping[str, Mapping[str, str]]] = {}
+    """Help panel -> subcommand -> the module below `neuro.cli` whose `app` defines it."""
+    aliases: ClassVar[Mapping[str, str]] = {}
+    deprecated_aliases: ClassVar[Mapping[str, str]] = {}
+    """Old spelling -> new one. Both may have several words."""
+    renamed: ClassVar[Mapping[str, str]] = {}
+    """Deprecated option names of all subcommands."""
+
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings)
+        _prepare_help(self)
+
+    def list_commands(self, ctx: Any) -> list[str]:  # noqa: ARG002
+        """Return the names in the order of the help page."""
+        lazy = [name for panel in self.lazy.values() for name in panel]
+        return list(dict.fromkeys([*lazy, *self.commands]))
+
+    def get_command(self, ctx: Any, cmd_name: str) -> Any:  # noqa: ARG002
+        """Return a subcommand, importing its module if necessary."""
+        for panel, modules in self.lazy.items():
+            if cmd_name in modules and cmd_name not in self.commands:
+                module = importlib.import_module(f"neuro.cli.{modules[cmd_name]}")
+                if not hasattr(module, "app"):
+                    return importlib.import_module("neuro.cli.legacy").wrap(module, cmd_name)
+                command = module.app.build(cmd_name)
+                command.rich_help_panel = panel
+                self.add_command(command)
+        command = self.commands.get(cmd_name)
+        if isinstance(command, Group):
+            command.renamed = self.renamed or command.renamed  # type: ignore[misc]
+        return command
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Move leading options behind the subcommand, and resolve aliases."""
+        names = {"help", *self.list_commands(ctx), *self.aliases}
+        names.update(old.split()[0] for old in self.deprecated_aliases)
+        leading, rest = list[str](), list(args)
+        while rest and rest[0].startswith("-"):
+            leading.append(option := rest.pop(0))
+            has_value = "=" in option or (len(option) > 2 and not option.startswith("--"))
+            if rest and not has_value and rest[0] not in names and not rest[0].startswith("-"):
+                leading.append(rest.pop(0))
+        if rest[:1] == ["help"]:
+            leading, rest = [*leading, "--help"], rest[1:]
+        if not rest:
+            return super().parse_args(ctx, leading)
+        rest = self._resolve_alias(ctx, rest)
+        leading = [option for option in leading if option != "--"]
+        return super().parse_args(ctx, [rest[0], *leading, *rest[1:]])
+
+    def _resolve_alias(self, ctx: Any, args: list[str]) -> list[str]:
+        for old, new in {**self.deprecated_aliases, **self.aliases}.items():
+            if args[: len(old.split())] == old.split():
+                if old in self.deprecated_aliases and not ctx.resilient_parsing:
+                    warn_deprecated(f"{ctx.info_name} {old}", f"{ctx.info_name} {new}")
+                return [*new.split(), *args[len(old.split()) :]]
+        return args
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        """Find the subcommand, or fail with the closest name."""
+        if not ctx.resilient_parsing and self.get_command(ctx, args[0]) is None:
+            with escaping_output():
+                fail(f"unknown command `{args[0]}`", self.suggest(ctx, args[0]))
+        return super().resolve_command(ctx, args)
+
+    def suggest(self, ctx: Any, name: str) -> str:
+        """Return the command line that was probably meant by an unknown subcommand."""
+        import difflib  # noqa: PLC0415 (only needed after a typo)
+
+        close = difflib.get_close_matches(name, self.list_commands(ctx), n=1)
+        return f"{ctx.command_path} {close[0] if close else '--help'}"
+
+
+class App(typer.Typer):
+    """A typer application whose commands and groups use the classes above."""
+
+    def __init__(self, **settings: Any) -> None:
+        # Pretty tracebacks can show local variables, which include tokens and keys.
+        defaults: dict[str, Any] = {"cls": Group, "add_completion": False}
+        super().__init__(**defaults | settings, pretty_exceptions_enable=False)
+
+    def command(  # type: ignore[override]
+        self,
+        name: str,
+        *,
+        examples: Sequence[str] = (),
+        renamed: Mapping[str, str] | None = None,
+        cls: type[Command] = Command,
+        **settings: Any,
+    ) -> Callable[[Callable[..., None]], Callable[..., None]]:
+        """Register a command.
+
+        Args:
+            examples: Command lines for the help page, without the program's name.
+            renamed: Deprecated option name -> current name.
+        """
+        subclass = type(cls.__name__, (cls,), {"examples": examples, "renamed": renamed or {}})
+        epilog = format_examples(examples) if examples else None
+        register = super().command(name, cls=subclass, epilog=epilog, **settings)
+
+        def decorate(function: Callable[..., None]) -> Callable[..., None]:
+            register(_expand_shared(function))
+            return function
+
+        return decorate
+
+    def group(self, name: str, help: str, **settings: Any) -> App:  # noqa: A002
+        """Add a group of subcommands and return it."""
+        group = App(help=help, no_args_is_help=True, **settings)
+        self.add_typer(group, name=name)
+        return group
+
+    def build(self, name: str) -> Any:
+        """Build one command or group. Building all of them would slow down every start."""
+        only = App()
+        only.registered_commands = [each for each in self.registered_commands if each.name == name]
+        only.registered_groups = [each for each in self.registered_groups if each.name == name]
+        return get_group(only).commands[name]
