@@ -1,0 +1,214 @@
+"""Names that are stored on disk, kept in the Raft log or sent to other nodes.
+
+The expected values were recorded before any renaming. Rename an identifier if you like, but keep
+these bytes: a rolling upgrade and every existing data directory depend on them.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import pkgutil
+import shutil
+from pathlib import Path
+from typing import Any
+
+import msgpack
+import pytest
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from neuro.cluster.control_plane.etcd_layout import Head
+from neuro.cluster.enrolment.invitations import Invitation, Invitations
+from neuro.cluster.enrolment.knock import write_knock
+from neuro.cluster.enrolment.token import name_invitation
+from neuro.cluster.log.identity import Identity
+from neuro.config import load_config
+from neuro.edge.peer import wire
+from neuro.edge.rules.digest import digest_rules
+from neuro.predict.model_card import ModelCard, write_card
+from neuro.server.edge_settings import make_edge_settings
+from neuro.server.models.keeper import KnownModel
+from neuro.server.revisions import rollout
+from neuro.server.revisions.ledger import Ledger
+from tests.tidy.repository import ROOT
+
+CONSTANTS = {
+    # Headers between peers
+    "edge.peer.wire:QUESTION": b"NeuroCache-Question",
+    "edge.peer.wire:ASKER": b"NeuroCache-Asker",
+    "edge.peer.wire:CLIENT": b"NeuroCache-Client",
+    "edge.peer.wire:SCHEME": b"NeuroCache-Scheme",
+    "edge.peer.wire:OTHERWISE": b"NeuroCache-Otherwise",
+    "edge.peer.wire:POSITION": b"NeuroCache-Position",
+    "edge.peer.wire:RULES": b"NeuroCache-Rules",
+    "edge.peer.wire:ANSWER": b"NeuroCache-Answer",
+    "edge.peer.wire:HASH": b"NeuroCache-Hash",
+    "cache.audience:RULE_FIELD": b"neurocache-control",
+    "cache.audience:GRACE_FIELD": b"neurocache-grace",
+    # Join protocol
+    "cluster.enrolment.knock:_ANSWER": b"neurocache answer\x00",
+    "cluster.enrolment.token:PREFIX": "nc1_",
+    # Keys in the Raft log
+    "cluster.enrolment.doorkeeper:AUTHORITY": "enrolment/authority",
+    "cluster.enrolment.doorkeeper:INVITATIONS": "enrolment/invitations",
+    "server.https.proofs:PREFIX": "proof/",
+    "server.https.proofs:_HTTP": "proof/http/",
+    "server.https.proofs:_TLS": "proof/tls/",
+    "server.https.tickets:_NAME": "tickets",
+    "server.reports.numbers:PREFIX": "count/",
+    "server.revisions.ledger:_PARTS": "config/part/",
+    "server.models.keeper:_KNOWN": "models/known/",
+    "server.models.forgetting:_NAME": "models/forgotten",
+    # Files in the data directory
+    "edge.line.lines:FILE_NAME": "quiet",
+    "server.revisions.tasting:NOTE_NAME": "in-doubt",
+    "server.policy:TRAINED_NAME": "adviser.json",
+    "server.learning:NAME": "learned",
+    "server.reports.watch:FILE_NAME": "history",
+    "server.node_token:TOKEN_NAME": "token",
+    "server.cluster.control:DIRECTORY_NAME": "raft",
+    "server.https.local:DIRECTORY_NAME": "https/authority",
+    "server.https.vault:DIRECTORY_NAME": "https/vault",
+    "cluster.log.identity:NAME": "identity.json",
+    "cluster.log.identity:COPY_NAME": "identity-copy.json",
+    "cluster.log.membership_record:FILE_NAME": "members.json",
+    "config.revision:DIRECTORY_NAME": "config",
+    "config.revision:KEPT_NAME": "revision",
+    "config.sizes:ARENA_FILE_NAME": "arena",
+    "edge.purge.log:PURGE_LOG_NAME": "purges",
+    "predict.model_folder:DIRECTORY_NAME": "models",
+    "cli.machine.join:_TAKEN_NAME": "invitation",
+    # Format names
+    "policy.advisers:FORMAT": "neurocache-adviser-2",
+    "predict.model_card:CARD_NAME": "neurocache",
+}
+JOIN_FIELDS = {
+    "cluster/enrolment/doorkeeper.py": (
+        *("op", "look", "take", "renew", "raft", "client", "certificate", "witness", "seen"),
+        *("node", "replaces", "members", "options", "error", "hint"),
+        *("invitation", "valid_s", "door", "authority", "ends_s", "withdrawn"),
+    ),
+    "cluster/enrolment/knock.py": ("now_s", "error", "hint"),
+    "server/cluster/enrolment.py": ("cluster.name", "cluster.transport"),
+}
+
+
+class MemoryStore:
+    """Records what is written to the cluster's secret store."""
+
+    def __init__(self) -> None:
+        self.values: dict[str, bytes] = {}
+
+    def find(self, name: str) -> tuple[int, bytes]:
+        return 1, self.values.get(name, b"")
+
+    def items(self, prefix: str) -> dict[str, bytes]:
+        return {name: data for name, data in self.values.items() if name.startswith(prefix)}
+
+    async def put(self, name: str, data: bytes) -> None:
+        self.values[name] = data
+
+    async def swap(self, name: str, data: bytes, _version: int) -> None:
+        self.values[name] = data
+
+
+@pytest.mark.parametrize("name", CONSTANTS)
+def test_persisted_constant_is_unchanged(name: str) -> None:
+    assert pkgutil.resolve_name(f"neuro.{name}") == CONSTANTS[name]
+
+
+def test_rules_digests_are_unchanged(tmp_path: Path) -> None:
+    shutil.copy(Path(__file__).with_name("every_site_key.toml"), tmp_path / "neurocache.toml")
+    (tmp_path / "error.html").write_text("<h1>Unavailable</h1>")
+    sites = make_edge_settings(load_config({}, {}, directory=tmp_path).config, "node").sites
+    digests = [digest_rules(site, site.rules) for site in sites if site.rules]
+    assert digests == [b"bab412f5b24eb9fc", b"938199c46565b8cb"]
+
+
+def test_site_without_rules_has_an_empty_digest(tmp_path: Path) -> None:
+    config = load_config({"--origin": "http://127.0.0.1:9"}, {}, directory=tmp_path).config
+    (site,) = make_edge_settings(config, "node").sites
+    assert digest_rules(site, config.sites[0]) == b""
+
+
+async def test_rollout_state_round_trips_with_its_stored_keys() -> None:
+    entry = {"number": 2, "digest": "d", "size_bytes": 3, "at_s": 4, "node": 5, "note": "n"}
+    entry |= {"taste_s": 6, "before": 1, "drops": True, "was_in_force": True, "verdict": "v"}
+    stored = msgpack.packb(
+        {"entries": [entry], "stable": 1, "next": 2, "step": "taste", "taster": 3}
+    )
+    store: Any = MemoryStore()
+    store.values["config/state"] = stored
+    version, state = Ledger(store).read()
+    store.values.clear()
+    await Ledger(store).swap(version, state)
+    assert store.values == {"config/state": stored}
+    assert (rollout.CHECK, rollout.TASTE) == ("check", "taste")
+
+
+async def test_node_report_round_trips_with_its_stored_keys() -> None:
+    report: dict[str, Any] = {"runs": 1, "behind": "b", "about": 2, "fault": "f"}
+    report |= {"replay": [["a", "b", 1, 2, "c"]], "before": [3, 1], "during": [4, 2]}
+    report |= {"tasted_s": 5, "samples": [["site", [3, 2, 1], [6, 5, 4]]]}
+    store: Any = MemoryStore()
+    store.values["config/node/7"] = stored = msgpack.packb(report)
+    parsed = Ledger(store).read_reports()[7]
+    store.values.clear()
+    await Ledger(store).report(7, parsed)
+    assert store.values == {"config/node/7": stored}
+
+
+def test_join_token_record_is_unchanged() -> None:
+    record = Invitations({"name": Invitation(1, True, 2, "key", 3, "address")}, 4)
+    assert record.to_bytes() == (
+        b'{"known":{"name":{"ends_s":1,"is_witness":true,"replaces":2,"key":"key","node":3,'
+        b'"address":"address"}},"last_node":4}'
+    )
+
+
+def test_member_identity_keys_are_unchanged() -> None:
+    assert list(Identity.__dataclass_fields__) == [
+        "cluster_id",
+        "node",
+        "disk_id",
+        "incarnation",
+        "is_complete",
+        "is_voteless",
+        "vote_floor",
+    ]
+
+
+def test_etcd_root_record_is_unchanged() -> None:
+    assert Head("id", 1, 2, 3, 4, 5, "d").to_bytes() == (
+        b'{"identity": "id", "version": 1, "generation": 2, "revision": 3, "writer": 4, '
+        b'"piece_count": 5, "digest": "d"}'
+    )
+
+
+def test_model_record_keys_are_unchanged() -> None:
+    assert KnownModel._fields == ("name", "made_s", "size_bytes", "url_count", "report")
+    card = write_card(ModelCard(("/a",), 2, {}))
+    assert card == '{"format":1,"urls":["/a"],"context":2,"report":{}}'
+
+
+def test_peer_header_values_are_unchanged() -> None:
+    assert {member.value for member in wire.Answer} >= {b"entry", b"plain", b"pass", b"miss"}
+
+
+def test_join_request_is_unchanged() -> None:
+    key, secret = ec.derive_private_key(7, ec.SECP256R1()), bytes(range(16))
+    request = write_knock({"op": "look"}, key, secret)
+    body, signature, _ = map(base64.b64decode, request[1:].split(b"."))
+    assert request.startswith(b"K")
+    assert list(json.loads(body)) == ["op", "key", "nonce", "invitation"]
+    key.public_key().verify(signature, b"neurocache knock\0" + body, ec.ECDSA(hashes.SHA256()))
+    assert name_invitation(secret) == (
+        "643537200f89f543ebf2e54cae6db7f0609f5f17e9f1ab6d00129d4774b31aed"
+    )
+
+
+@pytest.mark.parametrize("file", JOIN_FIELDS)
+def test_join_server_still_uses_its_message_fields(file: str) -> None:
+    source = (ROOT / "neuro" / file).read_text()
+    assert [name for name in JOIN_FIELDS[file] if f'"{name}"' not in source] == []
