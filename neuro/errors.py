@@ -281,7 +281,7 @@ class UpstreamOpen(UpstreamBusy):
 class TurnedAway(UpstreamBusy):
     """The origin suffers, and its line had no place for this one request in time."""
 
-    code = "turned_away"
+    code = "overload_shed"
     claim: object = None
 
 

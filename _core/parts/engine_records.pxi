@@ -16,7 +16,7 @@ def count_visits(bytes records not None, bint with_cookies):
     memset(counts, 0, sizeof(counts))
     for i in range(count):
         counts[<int>judge_visit(&record[i], with_cookies)] += 1
-    names = ("visit", "robot", "not_open", "cookie", "not_stored")
+    names = ("visit", "bot", "ineligible", "cookie", "not_stored")
     return {name: counts[i] for i, name in enumerate(names)}
 
 

@@ -151,7 +151,7 @@ async def try_browser(
                 async with asyncio.timeout(DEADLINE_S):
                     while f"{path}.png" not in scene.origin.answered:
                         await asyncio.sleep(0.1)
-        shown = (b"neurocache_line=" in relay.sent, b"neurocache_line_run=" in relay.sent)
+        shown = (b"neurocache_queue=" in relay.sent, b"neurocache_queue_js=" in relay.sent)
         is_in = f"{path}.png" in scene.origin.answered and relay.got.count(b"<h1>One moment") == 1
         return relay.statuses, is_in and shown == (cookies, cookies and script)
 
@@ -166,7 +166,7 @@ async def _flooding(lines: bytes) -> AsyncIterator[Scene]:
         wave = asyncio.create_task(scene.send(lambda: scene.crawl(lines), CRAWLERS_PER_S, 3_600))
         try:
             async with asyncio.timeout(DEADLINE_S):
-                while (await scene.describe_line())["counts"]["asked"] < 10 * CRAWLERS_PER_S:
+                while (await scene.describe_line())["counts"]["requests"] < 10 * CRAWLERS_PER_S:
                     await asyncio.sleep(0.5)
             yield scene
         finally:

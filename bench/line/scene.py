@@ -129,7 +129,7 @@ class Scene:
 
     async def describe_line(self) -> dict[str, Any]:
         """What the node says of its origin."""
-        _, document = await asyncio.to_thread(self.node.get_json, "/api/v1/line")
+        _, document = await asyncio.to_thread(self.node.get_json, "/api/v1/overload")
         return dict(document["origins"][0])
 
 

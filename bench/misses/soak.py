@@ -39,7 +39,7 @@ REQUESTS_MIN: Final = 400
 """No run ends sooner, however slow the machine is."""
 REFUSALS: Final = (502, 503, 504, -1)
 """The client of HTTP/2 says -1 for each of them."""
-BUGS: Final = ("verdict_differences_total", "failures_total", "handler_failures_total")
+BUGS: Final = ("fast_path_mismatches_total", "unhandled_exceptions_total", "handler_failures_total")
 
 
 class WrongAnswerError(Exception):

@@ -57,7 +57,7 @@ class Saboteur:
 
     def advise(self, _: Observation) -> Action:
         """Whatever was seen."""
-        return Action(refresh_caution=math.inf, prefetch_caution=math.inf)
+        return Action(refresh_threshold=math.inf, prefetch_threshold=math.inf)
 
 
 class Liar(RefreshTable):
@@ -103,7 +103,7 @@ class GovernedCell(Cell):
         if way.is_lied_to:
             self._refresh = Liar()
         if way.is_off:
-            off = {"refresh_caution": "off", "prefetch_caution": "off"}
+            off = {"refresh_threshold": "off", "prefetch_threshold": "off"}
             self.policy.knobs.change(off, [], 0)
         self._steer()
 
@@ -120,11 +120,11 @@ class GovernedCell(Cell):
 
     def _steer(self) -> None:
         knobs = self.policy.knobs
-        self.price.floor = knobs["origin_price"] / 2
+        self.price.floor = knobs["origin_cost"] / 2
         extra, wasted = knobs["extra_requests"] / 100, knobs["wasted_bytes"] / 100
         self.price.set_budgets(Budgets(extra, wasted_bytes=wasted))
-        self.price.cautions["refresh"] = knobs["refresh_caution"]
-        self.price.cautions["prefetch"] = knobs["prefetch_caution"]
+        self.price.cautions["refresh"] = knobs["refresh_threshold"]
+        self.price.cautions["prefetch"] = knobs["prefetch_threshold"]
 
     @property
     def cost(self) -> float:

@@ -138,7 +138,7 @@ def measure(rounds: int, seconds: float, ttl_s: int) -> dict[str, Any]:
             for name, rows in found.items()
         },
         "renewed": prediction["refresh"]["fetched"],
-        "learned": prediction["next"]["asked"],
+        "learned": prediction["next"]["evaluated"],
     }
 
 

@@ -18,7 +18,7 @@ from bench.prediction.traces import Trace
 from neuro.predict.predictor import Predictor
 
 TEST_FROM = 0.7
-FIGURES = ("hit1", "hit5", "hit10", "mrr")
+FIGURES = ("top1", "top5", "top10", "mrr")
 LOOP_EVERY = 50
 """Requests between two runs of the known loop."""
 
@@ -65,11 +65,11 @@ def measure(trace: Trace) -> dict[str, Any]:
         seconds["foresee"] += foreseen - started
         seconds["learn"] += process_time() - foreseen
     after = predictor.report()
-    count = max(1, after["asked"] - before["asked"])
+    count = max(1, after["evaluated"] - before["evaluated"])
     slowdown = _slowdown(loops)
     return {
         "requests": len(trace.requests),
-        "tested": after["asked"] - before["asked"],
+        "tested": after["evaluated"] - before["evaluated"],
         "us_per_request": {
             name: round(spent / len(trace.requests) / slowdown * 1e6)
             for name, spent in seconds.items()
@@ -78,7 +78,7 @@ def measure(trace: Trace) -> dict[str, Any]:
         "experts": {
             late["name"]: {
                 name: round(
-                    (late[name] * after["asked"] - early[name] * before["asked"]) / count, 4
+                    (late[name] * after["evaluated"] - early[name] * before["evaluated"]) / count, 4
                 )
                 for name in FIGURES
             }

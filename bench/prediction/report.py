@@ -85,7 +85,7 @@ def _next_table(results: list[Row]) -> Iterator[str]:
     for result in results:
         experts = result["next"]["experts"]
         cells = (
-            "/".join(_share(experts[name][hit]) for hit in ("hit1", "hit5", "hit10"))
+            "/".join(_share(experts[name][hit]) for hit in ("top1", "top5", "top10"))
             for name in names
         )
         yield f"| {result['name']} | {result['next']['tested']:,} | {' | '.join(cells)} |"

@@ -77,7 +77,7 @@ def refuse_stranger(request: Request, what: str) -> Response | None:
     if is_from_here(request):
         return None
     text = f"{what} are asked for from this machine, with the field `{ACTION_FIELD}`"
-    return fault(403, "not_from_here", text)
+    return fault(403, "not_local", text)
 
 
 def refuse_look(request: Request, tokens: Tokens) -> Response | None:

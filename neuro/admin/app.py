@@ -150,12 +150,12 @@ class _Guard:
         host = fields.get(b"host", b"").decode("latin-1")
         origin = fields.get(b"origin")
         if origin is not None and origin.partition(b"://")[2].decode("latin-1") != host:
-            refusal = fault(403, "foreign_page", "pages of other sites get no answer")
+            refusal = fault(403, "cross_origin", "pages of other sites get no answer")
             await refusal(scope, receive, send_with_fields)
             return
         is_probe = scope["path"] in _PROBES
         if not is_probe and not is_name_of(host, self._find_names(), is_loopback=self._is_loopback):
-            refusal = fault(421, "foreign_name", _FOREIGN_NAME)
+            refusal = fault(421, "host_not_allowed", _FOREIGN_NAME)
             await refusal(scope, receive, send_with_fields)
             return
         await self._app(scope, receive, send_with_fields)

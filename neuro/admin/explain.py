@@ -11,7 +11,7 @@ from starlette.responses import JSONResponse, Response
 
 from neuro.admin.access import fault
 from neuro.admin.api.operation import Access, Call, Operation
-from neuro.admin.documents.explained import Explained, Question, Reasons
+from neuro.admin.documents.explained import ExplainRequest, ExplainResponse, Reasons
 from neuro.cache.explaining.question import ExplainInvalid
 from neuro.cache.explaining.reasons import REASONS
 
@@ -52,6 +52,6 @@ def list_explain_operations(view: ExplainView) -> Iterator[Operation]:
         run=explain,
         access=Access.LOOK,
         code=ExplainInvalid.code,
-        body=Question,
-        form=Explained,
+        body=ExplainRequest,
+        form=ExplainResponse,
     )

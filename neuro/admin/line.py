@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from starlette.responses import JSONResponse, Response
 
 from neuro.admin.api.operation import Call, Operation
-from neuro.admin.documents.line import Lines
+from neuro.admin.documents.line import Overload
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -31,8 +31,8 @@ def list_line_operations(view: LineView) -> Iterator[Operation]:
         return JSONResponse(view.describe_lines())
 
     yield Operation(
-        path="/api/v1/line",
+        path="/api/v1/overload",
         text="Whether origins suffer, and what became of those who stood in their lines",
         run=show,
-        form=Lines,
+        form=Overload,
     )

@@ -26,7 +26,7 @@ _FILTERS: Final = (
     ("site", "the name of one"),
     ("host", "one host"),
     ("status", "one such as 404, or a class such as 4xx"),
-    ("word", "what the cache did: MISS"),
+    ("cache_status", "what the cache did: MISS"),
     ("path", "a pattern with `*` and `?`"),
 )
 
@@ -90,7 +90,7 @@ async def _follow(tap: AccessTap, wanted: LineFilter) -> AsyncIterator[str]:
 
 def _format(line: AccessLine) -> str:
     fields = [text.split(":", 1) for text in line.selecting.split("\n") if text]
-    return format_json(line, fields=fields)
+    return format_json(line, headers=fields)
 
 
 class LogLine(TypedDict):
@@ -111,7 +111,7 @@ class LogLine(TypedDict):
     reason: str
     referer: str
     user_agent: str
-    fields: Annotated[
+    headers: Annotated[
         list[tuple[str, str]],
         "by which most answers are chosen; of credentials and cookies only that there were some",
     ]

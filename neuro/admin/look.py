@@ -12,8 +12,8 @@ from starlette.responses import JSONResponse, Response
 
 from neuro.admin.access import fault
 from neuro.admin.api.operation import Access, Call, Operation, Parameter
-from neuro.admin.documents.figures import Numbers, Settings, Site, Top
-from neuro.admin.documents.objects import Found, SlabPages
+from neuro.admin.documents.figures import Analytics, Settings, Site, Top
+from neuro.admin.documents.objects import ObjectList, SlabPages
 from neuro.telemetry.site_numbers import SPANS
 
 if TYPE_CHECKING:
@@ -72,17 +72,17 @@ def list_site_operations(view: LookView) -> Iterator[Operation]:
         return JSONResponse(found)
 
     yield Operation(
-        path="/api/v1/numbers",
+        path="/api/v1/analytics",
         text="What all nodes of the group have answered, by site, by node and over time",
         run=show,
         access=Access.LOOK,
-        code="numbers_invalid",
+        code="analytics_invalid",
         parameters=(
             Parameter("span", f"the last one of {spans}", "hour", choices=tuple(SPANS)),
             _SITE,
             Parameter("node", "the id of one; 0: all", 0, maximum=_PAGE_MAX),
         ),
-        form=Numbers,
+        form=Analytics,
     )
     yield Operation(
         path="/api/v1/site",
@@ -148,7 +148,7 @@ def list_look_operations(view: LookView) -> Iterator[Operation]:
             Parameter("contains", "part of the URL; empty: all", "", maximum=SEARCH_LENGTH_MAX),
             _SITE,
         ),
-        form=Found,
+        form=ObjectList,
     )
     yield Operation(
         path="/api/v1/slab/pages",

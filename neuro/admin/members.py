@@ -66,7 +66,7 @@ def list_members_operations(view: MembersView) -> Iterator[Operation]:
         access=Access.OPERATE,
         what="changes of the group",
         code="members_invalid",
-        body=MemberOrder,
+        body=MemberRequest,
         form=Leader,
         refusals=_REFUSALS,
     )
@@ -79,7 +79,7 @@ def list_members_operations(view: MembersView) -> Iterator[Operation]:
         access=Access.OPERATE,
         what="changes of the group",
         code="members_invalid",
-        body=MemberOrder,
+        body=MemberRequest,
         form=MemberList,
         refusals=_REFUSALS,
     )
@@ -92,7 +92,7 @@ def list_members_operations(view: MembersView) -> Iterator[Operation]:
         access=Access.OPERATE,
         what="changes of the group",
         code="members_invalid",
-        body=DrainOrder,
+        body=DrainRequest,
         form=Readiness,
     )
 
@@ -113,13 +113,13 @@ def _change(
     return run
 
 
-class MemberOrder(TypedDict):
+class MemberRequest(TypedDict):
     """Which member is meant."""
 
     node: int
 
 
-class DrainOrder(TypedDict):
+class DrainRequest(TypedDict):
     """Whether this node is out of rotation."""
 
     drained: Annotated[bool, "true: no balancer should send anybody here"]

@@ -71,7 +71,7 @@ def list_model_operations(find_view: Callable[[], ModelsView | None]) -> Iterato
         run=_answer(find_view, lambda view, call: view.show(_read_name(call.document))),
         access=Access.LOOK,
         code=_CODE,
-        body=ModelOrder,
+        body=ModelRequest,
         form=ShownModel,
         refusals=_REFUSALS,
     )
@@ -104,7 +104,7 @@ def _list_changes(find_view: Callable[[], ModelsView | None]) -> Iterator[Operat
         access=Access.OPERATE,
         what="changes of models",
         code=_CODE,
-        body=ModelOrder,
+        body=ModelRequest,
         form=ActiveModel,
         refusals=_REFUSALS,
     )
@@ -161,7 +161,7 @@ class KnownModel(TypedDict):
 class ModelList(TypedDict):
     """The models of the group, the latest first."""
 
-    fault: Annotated[str, "why this node goes on without the one in use"]
+    error: Annotated[str, "why this node goes on without the one in use"]
     models: list[KnownModel]
 
 
@@ -172,7 +172,7 @@ class ShownModel(KnownModel):
     urls: list[str]
 
 
-class ModelOrder(TypedDict, total=False):
+class ModelRequest(TypedDict, total=False):
     """Which model is meant."""
 
     model: Annotated[str, "the start of its name; empty: none, or the one in use"]

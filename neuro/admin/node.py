@@ -109,7 +109,7 @@ def list_node_operations(view: HealthView) -> Iterator[Operation]:
 
     async def reload(call: Call) -> Response:
         report = await view.reload(by=call.actor, is_dry_run=call.values["dry_run"])
-        return JSONResponse(report, status_code=422 if report["faults"] else 200)
+        return JSONResponse(report, status_code=422 if report["errors"] else 200)
 
     yield Operation(path="/api/v1/status", text="The status document", run=show_status, form=Status)
     yield Operation(

@@ -12,7 +12,7 @@ from starlette.responses import JSONResponse, Response
 
 from neuro.admin.access import fault
 from neuro.admin.api.operation import Access, Call, Operation
-from neuro.admin.documents.policy import AdviserFile, KnobOrder, Policy
+from neuro.admin.documents.policy import KnobRequest, Policy, WeightsFile
 from neuro.policy.advisers import FILE_BYTES_MAX, AdviserConfigured, AdviserInvalid
 from neuro.policy.knobs import KnobInvalid
 
@@ -68,7 +68,7 @@ def list_policy_operations(view: PolicyView) -> Iterator[Operation]:
         access=Access.OPERATE,
         what="changes of the policy",
         code=KnobInvalid.code,
-        body=KnobOrder,
+        body=KnobRequest,
         form=Policy,
     )
     yield from _list_adviser_operations(view)
@@ -91,7 +91,7 @@ def _list_adviser_operations(view: PolicyView) -> Iterator[Operation]:
         except OSError as error:
             return fault(500, "disk", f"the node's disk refused: {error.strerror}")
 
-    path = f"{PATH}/adviser"
+    path = f"{PATH}/weights"
     configured = {409: "the configuration names another"}
     yield Operation(
         path=path,
@@ -99,7 +99,7 @@ def _list_adviser_operations(view: PolicyView) -> Iterator[Operation]:
         run=show,
         access=Access.OPERATE,  # who may not give it back learns so before minutes of training
         what="trainings of advisers",
-        form=AdviserFile,
+        form=WeightsFile,
         refusals=configured,
     )
     yield Operation(

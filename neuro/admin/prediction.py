@@ -11,13 +11,13 @@ from starlette.responses import JSONResponse, Response
 
 from neuro.admin.access import fault
 from neuro.admin.api.operation import Access, Call, Operation, Parameter
-from neuro.admin.documents.explained import Question
+from neuro.admin.documents.explained import ExplainRequest
 from neuro.admin.documents.prediction import (
-    Followers,
     Forget,
     Forgotten,
     Patterns,
     Prediction,
+    Successors,
 )
 from neuro.cache.explaining.question import ExplainInvalid
 
@@ -106,8 +106,8 @@ def list_prediction_operations(view: PredictionView) -> Iterator[Operation]:
         run=_answer(view.foresee),
         access=Access.LOOK,
         code=CODE,
-        body=Question,
-        form=Followers,
+        body=ExplainRequest,
+        form=Successors,
         refusals={409: "nothing is learned"},
     )
     yield Operation(

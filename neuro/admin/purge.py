@@ -11,7 +11,7 @@ from starlette.responses import JSONResponse, Response
 
 from neuro.admin.access import fault
 from neuro.admin.api.operation import Access, Call, Operation
-from neuro.admin.documents.objects import PurgeOrder, PurgeReport
+from neuro.admin.documents.objects import PurgeReport, PurgeRequest
 from neuro.cache.peers.metadata import PurgeRefused, PurgeUncertain
 from neuro.cache.purging.purge import PurgeInvalid
 from neuro.cache.purging.request import BODY_BYTES_MAX
@@ -49,7 +49,7 @@ def list_purge_operations(view: PurgeView) -> Iterator[Operation]:
         access=Access.CHANGE,
         what="purges",
         code=PurgeInvalid.code,
-        body=PurgeOrder,
+        body=PurgeRequest,
         body_bytes_max=BODY_BYTES_MAX,
         form=PurgeReport,
         refusals={

@@ -36,7 +36,7 @@ _REFUSALS: Final = {
 class RevisionRefused(NeuroCacheError):
     """An order that cannot be carried out as things stand."""
 
-    code = "revision_refused"
+    code = "revision_rejected"
     status: int = 409
 
 
@@ -56,7 +56,7 @@ class RevisionsView(Protocol):
         ...
 
     async def push(self, order: Mapping[str, Any], *, by: str) -> dict[str, Any]:
-        """Sets a revision on its way; the order as `PushOrder`, with its files as bytes."""
+        """Sets a revision on its way; the order as `PushRequest`, with its files as bytes."""
         ...
 
     async def go_back(self, number: int, *, keeps_cache: bool, by: str) -> dict[str, Any]:
@@ -111,7 +111,7 @@ def list_revision_operations(find_view: Callable[[], RevisionsView | None]) -> I
         method="POST",
         text="Sets a revision on its way to all nodes, as `neurocache ctl config push`",
         run=serve(lambda view, call: view.push(_read_push(call.document), by=call.actor)),
-        body=PushOrder,
+        body=PushRequest,
         body_bytes_max=BODY_BYTES_MAX,
         form=Pushed,
         refusals=_REFUSALS,
@@ -122,7 +122,7 @@ def list_revision_operations(find_view: Callable[[], RevisionsView | None]) -> I
         method="POST",
         text="Stops the revision on its way, or goes back, as `neurocache ctl config rollback`",
         run=serve(_go_back),
-        body=RollbackOrder,
+        body=RollbackRequest,
         form=Pushed,
         refusals=_REFUSALS,
         **guarded,
@@ -160,11 +160,11 @@ async def _go_back(view: RevisionsView, call: Call) -> dict[str, Any]:
 def _read_push(document: dict[str, Any]) -> dict[str, Any]:
     order = {"text": None, "name": "text", "files": {}, "note": "", "dry_run": False} | document
     _check_types(
-        order, text=str, name=str, files=dict, note=str, dry_run=bool, base=int, taste_s=int
+        order, text=str, name=str, files=dict, note=str, dry_run=bool, base=int, canary_s=int
     )
     if len(order["note"]) > NOTE_LENGTH_MAX or not order["note"].isprintable():
         raise ConfigError(f"a note is one line of up to {NOTE_LENGTH_MAX} characters")
-    if not 0 <= order.get("taste_s", 0) <= TASTE_S_MAX:
+    if not 0 <= order.get("canary_s", 0) <= TASTE_S_MAX:
         raise ConfigError(f"a revision is tasted for up to {TASTE_S_MAX} s")
     try:
         files = {name: base64.b64decode(data) for name, data in order["files"].items()}
@@ -179,7 +179,7 @@ def _check_types(order: Mapping[str, Any], **types: type) -> None:
             raise ConfigError(f"`{name}` is missing, unknown, or of another type")
 
 
-class PushOrder(TypedDict):
+class PushRequest(TypedDict):
     """A configuration for all nodes."""
 
     text: Annotated[str, "TOML: sites, `[https]`, `[origin]`, `[cache]`, `[policy]`"]
@@ -189,11 +189,11 @@ class PushOrder(TypedDict):
     ]
     base: NotRequired[Annotated[int, "refused unless this revision is still the one in force"]]
     note: NotRequired[str]
-    taste_s: NotRequired[Annotated[int, "for how long one node tries it first; 30"]]
+    canary_s: NotRequired[Annotated[int, "for how long one node tries it first; 30"]]
     dry_run: NotRequired[bool]
 
 
-class RollbackOrder(TypedDict):
+class RollbackRequest(TypedDict):
     """Where to go back to."""
 
     to: NotRequired[Annotated[int, "0: the revision before"]]
@@ -229,20 +229,20 @@ class RevisionRow(TypedDict):
     """What became of a revision."""
 
     number: int
-    state: Literal["in force", "on its way", "was in force", "given up"]
+    state: Literal["active", "rolling_out", "superseded", "aborted"]
     at: Annotated[int, "when it was pushed, in seconds since 1970"]
     node: Annotated[int, "where"]
     note: str
-    taste_s: int
-    verdict: Annotated[str, "why it was given up, or what tasting has shown"]
+    canary_s: int
+    decision: Annotated[str, "why it was given up, or what tasting has shown"]
 
 
 class RevisionNode(TypedDict):
     """A node that is there."""
 
     node: int
-    runs: int
-    behind: Annotated[str, "why it cannot run the one in force"]
+    revision: int
+    error: Annotated[str, "why it cannot run the one in force"]
 
 
 class Revisions(TypedDict):
@@ -250,10 +250,12 @@ class Revisions(TypedDict):
 
     stable: Annotated[int, "the revision in force; 0: none yet"]
     next: Annotated[int, "the one on its way; 0: none"]
-    step: Literal["", "check", "taste"]
-    taster: int
-    tasted_s: int
+    step: Literal["", "check", "canary"]
+    canary_node: int
+    canary_elapsed_s: int
     revisions: Annotated[list[RevisionRow], "the newest first"]
     nodes: list[RevisionNode]
-    apart: Annotated[list[int], "nodes with a configuration of their own, or an older build"]
+    unmanaged_nodes: Annotated[
+        list[int], "nodes with a configuration of their own, or an older build"
+    ]
     replay: Annotated[list[str], "what the newest one makes of the last requests of all nodes"]

@@ -41,10 +41,10 @@ def list_session_operations(tokens: Tokens) -> Iterator[Operation]:
         session = find_session(call.request)
         return JSONResponse(
             {
-                "may_look": refuse_look(call.request, tokens) is None,
-                "may_change": session is not None and session.may_change,
-                "may_operate": session is not None and session.may_operate,
-                "is_from_here": is_from_here(call.request),
+                "can_read": refuse_look(call.request, tokens) is None,
+                "can_purge": session is not None and session.may_change,
+                "can_operate": session is not None and session.may_operate,
+                "is_local": is_from_here(call.request),
             }
         )
 
@@ -56,7 +56,7 @@ def list_session_operations(tokens: Tokens) -> Iterator[Operation]:
         access=Access.CHANGE,
         what="sessions",
         code="session_invalid",
-        body=CodeOrder,
+        body=CodeRequest,
         body_bytes_max=BODY_BYTES_MAX,
         form=Code,
     )
@@ -83,7 +83,7 @@ async def _open(call: Call) -> Response:
     request = call.request
     peer = request.client.host if request.client is not None else ""
     if request.url.scheme != "https" and not Address(peer, 0).is_loopback:
-        return fault(403, "session_in_clear", _HINT)
+        return fault(403, "session_requires_tls", _HINT)
     sessions = request.app.state.sessions
     now_s = asyncio.get_running_loop().time()
     secrets = sessions.open(str(call.document.get("code", "")), now_s)
@@ -104,7 +104,7 @@ async def _open(call: Call) -> Response:
     return answer
 
 
-class CodeOrder(TypedDict):
+class CodeRequest(TypedDict):
     """Which session to make a code for."""
 
     read_only: NotRequired[Annotated[bool, "one that changes nothing"]]
@@ -133,7 +133,7 @@ class Opened(TypedDict):
 class Session(TypedDict):
     """What whoever asks may do."""
 
-    may_look: bool
-    may_change: Annotated[bool, "purge, and turn knobs"]
-    may_operate: Annotated[bool, "change the group"]
-    is_from_here: bool
+    can_read: bool
+    can_purge: Annotated[bool, "purge, and turn knobs"]
+    can_operate: Annotated[bool, "change the group"]
+    is_local: bool

@@ -125,5 +125,5 @@ def keep_from_others(
     if not is_for_one(request, selecting):
         return None
     if response.status == 304 and isinstance(plan, Revalidate):
-        return Freshen(plan.stored, Write.NOTHING, "unkeyed-field", False)
-    return StreamOnly("unkeyed-field", is_uncacheable=True)
+        return Freshen(plan.stored, Write.NOTHING, "unkeyed-header", False)
+    return StreamOnly("unkeyed-header", is_uncacheable=True)

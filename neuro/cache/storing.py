@@ -147,7 +147,7 @@ def plan_response(
         return sliced
     if response.status == 206 and b"range" not in request.fields:
         if b"range" not in plan.fields:
-            return StreamOnly("part-unasked")
+            return StreamOnly("range-unrequested")
         # Our own question for the rest was answered with something that does not fit.
         if not parts.completes(plan.stored, response, times[1], policy):
             return _refetch(plan)
@@ -203,7 +203,7 @@ def _store_answer_to_post(
 
 def _refetch(plan: Fetch | Revalidate) -> Refetch:
     fields = plan.fields.without(b"range", b"if-range")
-    again = Fetch(plan.method, fields, plan.forward, "part-unusable", plan.may_collapse)
+    again = Fetch(plan.method, fields, plan.forward, "range-unusable", plan.may_collapse)
     again = again.as_sliceable() if plan.may_slice else again
     return Refetch(again, delete=() if plan.stored is None else (plan.stored.key,))
 
@@ -422,7 +422,7 @@ def find_uselessness(
     if is_live_stream(response.fields):
         return "live-stream"
     if response.status == 200 and _is_only_part(response):
-        return "part-malformed"
+        return "range-malformed"
     if policy.refuses_deceptive_types and is_deceptive(
         request.key, response.fields.get(b"content-type")
     ):

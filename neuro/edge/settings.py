@@ -254,8 +254,8 @@ class AheadTerms:
     """On which terms a node fetches ahead; neuro.policy.knobs changes them while it runs."""
 
     price: float = 0.25  # of a request to an origin, in waits of clients
-    refresh_caution: float = 1.0  # times its price a renewal must be worth; infinite: none is
-    prefetch_caution: float = 1.0  # the same for what may be asked for next
+    refresh_threshold: float = 1.0  # times its price a renewal must be worth; infinite: none is
+    prefetch_threshold: float = 1.0  # the same for what may be asked for next
     extra_requests: float = 0.10  # shares, see neuro.predict.price.Budgets
     wasted_bytes: float = 0.15
     requests_per_s_max: float = 100.0

@@ -151,9 +151,9 @@ class LiveAccount:
             "saved": self.saved,
             "unused": self.unused,
             "extra": max(0, self.fetched - self.saved),
-            "earned": round(self.earned, 1),
-            "earned_ms": round(self.earned * wait_ms),
-            "earned_per_request": round(self.earned / self.requests, 4) if self.requests else 0,
+            "total": round(self.earned, 1),
+            "total_ms": round(self.earned * wait_ms),
+            "per_request": round(self.earned / self.requests, 4) if self.requests else 0,
             "latest": [round(earned, 4) for earned in self._latest],
         }
 

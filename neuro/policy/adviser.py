@@ -29,9 +29,9 @@ _NONE: Final = (0.0,) * len(KINDS)
 class Action:
     """What an adviser would have the node do in the next window."""
 
-    refresh_caution: float = 1.0
+    refresh_threshold: float = 1.0
     """One of `CAUTIONS`, for objects that are renewed when they expire."""
-    prefetch_caution: float = 1.0
+    prefetch_threshold: float = 1.0
     """One of `CAUTIONS`, for objects that may be asked for next."""
     darings: tuple[float, ...] = (1.0,) * len(KINDS)
     """One of `DARINGS` for each kind of object."""
@@ -40,11 +40,11 @@ class Action:
     def from_choices(cls, *places: int) -> Action:
         """From places in `CAUTIONS`, `CAUTIONS`, and in `DARINGS` for each kind."""
         refresh, prefetch, *darings = (each[at] for each, at in zip(_CHOICES, places, strict=True))
-        return cls(refresh_caution=refresh, prefetch_caution=prefetch, darings=tuple(darings))
+        return cls(refresh_threshold=refresh, prefetch_threshold=prefetch, darings=tuple(darings))
 
     def to_choices(self) -> tuple[int, ...]:
         """Those places."""
-        values = (self.refresh_caution, self.prefetch_caution, *self.darings)
+        values = (self.refresh_threshold, self.prefetch_threshold, *self.darings)
         return tuple(each.index(value) for each, value in zip(_CHOICES, values, strict=True))
 
 

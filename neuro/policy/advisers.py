@@ -41,13 +41,13 @@ _GAP_MAX: Final = 20.0
 class AdviserInvalid(NeuroCacheError):
     """A file is no adviser that this version understands."""
 
-    code = "adviser_invalid"
+    code = "weights_invalid"
 
 
 class AdviserConfigured(NeuroCacheError):
     """An operator's configuration names the adviser; nobody else replaces it."""
 
-    code = "adviser_configured"
+    code = "weights_configured"
 
 
 class Layer(NamedTuple):

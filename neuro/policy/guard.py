@@ -66,5 +66,5 @@ class Guard:
             "is_tripped": self.pause > 0,
             "windows_left": self.pause,
             "trips": self.trips,
-            "why": LOSS if self.pause else "",
+            "reason": LOSS if self.pause else "",
         }

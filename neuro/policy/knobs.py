@@ -25,7 +25,7 @@ from neuro.policy.staleness import KINDS
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-By = Literal["operator", "rule", "adviser", "guard"]
+By = Literal["operator", "baseline", "learned", "guardrail"]
 
 OFF: Final = math.inf
 """The value of a caution at which nothing is fetched; people read and write `off`."""
@@ -77,23 +77,23 @@ KNOBS: Final = {
             *("%", 0, 100, 100),
         ),
         Knob(
-            "origin_price",
+            "origin_cost",
             "what a request to an origin costs, in waits of visitors",
             *("", 0.01, 100, 0.25),
         ),
         Knob(
-            "refresh_caution",
+            "refresh_threshold",
             "how much more than its price the renewal of a popular object must be worth",
             *("x", 0.5, 100, 1, True),
         ),
         Knob(
-            "prefetch_caution",
+            "prefetch_threshold",
             "the same for what visitors may ask for next",
             *("x", 0.5, 100, 1, True),
         ),
         *(
             Knob(
-                f"{kind}_daring",
+                f"{kind}_stale_risk",
                 f"how many times the rule's risk a stale answer may take: {kind}",
                 *("x", 0, 10, 1),
             )
@@ -110,13 +110,22 @@ KNOBS: Final = {
             *("%", 0, 100, 15),
         ),
         Knob(
-            "own_requests",
+            "prefetch_requests",
             "requests of its own, whatever they are worth",
             *("/s", 0, 100_000, 100),
         ),
-        Knob("own_bytes", "the same in bytes", *("B/min", 0, 1 << 40, 1 << 30)),
+        Knob("prefetch_bytes", "the same in bytes", *("B/min", 0, 1 << 40, 1 << 30)),
     )
 }
+_ALIASES: Final = {
+    "origin_price": "origin_cost",  # dialect: ok
+    "refresh_caution": "refresh_threshold",  # dialect: ok
+    "prefetch_caution": "prefetch_threshold",  # dialect: ok
+    **{f"{kind}_daring": f"{kind}_stale_risk" for kind in KINDS},  # dialect: ok
+    "own_requests": "prefetch_requests",  # dialect: ok
+    "own_bytes": "prefetch_bytes",  # dialect: ok
+}
+"""Former knob names that are still accepted as input."""
 
 
 class Decision(NamedTuple):
@@ -137,7 +146,7 @@ class Decision(NamedTuple):
             "from": to_json(self.before),
             "to": to_json(self.after),
             "by": self.by,
-            "why": self.why,
+            "reason": self.why,
         }
 
 
@@ -147,7 +156,7 @@ class _State:
 
     own: float
     since_s: float
-    own_by: By = "rule"
+    own_by: By = "baseline"
     own_why: str = "where every node begins"
     configured: float | None = None
     set_here: float | None = None
@@ -200,7 +209,9 @@ class Knobs:
             KnobInvalid: nothing was changed.
         """
         said: dict[str, float | None] = {find_knob(name).name: None for name in reset}
-        said |= {name: find_knob(name).check(value) for name, value in values.items()}
+        for name, value in values.items():
+            knob = find_knob(name)
+            said[knob.name] = knob.check(value)
         for name, checked in said.items():
             self._put(name, now_s, set_here=checked)
 
@@ -239,6 +250,8 @@ def find_knob(name: object) -> Knob:
     Raises:
         KnobInvalid: there is none; it says which there are.
     """
+    if isinstance(name, str):
+        name = _ALIASES.get(name, name)
     if not isinstance(name, str) or name not in KNOBS:
         known = ", ".join(f"`{known}`" for known in KNOBS)
         raise KnobInvalid(f"there is no knob `{name}`; there are {known}")
@@ -271,5 +284,5 @@ def _describe(knob: Knob, state: _State) -> dict[str, Any]:
         "may_be_off": knob.may_be_off,
         "set_by": by,
         "since": _format_time(state.since_s),
-        "why": why,
+        "reason": why,
     }

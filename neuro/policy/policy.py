@@ -178,21 +178,21 @@ class Policy:
     def describe(self) -> dict[str, Any]:
         """Everything that people see; plain JSON."""
         heard = self._find_heard()
-        name = "practice" if self.knobs.tried else heard.name if heard else "rule"
+        name = "exploration" if self.knobs.tried else heard.name if heard else "baseline"
         return {
-            "schema_version": 1,
+            "schema_version": 2,
             "goal": self._said.goal,
-            "origin_work": self._said.origin_work,
-            "price": {
+            "origin_cost": self._said.origin_work,
+            "cost": {
                 "operator": price_of(self._said.origin_work),
-                "now": round(self.knobs["origin_price"], 3),
+                "now": round(self.knobs["origin_cost"], 3),
                 "slowdown": round(self._slowdown.now, 2),
             },
-            "in_force": "guard" if self.guard.pause else name,
+            "active": "guardrail" if self.guard.pause else name,
             **self.knobs.describe(),
-            "account": self.account.describe(self._slowdown.latency_ms),
-            "advisers": [trial.describe() for trial in self._list_trials()],
-            "guard": self.guard.describe(),
+            "reward": self.account.describe(self._slowdown.latency_ms),
+            "learned_policies": [trial.describe() for trial in self._list_trials()],
+            "guardrail": self.guard.describe(),
         }
 
     # ------------------------------------------------------------- helpers
@@ -241,24 +241,26 @@ class Policy:
         """Turns the knobs that the operator leaves to the node."""
         heard = self._find_heard()
         self._action = self._usual if heard is None else heard.advice
-        by: By = "rule"
+        by: By = "baseline"
         why = "what is worth its price is fetched"
         if heard is not None:
-            by, why = "adviser", f"{heard.name} {_HEARD[heard.state]}"
+            by, why = "learned", f"{heard.name} {_HEARD[heard.state]}"
         self._set_price(now_s)
         self._goal, reason = eviction_goal_of(self._said.goal, self._mean_bytes, self._goal)
-        self.knobs.decide("eviction_goal", self._goal, "rule", reason, now_s)
+        self.knobs.decide("eviction_goal", self._goal, "baseline", reason, now_s)
         for kind, daring in zip(KINDS, self._action.darings, strict=True):
-            self.knobs.decide(f"{kind}_daring", daring, by, why if heard else _BY_THE_PURSE, now_s)
+            self.knobs.decide(
+                f"{kind}_stale_risk", daring, by, why if heard else _BY_THE_PURSE, now_s
+            )
         if self.guard.pause:
-            self._action = replace(self._action, refresh_caution=OFF, prefetch_caution=OFF)
-            by, why = "guard", LOSS
-        self.knobs.decide("refresh_caution", self._action.refresh_caution, by, why, now_s)
-        self.knobs.decide("prefetch_caution", self._action.prefetch_caution, by, why, now_s)
+            self._action = replace(self._action, refresh_threshold=OFF, prefetch_threshold=OFF)
+            by, why = "guardrail", LOSS
+        self.knobs.decide("refresh_threshold", self._action.refresh_threshold, by, why, now_s)
+        self.knobs.decide("prefetch_threshold", self._action.prefetch_threshold, by, why, now_s)
         self.knobs.tried = {}
         if self.practice is not None and (tried := self.practice.action) is not None:
             self._action = tried
-            values = (tried.refresh_caution, tried.prefetch_caution, *tried.darings)
+            values = (tried.refresh_threshold, tried.prefetch_threshold, *tried.darings)
             self.knobs.tried = dict(zip(_ADVISED, values, strict=True))
 
     def _set_price(self, now_s: float) -> None:
@@ -266,13 +268,17 @@ class Policy:
         if self._find_worth() > price_of(self._said.origin_work):
             why += ", but origins have been slow of late"
         extra, wasted = budgets_of(self._find_worth())
-        self.knobs.decide("extra_requests", extra, "rule", why, now_s)
-        self.knobs.decide("wasted_bytes", wasted, "rule", why, now_s)
+        self.knobs.decide("extra_requests", extra, "baseline", why, now_s)
+        self.knobs.decide("wasted_bytes", wasted, "baseline", why, now_s)
         if price > self._find_worth():
             why = "origins answer much more slowly than when they are quiet"
-        self.knobs.decide("origin_price", price, "rule", why, now_s)
+        self.knobs.decide("origin_cost", price, "baseline", why, now_s)
 
 
-_ADVISED: Final = ("refresh_caution", "prefetch_caution", *(f"{kind}_daring" for kind in KINDS))
+_ADVISED: Final = (
+    "refresh_threshold",
+    "prefetch_threshold",
+    *(f"{kind}_stale_risk" for kind in KINDS),
+)
 _BY_THE_PURSE: Final = "what is worth its risk is given stale"
-_HEARD: Final = {"trial": "shows what it earns", "in_force": "earns more than the rule"}
+_HEARD: Final = {"trial": "shows what it earns", "active": "earns more than the rule"}

@@ -89,7 +89,7 @@ class Tally:
         """Plain JSON."""
         return {
             "requests": round(self.requests),
-            "spared": self.spared,
+            "served_stale": self.spared,
             "confirmed": self.confirmed,
             "outdated": self.outdated,
         }

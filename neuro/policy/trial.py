@@ -107,7 +107,7 @@ class Trial:
     @property
     def is_on(self) -> bool:
         """Whether it decides now and then."""
-        return self.state in ("trial", "in_force")
+        return self.state in ("trial", "active")
 
     @property
     def may_begin(self) -> bool:
@@ -123,7 +123,7 @@ class Trial:
     def is_heard(self) -> bool:
         """Whether its advice is followed in the next window."""
         if self._pair is None or self._pair.is_complete:
-            return self.state == "in_force"
+            return self.state == "active"
         return self.is_on and not self._pair.is_rules_turn
 
     def begin(self) -> None:
@@ -136,7 +136,7 @@ class Trial:
         """Hears its advice; one that fails is not asked again."""
         if self.state == "failed":
             return
-        adviser = self._proven if self.state == "in_force" else self.adviser
+        adviser = self._proven if self.state == "active" else self.adviser
         try:
             self.advice = (self._tried if self.is_comparing else adviser).advise(observation)
             self.advice.to_choices()  # ValueError for what no adviser may say
@@ -199,7 +199,7 @@ class Trial:
         if (count >= PAIRS_TO_REFUSE and upper < 0) or (count == PAIRS_KEPT and lower <= 0):
             self.send_away()
         elif count >= PAIRS_NEEDED and lower > 0:
-            self.state, self._waits = "in_force", APART_WINDOWS
+            self.state, self._waits = "active", APART_WINDOWS
         else:
             self.state, self._waits = "trial", SPARED_WINDOWS
 

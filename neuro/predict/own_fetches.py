@@ -193,7 +193,7 @@ class OwnFetches:
             "waiting": len(self._waiting),
             "running": len(self._running),
             "held": self.held,
-            "refused": dict(self.refused),
+            "rejected": dict(self.refused),
             "origins": [
                 {
                     "url": url,

@@ -135,13 +135,13 @@ class Predictor:
         experts = self._model.report()
         asked = next(iter(experts.values()))["asked"]
         return {
-            "asked": asked,
+            "evaluated": asked,
             "experts": [
                 {
                     "name": name,
-                    "hit1": record["first"] / max(asked, 1),
-                    "hit5": record["five"] / max(asked, 1),
-                    "hit10": record["ten"] / max(asked, 1),
+                    "top1": record["first"] / max(asked, 1),
+                    "top5": record["five"] / max(asked, 1),
+                    "top10": record["ten"] / max(asked, 1),
                     "mrr": record["reciprocal"] / max(asked, 1),
                 }
                 for name, record in experts.items()

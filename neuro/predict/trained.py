@@ -130,7 +130,7 @@ class ModelInUse:
 
     def describe(self) -> dict[str, str]:
         """The start of the model's name, and its fault."""
-        return {"name": self._name[:SHOWN], "fault": self.fault}
+        return {"name": self._name[:SHOWN], "error": self.fault}
 
     def add_to(self, found: list[tuple[int, Candidate]]) -> list[tuple[int, Candidate]]:
         """Candidates of clients, with those of the model; of two for one URL the likelier."""

@@ -27,7 +27,7 @@ def describe_life(begin: datetime, end: datetime, now: datetime) -> dict[str, An
     return {
         "expires_at": end.isoformat().replace("+00:00", "Z"),
         "days_left": round((end - now).total_seconds() / _S_PER_DAY, 2),
-        "ends_soon": is_ending(begin, end, now),
+        "expiring_soon": is_ending(begin, end, now),
     }
 
 
@@ -50,7 +50,7 @@ class EndWarning:
         self._next_s = now_s + _LOOK_EVERY_S
         before, self._told_s = self._told_s, {}
         for row in describe():
-            if not row["ends_soon"]:
+            if not row["expiring_soon"]:
                 continue
             which = row.get("file") or row["from"], row["expires_at"]
             told_s = before.get(which)

@@ -203,17 +203,17 @@ class NodePolicy:
         knobs = self._policy.knobs
         if not self._store.slab.closed:
             self._store.set_eviction(self._eviction_policy, round(knobs["eviction_goal"]))
-        self._edge.lending.staleness.darings = tuple(knobs[f"{kind}_daring"] for kind in KINDS)
+        self._edge.lending.staleness.darings = tuple(knobs[f"{kind}_stale_risk"] for kind in KINDS)
         if self._edge.prediction is not None:
             self._edge.prediction.steer(
                 AheadTerms(
-                    price=knobs["origin_price"],
-                    refresh_caution=knobs["refresh_caution"],
-                    prefetch_caution=knobs["prefetch_caution"],
+                    price=knobs["origin_cost"],
+                    refresh_threshold=knobs["refresh_threshold"],
+                    prefetch_threshold=knobs["prefetch_threshold"],
                     extra_requests=knobs["extra_requests"] / 100,
                     wasted_bytes=knobs["wasted_bytes"] / 100,
-                    requests_per_s_max=knobs["own_requests"],
-                    bytes_per_min_max=knobs["own_bytes"],
+                    requests_per_s_max=knobs["prefetch_requests"],
+                    bytes_per_min_max=knobs["prefetch_bytes"],
                 )
             )
 
@@ -233,7 +233,7 @@ def read_said(config: Config) -> Said:
         goal=config.policy.goal,
         origin_work=config.policy.origin_work,
         knobs={
-            "own_requests": config.policy.own_requests_max,
-            "own_bytes": config.policy.own_bytes_max,
+            "prefetch_requests": config.policy.own_requests_max,
+            "prefetch_bytes": config.policy.own_bytes_max,
         },
     )

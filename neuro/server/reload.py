@@ -46,7 +46,7 @@ class ReloadReport:
             "applied": self.is_applied,
             "changes": [{"path": path, "old": old, "new": new} for path, old, new in self.changes],
             "needs_restart": list(self.needs_restart),
-            "faults": list(self.faults),
+            "errors": list(self.faults),
             "warnings": list(self.warnings),
         }
 
@@ -126,7 +126,7 @@ class Reloader:
         if report.faults:
             _log.error(
                 "the configuration was not reloaded, the old one stays in force",
-                extra={**facts, "faults": list(report.faults)},
+                extra={**facts, "errors": list(report.faults)},
             )
         elif not is_dry_run:
             warn_of_settings(report.warnings)

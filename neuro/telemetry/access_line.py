@@ -42,7 +42,7 @@ _DEFAULT_REASONS: Final = {
     "PREFETCHED": "fresh",
     "STALE": "stale-while-revalidate",
     "OBJECT": "object-api",
-    "ERROR": "refused",
+    "ERROR": "bad-request",
 }
 """Of answers that the engine gives by itself, for which Python notes nothing."""
 

@@ -25,7 +25,7 @@ LISTENERS_MAX: Final = 8
 QUEUE_LINES_MAX: Final = 4_096
 """What a listener may leave unread: some megabytes of lines."""
 PATTERN_LENGTH_MAX: Final = 256
-_NAMES: Final = ("site", "host", "status", "word", "path")
+_NAMES: Final = ("site", "host", "status", "cache_status", "path")
 
 
 class TapInvalid(NeuroCacheError):
@@ -71,7 +71,7 @@ def parse_filter(words: Mapping[str, str], is_host_of: Callable[[str, str], bool
     status = words.get("status", "").lower().replace("x", "?")
     if status and (len(status) != 3 or status.strip("0123456789?")):
         raise TapInvalid("`status` is one such as 404, or a class such as 4xx")
-    word = words.get("word", "").upper()
+    word = words.get("cache_status", "").upper()
     is_of_site = partial(is_host_of, words["site"]) if words.get("site") else None
     host, path = words.get("host", "").lower(), words.get("path", "")
     return LineFilter(host, status, word, path, is_of_site)

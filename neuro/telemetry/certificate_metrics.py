@@ -67,9 +67,9 @@ class CertificateCollector(Collector):
             ((each["names"][0] if each["names"] else "", each) for each in state["certificates"]),
         )
         yield GaugeMetricFamily(
-            "neurocache_certificates_refused",
+            "neurocache_certificates_rejected",
             "1 while newer certificates are there and cannot be used",
-            value=float(state["fault"] is not None),
+            value=float(state["error"] is not None),
         )
 
 
@@ -82,14 +82,14 @@ def _make_gauges(
     for owner, row in rows:
         seconds = datetime.fromisoformat(row["expires_at"]).timestamp() - time.time()
         left[owner] = min(seconds, left.get(owner, seconds))
-        is_soon[owner] = row["ends_soon"] or is_soon.get(owner, False)
+        is_soon[owner] = row["expiring_soon"] or is_soon.get(owner, False)
     expiry = GaugeMetricFamily(
         f"neurocache_{name}_expires_in_seconds",
         f"Time until {whose} expires; below 0 afterwards",
         labels=[label],
     )
     ending = GaugeMetricFamily(
-        f"neurocache_{name}_ends_soon",
+        f"neurocache_{name}_expiring_soon",
         f"1 when {whose} should have been renewed: two weeks before its end, or a sixth of its "
         "life where that is less",
         labels=[label],

@@ -50,7 +50,7 @@ _COUNTERS = (
     ("restores", "restores", "Snapshots of a leader that replaced the state"),
     ("messages_sent", "messages_sent", "Messages to peers"),
     ("messages_lost", "messages_lost", "Messages dropped because a peer's queue or link failed"),
-    ("channels_refused", "channels_refused", "Connections of peers that were refused"),
+    ("channels_refused", "channels_rejected", "Connections of peers that were refused"),
 )
 _PEER_GAUGES = (
     ("lag", "peer_lag_entries", "Entries the peer does not hold yet, on the leader"),
@@ -72,8 +72,11 @@ _ETCD_COUNTERS: Final = (
 ANSWERS = ("entry", "plain", "miss", "failed", "wrong", "skipped")
 GIVEN = ("entry", "plain", "miss")
 _PURGE_GAUGES: Final = (
-    ("hiding", "1 while purges may be missing, so that nothing of before the start is served"),
-    ("behind", "Purges of the group that are known here and not in force yet"),
+    (
+        "catchup_active",
+        "1 while purges may be missing, so that nothing of before the start is served",
+    ),
+    ("lag", "Purges of the group that are known here and not in force yet"),
 )
 
 
@@ -190,7 +193,7 @@ def peer_metrics(stats: Mapping[str, Mapping[str, int]]) -> Iterator[Metric]:
     """Families of one node; `stats` is what neuro.edge.peer.content gives."""
     asked, given = stats["asked"], stats["given"]
     family = CounterMetricFamily(
-        "neurocache_peer_answers",
+        "neurocache_peer_requests_sent",
         "Questions to other nodes by what came of them; `skipped`: not asked after failures",
         labels=["result"],
     )
@@ -198,7 +201,7 @@ def peer_metrics(stats: Mapping[str, Mapping[str, int]]) -> Iterator[Metric]:
         family.add_metric([answer], asked[answer])
     yield family
     family = CounterMetricFamily(
-        "neurocache_peer_questions",
+        "neurocache_peer_requests_received",
         "Questions of other nodes by what they were given",
         labels=["result"],
     )
@@ -249,4 +252,4 @@ class PurgeCollector(Collector):
             return
         stats = view.purge_stats()
         for key, text in _PURGE_GAUGES:
-            yield GaugeMetricFamily(f"neurocache_purges_{key}", text, value=stats[key])
+            yield GaugeMetricFamily(f"neurocache_purge_{key}", text, value=stats[key])

@@ -20,14 +20,22 @@ if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
 
 _GAUGES: Final = (
-    ("places", "places", "Requests that an origin gets at once; 0 while no line is in force"),
-    ("waiting", "waiting", "Requests that wait for a place or a connection"),
-    ("quiet_seconds", "quiet_s", "Time until an answer begins on a quiet day; 0: not known yet"),
+    (
+        "concurrency_limit",
+        "concurrency_limit",
+        "Requests that an origin gets at once; 0 while no line is in force",
+    ),
+    ("queued_requests", "waiting", "Requests that wait for a place or a connection"),
+    (
+        "baseline_latency_seconds",
+        "baseline_latency_s",
+        "Time until an answer begins on a quiet day; 0: not known yet",
+    ),
 )
 
 
 class LineCollector(Collector):
-    """Reads the figures at a scrape; `describe` gives the document of `/api/v1/line`."""
+    """Reads the figures at a scrape; `describe` gives the document of `/api/v1/overload`."""
 
     def __init__(self, describe: Callable[[], Mapping[str, Any]]) -> None:
         self._describe = describe
@@ -38,16 +46,18 @@ class LineCollector(Collector):
         if len(origins) > ORIGINS_MAX:
             origins = [*origins[:ORIGINS_MAX], _add_lines(origins[ORIGINS_MAX:])]
         text = "1 while an origin has more to do than it can; beyond 64 origins any, as `(other)`"
-        suffers = GaugeMetricFamily("neurocache_line_suffering", text, labels=["origin"])
+        suffers = GaugeMetricFamily("neurocache_origin_overloaded", text, labels=["origin"])
         text = "Requests while an origin suffered, by what `neurocache ctl line -o json` counts"
-        counts = CounterMetricFamily("neurocache_line_requests", text, labels=["origin", "what"])
+        counts = CounterMetricFamily(
+            "neurocache_overload_requests", text, labels=["origin", "result"]
+        )
         for origin in origins:
-            suffers.add_metric([origin["url"]], float(origin["suffers_for_s"] is not None))
+            suffers.add_metric([origin["url"]], float(origin["overloaded_for_s"] is not None))
             for word, count in origin["counts"].items():
                 counts.add_metric([origin["url"], word], count)
         yield from (suffers, counts)
         for name, key, text in _GAUGES:
-            family = GaugeMetricFamily(f"neurocache_line_{name}", text, labels=["origin"])
+            family = GaugeMetricFamily(f"neurocache_origin_{name}", text, labels=["origin"])
             for origin in origins:
                 family.add_metric([origin["url"]], origin[key] or 0)
             yield family
@@ -58,12 +68,12 @@ def _add_lines(origins: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     counts: Counter[str] = Counter()
     for origin in origins:
         counts.update(origin["counts"])
-    times_s = [origin["suffers_for_s"] for origin in origins]
+    times_s = [origin["overloaded_for_s"] for origin in origins]
     return {
         "url": OTHER,
-        "suffers_for_s": max((each for each in times_s if each is not None), default=None),
-        "quiet_s": max(origin["quiet_s"] or 0 for origin in origins),
-        "places": sum(origin["places"] or 0 for origin in origins),
+        "overloaded_for_s": max((each for each in times_s if each is not None), default=None),
+        "baseline_latency_s": max(origin["baseline_latency_s"] or 0 for origin in origins),
+        "concurrency_limit": sum(origin["concurrency_limit"] or 0 for origin in origins),
         "waiting": sum(origin["waiting"] for origin in origins),
         "counts": counts,
     }

@@ -58,17 +58,17 @@ _ENGINE_COUNTERS = (
     ("hits_native", "native_hits", "Requests answered from the slab without Python"),
     ("hits_not_modified", "native_hits_not_modified", "Native hits answered with 304"),
     ("hits_partial", "native_hits_partial", "Native hits answered with 206"),
-    ("handed_over", "requests_handed_over", "Requests given to Python"),
+    ("handed_over", "slow_path_requests", "Requests given to Python"),
     ("shed", "requests_shed", "Requests answered with 503 because a bound was reached"),
-    ("turned_away", "requests_turned_away", "Requests that a line told to come back, with 503"),
+    ("turned_away", "overload_shed", "Requests that a line told to come back, with 503"),
     ("tunnels_joined", "tunnels", "Clients joined to an origin by WebSocket"),
     ("tunnels_dropped", "tunnels_dropped", "WebSocket connections ended for those who had fewer"),
     ("bytes_received", "received_bytes", "Bytes read from clients"),
     ("bytes_sent", "sent_bytes", "Bytes written to clients"),
     ("fetched_alone", "native_misses", "Requests that the engine answered from an origin itself"),
-    ("questions", "engine_questions", "Ways of asking and answering that the engine was taught"),
-    ("verdicts_checked", "verdicts_checked", "Native misses that the rules have judged again"),
-    ("verdict_differences", "verdict_differences", "Of those, judged otherwise: each is a bug"),
+    ("questions", "fast_path_upcalls", "Ways of asking and answering that the engine was taught"),
+    ("verdicts_checked", "fast_path_checks", "Native misses that the rules have judged again"),
+    ("verdict_differences", "fast_path_mismatches", "Of those, judged otherwise: each is a bug"),
     ("handler_failures", "handler_failures", "Requests whose handler failed: each is a bug"),
 )
 _REJECTIONS = ("400", "408", "414", "431", "501", "505")
@@ -97,14 +97,14 @@ _SLAB_COUNTERS = (
 _UPSTREAM_COUNTERS = (
     ("requests", "origin_requests", "Requests sent to the origin; beyond 64 origins as `(other)`"),
     ("retries", "origin_retries", "Further attempts after a failure"),
-    ("retries_refused", "origin_retries_refused", "Further attempts that the budget refused"),
+    ("retries_refused", "origin_retries_rejected", "Further attempts that the budget refused"),
     ("failovers", "origin_failovers", "Requests that came after another origin had failed"),
     ("breaker_opens", "origin_breaker_opens", "How often the circuit breaker opened"),
     ("probes", "origin_probes", "Health probes"),
     ("probe_failures", "origin_probe_failures", "Health probes that failed"),
     ("connects", "origin_connects", "Connections made to the origin"),
     ("reused", "origin_connections_reused", "Requests on a connection that was kept"),
-    ("taken_from_clients", "origin_connections_taken", "Connections taken from slow clients"),
+    ("taken_from_clients", "origin_connections_preempted", "Connections taken from slow clients"),
     ("bytes_sent", "origin_sent_bytes", "Bytes sent to the origin"),
     ("bytes_received", "origin_received_bytes", "Bytes received from the origin"),
 )
@@ -215,7 +215,7 @@ class _NodeCollector(Collector):
             self._log_records_dropped(),
         )
         text = "Work that ended in an unforeseen exception, in the background too: each is a bug"
-        yield counter("failures", text, self._failure_count())
+        yield counter("unhandled_exceptions", text, self._failure_count())
         store = self._store_stats()
         if store is not None:
             yield from store_metrics(store)
@@ -295,7 +295,7 @@ def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
                 stats["other_duration_sum_us"] / _US_PER_S,
             ),
         ],
-        labels=("answered_by",),
+        labels=("served_by",),
     )
 
 
@@ -307,7 +307,7 @@ def slab_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         "fills",
         "Objects that were begun, and those given up",
         "result",
-        (("begun", stats["fills"]), ("aborted", stats["fills_aborted"])),
+        (("started", stats["fills"]), ("aborted", stats["fills_aborted"])),
     )
     yield gauge("cache_bytes", "Body bytes of live objects", stats["body_bytes_live"])
     objects = GaugeMetricFamily("neurocache_cache_objects", "Objects by state", labels=["state"])
@@ -315,7 +315,7 @@ def slab_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         objects.add_metric([state], stats[f"objects_{state}"])
     yield objects
     yield gauge(
-        "slab_withheld_bytes", "Of damaged objects, not used again", stats["bytes_withheld"]
+        "slab_quarantined_bytes", "Of damaged objects, not used again", stats["bytes_withheld"]
     )
     yield gauge("slab_arena_bytes", "Size of the cache: its file", stats["arena_bytes"])
     yield gauge("cache_memory_max_bytes", "Bound of the cache's memory", stats["memory_bytes_max"])

@@ -17,21 +17,21 @@ if TYPE_CHECKING:
 
     from prometheus_client.metrics_core import Metric
 
-_KINDS: Final = ("refresh", "next", "parts", "sequences")
+_KINDS: Final = ("refresh", "next", "subresources", "sequences")
 _RESULTS: Final = ("confirmed", "late", "failed", "used", "wasted", "saved")
 
 
 def prediction_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     """Families of one node; `stats` is what neuro.edge.ahead.prediction gives."""
     yield GaugeMetricFamily(
-        "neurocache_prediction_price",
+        "neurocache_prediction_threshold",
         "What an object must be worth to be fetched ahead; it rises as the budgets run out",
-        value=stats["price"],
+        value=stats["threshold"],
     )
     purses = GaugeMetricFamily(
         "neurocache_prediction_budget_ratio", "How much of each budget is left", labels=["kind"]
     )
-    for name, fill in stats["purses"].items():
+    for name, fill in stats["budgets"].items():
         purses.add_metric([name], fill)
     yield purses
     fetched = CounterMetricFamily(
@@ -60,11 +60,11 @@ def prediction_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
             transferred.add_metric([kind, result], outcomes[f"{result}_bytes"])
     yield from (fetched, results, transferred)
     refused = CounterMetricFamily(
-        "neurocache_prediction_refused",
+        "neurocache_prediction_rejected",
         "Fetches that were worth it and were not made: the origin had enough, or it was too late",
         labels=["reason"],
     )
-    for reason, count in stats["queue"]["refused"].items():
+    for reason, count in stats["queue"]["rejected"].items():
         refused.add_metric([reason], count)
     yield refused
 
@@ -94,19 +94,21 @@ def pattern_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         value=watch["sampled"],
     )
     yield CounterMetricFamily(
-        "neurocache_patterns_visits",
+        "neurocache_patterns_requests",
         "Answers from the cache that were looked at",
         value=watch["visits"],
     )
     yield CounterMetricFamily(
-        "neurocache_patterns_told", "Sessions told to the other nodes", value=watch["told"]
+        "neurocache_patterns_published",
+        "Sessions told to the other nodes",
+        value=watch["published"],
     )
     left_out = CounterMetricFamily(
-        "neurocache_patterns_left_out",
+        "neurocache_patterns_excluded",
         "Visits, steps, URLs and sessions that were not told",
         labels=["reason"],
     )
-    for reason, count in watch["left_out"].items():
+    for reason, count in watch["excluded"].items():
         left_out.add_metric([reason], count)
     yield left_out
 
@@ -139,21 +141,23 @@ class PolicyCollector(Collector):
         yield GaugeMetricFamily(
             "neurocache_policy_slowdown_ratio",
             "How many times as long as on a quiet day origins take, at least 1",
-            value=state["price"]["slowdown"],
+            value=state["cost"]["slowdown"],
         )
         stale = CounterMetricFamily(
-            "neurocache_policy_stale_answers",
+            "neurocache_stale_budget_responses",
             "Expired copies given by `outdated_max` (`spared`), and what their renewals found",
-            labels=["fate"],
+            labels=["result"],
         )
-        for fate in ("spared", "confirmed", "outdated"):
-            stale.add_metric([fate], state["stale"]["in_force"][fate])
+        totals = state["stale"]["active"]
+        stale.add_metric(["served"], totals["served_stale"])
+        for result in ("confirmed", "outdated"):
+            stale.add_metric([result], totals[result])
         yield stale
         updates = CounterMetricFamily(
             "neurocache_policy_updates",
             "Of PPO from this node's traffic: `made`, also before a restart, and `failed`",
             labels=["result"],
         )
-        updates.add_metric(["made"], state["learning"]["updates"])
+        updates.add_metric(["succeeded"], state["learning"]["updates"])
         updates.add_metric(["failed"], state["learning"]["failures"])
         yield updates

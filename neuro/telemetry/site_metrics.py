@@ -81,7 +81,7 @@ class DnsCollector(Collector):
             return
         yield gauge("dns_listening", "Whether the node answers for the zone", dns["is_listening"])
         text = "Questions by `udp`, by `tcp`, and `limited` ones"
-        yield labelled("dns_questions", text, "way", dns["questions"].items())
+        yield labelled("dns_queries", text, "kind", dns["queries"].items())
         nodes = GaugeMetricFamily(
             "neurocache_dns_nodes", "Nodes of the zone; answers name the `live`", labels=["state"]
         )

@@ -11,14 +11,14 @@ groups:
           1 - sum by (instance) (rate(neurocache_origin_received_bytes_total[5m]))
           / sum by (instance) (rate(neurocache_sent_bytes_total[5m]))
       # Who is told to come back gets 503, and is no error. A node of an older version counts none.
-      - record: instance:neurocache_turned_away:rate5m
+      - record: instance:neurocache_overload_shed:rate5m
         expr: >
-          sum by (instance) (rate(neurocache_requests_turned_away_total[5m]))
+          sum by (instance) (rate(neurocache_overload_shed_total[5m]))
           or 0 * sum by (instance) (rate(neurocache_responses_total[5m]))
       - record: instance:neurocache_server_error:ratio_rate5m
         expr: >
-          (sum by (instance) (rate(neurocache_responses_total{status_class="5xx"}[5m])) - instance:neurocache_turned_away:rate5m)
-          / (sum by (instance) (rate(neurocache_responses_total[5m])) - instance:neurocache_turned_away:rate5m > 0)
+          (sum by (instance) (rate(neurocache_responses_total{status_class="5xx"}[5m])) - instance:neurocache_overload_shed:rate5m)
+          / (sum by (instance) (rate(neurocache_responses_total[5m])) - instance:neurocache_overload_shed:rate5m > 0)
 
   - name: neurocache-edge
     rules:
@@ -43,8 +43,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} sends nothing to {{ $labels.origin }}"
           command: neurocache ctl status
-      - alert: NeuroCacheOriginSuffers
-        expr: neurocache_line_suffering == 1
+      - alert: NeuroCacheOriginOverloaded
+        expr: neurocache_origin_overloaded == 1
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -57,7 +57,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses requests because a bound is reached"
           command: neurocache ctl stat 'requests_*'
-      - alert: NeuroCacheHitRatioFell
+      - alert: NeuroCacheHitRatioLow
         expr: >
           instance:neurocache_hit:ratio_rate5m < 0.7 * (instance:neurocache_hit:ratio_rate5m offset 1d)
         for: 15m
@@ -65,13 +65,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} hits {{ $value | humanizePercentage }}, much less than yesterday"
           command: neurocache ctl top --once
-      - alert: NeuroCacheDamagedObjects
+      - alert: NeuroCacheCorruptObjects
         expr: increase(neurocache_objects_corrupt_total[1h]) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} found damaged objects: look at its disk and memory"
           command: neurocache ctl stat 'objects_*'
-      - alert: NeuroCacheDiskRefuses
+      - alert: NeuroCacheDiskErrors
         expr: increase(neurocache_cache_disk_errors_total[10m]) > 0
         labels: { severity: warning }
         annotations:
@@ -86,9 +86,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} waits {{ $value | humanizeDuration }} for a read of its cache"
           command: neurocache doctor
-      - alert: NeuroCacheCertificateEnds
+      - alert: NeuroCacheCertificateExpiring
         # Some certificates live for a day: theirs is the last sixth.
-        expr: neurocache_certificate_expires_in_seconds < 86400 and neurocache_certificate_ends_soon == 1
+        expr: neurocache_certificate_expires_in_seconds < 86400 and neurocache_certificate_expiring_soon == 1
         labels: { severity: critical }
         annotations:
           summary: "the certificate of {{ $labels.host }} ends in {{ $value | humanizeDuration }}"
@@ -96,8 +96,8 @@ groups:
 
   - name: neurocache-store
     rules:
-      - alert: NeuroCacheMemberCertificateEnds
-        expr: neurocache_certificate_file_expires_in_seconds and neurocache_certificate_file_ends_soon == 1
+      - alert: NeuroCacheMemberCertificateExpiring
+        expr: neurocache_certificate_file_expires_in_seconds and neurocache_certificate_file_expiring_soon == 1
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.file }} on {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"

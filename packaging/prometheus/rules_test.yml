@@ -39,11 +39,11 @@ tests:
     input_series:
       - { series: 'neurocache_responses_total{instance="a:9001", status_class="2xx"}', values: "0+1000x80" }
       - { series: 'neurocache_responses_total{instance="a:9001", status_class="5xx"}', values: "0+9000x80" }
-      - { series: 'neurocache_requests_turned_away_total{instance="a:9001"}', values: "0+9000x80" }
-      - { series: 'neurocache_line_suffering{instance="a:9001", origin="http://o"}', values: "1x80" }
+      - { series: 'neurocache_overload_shed_total{instance="a:9001"}', values: "0+9000x80" }
+      - { series: 'neurocache_origin_overloaded{instance="a:9001", origin="http://o"}', values: "1x80" }
       - { series: 'neurocache_responses_total{instance="b:9002", status_class="2xx"}', values: "0+1000x80" }
       - { series: 'neurocache_responses_total{instance="b:9002", status_class="5xx"}', values: "0+9250x80" }
-      - { series: 'neurocache_requests_turned_away_total{instance="b:9002"}', values: "0+9000x80" }
+      - { series: 'neurocache_overload_shed_total{instance="b:9002"}', values: "0+9000x80" }
     alert_rule_test:
       - eval_time: 14m
         alertname: NeuroCacheServerErrors
@@ -52,9 +52,9 @@ tests:
             exp_annotations:
               summary: b:9002 answers 20% of requests with 5xx
               command: neurocache ctl log --status 5xx
-      - { eval_time: 14m, alertname: NeuroCacheOriginSuffers }
+      - { eval_time: 14m, alertname: NeuroCacheOriginOverloaded }
       - eval_time: 16m
-        alertname: NeuroCacheOriginSuffers
+        alertname: NeuroCacheOriginOverloaded
         exp_alerts:
           - exp_labels: { severity: warning, instance: "a:9001", origin: "http://o" }
             exp_annotations:
@@ -94,25 +94,25 @@ tests:
     input_series:
       # Three weeks, then one; and one for a day that something renews in time.
       - { series: 'neurocache_certificate_file_expires_in_seconds{instance="a:9001", file="year.pem"}', values: "1814400 604800" }
-      - { series: 'neurocache_certificate_file_ends_soon{instance="a:9001", file="year.pem"}', values: "0 1" }
+      - { series: 'neurocache_certificate_file_expiring_soon{instance="a:9001", file="year.pem"}', values: "0 1" }
       - { series: 'neurocache_certificate_file_expires_in_seconds{instance="a:9001", file="day.pem"}', values: "43200 39600" }
-      - { series: 'neurocache_certificate_file_ends_soon{instance="a:9001", file="day.pem"}', values: "0 0" }
+      - { series: 'neurocache_certificate_file_expiring_soon{instance="a:9001", file="day.pem"}', values: "0 0" }
       - { series: 'neurocache_certificate_expires_in_seconds{instance="a:9001", host="year.test"}', values: "604800 43200" }
-      - { series: 'neurocache_certificate_ends_soon{instance="a:9001", host="year.test"}', values: "1 1" }
+      - { series: 'neurocache_certificate_expiring_soon{instance="a:9001", host="year.test"}', values: "1 1" }
       - { series: 'neurocache_certificate_expires_in_seconds{instance="a:9001", host="day.test"}', values: "43200 39600" }
-      - { series: 'neurocache_certificate_ends_soon{instance="a:9001", host="day.test"}', values: "0 0" }
+      - { series: 'neurocache_certificate_expiring_soon{instance="a:9001", host="day.test"}', values: "0 0" }
     alert_rule_test:
-      - { eval_time: 0m, alertname: NeuroCacheMemberCertificateEnds }
-      - { eval_time: 0m, alertname: NeuroCacheCertificateEnds }
+      - { eval_time: 0m, alertname: NeuroCacheMemberCertificateExpiring }
+      - { eval_time: 0m, alertname: NeuroCacheCertificateExpiring }
       - eval_time: 1h
-        alertname: NeuroCacheMemberCertificateEnds
+        alertname: NeuroCacheMemberCertificateExpiring
         exp_alerts:
           - exp_labels: { severity: warning, instance: "a:9001", file: year.pem }
             exp_annotations:
               summary: year.pem on a:9001 ends in 7d 0h 0m 0s
               command: neurocache ctl ca renew ./ca
       - eval_time: 1h
-        alertname: NeuroCacheCertificateEnds
+        alertname: NeuroCacheCertificateExpiring
         exp_alerts:
           - exp_labels: { severity: critical, instance: "a:9001", host: year.test }
             exp_annotations:

@@ -42,7 +42,7 @@ class FakeView:
         return self.reasons
 
     def describe_lines(self) -> dict[str, Any]:
-        return {"regulars": 0, "origins": []}
+        return {"returning": 0, "origins": []}
 
     def find_warnings(self) -> list[str]:
         return self.warnings
@@ -93,7 +93,7 @@ class FakeView:
         return {"enabled": False}
 
     async def foresee(self, document: Any) -> dict[str, Any] | None:
-        return {"url": parse_question(document).target.decode(), "followers": []}
+        return {"url": parse_question(document).target.decode(), "successors": []}
 
     async def forget_client(self, address: str) -> dict[str, Any] | None:
         return {"client": address}
@@ -142,7 +142,7 @@ class FakeView:
 
     async def reload(self, *, by: str, is_dry_run: bool) -> dict[str, Any]:
         self.reloads.append((by, is_dry_run))
-        return {"faults": self.faults}
+        return {"errors": self.faults}
 
 
 class Admin:

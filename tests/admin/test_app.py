@@ -53,7 +53,7 @@ async def test_a_url_is_explained_to_whoever_asks_from_here(admin: Admin) -> Non
         assert (answer.status_code, answer.json()) == (200, {"asked": "/a?b"})
         wrongs: tuple[Any, ...] = (
             *({}, {"url": "ftp://x/"}, []),
-            *({"url": "http://x/", "fields": [["a b", "c"]]}, {"url": "http://x/", "x": 1}),
+            *({"url": "http://x/", "headers": [["a b", "c"]]}, {"url": "http://x/", "x": 1}),
         )
         for wrong in wrongs:
             answer = await client.post(url, json=wrong, headers=headers)
@@ -212,7 +212,7 @@ async def test_whose_word_on_addresses_counts_is_not_up_to_the_environment(
     for peer in ("127.0.0.1", "127.0.0.2"):  # a proxy on this machine, and whoever else
         transport = httpx.AsyncHTTPTransport(local_address=peer)
         async with httpx.AsyncClient(transport=transport) as client:
-            found[peer] = (await client.get(url, headers=fields)).json()["is_from_here"]
+            found[peer] = (await client.get(url, headers=fields)).json()["is_local"]
     await admin.server.stop()
     assert found == {"127.0.0.1": False, "127.0.0.2": True}
 

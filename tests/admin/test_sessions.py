@@ -49,7 +49,7 @@ async def test_a_link_opens_one_session_that_may_purge(browser: httpx.AsyncClien
     assert "SameSite=strict" in cookie
     assert "Path" not in cookie  # that of the API: RFC 6265 section 5.1.4
     proof = {"X-NeuroCache-Action": opened.json()["proof"]}
-    assert (await browser.get("/api/v1/session", headers=proof)).json()["may_change"]
+    assert (await browser.get("/api/v1/session", headers=proof)).json()["can_purge"]
     assert (await browser.post("/api/v1/purge", json=PURGE, headers=proof)).status_code == 200
     again = await browser.post("/api/v1/session", json={"code": code}, headers=ACTION)
     assert (again.status_code, again.json()["code"]) == (403, "code_invalid")
@@ -68,7 +68,7 @@ async def test_the_cookie_alone_changes_nothing(browser: httpx.AsyncClient) -> N
     proof = await open_session(browser)
     for fields in ({}, ACTION, proof | {"Origin": "http://evil.example"}):
         assert (await browser.post("/api/v1/purge", json=PURGE, headers=fields)).status_code == 403
-    assert not (await browser.get("/api/v1/session", headers=ACTION)).json()["may_change"]
+    assert not (await browser.get("/api/v1/session", headers=ACTION)).json()["can_purge"]
     browser.cookies.clear()
     assert (await browser.post("/api/v1/purge", json=PURGE, headers=proof)).status_code == 403
 
@@ -76,7 +76,7 @@ async def test_the_cookie_alone_changes_nothing(browser: httpx.AsyncClient) -> N
 async def test_a_read_only_session_looks_and_changes_nothing(browser: httpx.AsyncClient) -> None:
     proof = await open_session(browser, read_only=True)
     known = (await browser.get("/api/v1/session", headers=proof)).json()
-    assert (known["may_look"], known["may_change"]) == (True, False)
+    assert (known["can_read"], known["can_purge"]) == (True, False)
     assert (await browser.post("/api/v1/purge", json=PURGE, headers=proof)).status_code == 403
     forget = {"url_prefix": "http://site.test/"}
     answer = await browser.post("/api/v1/prediction/forget", json=forget, headers=proof)
@@ -146,7 +146,7 @@ async def test_a_session_made_with_a_token_for_purges_changes_no_group(admin: Ad
         ) as browser:
             opened = await browser.post("/api/v1/session", json={"code": code})
             browser.headers["X-NeuroCache-Action"] = opened.json()["proof"]
-            assert (await browser.get("/api/v1/session")).json()["may_change"]
+            assert (await browser.get("/api/v1/session")).json()["can_purge"]
             answer = await browser.post("/api/v1/members/transfer", json={"node": 2})
             assert answer.status_code == status
 
@@ -186,7 +186,7 @@ async def test_a_knob_is_set_with_the_token_alone(admin: Admin) -> None:
 
 
 async def test_a_trained_adviser_is_taken_with_the_token_alone(admin: Admin) -> None:
-    path = f"{PATH}/adviser"
+    path = f"{PATH}/weights"
     async with httpx.AsyncClient(base_url=admin.url, trust_env=False) as client:
         assert (await client.get(path)).status_code == 403  # before the training, not after it
         assert (await client.post(path, content=b"taught")).status_code == 403
@@ -194,8 +194,8 @@ async def test_a_trained_adviser_is_taken_with_the_token_alone(admin: Admin) -> 
         assert (await client.get(path)).json() == {"made": "shipped"}
         assert (await client.post(path, content=b"taught")).json() == {"by": "admin 127.0.0.1"}
         refused = await client.post(path, content=b"")
-        assert (refused.status_code, refused.json()["code"]) == (400, "adviser_invalid")
+        assert (refused.status_code, refused.json()["code"]) == (400, "weights_invalid")
         assert (await client.get(path)).json() == {"made": "taught"}
         admin.view.adviser = b"the operator's"
         refused = await client.get(path)
-    assert (refused.status_code, refused.json()["code"]) == (409, "adviser_configured")
+    assert (refused.status_code, refused.json()["code"]) == (409, "weights_configured")

@@ -12,8 +12,8 @@ from neuro.predict.price import Outcomes
 def state(**changes: Any) -> dict[str, Any]:
     return {
         "enabled": True,
-        "price": 3.87,
-        "purses": {"extra_requests": 0.5, "origin_growth": 1.0, "wasted_bytes": -0.1},
+        "threshold": 3.87,
+        "budgets": {"extra_requests": 0.5, "origin_growth": 1.0, "wasted_bytes": -0.1},
         "refresh": Outcomes().describe(),
         "queue": OwnFetches().describe(0),
         **changes,
@@ -37,8 +37,8 @@ def test_fetches_experts_and_pauses_are_told() -> None:
     queue.offer(Wanted(b"k", "http://origin", 1, 9), 0)
     (begun,), _ = queue.take(0)
     queue.end(begun, 0, status=503, retry_after_s=60)
-    expert = {"name": "markov", "hit1": 0.4, "hit10": 0.7}
-    learned = Outcomes(fetched=3, used=2).describe() | {"asked": 9, "experts": [expert]}
+    expert = {"name": "markov", "top1": 0.4, "top10": 0.7}
+    learned = Outcomes(fetched=3, used=2).describe() | {"evaluated": 9, "experts": [expert]}
     text = "\n".join(
         describe(
             state(

@@ -78,7 +78,7 @@ class Certain:
         return False
 
     def report(self) -> dict[str, Any]:
-        return {"asked": len(self.last), "experts": []}
+        return {"evaluated": len(self.last), "experts": []}
 
 
 async def test_the_next_page_is_there_before_its_visitor_asks(origin: Any, start_edge: Any) -> None:
@@ -194,7 +194,7 @@ async def test_a_part_is_fetched_under_the_key_that_its_clients_share(
     async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
         await edge.get(b"/page", AGENT)
         async with asyncio.timeout(20):
-            while not edge.service.prediction.describe()["parts"]["fetched"]:
+            while not edge.service.prediction.describe()["subresources"]["fetched"]:
                 await asyncio.sleep(0.05)
         part = await edge.get(b"/app.js?v=2", AGENT)
     assert b"; hit" in part.cache_status
@@ -313,7 +313,7 @@ class Fooled:
         pass
 
     def report(self) -> dict[str, Any]:
-        return {"asked": 0, "experts": []}
+        return {"evaluated": 0, "experts": []}
 
 
 @pytest.mark.slow

@@ -39,7 +39,7 @@ async def test_cookies_of_analytics_are_learned_from_and_the_rest_is_accounted_f
         prediction = edge.service.prediction
         await until(lambda: sum(prediction.describe()["requests"].values()) == len(asked))
         state = prediction.describe()
-    left_out = dict.fromkeys(("cookie", "robot", "not_open", "not_stored", "private_url"), 1)
+    left_out = dict.fromkeys(("cookie", "bot", "ineligible", "not_stored", "private_url"), 1)
     assert state["requests"] == {"learned": 2, "too_many": 0, **left_out}
     text = "\n".join(describe({"enabled": True, **state}))
     assert "next pages are learned from 2 of 7 requests\n  1 had a cookie" in text
@@ -54,7 +54,7 @@ async def test_what_a_compressed_page_names_is_fetched_as_browsers_will_ask(
     rules = site(compression=CompressionConfig(encodings=(coding,)))
     async with start_edge(origin.url, prediction=GENEROUS, rules=rules) as edge:
         await edge.get(b"/page", *BROWSER)
-        await until(lambda: edge.service.prediction.describe()["parts"]["fetched"])
+        await until(lambda: edge.service.prediction.describe()["subresources"]["fetched"])
         part = await edge.get(b"/a.js", *BROWSER)
     assert part.get(b"content-encoding") == coding.encode()
     assert origin.counts[b"/a.js"] == 1

@@ -42,7 +42,7 @@ class Silent:
         pass
 
     def report(self) -> dict[str, Any]:
-        return {"asked": 0, "experts": []}
+        return {"evaluated": 0, "experts": []}
 
 
 @functools.cache
@@ -76,7 +76,7 @@ async def test_the_model_in_use_is_asked(
             while not (state := prediction.describe()["next"]).get("model"):
                 await asyncio.sleep(0.05)
             assert name.startswith(state["model"]["name"])
-            assert bool(state["model"]["fault"]) == is_damaged
+            assert bool(state["model"]["error"]) == is_damaged
             while not is_damaged and not prediction.describe()["next"]["fetched"]:
                 await asyncio.sleep(TTL_S + 0.2)  # nobody has the next page now, nor asks for it
                 visitor += 1

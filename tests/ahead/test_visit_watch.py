@@ -94,7 +94,7 @@ async def test_records_of_stored_objects_become_patterns_with_their_urls(
     assert {pattern.urls for pattern in node.patterns.heard} == {(b"http://a/1", b"http://a/2")}
     await node.watch.stop()
     node.feed.stop()
-    assert node.watch.stats()["told"] == 2
+    assert node.watch.stats()["published"] == 2
 
 
 async def test_fewer_clients_are_looked_at_under_load_and_more_again_after_it(

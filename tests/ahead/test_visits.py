@@ -153,7 +153,7 @@ def test_client_that_asks_for_robots_txt_is_one() -> None:
     node.visit(1, b"/a", b"/b", b"/robots.txt", b"/a", b"/b")
     node.visit(2, b"/a", b"/b")
     assert len(node.end()) == 1
-    assert node.collector.left_out["robot"] == 1
+    assert node.collector.left_out["bot"] == 1
 
 
 def test_client_that_is_faster_than_people_is_left_out() -> None:

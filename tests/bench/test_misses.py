@@ -89,7 +89,7 @@ def test_all_who_wait_or_listen_are_answered(told: Told) -> None:
 
 @needs_load
 def test_a_short_soak_before_the_liar_finds_nothing(told: Told) -> None:
-    assert "verdict_differences_total 0" in told("soak")
+    assert "fast_path_mismatches_total 0" in told("soak")
 
 
 @pytest.mark.parametrize(

@@ -81,9 +81,9 @@ def test_prediction_pays_within_its_budget(tmp_path: Path) -> None:
     assert run.main(["--json", str(file)]) == 0
     (result,) = json.loads(file.read_text())
     experts = result["next"]["experts"]
-    best = max(record["hit10"] for record in experts.values())
-    assert experts["mixture"]["hit10"] >= best - 0.005
-    assert experts["mixture"]["hit1"] > experts["markov"]["hit1"] > experts["popular"]["hit1"]
+    best = max(record["top10"] for record in experts.values())
+    assert experts["mixture"]["top10"] >= best - 0.005
+    assert experts["mixture"]["top1"] > experts["markov"]["top1"] > experts["popular"]["top1"]
     rows = {
         (row["lifetime_s"], row["share"], row["method"], row["budget"]): row
         for row in result["cache"]

@@ -102,7 +102,7 @@ async def test_a_full_disk_is_told_once_and_the_warning_ends_with_its_cause(
             os.posix_fallocate(other.fileno(), 0, 16 * MIB)
             await watch.look()
             await watch.look()
-            assert [one["word"] for one in watch.describe()["warnings"]] == ["disk_full"]
+            assert [one["code"] for one in watch.describe()["warnings"]] == ["disk_full"]
         await watch.look()
         assert watch.describe()["warnings"] == []
     assert [record.levelname for record in caplog.records] == ["WARNING", "INFO"]

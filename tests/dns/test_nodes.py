@@ -177,9 +177,9 @@ def test_a_node_alone_answers_once_it_has_a_zone_and_its_port(tmp_path: Path) ->
         with socket.create_server(server):  # without a zone the port is free
             file.write_text(f'[zone]\nname = "{ZONE}"\n')
             node.signal(signal.SIGHUP)
-            wait_until(lambda: "is in use" in str(describe().get("fault")), "the fault")
+            wait_until(lambda: "is in use" in str(describe().get("error")), "the fault")
         wait_until(lambda: describe()["is_listening"], "the port")
-        assert "192.0.2.7" in str(describe()["fault"]) and "in use" not in str(describe()["fault"])
+        assert "192.0.2.7" in str(describe()["error"]) and "in use" not in str(describe()["error"])
 
         for _ in range(STREAMS_MAX + 1):  # silent ones keep nobody out
             stack.enter_context(socket.create_connection(server, DEADLINE_S))

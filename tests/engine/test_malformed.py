@@ -131,7 +131,7 @@ def test_malformed_request_is_refused_and_closed(
     assert response.status == status
     assert response.get(b"Connection") == b"close"
     assert response.get(b"Date") is not None
-    assert response.get(b"Cache-Status") == b"NeuroCache; detail=refused"
+    assert response.get(b"Cache-Status") == b"NeuroCache; detail=bad-request"
     client.assert_closed()
     client.close()
     driver.assert_no_event()

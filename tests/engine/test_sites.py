@@ -413,7 +413,7 @@ def test_every_request_leaves_a_text_that_its_record_finds() -> None:
     assert [(line.target, line.word, line.reason, line.status) for line in lines] == [
         ("/a?x", "MISS", "because", 200),
         ("/a", "HIT", "fresh", 200),
-        ("", "ERROR", "refused", 400),
+        ("", "ERROR", "bad-request", 400),
     ]
     assert [line.agent for line in lines] == ["me", "you", ""]
     assert lines[0].referer == "http://r/"

@@ -67,7 +67,7 @@ class Page:
             await request.answer(self.text, *lines, status=self.status)
 
 
-def count(edge: Edge, account: str = "in_force") -> dict[str, int]:
+def count(edge: Edge, account: str = "active") -> dict[str, int]:
     found: dict[str, int] = edge.service.lending.describe()[account]
     return found
 
@@ -82,7 +82,7 @@ async def is_lent(edge: Edge, path: bytes, *lines: bytes) -> bool:
     return LENT in reply.cache_status
 
 
-async def fill_purse(edge: Edge, origin: Origin, requests: int, account: str = "in_force") -> None:
+async def fill_purse(edge: Edge, origin: Origin, requests: int, account: str = "active") -> None:
     origin.gives(b"/fresh", b"fresh", b"Cache-Control: max-age=999")
     client = await edge.connect()
     for _ in range(requests + UNCOUNTED_MAX):
@@ -112,10 +112,10 @@ async def test_nobody_waits_and_the_renewal_says_who_got_an_outdated_answer(
     async with trusting(origin) as edge:
         await edge.get(b"/a")
         before = count(edge)
-        assert explain(edge, b"/a")["verdict"]["reason"] == "stale-by-budget"
+        assert explain(edge, b"/a")["decision"]["reason"] == "stale-by-budget"
         assert await is_lent(edge, b"/a")
         assert count(edge)["confirmed"] == before["confirmed"] + 1
-        assert count(edge)["requests"] >= 10 * ONE_IN + count(edge)["spared"] - 1
+        assert count(edge)["requests"] >= 10 * ONE_IN + count(edge)["served_stale"] - 1
         page.text = b"other"
         page.gate.clear()
         replies = [await edge.get(b"/a") for _ in range(3)]
@@ -134,10 +134,12 @@ async def test_a_crowd_gets_no_more_than_the_purse_holds(origin: Origin) -> None
         await edge.get(b"/a")
         page.text = b"other"
         page.gate.clear()
-        spared = count(edge)["spared"]
+        spared = count(edge)["served_stale"]
         crowd = [asyncio.create_task(edge.get(b"/a")) for _ in range(60)]
-        await wait_for(lambda: count(edge)["spared"] - spared + edge.begun_count >= len(crowd))
-        await wait_for(lambda: explain(edge, b"/a")["flight"]["waiting"])
+        await wait_for(
+            lambda: count(edge)["served_stale"] - spared + edge.begun_count >= len(crowd)
+        )
+        await wait_for(lambda: explain(edge, b"/a")["fetch"]["waiting"])
         page.gate.set()
         old = [reply.body for reply in await asyncio.gather(*crowd)].count(b"first")
         await settle(edge)
@@ -234,15 +236,15 @@ async def test_without_a_budget_all_wait_and_the_operator_is_told_what_one_would
     origin: Origin, has_tag: bool, check_every: int
 ) -> None:
     Page(origin, b"/a", b"max-age=1", has_tag=has_tag, is_old=False)
-    prediction = PredictionSettings(AheadTerms(refresh_caution=math.inf), foresees=False)
+    prediction = PredictionSettings(AheadTerms(refresh_threshold=math.inf), foresees=False)
     async with run_edge(origin.url, prediction=prediction, check_every=check_every) as edge:
-        await fill_purse(edge, origin, 3_000, "advised")
+        await fill_purse(edge, origin, 3_000, "projected")
         async with asyncio.timeout(DEADLINE_S):
-            while count(edge, "advised")["spared"] < 50:
-                await wait_for(lambda: explain(edge, b"/a?99")["verdict"]["reason"] != "fresh")
+            while count(edge, "projected")["served_stale"] < 50:
+                await wait_for(lambda: explain(edge, b"/a?99")["decision"]["reason"] != "fresh")
                 for number in range(100):
                     assert LENT not in (await edge.get(b"/a?%d" % number)).cache_status
-        assert count(edge, "advised")["outdated"] == count(edge)["spared"] == 0
+        assert count(edge, "projected")["outdated"] == count(edge)["served_stale"] == 0
         assert (edge.count("fetched_alone") > 150) == bool(check_every), "who has asked"
         state = Policy(Said(), 0).describe() | {"stale": edge.service.lending.describe()}
     text = "\n".join(describe(state))
@@ -259,12 +261,12 @@ async def test_in_a_group_what_another_node_renews_is_confirmed_too(origin: Orig
         edge = group[1].edge
         await fill_purse(edge, origin, 10 * ONE_IN)
         async with asyncio.timeout(DEADLINE_S):
-            while count(edge)["spared"] < 30:
-                await wait_for(lambda: explain(edge, b"/a?29")["verdict"]["reason"] != "fresh")
+            while count(edge)["served_stale"] < 30:
+                await wait_for(lambda: explain(edge, b"/a?29")["decision"]["reason"] != "fresh")
                 for number in 2 * [*range(30)]:
                     await is_lent(edge, b"/a?%d" % number)
-        assert count(edge)["confirmed"] == count(edge)["spared"]
-        assert count(group[2].edge)["spared"] == 0, "a node that asks gets nothing stale"
+        assert count(edge)["confirmed"] == count(edge)["served_stale"]
+        assert count(group[2].edge)["served_stale"] == 0, "a node that asks gets nothing stale"
 
 
 @pytest.mark.usefixtures("patient_peers")

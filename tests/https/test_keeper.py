@@ -71,7 +71,7 @@ async def test_a_renewed_file_is_served_and_a_bad_one_leaves_the_old_one(
 
     async def until_told(text: str) -> None:
         async with asyncio.timeout(30):
-            while text not in str(keeper.describe()["fault"]):
+            while text not in str(keeper.describe()["error"]):
                 await asyncio.sleep(0.005)
 
     new = issue("a.example", names=("a.example",), days=200)
@@ -86,7 +86,7 @@ async def test_a_renewed_file_is_served_and_a_bad_one_leaves_the_old_one(
     async with asyncio.timeout(30):
         while engine.served[0].chain_pem != new.pem:
             await asyncio.sleep(0.005)
-    assert keeper.describe()["fault"] is None
+    assert keeper.describe()["error"] is None
     assert keeper.describe()["certificates"][0]["days_left"] == pytest.approx(200, abs=0.2)
     await keeper.close()
     assert sum("old ones serve on" in record.message for record in caplog.records) >= 2
@@ -199,7 +199,7 @@ async def test_authorities_of_clients_are_followed(tmp_path: Path) -> None:
     keeper.start()
     write(file, b"no PEM")
     async with asyncio.timeout(30):
-        while "holds no certificate" not in str(keeper.describe()["fault"]):
+        while "holds no certificate" not in str(keeper.describe()["error"]):
             await asyncio.sleep(0.005)
     assert engine.clients == ClientCheck(first.pem, is_required=False)
     write(file, second.pem)

@@ -127,7 +127,7 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
             config.write_text(changed + SITE.format(origin=origin.url))
             node.signal(signal.SIGHUP)
             wait_until(
-                lambda: any("cannot be served" in str(line.get("faults")) for line in node.log()),
+                lambda: any("cannot be served" in str(line.get("errors")) for line in node.log()),
                 "refused by the engine",
             )
             _, fields = get(node.edge, "b.example", authority, "/fresh?3")

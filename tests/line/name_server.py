@@ -69,8 +69,15 @@ async def main(directory: Path) -> None:
         site.suffer()
         for client in NAMES:
             await crawl(client)
-            question = {"url": "http://a/page", "client": client, "fields": [["User-Agent", AGENT]]}
-            print(client, service.explainer.explain(parse_question(question))["line"].split(":")[0])
+            question = {
+                "url": "http://a/page",
+                "client": client,
+                "headers": [["User-Agent", AGENT]],
+            }
+            print(
+                client,
+                service.explainer.explain(parse_question(question))["overload"].split(":")[0],
+            )
         count = server.count
         for client in NAMES:
             await crawl(client)

@@ -67,9 +67,9 @@ async def test_on_a_quiet_day_no_request_is_touched(site: Crowded) -> None:
         site.clock.pass_s(0.1)
         reply = await site.browse(b"/page")
         assert (reply.status, reply.get(b"set-cookie")) == (200, None)
-        assert b"line" not in reply.cache_status
+        assert b"overload" not in reply.cache_status
     (told,) = site.edge.service.lines.describe()["origins"]
-    assert (told["suffers_for_s"], any(told["counts"].values())) == (None, False)
+    assert (told["overloaded_for_s"], any(told["counts"].values())) == (None, False)
 
 
 async def test_who_waits_for_a_connection_when_the_line_begins_stands_in_it(
@@ -89,16 +89,16 @@ async def test_a_new_visitor_gets_a_page_that_comes_back_and_is_never_stored(sit
     assert len(PAGE) < 1_024
     assert (reply.get(b"refresh"), reply.get(b"retry-after")) == (b"3; url=./cached", b"3")
     assert reply.get(b"cache-control") == b"no-store"
-    assert reply.cache_status.endswith(b"detail=line-come-back")
+    assert reply.cache_status.endswith(b"detail=overload-waiting-page")
     site.clock.pass_s(3)
     cookie = with_proof((reply.get(b"set-cookie") or b"").partition(b";")[0])
     again = await site.line_up(site.browse(b"/cached", cookie))
     site.clock.pass_s(0.5)
     await site.serve_all(again)
-    assert again.result().cache_status.endswith(b"stored; detail=line-waited")
+    assert again.result().cache_status.endswith(b"stored; detail=overload-queued")
     assert site.origin.requests[-1].get(b"cookie") is None
     assert b"; hit" in (await site.browse(b"/cached")).cache_status
-    assert (site.line.counts.sent_away, site.line.counts.came_back) == (1, 1)
+    assert (site.line.counts.waiting_page, site.line.counts.retried) == (1, 1)
     figures = site.edge.service.upstream_stats()[site.origin.url]
     assert (figures["requests"], figures["errors"]) == (len(site.origin.requests), {})
 
@@ -139,7 +139,7 @@ async def test_hits_never_meet_the_line_and_a_stale_page_is_better_than_none(sit
     await asyncio.gather(site.browse(b"/cached"), site.browse(b"/old"))
     await site.fill()
     assert (await site.browse(b"/cached")).body == b"cached"
-    assert site.line.counts.asked == site.line.strain.places
+    assert site.line.counts.requests == site.line.strain.places
     assert (await site.outwait(site.browse(b"/old"), 1)).body == b"old"
 
 
@@ -191,7 +191,7 @@ async def test_programs_wait_and_then_get_503_and_who_tries_again_goes_ahead(
     reply = await waiting
     assert (reply.status, reply.get(b"retry-after")) == (503, b"3")
     assert (reply.get(b"refresh"), reply.get(b"set-cookie")) == (None, None)
-    assert reply.cache_status.endswith(b"detail=line-busy")
+    assert reply.cache_status.endswith(b"detail=overload-shed")
     site.clock.pass_s(3)
     site.held.clear()
     await site.hold(site.line.strain.places)
@@ -221,14 +221,14 @@ async def test_a_line_that_watches_or_is_off_lets_everybody_through(
         await site.fill()
         assert (await site.browse(b"/page")).status == 200
         assert not site.line.strain.is_in_force
-        assert site.line.counts.would_send_away == (mode == "watch")
+        assert site.line.counts.would_shed == (mode == "watch")
 
 
 async def test_explain_says_where_a_request_would_stand_and_counts_nothing(site: Crowded) -> None:
     def explain(path: str, client: str) -> Any:
         fields = [line.decode().split(": ") for line in BROWSER]
-        question = {"url": f"http://site.test{path}", "client": client, "fields": fields}
-        return site.edge.service.explainer.explain(parse_question(question))["line"]
+        question = {"url": f"http://site.test{path}", "client": client, "headers": fields}
+        return site.edge.service.explainer.explain(parse_question(question))["overload"]
 
     regular = await site.make_regular("192.0.2.1")
     assert explain("/page", regular) is None

@@ -34,7 +34,7 @@ async def test_who_asks_first_for_a_page_does_not_get_others_sent_away(site: Cro
     await site.fill()
     crawler = await site.line_up(site.browse(b"/cached?same"))
     person = site.browse(b"/cached?same", client=regular)
-    await poll_until(lambda: site.line.counts.regulars == 1)
+    await poll_until(lambda: site.line.counts.returning == 1)
     site.clock.pass_s(1)
     assert (await crawler).body == PAGE
     await poll_until(lambda: site.line.strain.waiting_count == 1 or person.done())
@@ -48,7 +48,7 @@ async def test_who_asks_first_for_a_page_does_not_hold_others_at_his_rank(site: 
     others = [await site.line_up(site.ask(b"/page?%d" % index)) for index in range(3)]
     crawler = await site.line_up(site.ask(b"/cached?same"))
     person = site.browse(b"/cached?same", client=regular)
-    await poll_until(lambda: site.line.counts.regulars == 1 and not site.line._loans)
+    await poll_until(lambda: site.line.counts.returning == 1 and not site.line._loans)
     assert await site.serve_all(crawler, person, *others) == [b"same", b"0", b"1", b"2"]
 
 

@@ -39,7 +39,7 @@ async def flood(node: ServedNode, stack: contextlib.ExitStack) -> None:
         client.send(b"GET", b"/slow?%d" % index, BROWSER)
         if index % 20 == 19:
             await asyncio.sleep(0.3)
-            if node.get_json("/api/v1/line")[1]["origins"][0]["counts"]["sent_away"]:
+            if node.get_json("/api/v1/overload")[1]["origins"][0]["counts"]["waiting_page"]:
                 return
 
 
@@ -69,7 +69,7 @@ async def test_a_node_that_starts_in_a_wave_knows_it_and_tells_its_operator(
         assert "suffers since" in (said := ctl(node, "line"))
         assert "with the page" in said
         assert (
-            b'neurocache_line_suffering{origin="%b"} 1' % origin.url.encode()
+            b'neurocache_origin_overloaded{origin="%b"} 1' % origin.url.encode()
             in (node.get("/metrics", admin=True)[2])
         )
         assert any("suffers" in line["event"] for line in node.log())
@@ -85,7 +85,7 @@ async def test_a_browser_comes_back_by_itself_with_ticket_and_proof(site: Crowde
         opening = asyncio.create_task(page.goto(url))
         await poll_until(lambda: site.line.strain.waiting_count == 1)
         site.clock.pass_s(1)
-        await poll_until(lambda: site.line.counts.sent_away == 1)
+        await poll_until(lambda: site.line.counts.waiting_page == 1)
         site.clock.pass_s(3)
         await opening
         await poll_until(lambda: site.line.strain.waiting_count == 1)

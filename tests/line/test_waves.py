@@ -30,7 +30,7 @@ def test_people_get_their_pages_and_regulars_see_nothing(
 
 
 def test_dear_pages_on_a_quiet_day_bring_no_line() -> None:
-    assert not simulate(WAVES["quiet, with dear pages"], 120).nodes[0].line.counts.asked
+    assert not simulate(WAVES["quiet, with dear pages"], 120).nodes[0].line.counts.requests
 
 
 def test_an_origin_that_is_slow_by_itself_is_not_starved() -> None:

@@ -175,7 +175,7 @@ def test_nodes_know_what_others_hold_and_those_that_were_down_learn_what_was_dec
 
     def are_known() -> bool:
         _, known = group.nodes[3].get_json("/api/v1/models")
-        return (known["fault"], known["models"][0]["nodes"]) == ("", ["1", "2", "3"])
+        return (known["error"], known["models"][0]["nodes"]) == ("", ["1", "2", "3"])
 
     wait_until(are_known, "node 3 knows who has the model")
     # It names URLs that visitors ask for, so it is not for visitors.

@@ -63,11 +63,11 @@ class SimulatedNode(Site):
 
     def steer(self) -> None:
         knobs = self.policy.knobs
-        self.price.floor = knobs["origin_price"] / 2
+        self.price.floor = knobs["origin_cost"] / 2
         self.price.set_budgets(
             Budgets(knobs["extra_requests"] / 100, wasted_bytes=knobs["wasted_bytes"] / 100)
         )
-        self.price.cautions["refresh"] = knobs["refresh_caution"]
+        self.price.cautions["refresh"] = knobs["refresh_threshold"]
 
     def play(self, requests: int) -> float:
         """What clients and the origin bore meanwhile, in waits of clients for each request."""

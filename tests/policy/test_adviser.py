@@ -82,13 +82,13 @@ def test_a_file_says_what_was_written() -> None:
     adviser = read_adviser(make_file())
     assert adviser.name == "made up"
     assert adviser.advise(SEEN) == Action(
-        refresh_caution=math.inf, prefetch_caution=2.5, darings=(3, 1, 1, 1)
+        refresh_threshold=math.inf, prefetch_threshold=2.5, darings=(3, 1, 1, 1)
     )
     few_hits = Observation(
         origin_work=0.25, hits=0.1, requests_per_s=12.0, purse=0.5, renewed=0.05, renewed_used=0.8,
         fetched=0.02, fetched_used=0.4, earned=0.01,
     )  # fmt: skip
-    assert adviser.advise(few_hits).refresh_caution == 1.6
+    assert adviser.advise(few_hits).refresh_threshold == 1.6
 
 
 def test_hidden_layers_are_bent_by_tanh() -> None:
@@ -129,4 +129,4 @@ def test_what_is_no_file_of_ours_is_refused() -> None:
 
 def test_what_this_package_brings_can_be_used() -> None:
     (adviser,) = load_advisers()
-    assert adviser.advise(SEEN).refresh_caution in CAUTIONS
+    assert adviser.advise(SEEN).refresh_threshold in CAUTIONS

@@ -54,7 +54,7 @@ def ctl(node: ServedNode, *words: str) -> str:
 
 def ask_adviser(node: ServedNode, body: bytes | None = None) -> dict[str, Any]:
     """The node's, or that it takes another."""
-    return ask(node.admin, "/api/v1/policy/adviser", timeout_ms=10_000, body=body, token=None)
+    return ask(node.admin, "/api/v1/policy/weights", timeout_ms=10_000, body=body, token=None)
 
 
 def visit(node: ServedNode) -> None:
@@ -86,7 +86,7 @@ def test_an_adviser_is_asked_and_waits_for_its_turn(node: ServedNode) -> None:
     assert (adviser["state"], adviser["differs"]) == ("waiting", 1)
     text = ctl(node, "policy", "status")
     assert "\nin force: rule\n" in text
-    assert "\n  refresh_caution: 1 x, by the rule: " in text
+    assert "\n  refresh_threshold: 1 x, by the rule: " in text
     assert "\nadviser saboteur: waits for its turn, " in text
 
 
@@ -98,7 +98,7 @@ def test_a_file_that_a_trainer_has_left_half_written_changes_nothing(node: Serve
     wait(lambda: node.find("the rule goes on without an adviser"), "a warning")
     after = look(node)
     assert after["knobs"] == before["knobs"]
-    assert (after["in_force"], after["decisions"]) == ("rule", before["decisions"])
+    assert (after["active"], after["decisions"]) == ("baseline", before["decisions"])
     assert not find_own(node)
     visit(node)
     file.write_text(make_saboteur())
@@ -135,7 +135,7 @@ def test_a_reload_sets_a_budget_of_outdated_answers_and_names_what_is_none(tmp_p
         file.write_text('[policy]\noutdated_max = "1/1000"\n' + rule)
         ctl(node, "config", "reload")
         visit(node)
-        wait(lambda: look(node)["stale"]["in_force"]["requests"] >= WINDOW_REQUESTS - 9, "counts")
+        wait(lambda: look(node)["stale"]["active"]["requests"] >= WINDOW_REQUESTS - 9, "counts")
         rows = {row["rule"]: row for row in look(node)["stale"]["budgets"]}
         assert (rows[1]["one_in"], rows[0]["one_in"], rows[0]["requests"]) == (100, 1_000, 0)
         assert "site default, stale[1]: 0 of 2" in ctl(node, "policy", "status")

@@ -53,7 +53,7 @@ def test_the_operators_words_set_the_knobs(
     goal: str, origin_work: str, values: tuple[float, ...]
 ) -> None:
     knobs = Policy(Said(goal, origin_work), 0).knobs
-    names = ("eviction_goal", "origin_price", "extra_requests", "wasted_bytes")
+    names = ("eviction_goal", "origin_cost", "extra_requests", "wasted_bytes")
     assert tuple(knobs[name] for name in names) == values
 
 
@@ -70,14 +70,14 @@ def test_the_price_rises_while_an_origin_is_slow_and_falls_back() -> None:
     node = Node()
     node.pass_window()
     node.pass_window(latency_ms=90)  # pages differ
-    assert node.policy.knobs["origin_price"] == 0.25
+    assert node.policy.knobs["origin_cost"] == 0.25
     node.pass_window(latency_ms=1_000)
-    assert node.policy.knobs["origin_price"] > 4
-    assert "slowly" in node.policy.describe()["decisions"][0]["why"]
+    assert node.policy.knobs["origin_cost"] > 4
+    assert "slowly" in node.policy.describe()["decisions"][0]["reason"]
     prices = []
     for _ in range(60):
         node.pass_window()
-        prices.append(node.policy.knobs["origin_price"])
+        prices.append(node.policy.knobs["origin_cost"])
     assert prices == sorted(prices, reverse=True)
     assert prices[0] > 1, "one quiet moment is not the end of it"
     assert prices[-1] == 0.25
@@ -88,20 +88,20 @@ def test_an_origin_that_stays_slow_has_become_a_slower_one() -> None:
     node.pass_window()
     for _ in range(2_000):
         node.pass_window(latency_ms=1_000)
-    assert node.policy.knobs["origin_price"] == 0.25
+    assert node.policy.knobs["origin_cost"] == 0.25
 
 
 def test_an_origin_that_was_slow_is_not_spare_for_a_while() -> None:
     node = Node(Said(origin_work="spare"))
     knobs = node.policy.knobs
     node.pass_window(latency_ms=200)
-    assert (knobs["origin_price"], knobs["extra_requests"]) == (0.1, 25)
+    assert (knobs["origin_cost"], knobs["extra_requests"]) == (0.1, 25)
     node.pass_window(latency_ms=400)
-    assert "slow of late" in node.policy.describe()["decisions"][0]["why"]
+    assert "slow of late" in node.policy.describe()["decisions"][0]["reason"]
     for _ in range(DOUBT_WINDOWS):
-        assert (knobs["origin_price"], knobs["extra_requests"]) == (0.25, 10)
+        assert (knobs["origin_cost"], knobs["extra_requests"]) == (0.25, 10)
         node.pass_window(latency_ms=200)
-    assert (knobs["origin_price"], knobs["extra_requests"]) == (0.1, 25)
+    assert (knobs["origin_cost"], knobs["extra_requests"]) == (0.1, 25)
 
 
 def test_a_site_may_be_asked_for_nothing_for_months() -> None:
@@ -109,17 +109,17 @@ def test_a_site_may_be_asked_for_nothing_for_months() -> None:
     node.pass_window()
     node.now_s += 90 * 86_400
     assert node.pass_window()
-    assert node.policy.knobs["origin_price"] == 0.25
+    assert node.policy.knobs["origin_cost"] == 0.25
 
 
 def test_a_reload_changes_what_the_operator_says_and_nothing_else() -> None:
     node = Node()
     node.pass_window()
     node.pass_window(latency_ms=1_000, size_bytes=500_000)
-    learned = {name: node.policy.knobs[name] for name in ("eviction_goal", "origin_price")}
+    learned = {name: node.policy.knobs[name] for name in ("eviction_goal", "origin_cost")}
     node.policy.configure(Said(knobs={"eviction_goal": 30}), node.now_s)
     assert node.policy.knobs["eviction_goal"] == 30
-    assert node.policy.knobs["origin_price"] == learned["origin_price"]
+    assert node.policy.knobs["origin_cost"] == learned["origin_cost"]
     node.policy.configure(Said(), node.now_s)
     assert {name: node.policy.knobs[name] for name in learned} == learned
 
@@ -145,7 +145,7 @@ def test_an_origin_next_door_may_take_ten_milliseconds_now_and_then() -> None:
     node = Node()
     for latency_ms in (1, 30, 1, 30):
         node.pass_window(latency_ms=latency_ms)
-        assert node.policy.knobs["origin_price"] == 0.25
+        assert node.policy.knobs["origin_cost"] == 0.25
 
 
 # -- Who may set what in a running node, and whose word counts.
@@ -157,15 +157,15 @@ def row(knobs: Knobs, name: str) -> dict[str, object]:
 
 def test_the_operators_word_wins_and_what_was_learned_meanwhile_is_not_lost() -> None:
     knobs = Knobs(0)
-    knobs.decide("refresh_caution", 1.6, "adviser", "it pays", 10)
-    knobs.configure({"refresh_caution": 4}, 20)
-    assert (knobs["refresh_caution"], knobs.is_free("refresh_caution")) == (4, False)
-    knobs.change({"refresh_caution": "off"}, [], 30)
-    knobs.decide("refresh_caution", 2.5, "guard", "it does not", 40)
-    assert knobs["refresh_caution"] == OFF
-    assert row(knobs, "refresh_caution") == {
-        "name": "refresh_caution",
-        "text": KNOBS["refresh_caution"].text,
+    knobs.decide("refresh_threshold", 1.6, "learned", "it pays", 10)
+    knobs.configure({"refresh_threshold": 4}, 20)
+    assert (knobs["refresh_threshold"], knobs.is_free("refresh_threshold")) == (4, False)
+    knobs.change({"refresh_threshold": "off"}, [], 30)
+    knobs.decide("refresh_threshold", 2.5, "guardrail", "it does not", 40)
+    assert knobs["refresh_threshold"] == OFF
+    assert row(knobs, "refresh_threshold") == {
+        "name": "refresh_threshold",
+        "text": KNOBS["refresh_threshold"].text,
         "unit": "x",
         "value": None,
         "operator": None,
@@ -176,21 +176,21 @@ def test_the_operators_word_wins_and_what_was_learned_meanwhile_is_not_lost() ->
         "may_be_off": True,
         "set_by": "operator",
         "since": "1970-01-01T00:00:30Z",
-        "why": "set with `neurocache ctl policy set`",
+        "reason": "set with `neurocache ctl policy set`",
     }
-    knobs.change({}, ["refresh_caution"], 50)
-    assert knobs["refresh_caution"] == 4
-    knobs.configure({"refresh_caution": None}, 60)
-    assert knobs["refresh_caution"] == 2.5
-    assert row(knobs, "refresh_caution")["set_by"] == "guard"
+    knobs.change({}, ["refresh_threshold"], 50)
+    assert knobs["refresh_threshold"] == 4
+    knobs.configure({"refresh_threshold": None}, 60)
+    assert knobs["refresh_threshold"] == 2.5
+    assert row(knobs, "refresh_threshold")["set_by"] == "guardrail"
 
 
 def test_each_change_of_a_value_is_told_once_with_its_reason() -> None:
     knobs = Knobs(0)
-    knobs.decide("eviction_goal", 75, "rule", "large answers", 1)
-    knobs.decide("eviction_goal", 75, "rule", "still large", 2)
+    knobs.decide("eviction_goal", 75, "baseline", "large answers", 1)
+    knobs.decide("eviction_goal", 75, "baseline", "still large", 2)
     (told,) = knobs.take_decisions()
-    assert (told.before, told.after, told.by, told.why) == (100, 75, "rule", "large answers")
+    assert (told.before, told.after, told.by, told.why) == (100, 75, "baseline", "large answers")
     assert not knobs.take_decisions()
     (kept,) = knobs.describe()["decisions"]
     assert kept == {
@@ -198,16 +198,16 @@ def test_each_change_of_a_value_is_told_once_with_its_reason() -> None:
         "knob": "eviction_goal",
         "from": 100,
         "to": 75,
-        "by": "rule",
-        "why": "large answers",
+        "by": "baseline",
+        "reason": "large answers",
     }
 
 
 def test_a_program_cannot_leave_the_bounds() -> None:
     knobs = Knobs(0)
-    knobs.decide("eviction_goal", 1_000, "adviser", "", 1)
-    knobs.decide("refresh_caution", -math.inf, "adviser", "", 1)
-    assert (knobs["eviction_goal"], knobs["refresh_caution"]) == (100, 0.5)
+    knobs.decide("eviction_goal", 1_000, "learned", "", 1)
+    knobs.decide("refresh_threshold", -math.inf, "learned", "", 1)
+    assert (knobs["eviction_goal"], knobs["refresh_threshold"]) == (100, 0.5)
 
 
 @pytest.mark.parametrize(
@@ -216,18 +216,18 @@ def test_a_program_cannot_leave_the_bounds() -> None:
         ({"eviction_goal": 101}, "from 0 to 100, not `101`"),
         ({"eviction_goal": "off"}, "from 0 to 100, not `off`"),
         ({"eviction_goal": 10**400}, "from 0 to 100, not `1000"),
-        ({"refresh_caution": math.nan}, "from 0.5 to 100, or `off`, not `nan`"),
-        ({"refresh_caution": math.inf}, "not `inf`"),
-        ({"refresh_caution": True}, "not `True`"),
+        ({"refresh_threshold": math.nan}, "from 0.5 to 100, or `off`, not `nan`"),
+        ({"refresh_threshold": math.inf}, "not `inf`"),
+        ({"refresh_threshold": True}, "not `True`"),
         ({"refresh": 1}, "there is no knob `refresh`; there are `eviction_goal`"),
     ],
 )
 def test_what_a_knob_does_not_take_changes_nothing(values: dict[str, object], told: str) -> None:
     knobs = Knobs(0)
     with pytest.raises(KnobInvalid) as refused:
-        knobs.change({"prefetch_caution": 2, **values}, [], 1)
+        knobs.change({"prefetch_threshold": 2, **values}, [], 1)
     assert told in refused.value.message
-    assert knobs["prefetch_caution"] == 1
+    assert knobs["prefetch_threshold"] == 1
 
 
 @pytest.mark.parametrize("name", ["speed", None, [], {}])
@@ -258,7 +258,7 @@ def test_whoever_decided_is_credited_when_the_end_is_known() -> None:
     window = account.end_window(100, 60, PRICE, 20)
     assert (window.earned, window.page.earned) == (1 - PRICE, 0)
     assert window.borne == 41 * (1 + PRICE), "the saved one would have been a miss"
-    assert account.describe(50)["earned_ms"] == 38  # 0.75 waits of 50 ms
+    assert account.describe(50)["total_ms"] == 38  # 0.75 waits of 50 ms
 
 
 def test_a_page_is_closed_after_an_hour_whatever_its_copies_do() -> None:

@@ -55,8 +55,8 @@ class World:
     def pass_window(self) -> float:
         """What it has earned."""
         knobs, before = self.policy.knobs, self._figures.stale
-        spared = round(self._luck.gauss(50, 5)) + self.more * (knobs["media_daring"] > 1)
-        lost = 10 * (knobs["page_daring"] > 1)
+        spared = round(self._luck.gauss(50, 5)) + self.more * (knobs["media_stale_risk"] > 1)
+        lost = 10 * (knobs["page_stale_risk"] > 1)
         stale = replace(before, spared=before.spared + spared, lost=before.lost + lost)
         requests = self._figures.requests + WINDOW_REQUESTS
         self._figures = Figures(requests, requests * 3 // 4, stale=stale)
@@ -83,7 +83,7 @@ def make_world(more: int = 10) -> World:
 def test_it_finds_the_better_action_and_is_believed_only_after_its_turns() -> None:
     world = make_world()
     trial, states = world.practice.trial, []
-    while trial.state != "in_force":
+    while trial.state != "active":
         assert world.practice.updates < 20
         world.learn(1)
         states.append(trial.state)
@@ -97,7 +97,7 @@ def test_where_nothing_is_better_the_rule_stays() -> None:
     world = make_world(more=-10)
     earned = world.learn(6 * ROUND * UPDATE_STEPS)
     assert world.practice.updates >= 4
-    assert world.practice.trial.state != "in_force"
+    assert world.practice.trial.state != "active"
     assert fmean(earned) > 49.5
 
 
@@ -106,7 +106,7 @@ def test_a_step_is_paid_what_its_window_has_earned_when_that_is_known() -> None:
     usual = [world.pass_window() for _ in range(APART_WINDOWS)]
     action, seen, account = world.practice.action, world.policy.seen, world.policy.account
     assert action is not None and seen is not None
-    assert world.policy.describe()["in_force"] == "practice"
+    assert world.policy.describe()["active"] == "exploration"
     account.note_bought(copy := Copy(0.5, 1, 100, 0))
     earned = world.pass_window()
     world.pass_window()
@@ -121,13 +121,13 @@ def test_a_step_is_paid_what_its_window_has_earned_when_that_is_known() -> None:
 def test_practice_takes_a_twelfth_and_yields_to_the_operator_and_the_guard() -> None:
     world = make_world()
     knobs, tried = world.policy.knobs, []
-    knobs.change({"page_daring": 0}, [], 0)
+    knobs.change({"page_stale_risk": 0}, [], 0)
     knobs.take_decisions()
     for _ in range(20 * ROUND):
         world.pass_window()
-        assert knobs["page_daring"] == 0
+        assert knobs["page_stale_risk"] == 0
         action = world.practice.action
-        assert knobs["code_daring"] == (action or RULE).darings[1]
+        assert knobs["code_stale_risk"] == (action or RULE).darings[1]
         tried += [action] if action else []
     assert len(tried) == 20
     assert len(set(tried)) > 10
@@ -135,7 +135,7 @@ def test_practice_takes_a_twelfth_and_yields_to_the_operator_and_the_guard() -> 
     world.policy.guard.pause = 3 * ROUND
     while world.policy.guard.pause > 1:
         world.pass_window()
-        assert (world.practice.action, knobs["refresh_caution"]) == (None, math.inf)
+        assert (world.practice.action, knobs["refresh_threshold"]) == (None, math.inf)
 
 
 @pytest.mark.parametrize("advantage", [-1.0, 1.0])
@@ -264,7 +264,9 @@ async def test_a_node_with_a_budget_learns_on_and_no_other(
                             policy.look()
                 await wait_for(lambda: policy.describe()["learning"]["updates"] == updates)
                 metrics = (await asyncio.to_thread(request, admin, "GET", "/metrics"))[2]
-                assert b'neurocache_policy_updates_total{result="made"} %d' % updates in metrics
+                assert (
+                    b'neurocache_policy_updates_total{result="succeeded"} %d' % updates in metrics
+                )
             return policy.describe()
         finally:
             await node.stop(1_000)

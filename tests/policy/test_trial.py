@@ -21,8 +21,8 @@ from neuro.policy.trial import (
 )
 from tests.policy.simulated_node import SimulatedNode
 
-CAREFUL = Action(refresh_caution=2.5)
-OFF = Action(refresh_caution=math.inf, prefetch_caution=math.inf)
+CAREFUL = Action(refresh_threshold=2.5)
+OFF = Action(refresh_threshold=math.inf, prefetch_threshold=math.inf)
 SEEN = Observation(
     origin_work=0.25,
     hits=0.5,
@@ -75,7 +75,7 @@ def test_it_waits_is_tried_then_believed_and_taken_back() -> None:
     traffic.run(SPARED_WINDOWS, more=5)
     assert (trial.state, any(traffic.heard)) == ("trial", False)
     traffic.run(PAIRS_NEEDED * 62, more=5)
-    assert trial.state == "in_force"
+    assert trial.state == "active"
     tried = traffic.heard[SPARED_WINDOWS:]
     assert 0.07 < sum(tried[:400]) / 400 < 0.1, "little is lost if it was wrong"
     traffic.run(300, more=-10)
@@ -100,7 +100,7 @@ def test_new_weights_decide_outside_their_turns_only_when_they_have_won_one(
         assert trial.advice == OFF
         traffic.run(1, more=more)
     traffic.run(1, more=more)
-    assert (trial.state, trial.advice) == ("in_force", between)
+    assert (trial.state, trial.advice) == ("active", between)
 
 
 def test_who_loses_is_out_after_three_turns() -> None:
@@ -127,7 +127,7 @@ def test_who_was_sent_away_waits() -> None:
     assert traffic.trial.state == "trial"
 
 
-@pytest.mark.parametrize("action", [None, Action(refresh_caution=0.1), Action(darings=(9,))])
+@pytest.mark.parametrize("action", [None, Action(refresh_threshold=0.1), Action(darings=(9,))])
 def test_an_adviser_that_fails_is_not_asked_again(action: Action | None) -> None:
     trial = Trial(Stubborn(action))  # type: ignore[arg-type]
     trial.ask(SEEN)
@@ -162,7 +162,7 @@ def test_a_predictor_that_lies_costs_little() -> None:
     requests = 15_000
     without = SimulatedNode(forgotten_after_s=30)  # nobody wants anything for long
     lied_to = SimulatedNode(believes=0.99, forgotten_after_s=30)
-    without.policy.knobs.change({"refresh_caution": "off"}, [], 0)
+    without.policy.knobs.change({"refresh_threshold": "off"}, [], 0)
     without.steer()
     assert lied_to.play(requests) < 1.03 * without.play(requests)
     assert lied_to.own > 100

@@ -55,10 +55,10 @@ def test_a_directory_that_cannot_be_read_is_a_fault_and_no_failure(tmp_path: Pat
     directory.write_bytes(b"")
     used = ModelInUse(ModelFolder(directory))
     used.follow()
-    assert "models" in used.describe()["fault"]
+    assert "models" in used.describe()["error"]
     directory.unlink()
     used.follow()
-    assert used.describe() == {"name": "", "fault": ""}
+    assert used.describe() == {"name": "", "error": ""}
 
 
 def test_a_damaged_model_is_not_used_until_it_is_whole_again(tmp_path: Path) -> None:
@@ -69,12 +69,12 @@ def test_a_damaged_model_is_not_used_until_it_is_whole_again(tmp_path: Path) -> 
     file.write_bytes(model.replace(b"/a", b"/b"))
     used = ModelInUse(folder)
     used.follow()
-    assert "damaged" in used.describe()["fault"]
+    assert "damaged" in used.describe()["error"]
     with pytest.raises(ModelInvalid, match="damaged"):
         folder.activate(name)
     folder.add(model)
     used.follow()
-    assert "damaged" not in used.describe()["fault"]
+    assert "damaged" not in used.describe()["error"]
 
 
 @settings(max_examples=200, deadline=None)

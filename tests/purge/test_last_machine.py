@@ -65,11 +65,11 @@ def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_a
         run_doctor(["--json", "--admin", str(group.nodes[2].admin)])
         node = next(row for row in json.loads(capsys.readouterr().out) if row["subject"] == "node")
         assert (node["level"], "start the members" in node["fix"]) == ("warn", True), node
-        assert group.shared(2)["hiding"]
+        assert group.shared(2)["purge_catchup"]
         assert group.get(2, "/a") == "/a 2"
         assert group.get(2, "/b") == "/b 2", "it may have been purged: nobody here knows"
         start(group, 1)
-        wait_until(lambda: not group.shared(2)["hiding"], "the purges are known")
+        wait_until(lambda: not group.shared(2)["purge_catchup"], "the purges are known")
         assert group.nodes[2].get_json("/readyz") == (200, {"ready": True, "reasons": []})
         assert group.get(2, "/b") == "/b 2"
         assert group.get(2, "/c") == "/c 1", "what nobody purged is there again"
@@ -106,7 +106,7 @@ def test_a_node_starts_and_serves_while_etcd_is_down(origin: TaggingOrigin, tmp_
         serves_without(group.nodes[1], "etcd_unreachable")
         assert group.get(1, "/a") == "/a 1"
         server.start()
-        wait_until(lambda: not group.shared(1)["hiding"], "the purges are known")
+        wait_until(lambda: not group.shared(1)["purge_catchup"], "the purges are known")
         assert group.get(1, "/a") == "/a 1"
     finally:
         for node in list(group.nodes):

@@ -333,7 +333,7 @@ def test_purges_go_on_once_a_full_disk_has_room_again(
             get(node, "/a")
             fill_disk(True)
             assert purge(node, tags=["all-pages"])[0] == 500
-            assert node.get_json("/readyz")[1]["reasons"] == ["purges_refused"]
+            assert node.get_json("/readyz")[1]["reasons"] == ["purges_failing"]
             fill_disk(False)
             assert purge(node, tags=["all-pages"])[0] == 200
             assert is_ready()

@@ -101,7 +101,7 @@ class RevisionGroup:
         wanted = [(node, number) for node in sorted(self.nodes)]
         for node in self.nodes:
             wait_until(
-                lambda: [(n["node"], n["runs"]) for n in self.history(node)["nodes"]] == wanted,  # noqa: B023
+                lambda: [(n["node"], n["revision"]) for n in self.history(node)["nodes"]] == wanted,  # noqa: B023
                 f"revision {number} on all",
             )
 

@@ -71,8 +71,8 @@ def test_a_broken_site_is_rolled_back_while_another_site_has_more_errors(
 
     send_traffic()
     text = read_text(group) + '[[site.rewrite]]\npath = "/p*"\nto = "/crash"\n'
-    group.ask(1, "push", json.dumps({"text": text, "taste_s": 3_600}).encode())
+    group.ask(1, "push", json.dumps({"text": text, "canary_s": 3_600}).encode())
     wait_until(send_traffic, "the end of the canary phase")
     newest = group.history(1)["revisions"][0]
-    assert newest["state"] == "given up"
-    assert f"(site {HOST}, 5xx)" in newest["verdict"]
+    assert newest["state"] == "aborted"
+    assert f"(site {HOST}, 5xx)" in newest["decision"]

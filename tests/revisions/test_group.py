@@ -143,8 +143,8 @@ def kill_the_taster(group: RevisionGroup) -> None:
     assert not find_wrong(group)
     rule = '[[site.rewrite]]\npath = "/q*"\nto = "/other"\n'
     number = order(group, 1, group.origin.site(rule), taste_s=3_600)
-    wait_until(lambda: group.history(1)["taster"], "a taster")
-    taster = group.history(1)["taster"]
+    wait_until(lambda: group.history(1)["canary_node"], "a taster")
+    taster = group.history(1)["canary_node"]
     wait_until(lambda: group.get(taster, "/q0") == (200, "/other"), "the new rule")
     # A reload of its own file leaves it what it tastes.
     assert not group.ask(taster, "reload", b"")["changes"]
@@ -155,7 +155,7 @@ def kill_the_taster(group: RevisionGroup) -> None:
     group.wait_for(6)
     wait_until(lambda: not group.history(1)["next"], "the end of the roll-out")
     row = group.history(1)["revisions"][0]
-    assert (row["number"], row["state"]) == (number, "given up")
+    assert (row["number"], row["state"]) == (number, "aborted")
 
 
 def lose_the_majority(group: RevisionGroup, capsys: Capture) -> None:

@@ -67,7 +67,7 @@ async def test_a_certificate_that_ends_is_told_with_the_command_that_renews_it(
     watch = CertificateWatch([file, key], [lambda: None], poll_s=0.005, remedy="renew it")
     watch.start()
     (row,) = watch.describe()
-    assert (row["file"], row["ends_soon"], row["remedy"]) == (str(file), True, "renew it")
+    assert (row["file"], row["expiring_soon"], row["fix"]) == (str(file), True, "renew it")
 
     def find_warnings() -> list[str]:
         return [vars(each)["remedy"] for each in caplog.records if "expire" in each.message]
@@ -76,7 +76,7 @@ async def test_a_certificate_that_ends_is_told_with_the_command_that_renews_it(
         while not find_warnings():
             await asyncio.sleep(0.005)
         write(file, issue("node-1", days=300).pem)
-        while watch.describe()[0]["ends_soon"]:
+        while watch.describe()[0]["expiring_soon"]:
             await asyncio.sleep(0.005)
     await watch.close()
     assert find_warnings() == ["renew it"]

@@ -31,17 +31,17 @@ async def test_failed_work_of_any_kind_is_counted_and_needs_attention(
     try:
         status = node.status
         assert status is not None
-        assert status.describe_live()["attention"] == []
+        assert status.describe_live()["alerts"] == []
         Background().spawn(fail())
         loop = keep_running(fail, "a loop", again_s=FAILURE_S)
         asyncio.get_running_loop().call_soon(lambda: flags["a callback"])
-        await until(lambda: b"neurocache_failures_total 3" in status.render_metrics())
+        await until(lambda: b"neurocache_unhandled_exceptions_total 3" in status.render_metrics())
         loop.cancel()
         live = status.describe_live()
     finally:
         await node.stop(1_000)
         logs.stop()
-    (row,) = live["attention"]
+    (row,) = live["alerts"]
     assert "3 in all, last by `KeyError`" in row["text"]
     assert "secret" not in str(live)
     live["status"]["failures"]["last_ago_s"] = FAILURE_S

@@ -58,7 +58,7 @@ async def test_a_missing_or_damaged_file_changes_nothing_but_a_log_line(
             while not caplog.records:
                 vault._on_change()
                 await asyncio.sleep(0.01)
-            assert "no node has given" in (await taker.describe())["fault"]
+            assert "no node has given" in (await taker.describe())["error"]
             assert folder.find_active() == name_model(old)
             files.lost = False
             vault._on_change()
@@ -103,7 +103,7 @@ async def test_what_one_node_is_told_to_forget_all_forget_once(tmp_path: Path) -
         node.start()
     await asyncio.sleep(0)
     try:
-        assert await nodes[0].forget_urls("http://a/") == {"forgotten": 1, "are_others_told": True}
+        assert await nodes[0].forget_urls("http://a/") == {"forgotten": 1, "is_replicated": True}
         async with asyncio.timeout(30):
             while 2 not in forgotten:
                 await asyncio.sleep(0.01)

@@ -107,7 +107,7 @@ def test_reload_rejects_a_damaged_ca_file(node: ServedNode, directory: Path) -> 
     report = reload(node)
     statuses = get_statuses(node, "own.test")
     write(directory / "own.pem", before)
-    assert "expected certificates in PEM format" in "".join(report["faults"])
+    assert "expected certificates in PEM format" in "".join(report["errors"])
     assert statuses == {200}
 
 

@@ -83,7 +83,7 @@ def test_the_document_has_text_ids_and_seconds() -> None:
     status = make_status(clock, {"http://o": upstream_stats(requests=2)})
     clock.advance_ms(1_500)
     document = status.describe()
-    assert document["schema_version"] == 1
+    assert document["schema_version"] == 2
     assert document["id"] == "3"
     assert document["started_at"] == "2023-11-14T22:13:20Z"
     assert document["uptime_s"] == 1.5
@@ -175,11 +175,11 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
                 disk={"sync_p99_s": 0.5},
             ),
             https={
-                "fault": "the key is of another certificate",
+                "error": "the key is of another certificate",
                 "certificates": [
-                    {"names": ["a.test"], "days_left": 2.4, "ends_soon": True},
-                    {"names": ["b.test"], "days_left": 60.0, "ends_soon": False},
-                    {"names": ["day.test"], "days_left": 0.125, "ends_soon": True},
+                    {"names": ["a.test"], "days_left": 2.4, "expiring_soon": True},
+                    {"names": ["b.test"], "days_left": 60.0, "expiring_soon": False},
+                    {"names": ["day.test"], "days_left": 0.125, "expiring_soon": True},
                 ],
                 "acme": [
                     {"name": "c.test", "has_certificate": False, "failures": 2, "reason": "DNS"},
@@ -187,11 +187,11 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
                     {"name": "e.test", "has_certificate": True, "failures": 1, "reason": "busy"},
                 ],
             },
-            shared={"control_plane": {"kind": "etcd", "fault": "no answer"}},
+            shared={"control_plane": {"kind": "etcd", "error": "no answer"}},
             certificates=[
-                {"file": "node.pem", "days_left": 9.1, "ends_soon": True, "remedy": RENEW},
-                {"file": "etcd.pem", "days_left": -0.5, "ends_soon": True, "remedy": ""},
-                {"file": "ca.pem", "days_left": 900.0, "ends_soon": False, "remedy": RENEW},
+                {"file": "node.pem", "days_left": 9.1, "expiring_soon": True, "fix": RENEW},
+                {"file": "etcd.pem", "days_left": -0.5, "expiring_soon": True, "fix": ""},
+                {"file": "ca.pem", "days_left": 900.0, "expiring_soon": False, "fix": RENEW},
             ],
         ),
         [{"requests": 10.0, "errors": 1.0}, {"requests": 20.0, "errors": 2.0}],

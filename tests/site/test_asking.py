@@ -294,13 +294,13 @@ async def test_a_site_whose_answers_are_all_alike_keeps_one(start_edge: Any, ori
 async def test_explain_names_the_way_of_asking(edge: Any, origin: Any) -> None:
     answers_by_request(origin)
     fields = [line.decode().split(": ", 1) for line in SCRIPT]
-    question = parse_question({"url": "http://site.test/", "fields": fields})
+    question = parse_question({"url": "http://site.test/", "headers": fields})
     await edge.get(b"/")
-    assert edge.service.explainer.explain(question)["verdict"]["word"] == "MISS"
+    assert edge.service.explainer.explain(question)["decision"]["cache_status"] == "MISS"
     await edge.get(b"/", *SCRIPT)
     told = edge.service.explainer.explain(question)
-    assert told["verdict"]["word"] == "HIT"
-    assert told["key"]["is_otherwise"]
+    assert told["decision"]["cache_status"] == "HIT"
+    assert told["key"]["has_implicit_vary"]
     assert {"name": "accept", "value": "application/json", "because": "how it asks"} in (
         told["key"]["selected_by"]
     )

@@ -59,7 +59,7 @@ def explain(edge: Any, target: bytes, *lines: bytes, method: bytes = b"GET") -> 
     document = {
         "url": ("http://localhost" if target.startswith(b"/cache/") else URL) + target.decode(),
         "method": method.decode(),
-        "fields": [[name.decode(), value.decode()] for name, value in pairs],
+        "headers": [[name.decode(), value.decode()] for name, value in pairs],
     }
     return edge.service.explainer.explain(parse_question(document))
 
@@ -82,9 +82,9 @@ async def test_the_verdict_is_what_the_node_then_does(
             lines = chance.sample(REQUESTS, chance.randrange(3))
             method = chance.choice((b"GET", b"GET", b"GET", b"HEAD", b"POST"))
             started_s = int(time.time())
-            verdict = explain(edge, target, *lines, method=method)["verdict"]
+            verdict = explain(edge, target, *lines, method=method)["decision"]
             reply = await edge.ask(method, target, *lines)
-            met.add(verdict["word"])
+            met.add(verdict["cache_status"])
             is_judged = int(time.time()) == started_s
             word = (reply.get(b"x-cache") or b"").decode()
             if word == "STALE":
@@ -94,8 +94,8 @@ async def test_the_verdict_is_what_the_node_then_does(
             said = (seed, step, target, lines, verdict, word, reply.cache_status)
             # An answer to HEAD that fits what is stored renews it (RFC 9111 section 4.3.5).
             renewed = {"REVALIDATED"} if method == b"HEAD" else set()
-            assert word in BECOMES[verdict["word"]] | renewed, said
-            agreed.append(verdict["word"])
+            assert word in BECOMES[verdict["cache_status"]] | renewed, said
+            agreed.append(verdict["cache_status"])
     assert len(agreed) >= AGREED_MIN
     assert {"HIT", "MISS", "BYPASS"} <= met
 
@@ -103,7 +103,7 @@ async def test_the_verdict_is_what_the_node_then_does(
 async def settle(edge: Any, target: bytes) -> None:
     """Until a renewal in the background is over."""
     async with asyncio.timeout(30):
-        while explain(edge, target)["flight"]["is_fetching"] or edge.count("background_tasks"):
+        while explain(edge, target)["fetch"]["is_fetching"] or edge.count("background_tasks"):
             await asyncio.sleep(0.005)
 
 
@@ -123,10 +123,10 @@ async def test_the_key_says_what_counted(origin: Any, start_edge: Any) -> None:
             {"name": "accept-language", "value": "de", "because": "Vary"},
             {"name": "x-kind", "value": "a", "because": "site.key"},
         ]
-        assert told["verdict"]["word"] == "HIT"
+        assert told["decision"]["cache_status"] == "HIT"
         other = explain(edge, b"/k?page=1", b"X-Kind: b", b"Accept-Language: de")
-        assert (other["verdict"]["reason"], other["stored"]) == ("vary-miss", None)
-        assert other["verdict"]["source"] == "RFC 9111 section 4.1"
+        assert (other["decision"]["reason"], other["stored"]) == ("vary-miss", None)
+        assert other["decision"]["source"] == "RFC 9111 section 4.1"
 
 
 async def test_a_lifetime_rule_is_named_with_what_it_did(origin: Any, start_edge: Any) -> None:
@@ -155,11 +155,11 @@ async def test_the_last_response_is_explained_by_the_rule_that_decided(
     await edge.get(b"/p")
     told = explain(edge, b"/p")
     judged = told["storability"]
-    assert (judged["word"], judged["reason"]) == ("NOT-STORED", "private")
+    assert (judged["cache_status"], judged["reason"]) == ("NOT-STORED", "private")
     assert judged["source"] == "RFC 9111 section 5.2.2.7"
     assert judged["origin"] == origin.url
     assert told["uncacheable_for_s"] > 0
-    assert [event["word"] for event in told["events"]] == ["NOT-STORED", "MISS"]
+    assert [event["cache_status"] for event in told["events"]] == ["NOT-STORED", "MISS"]
     assert told["holders"] == {"this_node": False, "peers": None}
 
 
@@ -175,7 +175,7 @@ async def test_a_response_that_breaks_off_is_explained_as_not_stored(
     await edge.assert_cut(b"/cut")
     await until(lambda: "incomplete" in str(explain(edge, b"/cut")["storability"]))
     last = explain(edge, b"/cut")["storability"]
-    assert (last["word"], last["reason"]) == ("NOT-STORED", "incomplete")
+    assert (last["cache_status"], last["reason"]) == ("NOT-STORED", "incomplete")
 
 
 async def test_a_flight_in_progress_is_seen_and_would_be_joined(
@@ -191,11 +191,11 @@ async def test_a_flight_in_progress_is_seen_and_would_be_joined(
     asking = asyncio.create_task(edge.get(b"/slow"))
     await until(lambda: origin.counts[b"/slow"] == 1)
     told = explain(edge, b"/slow")
-    assert told["flight"]["is_fetching"]
-    assert told["verdict"]["word"] == "COLLAPSED"
+    assert told["fetch"]["is_fetching"]
+    assert told["decision"]["cache_status"] == "COLLAPSED"
     go_on.set()
     await asking
-    assert explain(edge, b"/slow")["verdict"]["word"] == "HIT"
+    assert explain(edge, b"/slow")["decision"]["cache_status"] == "HIT"
 
 
 async def test_who_else_holds_the_url_is_asked_by_its_primary_key(edge: Any, origin: Any) -> None:
@@ -216,24 +216,24 @@ async def test_an_object_of_the_object_api_is_explained_too(edge: Any) -> None:
     put = await edge.ask(b"PUT", b"/cache/a", body=b"12345")
     assert put.status == 201
     told = explain(edge, b"/cache/a")
-    assert (told["stored"]["bytes"], told["verdict"]["status"]) == (5, 200)
-    assert explain(edge, b"/cache/b")["verdict"]["status"] == 404
+    assert (told["stored"]["bytes"], told["decision"]["status"]) == (5, 200)
+    assert explain(edge, b"/cache/b")["decision"]["status"] == 404
 
 
 async def test_a_redirect_to_https_names_the_option_that_did_it(
     origin: Any, start_edge: Any
 ) -> None:
     async with start_edge(origin.url, redirects_to_https=True) as edge:
-        verdict = explain(edge, b"/")["verdict"]
+        verdict = explain(edge, b"/")["decision"]
         assert (verdict["status"], verdict["source"]) == (308, "https.redirect")
 
 
 async def test_it_asks_as_a_browser_unless_it_is_told_otherwise(edge: Any, origin: Any) -> None:
     origin.gives(b"/z", b"x", b"Cache-Control: max-age=600", b"Content-Encoding: gzip")
     await edge.get(b"/z", b"Accept-Encoding: gzip, deflate, br")
-    assert explain(edge, b"/z")["verdict"]["word"] == "HIT"
+    assert explain(edge, b"/z")["decision"]["cache_status"] == "HIT"
     told = explain(edge, b"/z", b"Accept-Encoding: ")
-    assert (told["verdict"]["reason"], told["asked_with"]) == ("vary-miss", [])
+    assert (told["decision"]["reason"], told["request_headers"]) == ("vary-miss", [])
 
 
 async def test_a_lifetime_that_a_rule_gave_is_not_called_the_origins(
@@ -246,7 +246,7 @@ async def test_a_lifetime_that_a_rule_gave_is_not_called_the_origins(
     async with start_edge(origin.url, rules=rules) as edge:
         await edge.get(b"/a")
         told = explain(edge, b"/a")
-    assert told["storability"]["why"] == "a rule of the site gives the lifetime"
+    assert told["storability"]["explanation"] == "a rule of the site gives the lifetime"
     hows = {line["name"]: line["how"] for line in told["freshness"]["lines"]}
     assert hows["freshness_lifetime"] == "a rule of the site"
 

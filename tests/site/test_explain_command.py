@@ -47,12 +47,12 @@ def test_the_life_of_a_url_is_told(tmp_path: Path) -> None:
     words = ("--no-cluster", "--purge-token-file", str(token))
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *words) as node:
         url = f"http://{node.edge}/fresh"
-        assert explain(node, url)["verdict"]["reason"] == "uri-miss"
+        assert explain(node, url)["decision"]["reason"] == "uri-miss"
         request(node.edge, "GET", "/fresh")
         told = explain(node, url)
-        assert told["verdict"]["word"] == "HIT"
+        assert told["decision"]["cache_status"] == "HIT"
         # https has a stored response of its own, and here nobody has asked for it.
-        assert explain(node, url.replace("http", "https"))["verdict"]["reason"] == "uri-miss"
+        assert explain(node, url.replace("http", "https"))["decision"]["reason"] == "uri-miss"
         assert told["filled_from"] == origin.url
         names = [line["name"] for line in told["freshness"]["lines"]]
         assert names[-3:] == ["expires", "ttl", "stale_when_disconnected_until"]
@@ -60,7 +60,7 @@ def test_the_life_of_a_url_is_told(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stderr
         told = explain(node, url)
         assert told["purge"]["is_soft_purged"]
-        assert [purge["soft"] for purge in told["purge"]["of_late"]] == [True]
+        assert [purge["soft"] for purge in told["purge"]["recent"]] == [True]
         text = run_ctl(node, "explain", url, "-H", "Accept: */*").stdout
         assert "soft-purged: stale until it is renewed" in text
         assert "RFC 9111 section" in text

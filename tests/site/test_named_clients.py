@@ -22,8 +22,8 @@ def login(text: bytes) -> bytes:
 
 
 def explain(site: Crowded, path: str, line: bytes) -> Any:
-    question = {"url": f"http://site.test{path}", "fields": [line.decode().split(": ")]}
-    return site.edge.service.explainer.explain(parse_question(question))["verdict"]["reason"]
+    question = {"url": f"http://site.test{path}", "headers": [line.decode().split(": ")]}
+    return site.edge.service.explainer.explain(parse_question(question))["decision"]["reason"]
 
 
 @pytest.fixture
@@ -41,8 +41,8 @@ async def test_a_name_is_refused_also_what_is_cached_but_for_robots_txt(
     async with open_crowded(origin, tmp_path, client=rules) as site:
         assert (await site.browse(b"/cached")).status == 200
         reply = await site.ask(b"/cached", BOT)
-        assert (reply.status, reply.cache_status) == (403, b"NeuroCache; detail=client-refused")
-        assert explain(site, "/cached", BOT) == "client-refused"
+        assert (reply.status, reply.cache_status) == (403, b"NeuroCache; detail=client-denied")
+        assert explain(site, "/cached", BOT) == "client-denied"
         assert (await site.ask(b"/robots.txt", BOT)).status == 200
         assert (await site.ask(b"/robots.txt", BOT, method=b"POST")).status == 403
         assert (await site.ask(b"/cached", BOT, client="192.0.2.7")).status == 200
@@ -79,7 +79,7 @@ async def test_a_rule_for_misses_costs_hits_nothing(origin: Origin, tmp_path: Pa
     rules = [{"agents": ["GPTBot"], "counts": "misses"}]
     async with open_crowded(origin, tmp_path, client=rules) as site:
         assert (await site.ask(b"/cached", BOT)).status == 403
-        assert explain(site, "/cached", BOT) == "client-refused"
+        assert explain(site, "/cached", BOT) == "client-denied"
         await site.browse(b"/cached")
         assert (await site.ask(b"/cached", BOT)).status == 200
         assert explain(site, "/cached", BOT) == "fresh"

@@ -131,7 +131,7 @@ def test_explain_and_purge_remove_dot_segments(node: Target, kind: str) -> None:
         assert status == 200, text
         return json.loads(text)
 
-    assert post("explain", {"url": url})["verdict"]["word"] == "HIT"
+    assert post("explain", {"url": url})["decision"]["cache_status"] == "HIT"
     post("purge", {kind: [url]})
     assert not is_hit(get(node, "plain", path))
 

@@ -159,7 +159,7 @@ async def test_explain_speaks_of_the_scheme_that_was_asked_for(
             await edge.get(b"/page")
             await edge.get(b"/page", BY_TLS)
             question = parse_question({"url": "https://site.test/page"})
-            assert edge.service.explainer.explain(question)["verdict"]["status"] == status
+            assert edge.service.explainer.explain(question)["decision"]["status"] == status
 
 
 async def test_a_rule_that_sends_everybody_to_https_lets_in_who_came_by_it(

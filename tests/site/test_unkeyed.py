@@ -32,7 +32,7 @@ async def test_an_answer_to_an_unknown_field_is_not_kept_for_others(edge: Any, o
     reflects(origin, b"/a", FRESH)
     own = await edge.get(b"/a", EVIL)
     assert own.body == b"<script>"
-    assert b"detail=unkeyed-field" in own.cache_status
+    assert b"detail=unkeyed-header" in own.cache_status
     assert (await edge.get(b"/a")).body == b"clean"
     hit = await edge.get(b"/a", EVIL)  # what others get is good enough for him too
     assert hit.body == b"clean"
@@ -220,10 +220,10 @@ async def test_explain_names_the_fields_that_keep_an_answer_from_others(
 ) -> None:
     reflects(origin, b"/a", FRESH)
     await edge.get(b"/a", EVIL)
-    question = {"url": "http://site.test/a", "fields": [["X-Evil", "1"], ["Accept", "*/*"]]}
+    question = {"url": "http://site.test/a", "headers": [["X-Evil", "1"], ["Accept", "*/*"]]}
     told = edge.service.explainer.explain(parse_question(question))
     assert told["key"]["unkeyed"] == ["x-evil"]
-    assert told["storability"]["reason"] == "unkeyed-field"
+    assert told["storability"]["reason"] == "unkeyed-header"
 
 
 async def test_a_stored_part_is_not_completed_with_an_unknown_field(edge: Any, origin: Any) -> None:

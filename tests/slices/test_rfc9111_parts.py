@@ -228,7 +228,7 @@ def test_13_1_5_a_200_to_the_question_for_the_rest_replaces_the_part() -> None:
 
 
 def test_a_206_that_nobody_asked_for_is_not_stored() -> None:
-    assert answer(get(), part(0, 4, FRESH, ETAG)) == StreamOnly("part-unasked")
+    assert answer(get(), part(0, 4, FRESH, ETAG)) == StreamOnly("range-unrequested")
 
 
 def test_3_a_part_needs_the_same_permission_as_the_whole() -> None:

@@ -404,7 +404,7 @@ class SharingNodes:
             alive = [len(each["nodes"]) for each in known]
             if alive == [len(self.nodes)] * len(self.nodes) and len(places) == 1:
                 (place,) = places
-                if place[0] == place[1] and not any(each["hiding"] for each in known):
+                if place[0] == place[1] and not any(each["purge_catchup"] for each in known):
                     return
             await asyncio.sleep(POLL_S)
         raise AssertionError(f"not level after {READY_S:.0f} s: {found}")

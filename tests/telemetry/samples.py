@@ -130,18 +130,18 @@ def peer_stats() -> dict[str, dict[str, int]]:
 def prediction_stats() -> dict[str, Any]:
     """What a node that has just begun says of prediction."""
     return {
-        "price": 3.87,
-        "purses": {"extra_requests": 0.5, "origin_growth": 0.5, "wasted_bytes": 0.5},
+        "threshold": 3.87,
+        "budgets": {"extra_requests": 0.5, "origin_growth": 0.5, "wasted_bytes": 0.5},
         "refresh": Outcomes(fetched=7, confirmed=5, used=4, wasted=1).describe(),
-        "queue": {"refused": dict(OwnFetches().refused)},
+        "queue": {"rejected": dict(OwnFetches().refused)},
     }
 
 
 def pattern_stats() -> dict[str, Any]:
     """What a node knows of access patterns, each figure another one."""
-    watch = {"sampled": 0.5, "clients": 1, "visits": 2, "told": 3}
+    watch = {"sampled": 0.5, "clients": 1, "visits": 2, "published": 3}
     left_out = {reason: number for number, reason in enumerate(REASONS, 6)}
-    return {"batches": 4, "bytes": 5, "lost": 6, "watch": {**watch, "left_out": left_out}}
+    return {"batches": 4, "bytes": 5, "lost": 6, "watch": {**watch, "excluded": left_out}}
 
 
 def etcd_stats() -> dict[str, Any]:
@@ -154,27 +154,33 @@ class PurgeStats:
     """A node that may have missed purges."""
 
     def purge_stats(self) -> dict[str, int]:
-        return {"hiding": 1, "behind": 2}
+        return {"catchup_active": 1, "lag": 2}
 
 
 def https_state() -> dict[str, Any]:
     """What a node says of its certificates."""
     names = [["example.org", "www.example.org"], []]
-    life = {"expires_at": "2040-01-01T00:00:00Z", "ends_soon": False}
-    return {"certificates": [{"names": each, **life} for each in names], "fault": None}
+    life = {"expires_at": "2040-01-01T00:00:00Z", "expiring_soon": False}
+    return {"certificates": [{"names": each, **life} for each in names], "error": None}
 
 
 def line_state() -> dict[str, Any]:
     """What a node says of one origin that suffers."""
-    origin = {"url": "http://o", "suffers_for_s": 9.0, "places": 8, "waiting": 3, "quiet_s": 0.2}
-    return {"origins": [{**origin, "counts": {"asked": 9, "sent_away": 4}}]}
+    origin = {
+        "url": "http://o",
+        "overloaded_for_s": 9.0,
+        "concurrency_limit": 8,
+        "waiting": 3,
+        "baseline_latency_s": 0.2,
+    }
+    return {"origins": [{**origin, "counts": {"requests": 9, "waiting_page": 4}}]}
 
 
 class GroupFiles:
     """A control plane that knows of one certificate."""
 
     def describe_certificates(self) -> list[dict[str, Any]]:
-        life = {"expires_at": "2040-01-01T00:00:00Z", "ends_soon": False}
+        life = {"expires_at": "2040-01-01T00:00:00Z", "expiring_soon": False}
         return [{"file": "/etc/neurocache/node-1.pem", **life}]
 
 
@@ -209,11 +215,11 @@ def collect_all() -> list[Metric]:
     registry.register(EtcdCollector(etcd_stats))
     registry.register(CertificateCollector(https_state, GroupFiles))
     registry.register(SiteCollector(lambda: SiteCounts({"": 0}, {}, bytes(128))))
-    dns = {"is_listening": True, "questions": {"udp": 1}, "nodes": [{"state": "live"}]}
+    dns = {"is_listening": True, "queries": {"udp": 1}, "nodes": [{"state": "live"}]}
     registry.register(DnsCollector(lambda: dns))
     registry.register(LineCollector(line_state))
     registry.register(PurgeCollector(PurgeStats))
-    parts = {"stale": {"in_force": Tally().describe()}, "learning": {"updates": 0, "failures": 0}}
+    parts = {"stale": {"active": Tally().describe()}, "learning": {"updates": 0, "failures": 0}}
     registry.register(PolicyCollector(lambda: Policy(Said(), 0).describe() | parts))
     return list(registry.collect())
 

@@ -165,7 +165,9 @@ async def take(tap_listener: object, count: int) -> tuple[list[str], int]:
 async def test_a_follower_gets_what_it_wants_from_then_on() -> None:
     tap = AccessTap()
     tap.offer([line("/before")])
-    wanted = parse_filter({"status": "4xx", "path": "/a*", "word": "miss", "host": "H"}, str.__eq__)
+    wanted = parse_filter(
+        {"status": "4xx", "path": "/a*", "cache_status": "miss", "host": "H"}, str.__eq__
+    )
     listener = tap.listen(wanted)
     lines = [
         *(line("/a1", status=404, word="MISS"), line("/a2", status=200, word="MISS")),

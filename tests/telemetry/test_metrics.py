@@ -61,7 +61,7 @@ def test_a_histogram_is_cumulative_and_ends_at_infinity() -> None:
     buckets[3], buckets[10], buckets[23] = 5, 2, 1
     values = scrape(engine_stats(hit_duration=buckets, hit_duration_sum_us=2_500_000))
     name = "neurocache_request_duration_seconds"
-    native = ("answered_by", "native")
+    native = ("served_by", "native")
 
     def bucket(bound: str) -> float:
         return values[f"{name}_bucket", (native, ("le", bound))]
@@ -110,7 +110,7 @@ def test_lag_and_lost_log_lines_are_counted() -> None:
 
 def test_labels_never_come_from_traffic() -> None:
     allowed = {
-        "access_events", "answered_by", "cache", "code", "kind", "le", "origin", "peer", "phase",
+        "access_events", "served_by", "cache", "code", "kind", "le", "origin", "peer", "phase",
         "reason", "result", "role", "slot_bytes", "state", "status", "status_class", "version",
     }  # fmt: skip
     labels = {label for _, pairs in scrape(origins={"o": upstream_stats()}) for label, _ in pairs}
@@ -144,7 +144,7 @@ def test_a_certificate_for_a_day_ends_soon_when_a_sixth_of_it_is_left() -> None:
         {"names": ["late.test"], **live(24, 20)},
         {"names": ["year.test"], **live(8_760, 240)},
     ]
-    state = {"certificates": rows, "fault": None}
+    state = {"certificates": rows, "error": None}
     found = {
         (family.name, sample.labels["host"]): sample.value
         for family in CertificateCollector(lambda: state, lambda: None).collect()
@@ -154,7 +154,7 @@ def test_a_certificate_for_a_day_ends_soon_when_a_sixth_of_it_is_left() -> None:
     for host, left, is_soon in (("day", 12, 0), ("late", 3.5, 1), ("year", 240, 1)):
         seconds = found["neurocache_certificate_expires_in_seconds", f"{host}.test"]
         assert seconds == pytest.approx(left * 3_600, abs=60)
-        assert found["neurocache_certificate_ends_soon", f"{host}.test"] == is_soon
+        assert found["neurocache_certificate_expiring_soon", f"{host}.test"] == is_soon
 
 
 # -- The families of content between nodes show what was counted.
@@ -166,16 +166,16 @@ def test_each_answer_has_its_own_count() -> None:
         for family in peer_metrics(peer_stats())
         for sample in family.samples
     }
-    assert samples["neurocache_peer_answers_total", "entry"] == 1
-    assert samples["neurocache_peer_answers_total", "skipped"] == 6
-    assert samples["neurocache_peer_questions_total", "miss"] == 13
+    assert samples["neurocache_peer_requests_sent_total", "entry"] == 1
+    assert samples["neurocache_peer_requests_sent_total", "skipped"] == 6
+    assert samples["neurocache_peer_requests_received_total", "miss"] == 13
     assert samples["neurocache_peer_received_bytes_total", None] == 7
     assert samples["neurocache_peer_sent_bytes_total", None] == 14
     assert samples["neurocache_peer_connections", None] == 15
 
 
 def test_they_are_part_of_a_scrape() -> None:
-    assert b'neurocache_peer_answers_total{result="entry"} 1.0' in make_metrics().render()
+    assert b'neurocache_peer_requests_sent_total{result="entry"} 1.0' in make_metrics().render()
 
 
 # -- The families of the store.

@@ -119,15 +119,17 @@ def test_metrics_do_not_grow_with_sites_and_origins_and_lose_nothing() -> None:
     )
     metrics.registry.register(SiteCollector(lambda: counts))
     (line,) = line_state()["origins"]
-    lines = [line | {"url": f"http://o{n}", "suffers_for_s": None} for n in range(999)]
+    lines = [line | {"url": f"http://o{n}", "overloaded_for_s": None} for n in range(999)]
     metrics.registry.register(LineCollector(lambda: {"origins": [*lines, line]}))
     found = {each.name: [one.value for one in each.samples] for each in metrics.registry.collect()}
     assert found["neurocache_site_requests"] == [1] * SITES_MAX + [1_000 - SITES_MAX]
     assert found["neurocache_origin_requests"] == [2] * ORIGINS_MAX + [2 * (1_000 - ORIGINS_MAX)]
-    assert found["neurocache_line_suffering"] == [0] * ORIGINS_MAX + [1]
-    assert found["neurocache_line_waiting"] == [3] * ORIGINS_MAX + [3 * (1_000 - ORIGINS_MAX)]
-    assert found["neurocache_line_quiet_seconds"] == [0.2] * (ORIGINS_MAX + 1)
-    assert sum(found["neurocache_line_requests"]) == 13 * 1_000
+    assert found["neurocache_origin_overloaded"] == [0] * ORIGINS_MAX + [1]
+    assert found["neurocache_origin_queued_requests"] == [3] * ORIGINS_MAX + [
+        3 * (1_000 - ORIGINS_MAX)
+    ]
+    assert found["neurocache_origin_baseline_latency_seconds"] == [0.2] * (ORIGINS_MAX + 1)
+    assert sum(found["neurocache_overload_requests"]) == 13 * 1_000
     assert len(metrics.render()) < 600_000
 
 

@@ -138,7 +138,7 @@ def test_what_can_not_be_learned_from_says_why(tmp_path: Path) -> None:
     for words, code, said in (
         ((log,), "too_little", "55 lines, 5 of them no requests, hold 50 requests"),
         ((tmp_path / "none",), "file", "No such file or directory"),
-        (("--start", start, log), "adviser_invalid", "the adviser's file is damaged"),
+        (("--start", start, log), "weights_invalid", "the adviser's file is damaged"),
     ):
         exit_code, told = run_job(*words)
         assert (exit_code, told[-1]["code"]) == (1, code)

@@ -25,7 +25,7 @@ from starlette.responses import JSONResponse, Response
 
 import neuro
 from neuro.admin.access import ACTION_FIELD
-from neuro.admin.api.operation import Access, Call, Fault, Operation, Parameter
+from neuro.admin.api.operation import Access, Call, Error, Operation, Parameter
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -37,13 +37,13 @@ _ALWAYS: Final = (
 )
 _SECURITY: Final = {
     Access.ANYBODY: [{}],
-    Access.LOOK: [{"from_here": []}, {"token": []}],
+    Access.LOOK: [{"local": []}, {"token": []}],
     Access.CHANGE: [{"token": []}],
     Access.OPERATE: [{"token": []}],
-    Access.HERE: [{"from_here": []}],
+    Access.HERE: [{"local": []}],
 }
 _SCHEMES: Final = {
-    "from_here": {
+    "local": {
         "type": "apiKey",
         "in": "header",
         "name": "X-NeuroCache-Action",
@@ -100,7 +100,7 @@ def make_document(operations: Sequence[Operation]) -> dict[str, Any]:
 
 
 def list_refusals(operation: Operation) -> Iterator[tuple[int, str]]:
-    """The operation's own statuses with a `Fault`, and when each is given; one may come twice."""
+    """The operation's own statuses with a `Error`, and when each is given; one may come twice."""
     if operation.parameters or operation.body:
         yield 400, "a parameter or the body is of another form"
     if operation.access in (Access.LOOK, Access.CHANGE, Access.OPERATE):
@@ -124,7 +124,7 @@ def _describe(operation: Operation, schemas: dict[str, Schema]) -> dict[str, Any
     for status, text in (*list_refusals(operation), *_ALWAYS):
         known = answers.get(str(status))
         texts = f"{known['description']}; {text}" if known else text
-        answers[str(status)] = _answer(texts, Fault, schemas)
+        answers[str(status)] = _answer(texts, Error, schemas)
     described: dict[str, Any] = {
         "operationId": name_operation(operation),
         "summary": operation.text,

@@ -35,7 +35,7 @@ _DIGITS_MAX: Final = 9
 _FLAGS: Final = {"": False, "0": False, "false": False, "1": True, "true": True}
 
 
-class Fault(TypedDict):
+class Error(TypedDict):
     """Why there is no answer."""
 
     code: str
@@ -116,7 +116,7 @@ class Operation:
     """A path with one method.
 
     `form` is the type of the answer's document; `refusals` says for each further status when it is
-    given, each with a `Fault`.
+    given, each with a `Error`.
     """
 
     path: str

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Annotated, Any, NotRequired, TypedDict
 
 
-class Question(TypedDict):
+class ExplainRequest(TypedDict):
     """A supposed request: nothing is fetched, and no limit is counted."""
 
     url: Annotated[str, "http://HOST/PATH?QUERY"]
     method: NotRequired[str]
-    fields: NotRequired[
+    headers: NotRequired[
         Annotated[
             list[tuple[str, str]],
             "names and values; without Accept-Encoding that of a browser, with an empty one none",
@@ -25,25 +25,25 @@ class Reasons(TypedDict):
     reasons: Annotated[dict[str, str], "the word in the access log, and a sentence"]
 
 
-class Verdict(TypedDict):
+class Decision(TypedDict):
     """What a request would get, and by which rule."""
 
-    word: Annotated[str, "as in the access log; REVALIDATE where the origin will decide"]
+    cache_status: Annotated[str, "as in the access log; REVALIDATE where the origin will decide"]
     reason: str
     source: str
-    why: str
+    explanation: str
     status: NotRequired[int | None]
     then: NotRequired[Annotated[str | None, "what else happens"]]
 
 
-class Decision(TypedDict):
+class CacheEvent(TypedDict):
     """One that was made about the key."""
 
     at_ms: int
-    word: str
+    cache_status: str
     reason: str
     source: str
-    why: str
+    explanation: str
     status: int | None
     origin: str | None
 
@@ -57,7 +57,7 @@ class ExplainedSite(TypedDict):
     rules: Annotated[list[str], "those that are for this path"]
 
 
-class Selecting(TypedDict):
+class SelectingHeader(TypedDict):
     """A field by which variants differ."""
 
     name: str
@@ -69,10 +69,10 @@ class ExplainedKey(TypedDict):
     """By what the object is found."""
 
     primary: str
-    is_otherwise: NotRequired[Annotated[bool, "asks for another answer than the page"]]
+    has_implicit_vary: NotRequired[Annotated[bool, "asks for another answer than the page"]]
     parameters_kept: NotRequired[list[str]]
     parameters_dropped: NotRequired[list[str]]
-    selected_by: NotRequired[list[Selecting]]
+    selected_by: NotRequired[list[SelectingHeader]]
     variants_known: NotRequired[int]
 
 
@@ -85,11 +85,11 @@ class StoredObject(TypedDict):
     filled_at: Annotated[int, "seconds since 1970"]
     tags: list[str]
     flags: list[str]
-    fields: list[tuple[str, str]]
+    headers: list[tuple[str, str]]
     is_filling: bool
 
 
-class Sum(TypedDict):
+class FreshnessTerm(TypedDict):
     """A line of the sums of RFC 9111 sections 4.2.1 and 4.2.3."""
 
     name: str
@@ -101,10 +101,10 @@ class Freshness(TypedDict):
     """Whether it may be served, and why."""
 
     is_fresh: bool
-    lines: list[Sum]
+    lines: list[FreshnessTerm]
 
 
-class PurgeOfLate(TypedDict):
+class RecentPurge(TypedDict):
     """One that struck the object."""
 
     at: int
@@ -116,7 +116,7 @@ class ExplainedPurge(TypedDict):
     """Purges that concern the object."""
 
     is_soft_purged: bool
-    of_late: list[PurgeOfLate]
+    recent: list[RecentPurge]
 
 
 class Holders(TypedDict):
@@ -133,15 +133,15 @@ class Advice(TypedDict):
     lines: Annotated[list[str], "for the `[[site]]` in the configuration"]
 
 
-class Explained(TypedDict):
+class ExplainResponse(TypedDict):
     """What is known about a URL."""
 
     schema_version: int
     node: str
     now: int
-    verdict: Verdict
-    line: NotRequired[Annotated[str | None, "where it would stand, while its origin suffers"]]
-    asked_with: NotRequired[Annotated[list[tuple[str, str]], "the fields that were supposed"]]
+    decision: Decision
+    overload: NotRequired[Annotated[str | None, "where it would stand, while its origin suffers"]]
+    request_headers: NotRequired[Annotated[list[tuple[str, str]], "the fields that were supposed"]]
     advice: NotRequired[Advice | None]
     site: ExplainedSite | None
     key: NotRequired[ExplainedKey]
@@ -149,12 +149,12 @@ class Explained(TypedDict):
     freshness: NotRequired[Freshness | None]
     filled_from: NotRequired[str | None]
     storability: NotRequired[
-        Annotated[Decision | None, "what became of the last response, and why"]
+        Annotated[CacheEvent | None, "what became of the last response, and why"]
     ]
     purge: NotRequired[ExplainedPurge]
     uncacheable_for_s: NotRequired[float]
-    flight: NotRequired[Annotated[dict[str, Any], "who fetches it, and who waits"]]
+    fetch: NotRequired[Annotated[dict[str, Any], "who fetches it, and who waits"]]
     holders: NotRequired[Holders]
     events: NotRequired[
-        Annotated[list[Decision], "the last decisions about the key but for plain hits"]
+        Annotated[list[CacheEvent], "the last decisions about the key but for plain hits"]
     ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
-from neuro.admin.documents.line import Lines
+from neuro.admin.documents.line import Overload
 from neuro.admin.documents.policy import Policy
 from neuro.admin.documents.prediction import Prediction
 from neuro.admin.documents.status import Status
@@ -35,7 +35,7 @@ class History(TypedDict):
     tiers: list[Tier]
 
 
-class Attention(TypedDict):
+class Alert(TypedDict):
     """Something that an operator should know of."""
 
     level: Literal["error", "warning"]
@@ -48,10 +48,10 @@ class LiveEvent(TypedDict):
 
     now: Annotated[float, "seconds since 1970"]
     points: Annotated[list[Point | None], "the last of each resolution of the history"]
-    attention: list[Attention]
+    alerts: list[Alert]
     status: Status
     prediction: Prediction
-    line: NotRequired[Lines]
+    overload: NotRequired[Overload]
     policy: NotRequired[Annotated[Policy | None, "null or absent: the node decides nothing"]]
 
 
@@ -70,7 +70,7 @@ class Costly(TypedDict):
     name: str
     taken_s: Annotated[float, "from requests to the heads of answers, together"]
     requests: int
-    kept: Annotated[int, "answers that could be stored, or confirmed what is"]
+    cacheable: Annotated[int, "answers that could be stored, or confirmed what is"]
 
 
 class Missed(TypedDict):
@@ -79,7 +79,7 @@ class Missed(TypedDict):
     url: str
     age_s: int
     status: int
-    is_kept: Annotated[bool, "the answer could be stored, or confirmed what is"]
+    is_cacheable: Annotated[bool, "the answer could be stored, or confirmed what is"]
 
 
 class Top(TypedDict):
@@ -106,7 +106,7 @@ class Site(TypedDict):
     origins: Annotated[list[str], "as the status document calls them; other sites may share them"]
 
 
-class Counted(TypedDict):
+class Traffic(TypedDict):
     """Finished answers."""
 
     requests: int
@@ -121,33 +121,33 @@ class Counted(TypedDict):
     durations: Annotated[list[int], "answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others"]
 
 
-class CountedSite(Counted):
+class TrafficSite(Traffic):
     """Those of one site."""
 
     name: Annotated[str, "empty: of no site in force, or of sites that are too quiet to be kept"]
 
 
-class CountedNode(Counted):
+class TrafficNode(Traffic):
     """Those of one node."""
 
     node: int
 
 
-class CountedPeriod(Counted):
+class TrafficPeriod(Traffic):
     """Those of a minute, an hour, or a day or month of UTC."""
 
     time: Annotated[int, "its start, in seconds since 1970"]
 
 
-class Numbers(TypedDict):
+class Analytics(TypedDict):
     """What the nodes of the group have answered; the others' newest minute is not in it yet."""
 
     schema_version: int
     span: str
-    total: Counted
-    sites: Annotated[list[CountedSite], "all of them, the busiest first; of `node` if one is named"]
-    nodes: Annotated[list[CountedNode], "all of them; for `site` if one is named"]
-    points: Annotated[list[CountedPeriod], "the oldest first; the last one is running"]
+    total: Traffic
+    sites: Annotated[list[TrafficSite], "all of them, the busiest first; of `node` if one is named"]
+    nodes: Annotated[list[TrafficNode], "all of them; for `site` if one is named"]
+    points: Annotated[list[TrafficPeriod], "the oldest first; the last one is running"]
 
 
 class Setting(TypedDict):
@@ -181,5 +181,5 @@ class Reload(TypedDict):
     applied: bool
     changes: list[Change]
     needs_restart: Annotated[list[str], "paths that changed and wait for one"]
-    faults: Annotated[list[str], "why nothing was changed"]
+    errors: Annotated[list[str], "why nothing was changed"]
     warnings: Annotated[list[str], "what is set for nothing"]

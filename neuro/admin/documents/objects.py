@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, TypedDict
 
 
-class FoundObject(TypedDict):
+class ObjectSummary(TypedDict):
     """One that a search found."""
 
     url: str
@@ -24,7 +24,7 @@ class AgeGrid(TypedDict):
     bytes: list[list[int]]
 
 
-class Found(TypedDict):
+class ObjectList(TypedDict):
     """Objects whose URL contains a text."""
 
     schema_version: int
@@ -33,7 +33,7 @@ class Found(TypedDict):
     objects: int
     bytes: int
     grid: AgeGrid
-    rows: Annotated[list[FoundObject], "the 100 largest"]
+    rows: Annotated[list[ObjectSummary], "the 100 largest"]
 
 
 class PageClass(TypedDict):
@@ -58,7 +58,7 @@ class SlabPages(TypedDict):
     ]
 
 
-class PurgeOrder(TypedDict, total=False):
+class PurgeRequest(TypedDict, total=False):
     """What to purge: at least one thing, at most 1,000."""
 
     urls: Annotated[list[str], "URLs, each with all its variants"]

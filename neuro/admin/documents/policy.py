@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Literal, NotRequired, TypedDict
 
 
-class Price(TypedDict):
+class OriginCost(TypedDict):
     """What a request to an origin costs, in visitors' waits."""
 
     operator: float
@@ -26,9 +26,9 @@ class Knob(TypedDict):
     minimum: float
     maximum: float
     may_be_off: bool
-    set_by: Literal["operator", "rule", "adviser", "guard"]
+    set_by: Literal["operator", "baseline", "learned", "guardrail"]
     since: str
-    why: str
+    reason: str
 
 
 KnobDecision = TypedDict(
@@ -39,13 +39,13 @@ KnobDecision = TypedDict(
         "from": float | None,
         "to": float | None,
         "by": str,
-        "why": str,
+        "reason": str,
     },
 )
 KnobDecision.__doc__ = "A knob that got another value."
 
 
-class Account(TypedDict):
+class Reward(TypedDict):
     """What fetches ahead of clients have earned since the start, in misses of visitors."""
 
     windows: int
@@ -53,13 +53,13 @@ class Account(TypedDict):
     saved: int
     unused: int
     extra: Annotated[int, "requests that origins would not have got without them"]
-    earned: float
-    earned_ms: float
-    earned_per_request: float | None
+    total: float
+    total_ms: float
+    per_request: float | None
     latest: Annotated[list[float], "per request, of the latest windows, oldest first"]
 
 
-class Adviser(TypedDict):
+class LearnedPolicy(TypedDict):
     """One who would turn the knobs: tried in turns with the rule, in force if he earns more."""
 
     name: str
@@ -72,20 +72,20 @@ class Adviser(TypedDict):
     upper: float | None
 
 
-class Guard(TypedDict):
+class Guardrail(TypedDict):
     """Switches fetches ahead off where they do harm."""
 
     is_tripped: bool
     windows_left: int
     trips: int
-    why: str
+    reason: str
 
 
 class StaleTally(TypedDict):
     """Answers from copies that had expired, by a budget of outdated ones."""
 
     requests: Annotated[int, "that the budget is for, since it was set"]
-    spared: Annotated[int, "of these, got an expired copy and did not wait"]
+    served_stale: Annotated[int, "of these, got an expired copy and did not wait"]
     confirmed: Annotated[int, "of these, the renewal found unchanged"]
     outdated: Annotated[int, "and changed; the rest is not known"]
 
@@ -95,16 +95,16 @@ class StaleBudget(StaleTally):
 
     site: str
     rule: Annotated[int, "its place among `[[site.stale]]`, from 1; 0: all other paths"]
-    is_in_force: Annotated[bool, "else the counts say what it would have brought"]
+    is_active: Annotated[bool, "else the counts say what it would have brought"]
     one_in: Annotated[int, "one answer in so many may be outdated"]
 
 
 class Stale(TypedDict):
     """What budgets of outdated answers have brought, and what one would where none is set."""
 
-    in_force: StaleTally
-    advised: StaleTally
-    advised_one_in: int
+    active: StaleTally
+    projected: StaleTally
+    projected_one_in: int
     budgets: Annotated[list[StaleBudget], "those that spare most, up to 20"]
 
 
@@ -124,33 +124,33 @@ class Policy(TypedDict):
 
     schema_version: int
     goal: Literal["hits", "bytes", "latency"]
-    origin_work: str
-    price: Price
-    in_force: str
+    origin_cost: str
+    cost: OriginCost
+    active: str
     knobs: list[Knob]
     decisions: Annotated[list[KnobDecision], "the newest first, up to 200"]
-    account: NotRequired[Account]
-    advisers: NotRequired[list[Adviser]]
-    guard: NotRequired[Guard]
+    reward: NotRequired[Reward]
+    learned_policies: NotRequired[list[LearnedPolicy]]
+    guardrail: NotRequired[Guardrail]
     stale: NotRequired[Stale]
     learning: NotRequired[Learning]
 
 
-class KnobOrder(TypedDict, total=False):
+class KnobRequest(TypedDict, total=False):
     """What to turn."""
 
     set: Annotated[dict[str, float | str], 'a number, or "off"']
     reset: Annotated[list[str], "knobs that the node may turn again"]
 
 
-class AdviserLayer(TypedDict):
+class WeightsLayer(TypedDict):
     """Of an adviser's network."""
 
     weights: Annotated[list[list[float]], "a row for each output"]
     biases: list[float]
 
 
-class AdviserFile(TypedDict):
+class WeightsFile(TypedDict):
     """An adviser as it is kept in a file."""
 
     format: str
@@ -158,4 +158,4 @@ class AdviserFile(TypedDict):
     made: Annotated[dict[str, str | float], "by what, and from what"]
     means: Annotated[list[float], "of each input, in training"]
     deviations: list[float]
-    layers: list[AdviserLayer]
+    layers: list[WeightsLayer]

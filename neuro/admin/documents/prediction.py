@@ -25,7 +25,7 @@ class Refresh(Outcomes):
 
     followed: Annotated[int, "objects watched"]
     changed_share: Annotated[float, "of renewals that brought another body"]
-    chances: Annotated[
+    probabilities: Annotated[
         list[list[float]],
         "that an object is asked for again, by requests in this lifetime and in the one before",
     ]
@@ -35,15 +35,15 @@ class Expert(TypedDict):
     """One who foresees requests: how often the next was among its first 1, 5 or 10 guesses."""
 
     name: str
-    hit1: float
-    hit5: float
-    hit10: float
+    top1: float
+    top5: float
+    top10: float
 
 
 class Next(Outcomes):
     """Likely next requests."""
 
-    asked: NotRequired[int]
+    evaluated: NotRequired[int]
     experts: NotRequired[list[Expert]]
 
 
@@ -52,8 +52,8 @@ class RequestCounts(TypedDict):
 
     learned: int
     cookie: Annotated[int, "with one that may mean a login"]
-    robot: int
-    not_open: Annotated[int, "no GET of a site, or with credentials or a signature"]
+    bot: int
+    ineligible: Annotated[int, "no GET of a site, or with credentials or a signature"]
     not_stored: Annotated[int, "the answer is no whole response in the shared cache"]
     private_url: Annotated[int, "with signs of a secret, excluded, or gone from the cache"]
     too_many: Annotated[int, "under load fewer clients are looked at"]
@@ -70,17 +70,17 @@ class Prediction(TypedDict):
     """What is fetched ahead, what came of it, and what it may cost now."""
 
     enabled: Annotated[bool, "false: there is nothing else"]
-    price: NotRequired[float]
-    purses: NotRequired[Annotated[dict[str, float], "what is left of each budget, 0 to 1"]]
+    threshold: NotRequired[float]
+    budgets: NotRequired[Annotated[dict[str, float], "what is left of each budget, 0 to 1"]]
     refresh: NotRequired[Refresh]
     next: NotRequired[Next]
     requests: NotRequired[RequestCounts]
-    parts: NotRequired[Annotated[Outcomes, "what pages name and browsers will ask for"]]
+    subresources: NotRequired[Annotated[Outcomes, "what pages name and browsers will ask for"]]
     sequences: NotRequired[Annotated[Outcomes, "next segments and pages, by name or number"]]
     queue: NotRequired[FetchQueue]
 
 
-class Follower(TypedDict):
+class Successor(TypedDict):
     """Where visitors go from a URL."""
 
     url: str
@@ -89,11 +89,11 @@ class Follower(TypedDict):
     state: NotRequired[Annotated[str, "whether it is stored"]]
 
 
-class Followers(TypedDict):
+class Successors(TypedDict):
     """Where visitors of a URL go next."""
 
     url: str
-    followers: list[Follower]
+    successors: list[Successor]
 
 
 class Forget(TypedDict):
@@ -107,7 +107,7 @@ class Forgotten(TypedDict):
     """How much was forgotten."""
 
     forgotten: int
-    are_others_told: NotRequired[Annotated[bool, "false: repeat it, there was no quorum"]]
+    is_replicated: NotRequired[Annotated[bool, "false: repeat it, there was no quorum"]]
 
 
 class Step(TypedDict):

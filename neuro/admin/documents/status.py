@@ -16,7 +16,7 @@ class Edge(TypedDict):
     requests: Annotated[int, "valid requests"]
     requests_in_flight: Annotated[int, "those that wait in Python now"]
     hits_native: Annotated[int, "answered from the slab without Python, 206 and 304 included"]
-    handed_over: Annotated[int, "given to Python"]
+    slow_path: Annotated[int, "given to Python"]
     shed: Annotated[int, "answered with 503 because a bound was reached"]
     bytes_received: int
     bytes_sent: int
@@ -52,10 +52,10 @@ class Restoring(TypedDict):
     bytes: int
 
 
-class Trouble(TypedDict):
+class Warning(TypedDict):  # noqa: A001 - the name of the type in the OpenAPI document
     """A warning about memory or disk."""
 
-    word: Annotated[str, "as among the warnings of /readyz"]
+    code: Annotated[str, "as among the warnings of /readyz"]
     text: str
     fix: str
 
@@ -69,7 +69,7 @@ class Slab(TypedDict):
     head_bytes: Annotated[int, "of those: heads and small bodies, which stay there"]
     disk_read_mean_s: Annotated[float | None, "of the last minute's reads; null where few were"]
     restoring: Annotated[Restoring | None, "null once the scan after a start has ended"]
-    warnings: list[Trouble]
+    warnings: list[Warning]
     pages_total: Annotated[int, "of 1 MiB each"]
     pages_free: int
     policy: Annotated[dict[str, Any], "of eviction, and its settings in force"]
@@ -95,7 +95,7 @@ class Origin(TypedDict):
 
 Certificate = TypedDict(
     "Certificate",
-    {"names": list[str], "from": str, "expires_at": str, "days_left": float, "ends_soon": bool},
+    {"names": list[str], "from": str, "expires_at": str, "days_left": float, "expiring_soon": bool},
 )
 Certificate.__doc__ = "One that clients are shown; `from` is a file or an authority."
 
@@ -106,8 +106,8 @@ class CertificateFile(TypedDict):
     file: str
     expires_at: str
     days_left: float
-    ends_soon: Annotated[bool, "somebody has to renew it now"]
-    remedy: Annotated[str, "the command for that, where there is one"]
+    expiring_soon: Annotated[bool, "somebody has to renew it now"]
+    fix: Annotated[str, "the command for that, where there is one"]
 
 
 class Https(TypedDict):
@@ -131,12 +131,12 @@ class Failures(TypedDict):
     last_ago_s: float
 
 
-class RevisionRun(TypedDict):
+class RevisionStatus(TypedDict):
     """Which configuration for all this node runs."""
 
-    runs: Annotated[int, "0: none of the group's yet"]
-    is_tasting: bool
-    behind: Annotated[str | None, "why it cannot run the one in force"]
+    revision: Annotated[int, "0: none of the group's yet"]
+    is_canary: bool
+    error: Annotated[str | None, "why it cannot run the one in force"]
 
 
 class ZoneNode(TypedDict):
@@ -155,9 +155,9 @@ class Dns(TypedDict):
 
     zone: str
     is_listening: bool
-    fault: str | None
+    error: str | None
     nodes: list[ZoneNode]
-    questions: Annotated[dict[str, int], "by `udp`, by `tcp`, and `limited`"]
+    queries: Annotated[dict[str, int], "by `udp`, by `tcp`, and `limited`"]
 
 
 class Status(TypedDict):
@@ -182,7 +182,7 @@ class Status(TypedDict):
     origins: list[Origin]
     store: Annotated[Store | None, "null without the store"]
     shared: Annotated[Shared | None, "null without a group"]
-    revision: NotRequired[Annotated[RevisionRun | None, "null with a configuration of its own"]]
+    revision: NotRequired[Annotated[RevisionStatus | None, "null with a configuration of its own"]]
 
 
 # -- The member of the replicated store in this node, and what nodes share.
@@ -302,7 +302,7 @@ class ControlPlane(TypedDict):
 
     kind: Literal["raft", "etcd"]
     endpoint: NotRequired[str]
-    fault: NotRequired[str]
+    error: NotRequired[str]
 
 
 class LiveNode(TypedDict):
@@ -323,6 +323,6 @@ class Shared(TypedDict):
     entry_bytes: int
     purge_position: int
     purge_last: int
-    hiding: Annotated[bool, "older objects wait for purges of the group"]
+    purge_catchup: Annotated[bool, "older objects wait for purges of the group"]
     pending: int
     counts: dict[str, int]

@@ -36,7 +36,7 @@ def advise_on_refusal(path: str, reason: str, status: int, unkeyed: Sequence[str
     if reason == "set-cookie":
         lines = ["[[site.response_headers]]", _name_path(path), 'remove = ["Set-Cookie"]']
         return Advice("If nobody needs the cookie that it sets", lines)
-    if reason == "unkeyed-field" and unkeyed:
+    if reason == "unkeyed-header" and unkeyed:
         lines = ["[site.key]", f"harmless_headers = {json.dumps(list(unkeyed))}"]
         return Advice("If the answer is the same whatever these fields say", lines)
     if reason == "cookie-without-freshness":

@@ -17,7 +17,7 @@ from neuro.http.fields import Fields, is_token
 
 BODY_BYTES_MAX: Final = 65_536
 FIELDS_MAX: Final = 100  # as many as the engine takes in a request
-_MEMBERS: Final = ("url", "method", "fields", "client")
+_MEMBERS: Final = ("url", "method", "headers", "client")
 _LOOPBACK: Final = "127.0.0.1"
 
 
@@ -40,7 +40,7 @@ class Question:
 
 
 def parse_question(document: Any) -> Question:
-    """Reads `{"url": "http://...", "method": "GET", "fields": [["a", "b"]], "client": "::1"}`;
+    """Reads `{"url": "http://...", "method": "GET", "headers": [["a", "b"]], "client": "::1"}`;
     all but the URL optional. It accepts the codings of a browser unless it names its own; an empty
     Accept-Encoding stands for none, as with curl.
 
@@ -71,7 +71,7 @@ def parse_question(document: Any) -> Question:
         authority,
         target_of_key(key, authority),
         method.encode("ascii"),
-        _read_fields(document.get("fields", [])),
+        _read_fields(document.get("headers", [])),
         client_address,
         b"https" if document["url"].lower().startswith("https:") else b"http",
     )
@@ -79,7 +79,7 @@ def parse_question(document: Any) -> Question:
 
 def _read_fields(rows: Any) -> Fields:
     if not isinstance(rows, list) or len(rows) > FIELDS_MAX:
-        raise ExplainInvalid(f"`fields` is a list of up to {FIELDS_MAX} pairs of name and value")
+        raise ExplainInvalid(f"`headers` is a list of up to {FIELDS_MAX} pairs of name and value")
     lines = []
     for row in rows:
         if (
@@ -87,7 +87,7 @@ def _read_fields(rows: Any) -> Fields:
             or len(row) != 2
             or not all(isinstance(part, str) for part in row)
         ):
-            raise ExplainInvalid("`fields` has pairs of name and value")
+            raise ExplainInvalid("`headers` has pairs of name and value")
         name, value = (part.encode("utf-8") for part in row)
         if not is_token(name) or not _is_value(value):
             raise ExplainInvalid(f"`{row[0][:80]}` is not a field of a request")

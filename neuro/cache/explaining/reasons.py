@@ -30,7 +30,9 @@ _FORWARD: Final = (
     Rule("bypass", "RFC 9111 section 3.5", "credentials, and what is stored is not for all"),
     Rule("request-body", "RFC 9110 section 9.3.1", "a body is not in the key"),
     Rule("origin-precondition", "RFC 9111 section 4.3.2", "a precondition only an origin knows"),
-    Rule("part-unusable", "RFC 9110 section 15.3.7.3", "the part fits nothing: the whole is asked"),
+    Rule(
+        "range-unusable", "RFC 9110 section 15.3.7.3", "the part fits nothing: the whole is asked"
+    ),
     Rule("rule", "site.bypass", "a rule of the site lets the request pass the cache"),
     Rule("upgrade", "RFC 9110 section 7.8", "the client wants to speak WebSocket"),
     Rule(
@@ -50,9 +52,9 @@ _FAILURE: Final = (
     Rule("disconnected", "RFC 9111 section 4.2.4", "no origin, and nothing forbids it stale"),
 )
 _RESPONSE: Final = (
-    Rule("part-unasked", "RFC 9110 section 15.3.7", "a part that nobody asked for"),
-    Rule("part-malformed", "RFC 9110 section 14.4", "the part is at odds with itself"),
-    Rule("part-beside-whole", "RFC 9111 section 3.4", "the whole is stored already"),
+    Rule("range-unrequested", "RFC 9110 section 15.3.7", "a part that nobody asked for"),
+    Rule("range-malformed", "RFC 9110 section 14.4", "the part is at odds with itself"),
+    Rule("range-redundant", "RFC 9111 section 3.4", "the whole is stored already"),
     Rule("client-precondition", "RFC 9110 section 13", "the origin answered the client's own"),
     Rule("head", "RFC 9111 section 4.3.5", "a HEAD confirmed what is stored"),
     Rule("head-mismatch", "RFC 9111 section 4.3.5", "a HEAD told of something else"),
@@ -62,7 +64,7 @@ _RESPONSE: Final = (
     Rule("last-modified-mismatch", "RFC 9111 section 4.3.4", "the 304 names another date"),
     Rule("sole-candidate", "RFC 9111 section 4.3.4", "the 304 can only mean what was asked about"),
     Rule(
-        "unkeyed-field",
+        "unkeyed-header",
         "site.key; docs/development/decisions/0241",
         "the request had a field that is not known to be harmless and not in the key",
     ),
@@ -77,19 +79,29 @@ _RESPONSE: Final = (
         "RFC 9111 section 3.3; RFC 9530",
         "it ended early, had another digest than stated, or was purged while it came",
     ),
-    Rule("fills-max", "docs/development/internals/caching.md", "as many responses are being stored as may be"),
+    Rule(
+        "too-many-fills",
+        "docs/development/internals/caching.md",
+        "as many responses are being stored as may be",
+    ),
     Rule("no-freshness-no-validator", "RFC 9111 section 4.2.2", "it could never be reused"),
-    Rule("cookie-without-freshness", "docs/development/decisions/0011", "a cookie, and no stated lifetime"),
+    Rule(
+        "cookie-without-freshness",
+        "docs/development/decisions/0011",
+        "a cookie, and no stated lifetime",
+    ),
 )
 _DENIAL: Final = (
     Rule("access", "site.access", "the client's network is not let in"),
-    Rule("limit", "site.limits", "the client asks too much"),
-    Rule("client-refused", "site.client", "a rule refuses the client by its name or network"),
-    Rule("client-slowed", "site.client", "a rule slows the client down by its name or network"),
+    Rule("rate-limited", "site.limits", "the client asks too much"),
+    Rule("client-denied", "site.client", "a rule refuses the client by its name or network"),
+    Rule("client-throttled", "site.client", "a rule slows the client down by its name or network"),
     Rule("password", "site.access", "the site's password is missing or wrong"),
-    Rule("line-waited", "site.line", "the origin suffers: the request stood in its line"),
-    Rule("line-come-back", "site.line", "the origin suffers: the visitor is told to come back"),
-    Rule("line-busy", "site.line", "the origin suffers, and had no place in time"),
+    Rule("overload-queued", "site.line", "the origin suffers: the request stood in its line"),
+    Rule(
+        "overload-waiting-page", "site.line", "the origin suffers: the visitor is told to come back"
+    ),
+    Rule("overload-shed", "site.line", "the origin suffers, and had no place in time"),
     Rule("redirect", "site.redirect", "a rule of the site redirects"),
     Rule("path-traversal", "site.rewrite", "a rewrite or redirect would get a `..` segment"),
     Rule("https-redirect", "https.redirect", "the site is for https"),
@@ -102,10 +114,14 @@ _DENIAL: Final = (
     Rule("unknown-host", "docs/development/decisions/0010", "no site has this host"),
     Rule("loop", "RFC 8586 section 2", "the request has passed this node before"),
     Rule("object-api", "docs/development/decisions/0021", "the object API below /cache/"),
-    Rule("readiness", "docs/guides/cluster/geodns.md", "a health check asks whether the node is ready"),
+    Rule(
+        "readiness",
+        "docs/guides/cluster/geodns.md",
+        "a health check asks whether the node is ready",
+    ),
     Rule("acme-challenge", "RFC 8555 section 8.3", "an authority looks whether a name is ours"),
     Rule("purge", "docs/development/decisions/0059", "a request with the method PURGE"),
-    Rule("refused", "RFC 9112", "the request is malformed, too large or too slow"),
+    Rule("bad-request", "RFC 9112", "the request is malformed, too large or too slow"),
     Rule("failure", "neurocache", "the node failed on this request; see its log"),
 )
 REASONS: Final = STORABILITY | {

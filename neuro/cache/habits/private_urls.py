@@ -50,7 +50,7 @@ def find_secret(url: bytes, excluded: tuple[str, ...] = ()) -> str:
     if not url.startswith(SITE_PREFIXES):
         return "object"
     if is_otherwise(url):
-        return "otherwise"  # data, or a part of a page: no visitor has opened it
+        return "implicit_vary"  # data, or a part of a page: no visitor has opened it
     if len(url) > URL_BYTES_MAX:
         return "long"
     named = url.partition(b"://")[2]

@@ -41,8 +41,8 @@ PACE_MAX: Final = 600
 _MS_PER_TICK: Final = 1_000 // TICKS_PER_S
 _ROBOTS_FILE: Final = b"/robots.txt"
 REASONS: Final = (
-    *("gone", "crowded", "robot", "rare", "short"),
-    *("object", "otherwise", "long", "excluded", "token", "parameter"),
+    *("gone", "crowded", "bot", "rare", "short"),
+    *("object", "implicit_vary", "long", "excluded", "token", "parameter"),
 )
 """Why something is left out. A visit: its object is gone, or there are too many clients. A session:
 a robot's, or too short to follow from. A step: too few clients ask for its URL. The others are
@@ -160,7 +160,7 @@ class VisitCollector:
         ):
             session.is_robot = True
             session.pages.clear()
-            self.left_out["robot"] += 1
+            self.left_out["bot"] += 1
         if session.is_robot or not page.url:
             return
         page.count(visit.client, self._limits.clients_min)

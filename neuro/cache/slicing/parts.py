@@ -174,12 +174,12 @@ def take_part(
         return None
     read = read_part(response)
     if read is None:
-        return "part-malformed"
+        return "range-malformed"
     span, total = read
     known = stored
     if known is not None and not may_join(known, response.fields, total, now_s, policy):
         if not is_part(known):
-            return "part-beside-whole"
+            return "range-redundant"
         known = None
     result, join = plan_join(known, span)
     if result.length > policy.object_bytes_max:  # together they are too much: the newer one stays

@@ -113,7 +113,7 @@ def run_validate(options: argparse.Namespace) -> int:
         loaded = load_config({}, {}, config_file=options.file.absolute())
     except ConfigError as error:
         if options.output in ("json", "jsonl"):
-            print(json.dumps({"valid": False, "faults": list(error.faults)}))
+            print(json.dumps({"valid": False, "errors": list(error.faults)}))
         else:
             print_error(error.message)
             for fault in error.faults:
@@ -149,11 +149,11 @@ def run_reload(options: argparse.Namespace) -> int:
         print(json.dumps(document, indent=2 if options.output == "json" else None))
     else:
         _print_report(document, is_dry_run=options.dry_run)
-    return exit_codes.USAGE if document["faults"] else exit_codes.OK
+    return exit_codes.USAGE if document["errors"] else exit_codes.OK
 
 
 def _print_report(document: Mapping[str, Any], *, is_dry_run: bool) -> None:
-    faults: Sequence[str] = document["faults"]
+    faults: Sequence[str] = document["errors"]
     if faults:
         print_error("the new configuration was refused, the old one stays in force")
         for fault in faults:

@@ -62,7 +62,7 @@ def _parse_field(text: str) -> list[str]:
 
 def run_explain(options: argparse.Namespace) -> int:
     """Explains; exit code 2 where the node cannot read the question."""
-    question = {"url": options.url, "method": options.method, "fields": options.header}
+    question = {"url": options.url, "method": options.method, "headers": options.header}
     if options.client:
         question["client"] = options.client
     answer = ask_node(options, PATH, question)
@@ -76,21 +76,21 @@ def run_explain(options: argparse.Namespace) -> int:
 def describe(url: str, answer: dict[str, Any]) -> Iterator[str]:
     """The document as lines for people; what came from outside is escaped."""
     yield f"{_show(url)} on node {answer['node']}"
-    verdict = answer["verdict"]
+    verdict = answer["decision"]
     status = f" (status {verdict['status']})" if verdict.get("status") else ""
     yield from _section(
-        "verdict",
+        "decision",
         [
-            f"{verdict['word']}{status}: {verdict['reason']}",
-            f"{verdict['why']} [{verdict['source']}]",
+            f"{verdict['cache_status']}{status}: {verdict['reason']}",
+            f"{verdict['explanation']} [{verdict['source']}]",
             *([verdict["then"]] if verdict.get("then") else []),
         ],
     )
-    yield from _section("line", [answer["line"]] if answer.get("line") else [])
+    yield from _section("line", [answer["overload"]] if answer.get("overload") else [])
     if advice := answer.get("advice"):
         lines = [_INDENT + line for line in advice["lines"]]
         yield from _section("advice", [f"{advice['text']}, add:", *lines, *_WHERE_TO_ADD])
-    asked = [f"{_show(name)}: {_show(value)}" for name, value in answer.get("asked_with", ())]
+    asked = [f"{_show(name)}: {_show(value)}" for name, value in answer.get("request_headers", ())]
     yield from _section("asked with", asked)
     yield from _section("site", _describe_site(answer.get("site")))
     yield from _section("key", _describe_key(answer.get("key") or {}))
@@ -132,7 +132,7 @@ def _describe_site(site: dict[str, Any] | None) -> list[str]:
 
 def _describe_key(key: dict[str, Any]) -> list[str]:
     lines = [f"primary  {_show(key['primary'])}"] if key else []
-    if key.get("is_otherwise"):
+    if key.get("has_implicit_vary"):
         lines.append("asks     as programs do: what it gets is kept apart from the page")
     for name, label in (("parameters_kept", "counts"), ("parameters_dropped", "dropped")):
         if key.get(name):
@@ -181,12 +181,12 @@ def _describe_freshness(freshness: dict[str, Any] | None) -> list[str]:
 
 
 def _describe_state(answer: dict[str, Any]) -> list[str]:
-    flight, purge, holders = answer["flight"], answer["purge"], answer["holders"]
+    flight, purge, holders = answer["fetch"], answer["purge"], answer["holders"]
     judged = answer["storability"]
     lines = []
     if judged is not None:
         lines.append(
-            f"last response: {judged['word']}: {judged['reason']}, {judged['why']} "
+            f"last response: {judged['cache_status']}: {judged['reason']}, {judged['explanation']} "
             f"[{judged['source']}]"
         )
     if flight["is_fetching"] or flight["filling"]:
@@ -200,7 +200,7 @@ def _describe_state(answer: dict[str, Any]) -> list[str]:
         )
     if purge["is_soft_purged"]:
         lines.append("soft-purged: stale until it is renewed")
-    for item in purge["of_late"]:
+    for item in purge["recent"]:
         kind = "soft" if item["soft"] else "hard"
         lines.append(f"{kind} purge at {_moment(item['at'])} by {_show(item['by'])}")
     peers = holders["peers"]
@@ -215,5 +215,5 @@ def _describe_event(event: dict[str, Any]) -> str:
     moment = datetime.fromtimestamp(event["at_ms"] / _MS, UTC)
     return (
         f"{moment:%Y-%m-%dT%H:%M:%S}.{event['at_ms'] % _MS:03d}Z  "
-        f"{event['word']}{status}{origin}: {event['reason']}"
+        f"{event['cache_status']}{status}{origin}: {event['reason']}"
     )

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from neuro.cli.ctl.words import Verbs
 
-PATH: Final = "/api/v1/line"
+PATH: Final = "/api/v1/overload"
 _DAY_S: Final = 86_400
 
 
@@ -44,33 +44,39 @@ def run_line(options: argparse.Namespace) -> int:
         print(f"origin {origin['url']}")
         for name, text in _describe(origin):
             print(f"  {name:<10} {text}")
-    print(f"{answer['regulars']:,} regulars are known")
+    print(f"{answer['returning']:,} regulars are known")
     return exit_codes.OK
 
 
 def _describe(origin: dict[str, Any]) -> Iterator[tuple[str, str]]:
     counts = origin["counts"]
     yield "state", _describe_state(origin)
-    if origin["is_in_force"]:
-        rate = f"{origin['answers_per_s']:.0f} answers a second"
-        yield "places", f"{origin['places']:,}, and {origin['waiting']:,} wait; {rate}"
+    if origin["is_active"]:
+        rate = f"{origin['responses_per_s']:.0f} answers a second"
+        yield (
+            "concurrency_limit",
+            f"{origin['concurrency_limit']:,}, and {origin['waiting']:,} wait; {rate}",
+        )
     if origin["mode"] == "watch":
-        yield "watching", f"{counts['would_send_away']:,} new visitors would have found no place"
-    if counts["asked"]:
-        yield "requests", f"{counts['asked']:,} came, {counts['waited']:,} got a place after a wait"
-        yield "sent away", f"{counts['sent_away']:,} with the page, {counts['refused']:,} without"
-        yield "came back", f"{counts['came_back']:,}"
-    if counts["regulars"]:
-        calm = 100 * (counts["regulars"] - counts["regulars_noticed"]) // counts["regulars"]
-        yield "regulars", f"{calm} % of {counts['regulars']:,} requests noticed nothing"
+        yield "watching", f"{counts['would_shed']:,} new visitors would have found no place"
+    if counts["requests"]:
+        yield (
+            "requests",
+            f"{counts['requests']:,} came, {counts['queued']:,} got a place after a wait",
+        )
+        yield "sent away", f"{counts['waiting_page']:,} with the page, {counts['shed']:,} without"
+        yield "came back", f"{counts['retried']:,}"
+    if counts["returning"]:
+        calm = 100 * (counts["returning"] - counts["returning_delayed"]) // counts["returning"]
+        yield "returning", f"{calm} % of {counts['returning']:,} requests noticed nothing"
 
 
 def _describe_state(origin: dict[str, Any]) -> str:
     if origin["mode"] == "off":
         return "no line: `mode` of `[site.line]` is `off`"
-    if origin["quiet_s"] is None:
+    if origin["baseline_latency_s"] is None:
         return "quiet; too few answers yet to know how fast it is"
-    quiet, for_s = _show_time(origin["quiet_s"]), origin["suffers_for_s"]
+    quiet, for_s = _show_time(origin["baseline_latency_s"]), origin["overloaded_for_s"]
     if for_s is None:
         return f"quiet: {quiet} an answer"
     form = "%H:%M" if for_s < _DAY_S else "%Y-%m-%d %H:%M"

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from neuro.cli.ctl.words import Verbs
 
 PATH: Final = "/api/v1/log"
-FILTERS: Final = ("site", "host", "status", "word", "path")
+FILTERS: Final = ("site", "host", "status", "cache_status", "path")
 
 
 def add_verbs(verbs: Verbs) -> None:
@@ -48,7 +48,9 @@ def add_filter_options(verb: argparse.ArgumentParser) -> None:
     verb.add_argument("--site", default="", metavar="NAME", help="with all its hosts")
     verb.add_argument("--host", default="", help="of the request, as in the log")
     verb.add_argument("--status", default="", help="404, or a class: 4xx")
-    verb.add_argument("--word", default="", help="HIT, MISS, STALE, BYPASS, ...")
+    verb.add_argument(
+        "--word", dest="cache_status", default="", help="HIT, MISS, STALE, BYPASS, ..."
+    )
     verb.add_argument("--path", default="", metavar="PATTERN", help="path and query, `*` and `?`")
 
 

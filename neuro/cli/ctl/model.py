@@ -113,8 +113,8 @@ def run_list(options: argparse.Namespace) -> int:
     if "models" not in answer:
         raise AdminError(f"`{options.admin}` knows no models: does it predict?", url=PATH)
     print_rows(options.output, _COLUMNS, map(_make_row, answer["models"]))
-    if answer["fault"]:
-        print_detail(f"this node goes on without the model in use: {answer['fault']}")
+    if answer["error"]:
+        print_detail(f"this node goes on without the model in use: {answer['error']}")
     return exit_codes.OK
 
 

@@ -33,7 +33,7 @@ _SHOWN_MAX: Final = 10
 _STATES: Final = {
     "waiting": "waits for its turn",
     "trial": "is tried in turns with the rule",
-    "in_force": "is in force",
+    "active": "is in force",
     "failed": "has failed, and is not asked any more",
 }
 _TRAINING_STEPS: Final = {"read": "1/2 reading", "learn": "2/2 learning"}
@@ -163,7 +163,7 @@ def _give_adviser(options: argparse.Namespace, data: bytes) -> None:
 def _ask_adviser(options: argparse.Namespace, body: bytes | None) -> dict[str, Any]:
     """The node's, or that it takes another."""
     token = read_token(options.token_file)
-    return ask(options.admin, f"{PATH}/adviser", timeout_ms=options.timeout, body=body, token=token)
+    return ask(options.admin, f"{PATH}/weights", timeout_ms=options.timeout, body=body, token=token)
 
 
 def _describe_training(report: dict[str, Any], file: Path | None) -> Iterator[str]:
@@ -198,27 +198,27 @@ def _change(options: argparse.Namespace, document: dict[str, Any]) -> int:
 
 def describe(state: dict[str, Any]) -> Iterator[str]:
     """The state as lines for people."""
-    price = state["price"]
+    price = state["cost"]
     yield f"what matters: {state['goal']}"
-    yield f"origin work: {state['origin_work']} (price {price['operator']:g}, now {price['now']:g})"
-    yield f"in force: {state['in_force']}"
+    yield f"origin work: {state['origin_cost']} (price {price['operator']:g}, now {price['now']:g})"
+    yield f"in force: {state['active']}"
     if "stale" in state:
         yield from _describe_stale(state["stale"])
     yield "knobs"
     for knob in state["knobs"]:
         yield f"  {_describe_knob(knob)}"
-    account = state["account"]
+    account = state["reward"]
     yield f"own fetches in {account['requests']} requests of visitors"
     yield f"  spared a wait: {account['saved']}, were in vain: {account['unused']}"
-    yield f"  earned: {account['earned']:g} waits, {account['earned_ms'] / 1_000:.1f} s"
-    for adviser in state["advisers"]:
+    yield f"  earned: {account['total']:g} waits, {account['total_ms'] / 1_000:.1f} s"
+    for adviser in state["learned_policies"]:
         yield _describe_adviser(adviser)
     if "learning" in state:
         yield _describe_learning(state["learning"])
     yield "latest decisions"
     for one in state["decisions"][:_SHOWN_MAX]:
         change = f"{_show(one['from'])} -> {_show(one['to'])}"
-        yield f"  {one['at']} {one['knob']}: {change}, by the {one['by']}: {one['why']}"
+        yield f"  {one['at']} {one['knob']}: {change}, by the {one['by']}: {one['reason']}"
     if not state["decisions"]:
         yield "  none so far"
 
@@ -229,27 +229,27 @@ def _describe_stale(stale: dict[str, Any]) -> Iterator[str]:
     for row in stale["budgets"]:
         name = f"site {row['site']}" + (f", stale[{row['rule']}]" if row["rule"] else "")
         requests = row["requests"]
-        if row["is_in_force"]:
+        if row["is_active"]:
             yield (
-                f"  {name}: {row['spared']:,} of {requests:,} requests did not wait, "
+                f"  {name}: {row['served_stale']:,} of {requests:,} requests did not wait, "
                 f"{row['outdated']:,} got an outdated answer; 1 in {row['one_in']:,} may"
             )
         elif more := _count_more(row):
             yield (
                 f"  {name}: with 1 outdated answer in {row['one_in']:,}, {more} more of 100 "
-                f"requests would not wait ({row['spared']:,} of {requests:,} so far)"
+                f"requests would not wait ({row['served_stale']:,} of {requests:,} so far)"
             )
-    if any(_count_more(row) for row in stale["budgets"] if not row["is_in_force"]):
+    if any(_count_more(row) for row in stale["budgets"] if not row["is_active"]):
         yield "  to allow that, write into the configuration, and `neurocache ctl config reload`:"
         yield "    [policy]"
-        yield f'    outdated_max = "1/{stale["advised_one_in"]}"'
-    elif not any(row["is_in_force"] for row in stale["budgets"]):
-        requests = stale["advised"]["requests"]
+        yield f'    outdated_max = "1/{stale["projected_one_in"]}"'
+    elif not any(row["is_active"] for row in stale["budgets"]):
+        requests = stale["projected"]["requests"]
         yield f"  none are allowed; of {requests:,} requests so far hardly any would have gained"
 
 
 def _count_more(row: dict[str, Any]) -> int:
-    return min(100, round(100 * int(row["spared"]) / max(1, int(row["requests"]))))
+    return min(100, round(100 * int(row["served_stale"]) / max(1, int(row["requests"]))))
 
 
 def _describe_knob(knob: dict[str, Any]) -> str:
@@ -258,7 +258,7 @@ def _describe_knob(knob: dict[str, Any]) -> str:
         value = format_size_rounded(number) + unit[1:]
     else:
         value = f"{_show(number)} {unit if number is not None else ''}".rstrip()
-    return f"{knob['name']}: {value}, by the {knob['set_by']}: {knob['why']}"
+    return f"{knob['name']}: {value}, by the {knob['set_by']}: {knob['reason']}"
 
 
 def _describe_adviser(adviser: dict[str, Any]) -> str:

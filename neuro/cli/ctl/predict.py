@@ -28,13 +28,13 @@ _COLUMNS: Final = ("share", "state", "url")
 _KINDS: Final = (
     ("refresh", "renewed before they expired"),
     ("next", "fetched because visitors go there next"),
-    ("parts", "fetched because a page names them"),
+    ("subresources", "fetched because a page names them"),
     ("sequences", "fetched because they are next in a sequence"),
 )
 _LEFT_OUT: Final = (
     ("cookie", "had a cookie that may mean a login; `site.key.harmless_cookies` names others"),
-    ("robot", "came from robots, or without a `User-Agent`"),
-    ("not_open", "were no GET of a site, or had credentials or a signature"),
+    ("bot", "came from robots, or without a `User-Agent`"),
+    ("ineligible", "were no GET of a site, or had credentials or a signature"),
     ("not_stored", "got no whole answer that is stored; `neurocache ctl explain URL` says why"),
     ("private_url", "had a URL with signs of a secret, or one of `patterns.exclude`"),
     ("too_many", "were more than is looked at"),
@@ -84,7 +84,7 @@ def run_predict(options: argparse.Namespace) -> int:
     if options.output in ("json", "jsonl"):
         print(json.dumps(answer, indent=2 if options.output == "json" else None))
     else:
-        print_rows(options.output, _COLUMNS, map(_make_row, answer["followers"]))
+        print_rows(options.output, _COLUMNS, map(_make_row, answer["successors"]))
     return exit_codes.OK
 
 
@@ -96,7 +96,7 @@ def run_forget(options: argparse.Namespace) -> int:
         return exit_codes.OK
     answer = _post(options, "/forget", {"url_prefix": options.url_prefix})
     print(f"{answer['forgotten']} URLs are forgotten")
-    if not answer.get("are_others_told", True):
+    if not answer.get("is_replicated", True):
         print_detail("the other nodes could not be told: repeat it")
     return exit_codes.OK
 
@@ -141,15 +141,15 @@ def describe(state: dict[str, Any]) -> Iterator[str]:
         yield f"next pages are learned from {counts['learned']} of {sum(counts.values())} requests"
         yield from (f"  {counts[name]} {text}" for name, text in _LEFT_OUT if counts[name])
     learned = state.get("next", {})
-    if learned.get("asked"):
-        yield f"the next request of a visitor, foreseen of {learned['asked']}"
+    if learned.get("evaluated"):
+        yield f"the next request of a visitor, foreseen of {learned['evaluated']}"
         for expert in learned["experts"]:
-            first, ten = 100 * expert["hit1"], 100 * expert["hit10"]
+            first, ten = 100 * expert["top1"], 100 * expert["top10"]
             yield f"  {expert['name']}: {first:.0f} % at first guess, {ten:.0f} % among ten"
     yield "budgets"
     for name, text in _PURSES:
-        yield f"  {text}: {100 * max(0.0, state['purses'][name]):.0f} % left"
-    yield f"  price now: {state['price']:g} (0.05 buys nearly everything, 10 hardly anything)"
+        yield f"  {text}: {100 * max(0.0, state['budgets'][name]):.0f} % left"
+    yield f"  price now: {state['threshold']:g} (0.05 buys nearly everything, 10 hardly anything)"
     queue = state["queue"]
     yield "queue"
     yield f"  {queue['waiting']} waiting, {queue['running']} running"

@@ -101,7 +101,7 @@ def run_push(options: argparse.Namespace) -> int:
         "dry_run": options.dry_run,
     }
     if options.taste is not None:
-        order["taste_s"] = -(-options.taste // _MS_PER_S)
+        order["canary_s"] = -(-options.taste // _MS_PER_S)
     answer = _order(options, "push", order)
     if answer["number"]:
         return _follow(options, answer["number"])
@@ -154,12 +154,12 @@ def run_history(options: argparse.Namespace) -> int:
             **row,
             "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(row["at"])),
             "run_by": ",".join(
-                str(node["node"]) for node in history["nodes"] if node["runs"] == row["number"]
+                str(node["node"]) for node in history["nodes"] if node["revision"] == row["number"]
             ),
         }
         for row in history["revisions"]
     ]
-    print_rows(options.output, ("number", "state", "run_by", "at", "note", "verdict"), rows)
+    print_rows(options.output, ("number", "state", "run_by", "at", "note", "decision"), rows)
     _warn_of_nodes(history)
     return exit_codes.OK
 
@@ -172,13 +172,15 @@ def _follow(options: argparse.Namespace, number: int, *, is_stopped: bool = Fals
         history = _look(options, "history")
         row = next(each for each in history["revisions"] if each["number"] == number)
         is_over = history["next"] != number
-        if not is_told and (is_over or history["taster"]):
+        if not is_told and (is_over or history["canary_node"]):
             is_told = True
             for line in history["replay"] if row is history["revisions"][0] else ():
                 print(line, flush=True)
             if not is_over:
-                print(f"node {history['taster']} tastes it for {row['taste_s']}s", flush=True)
-        have_it = (node["runs"] == history["stable"] or node["behind"] for node in history["nodes"])
+                print(f"node {history['canary_node']} tastes it for {row['canary_s']}s", flush=True)
+        have_it = (
+            node["revision"] == history["stable"] or node["error"] for node in history["nodes"]
+        )
         if is_over and (history["next"] or all(have_it)):
             return _tell_end(options, history, row, is_stopped=is_stopped)
         if history != last:
@@ -193,20 +195,20 @@ def _follow(options: argparse.Namespace, number: int, *, is_stopped: bool = Fals
 def _tell_end(
     options: argparse.Namespace, history: dict[str, Any], row: dict[str, Any], *, is_stopped: bool
 ) -> int:
-    number, is_taken = row["number"], row["state"] != "given up"
+    number, is_taken = row["number"], row["state"] != "aborted"
     if _is_for_programs(options):
         _print_document(options, history)
     elif is_taken:
-        if row["verdict"]:
-            print(row["verdict"])
-        count = sum(node["runs"] >= number for node in history["nodes"])
+        if row["decision"]:
+            print(row["decision"])
+        count = sum(node["revision"] >= number for node in history["nodes"])
         print(f"revision {number} is in force on {count} of {len(history['nodes'])} nodes")
     elif is_stopped:
         print(f"revision {number} was stopped, {history['stable']} stays in force")
     else:
         print_error(f"revision {number} was given up, {history['stable']} stays in force")
-        print_detail(row["verdict"])
-        if "requests failed" in row["verdict"]:
+        print_detail(row["decision"])
+        if "requests failed" in row["decision"]:
             print_detail("if they are meant to be refused, push with `--taste 0s`")
     _warn_of_nodes(history)
     return exit_codes.OK if is_taken or is_stopped else exit_codes.FAILED
@@ -214,9 +216,9 @@ def _tell_end(
 
 def _warn_of_nodes(history: dict[str, Any]) -> None:
     for node in history["nodes"]:
-        if node["behind"]:
-            print(f"warning: node {node['node']} is behind: {node['behind']}", file=sys.stderr)
-    for node in history["apart"]:
+        if node["error"]:
+            print(f"warning: node {node['node']} is behind: {node['error']}", file=sys.stderr)
+    for node in history["unmanaged_nodes"]:
         text = "takes no revisions: start it with this version and `--shared-config`"
         print(f"warning: node {node} {text}", file=sys.stderr)
 

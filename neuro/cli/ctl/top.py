@@ -151,10 +151,10 @@ def run_top(options: argparse.Namespace) -> int:
 
 
 def _run_all(options: argparse.Namespace) -> int:
-    if options.host or options.status or options.word or options.path:
+    if options.host or options.status or options.cache_status or options.path:
         refuse_words("sums are kept by site alone", "neurocache ctl top --all --site NAME")
     query = urlencode({"span": options.span or "hour", "site": options.site})
-    found = look_at_node(options, f"/api/v1/numbers?{query}")
+    found = look_at_node(options, f"/api/v1/analytics?{query}")
     is_known = options.site in ("", *(site["name"] for site in found["sites"]))
     if not is_known and not found["total"]["requests"]:
         text = f"no site is called `{options.site}`, or it had no request"

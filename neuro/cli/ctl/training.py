@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
 _HINTS: Final = {
-    "adviser_invalid": "name a `--file` that is not there yet, to begin with this version's",
+    "weights_invalid": "name a `--file` that is not there yet, to begin with this version's",
     "missing": "docs/guides/prefetch/training-models.md says which program has it, or how to install it",
     "too_little": "name more access logs, or wait until the node has seen more visitors",
 }

@@ -55,7 +55,7 @@ _REMEDIES: Final = {
     "store_removed": "stop it; it may join again with `--join`, an empty data directory and an id "
     "that was never used",
     "draining": "wait: it is being stopped",
-    "purges_refused": "make room on the disk of the data directory",
+    "purges_failing": "make room on the disk of the data directory",
 }
 
 
@@ -172,7 +172,7 @@ def look_at_cache(config: Config) -> Iterator[Finding]:
         text = sizes.describe_sizes(slab["arena_bytes"], slab["memory_bytes_max"])
         if slab["disk_read_mean_s"] is not None:
             text += f"; a read takes {slab['disk_read_mean_s'] * _MS_PER_S:.1f} ms"
-        troubles = [sizes.Trouble(one["word"], one["text"], one["fix"]) for one in slab["warnings"]]
+        troubles = [sizes.Trouble(one["code"], one["text"], one["fix"]) for one in slab["warnings"]]
     except (AdminError, ValueError, KeyError, TypeError):
         size, asked = config.node.cache_size_bytes, config.node.memory_bytes
         memory = sizes.choose_memory_bytes(size, asked, sizes.find_machine_bytes())
@@ -296,8 +296,8 @@ def look_at_zone(config: Config) -> Iterator[Finding]:
         zone, nodes = dns["zone"], dns["nodes"]
     except (AdminError, ValueError, KeyError, TypeError):
         return
-    if dns["fault"]:
-        yield Finding("fail", "zone", dns["fault"])
+    if dns["error"]:
+        yield Finding("fail", "zone", dns["error"])
     own = [node["addresses"][0] for node in nodes if node["node"] == config.node.id]
     for node in nodes:
         if node["state"] == "unreached":

@@ -133,7 +133,7 @@ class Service:
         """
 
         def is_settled(status: Status) -> bool:
-            return not status["dns"] or status["dns"]["is_listening"] or status["dns"]["fault"]
+            return not status["dns"] or status["dns"]["is_listening"] or status["dns"]["error"]
 
         status = self.wait_for(is_settled, HTTPS_S)
         if status is None or not (dns := status["dns"]):
@@ -143,7 +143,7 @@ class Service:
             f"open port 53, UDP and TCP; the zone above {dns['zone']} needs these, and no others:"
         )
         print("".join(f"  {line}\n" for line in list_records(dns)), end="")
-        print_warnings([dns["fault"]] if dns["fault"] else [])
+        print_warnings([dns["error"]] if dns["error"] else [])
         own = (node for node in dns["nodes"] if node["node"] == self.values["node.id"])
         for host in (host for node in own for host in node["addresses"]):
             if not ipaddress.ip_address(host).is_global:

@@ -54,7 +54,7 @@ HORIZON_STEP: Final = 0.02
 HORIZON_WEIGHT_MIN: Final = 0.01
 """However long something lives: a site whose pages live longer than before is followed, too."""
 HORIZON_WEIGHT_MAX: Final = 4.0
-_FATES: Final = ("learned", "cookie", "robot", "not_open", "not_stored", "private_url", "too_many")
+_FATES: Final = ("learned", "cookie", "bot", "ineligible", "not_stored", "private_url", "too_many")
 _US_PER_S: Final = 1_000_000
 PAGES_MAX: Final = 4_096
 """With their ways about 5 MB; the longest unvisited goes."""
@@ -102,7 +102,7 @@ class Forecast:
         self._predictor: Predictor | None = None
         self._trained = ModelInUse(ModelFolder(settings.models)) if settings.models else None
         self._learn_due_s = self._report_due_s = 0.0
-        self.report: dict[str, Any] = {"asked": 0, "experts": []}
+        self.report: dict[str, Any] = {"evaluated": 0, "experts": []}
 
     async def take_turn(self) -> list[tuple[int, Candidate]]:
         """Learns from what came since the last turn; what may follow, with the client behind it."""

@@ -106,8 +106,8 @@ class Prediction:
         # now is offered again when it is likelier (docs/development/internals/learned-policy.md).
         self._price.floor = terms.price
         self._price.set_budgets(Budgets(terms.extra_requests, wasted_bytes=terms.wasted_bytes))
-        self._price.cautions["refresh"] = terms.refresh_caution
-        self._price.cautions["prefetch"] = terms.prefetch_caution
+        self._price.cautions["refresh"] = terms.refresh_threshold
+        self._price.cautions["prefetch"] = terms.prefetch_threshold
         self._queue.limit(terms.requests_per_s_max, terms.bytes_per_min_max)
 
     def find_rate(self, key: bytes) -> float:
@@ -144,8 +144,8 @@ class Prediction:
         """What was fetched ahead, what came of it, and what it may cost now; plain JSON."""
         extra, growth, wasted = self._price.fills
         state: dict[str, Any] = {
-            "price": round(self._price.value, 3),
-            "purses": {
+            "threshold": round(self._price.value, 3),
+            "budgets": {
                 "extra_requests": round(extra, 3),
                 "origin_growth": round(growth, 3),
                 "wasted_bytes": round(wasted, 3),
@@ -154,13 +154,13 @@ class Prediction:
                 "followed": len(self._lifetimes),
                 "changed_share": round(self._objects.changed_share, 3),
                 **self._lifetimes.outcomes.describe(),
-                "chances": self._lifetimes.table.rows(),
+                "probabilities": self._lifetimes.table.rows(),
             },
         }
         if self.forecast is not None:
             state["next"] = {**self._next.describe(), **self.forecast.report}
             state["requests"] = self.forecast.count_requests()
-            state["parts"] = self._parts.describe()
+            state["subresources"] = self._parts.describe()
             state["sequences"] = self._successors.describe()
             state["hints"] = self.hints.describe()
         return state | {"queue": self._queue.describe(self._now_s())}
@@ -176,7 +176,7 @@ class Prediction:
             is_missing = self._fetcher.is_missing(follower["url"].encode("latin-1"))
             follower["state"] = "missing" if is_missing else "stored"
             follower["may_fetch"] = self.forecast.pages.may_fetch(follower["url"])
-        return {"url": url, "followers": followers}
+        return {"url": url, "successors": followers}
 
     async def forget_urls(self, prefix: str) -> dict[str, Any] | None:
         """Forgets what was learned about URLs that begin so, by http and by https; None: nothing

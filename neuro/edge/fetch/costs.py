@@ -51,7 +51,7 @@ class Costs:
         for at_ms, key, status, is_kept in reversed(self._misses):
             url, age_s = url_of(primary_of(key)).decode("latin-1"), (now_ms - at_ms) // _MS_PER_S
             if age_s < WINDOWS * WINDOW_S and len(url) <= URL_LENGTH_MAX:
-                row = {"url": url, "age_s": age_s, "status": status, "is_kept": is_kept}
+                row = {"url": url, "age_s": age_s, "status": status, "is_cacheable": is_kept}
                 rows.setdefault(url, row)
         return [row for url, row in rows.items() if is_wanted is None or is_wanted(url)][:count]
 
@@ -61,6 +61,6 @@ class Costs:
         """For JSON: what took most of the origins' time in the last minutes."""
         rows = self._ranking.rank(self._clock.monotonic_ms() / _MS_PER_S, count, is_wanted)
         return [
-            {"name": name, "taken_s": taken_ms / _MS_PER_S, "requests": requests, "kept": kept}
+            {"name": name, "taken_s": taken_ms / _MS_PER_S, "requests": requests, "cacheable": kept}
             for name, (taken_ms, requests, kept) in rows.items()
         ]

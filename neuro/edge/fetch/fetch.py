@@ -401,7 +401,7 @@ class OriginFetcher:
     ) -> FillRun | StreamOnly:
         """A fill for the response; without room for it the response is streamed only."""
         if self._shelf.fill_count >= self._limits.fills_max:
-            return StreamOnly("fills-max")
+            return StreamOnly("too-many-fills")
         if plan.delete:
             self._shelf.delete(plan.delete)
         fill = marker = None

@@ -194,11 +194,11 @@ class Lending:
                     rows.append((title, number if paths else 0, budget))
         rows.sort(key=lambda row: (not row[2].is_in_force, -row[2].tally.spared))
         return {
-            "in_force": totals[True].describe(),
-            "advised": totals[False].describe(),
-            "advised_one_in": ADVISED_ONE_IN,
+            "active": totals[True].describe(),
+            "projected": totals[False].describe(),
+            "projected_one_in": ADVISED_ONE_IN,
             "budgets": [
-                {"site": title, "rule": number, "is_in_force": budget.is_in_force}
+                {"site": title, "rule": number, "is_active": budget.is_in_force}
                 | {"one_in": budget.one_in, **budget.tally.describe()}
                 for title, number, budget in rows[:SHOWN_MAX]
             ],

@@ -72,14 +72,14 @@ class Claim:
 class LineCounts:
     """Requests since the start, of the times when the origin suffered."""
 
-    asked: int = 0
-    waited: int = 0
-    sent_away: int = 0
-    came_back: int = 0
-    refused: int = 0
-    regulars: int = 0
-    regulars_noticed: int = 0
-    would_send_away: int = 0
+    requests: int = 0
+    queued: int = 0
+    waiting_page: int = 0
+    retried: int = 0
+    shed: int = 0
+    returning: int = 0
+    returning_delayed: int = 0
+    would_shed: int = 0
 
 
 @dataclass(slots=True)
@@ -172,8 +172,8 @@ class Line:
         self._places[claim] = place
         self._count(place, 1)
         if rating is not None and now_s - claim.asked_s >= TURN_S:
-            self.counts.waited += 1
-            self.counts.regulars_noticed += rating.is_regular and now_s - claim.asked_s > NOTICED_S
+            self.counts.queued += 1
+            self.counts.returning_delayed += rating.is_regular and now_s - claim.asked_s > NOTICED_S
             claim.site.note_waited(claim.facts)
 
     def note_head(self, claim: Claim, status: int) -> None:
@@ -288,12 +288,12 @@ class Line:
         site, strain, counts = claim.site, self.strain, self.counts
         if site.is_watching:
             is_full = strain.count_taken(strain.now_s()) >= strain.places
-            counts.would_send_away += is_full and site.would_send_away(claim)
+            counts.would_shed += is_full and site.would_send_away(claim)
         elif site.has_line:
             rating = claim.rating = self.add_past(site.rate(claim), claim.facts)
-            counts.asked += rating.is_of_client
-            counts.regulars += rating.is_regular
-            counts.came_back += rating.has_come_back
+            counts.requests += rating.is_of_client
+            counts.returning += rating.is_regular
+            counts.retried += rating.has_come_back
 
     def _note_dear(self, *names: int) -> None:
         for name in names:

@@ -98,9 +98,9 @@ class Lines:
             line.close()
 
     def describe(self) -> dict[str, Any]:
-        """For `/api/v1/line`."""
+        """For `/api/v1/overload`."""
         origins = [self._describe(self._lines[url], mode) for url, mode in self._modes.items()]
-        return {"regulars": self.visitors.regular_count, "origins": origins}
+        return {"returning": self.visitors.regular_count, "origins": origins}
 
     # ------------------------------------------------------------- helpers
 
@@ -119,12 +119,12 @@ class Lines:
         return {
             "url": line.url,
             "mode": mode,
-            "suffers_for_s": strain.now_s() - strain.since_s if is_suffering else None,
-            "is_in_force": strain.is_in_force,
-            "quiet_s": strain.quiet_s or None,
+            "overloaded_for_s": strain.now_s() - strain.since_s if is_suffering else None,
+            "is_active": strain.is_in_force,
+            "baseline_latency_s": strain.quiet_s or None,
             "latency_s": strain.latency_s if strain.answers_per_s else None,
-            "answers_per_s": strain.answers_per_s,
-            "places": strain.places if strain.is_in_force else None,
+            "responses_per_s": strain.answers_per_s,
+            "concurrency_limit": strain.places if strain.is_in_force else None,
             "in_flight": strain.in_flight + strain.engine_in_flight + strain.beside_count,
             "waiting": strain.waiting_count,
             "counts": asdict(line.counts),

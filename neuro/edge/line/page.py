@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from neuro.edge.line.line import Claim
     from neuro.errors import TurnedAway
 
-WAITED: Final = "line-waited"
-COME_BACK: Final = "line-come-back"
-BUSY: Final = "line-busy"
+WAITED: Final = "overload-queued"
+COME_BACK: Final = "overload-waiting-page"
+BUSY: Final = "overload-shed"
 
 _STATUS: Final = 503
 _TEXT: Final = "More is asked of this site just now than it can answer; try again in a few seconds"
@@ -66,9 +66,9 @@ def answer_turned_away(exchange: ClientExchange, error: TurnedAway, *, now_s: in
     if rating.is_of_client:
         visitors.note_told(facts.client_address, facts.key)
         visitors.shed_by_site[claim.site.title] += 1
-        line.counts.sent_away += rating.is_page
-        line.counts.refused += not rating.is_page
-        line.counts.regulars_noticed += rating.is_regular
+        line.counts.waiting_page += rating.is_page
+        line.counts.shed += not rating.is_page
+        line.counts.returning_delayed += rating.is_regular
     if rating.is_page:
         lines.append((b"Refresh", b"%d; url=%b" % (LATER_S, _refer_to_itself(facts.target))))
     if rating.is_page and not rating.ticket:

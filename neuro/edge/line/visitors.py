@@ -30,8 +30,8 @@ T = TypeVar("T")
 LATER_S: Final = 3
 """What the page says: a crawler has moved on by then, a person has not."""
 EARLIEST_S: Final = 0.9 * LATER_S
-TICKET: Final = OWN_COOKIES + b"line"
-PROOF: Final = OWN_COOKIES + b"line_run"
+TICKET: Final = OWN_COOKIES + b"queue"
+PROOF: Final = OWN_COOKIES + b"queue_js"
 """The cookie that the page's script sets."""
 DAY_S: Final = 86_400
 

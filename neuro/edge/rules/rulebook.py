@@ -319,7 +319,9 @@ class SiteRules:
     def too_many(self, wait_s: int) -> Denial:
         """The answer to a client that asks too much. Source: RFC 6585 section 4."""
         lines = ((b"Retry-After", b"%d" % wait_s),)
-        return Denial(429, "You have sent too many requests; try again later", "limit", lines)
+        return Denial(
+            429, "You have sent too many requests; try again later", "rate-limited", lines
+        )
 
     def refuse_named(
         self, facts: AnyRequest, fields: Fields, *, is_miss: bool = False
@@ -328,7 +330,7 @@ class SiteRules:
         rule = find_rule(self._named, facts, fields)
         if rule is None or rule.action != "refuse" or rule.counts_hits == is_miss:
             return None
-        return Denial(403, "This site does not answer your program or network", "client-refused")
+        return Denial(403, "This site does not answer your program or network", "client-denied")
 
     def count_named(
         self, facts: AnyRequest, fields: Fields, now_ms: int, *, is_miss: bool = False
@@ -338,7 +340,7 @@ class SiteRules:
         if rule is not None and rule.counts_hits != is_miss:
             wait_ms = rule.take(now_ms)
         if wait_ms:
-            return replace(self.too_many(math.ceil(wait_ms / _MS_PER_S)), reason="client-slowed")
+            return replace(self.too_many(math.ceil(wait_ms / _MS_PER_S)), reason="client-throttled")
         if is_miss:
             return self.refuse_named(facts, fields, is_miss=True)
         if self._password is not None:

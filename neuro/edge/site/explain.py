@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from neuro.edge.site.decisions import Decision
     from neuro.edge.site.table import SiteTable
 
-SCHEMA_VERSION: Final = 1
+SCHEMA_VERSION: Final = 2
 _JUDGED: Final = ("STORED", "NOT-STORED", "RENEWED")
 _FORWARDED: Final = ("MISS", "REVALIDATE", "BYPASS")
 _FLAGS: Final = (
@@ -75,7 +75,7 @@ class Explainer:
             return document | self._explain_object(question, now_s)
         site = self._get_sites().find(question.authority)
         if site is None:
-            return document | {"site": None, "verdict": _verdict("ERROR", "unknown-host")}
+            return document | {"site": None, "decision": _verdict("ERROR", "unknown-host")}
         scheme = question.scheme if self.knows_schemes else b"http"
         facts = RequestFacts(
             method=question.method,
@@ -98,16 +98,20 @@ class Explainer:
         plan = site.lender.offer(request, plan) or plan
         try:
             verdict = self._judge(site, facts, question.fields, request, plan)
-            needs_origin = verdict["word"] in _FORWARDED and "status" not in verdict
+            needs_origin = verdict["cache_status"] in _FORWARDED and "status" not in verdict
             return (
                 document
                 | {"site": _describe_site(site, facts, question.fields, found)}
                 | {"key": _describe_key(site, facts, request, found)}
                 | {"stored": _describe_stored(found, now_s)}
                 | {"freshness": _describe_freshness(site, found, now_s)}
-                | {"verdict": verdict}
-                | {"line": site.line.explain(facts, question.fields) if needs_origin else None}
-                | {"asked_with": [[_text(name), _text(value)] for name, value in question.fields]}
+                | {"decision": verdict}
+                | {"overload": site.line.explain(facts, question.fields) if needs_origin else None}
+                | {
+                    "request_headers": [
+                        [_text(name), _text(value)] for name, value in question.fields
+                    ]
+                }
                 | {"advice": self._advise(facts, request, found)}
                 | self._describe_state(request, found)
             )
@@ -176,14 +180,14 @@ class Explainer:
             "storability": _describe_event(judged[-1]) if judged else None,
             "purge": {
                 "is_soft_purged": stored is not None and bool(stored.flags & SOFT_PURGED),
-                "of_late": [
+                "recent": [
                     {"at": purge.at_s, "soft": purge.is_soft, "by": purge.actor}
                     for purge in self._shelf.purges_of_late
                     if purge.matches(key, tags)
                 ],
             },
             "uncacheable_for_s": self._flights.uncacheable_for_ms(flight_key) / 1_000,
-            "flight": {
+            "fetch": {
                 "is_fetching": self._flights.waiting(flight_key) is not None,
                 "waiting": self._flights.waiting(flight_key) or 0,
                 "filling": self._shelf.run_count(key),
@@ -201,7 +205,7 @@ class Explainer:
                 "site": None,
                 "key": {"primary": _text(request.key), "made_of": "the path below /cache/"},
                 "stored": _describe_stored(found, now_s),
-                "verdict": _verdict("OBJECT", "object-api") | {"status": 200 if is_there else 404},
+                "decision": _verdict("OBJECT", "object-api") | {"status": 200 if is_there else 404},
                 **self._describe_state(request, found),
             }
         finally:
@@ -215,17 +219,22 @@ def _text(data: bytes) -> str:
 
 def _verdict(word: str, reason: str) -> dict[str, Any]:
     rule = rule_of(reason)
-    return {"word": word, "reason": rule.word, "source": rule.source, "why": rule.text}
+    return {
+        "cache_status": word,
+        "reason": rule.word,
+        "source": rule.source,
+        "explanation": rule.text,
+    }
 
 
 def _describe_event(event: Decision) -> dict[str, Any]:
     rule = rule_of(event.reason)
     return {
         "at_ms": event.at_ms,
-        "word": event.word,
+        "cache_status": event.word,
         "reason": event.reason,
         "source": rule.source,
-        "why": rule.text,
+        "explanation": rule.text,
         "status": event.status or None,
         "origin": event.origin or None,
     }
@@ -268,7 +277,7 @@ def _describe_key(
     values = selecting_values(names, request.fields)
     return {
         "primary": _text(request.key),
-        "is_otherwise": is_otherwise(request.key),
+        "has_implicit_vary": is_otherwise(request.key),
         "parameters_kept": [_text(part) for part, is_kept in parameters if is_kept],
         "parameters_dropped": [_text(part) for part, is_kept in parameters if not is_kept],
         "selected_by": [
@@ -306,7 +315,7 @@ def _describe_stored(found: Found | None, now_s: int) -> dict[str, Any] | None:
         "tags": [_text(tag) for tag in meta.tags],
         "groups": [_text(group) for group in meta.groups],
         "flags": [text for bit, text in _FLAGS if stored.flags & bit],
-        "fields": [[_text(name), _text(value)] for name, value in stored.fields],
+        "headers": [[_text(name), _text(value)] for name, value in stored.fields],
         "cache_control": {
             name: _text(value)
             for name in ("cache-control", "cdn-cache-control", "expires", "vary")

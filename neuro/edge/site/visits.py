@@ -120,8 +120,8 @@ class VisitWatch:
             "sampled": self._share.share / SHARE_ALL,
             "clients": self.collector.session_count,
             "visits": self.visits,
-            "told": self.told,
-            "left_out": {reason: self.collector.left_out[reason] for reason in REASONS},
+            "published": self.told,
+            "excluded": {reason: self.collector.left_out[reason] for reason in REASONS},
         }
 
     async def _run(self) -> None:

@@ -124,7 +124,7 @@ class CertificateWatch:
         """Each file with certificates, and how long these last, for the status document."""
         now = datetime.now(UTC)
         return [
-            {"file": str(file), **describe_life(begin, end, now), "remedy": self._remedy}
+            {"file": str(file), **describe_life(begin, end, now), "fix": self._remedy}
             for file, (begin, end) in self._lives.items()
         ]
 

@@ -169,7 +169,7 @@ class EtcdControl:
             "kind": "etcd",
             "endpoint": client.endpoint,
             "following": not log.fault,
-            "fault": log.fault,
+            "error": log.fault,
             "revision": log.revision,
             "log_bytes": log.log_bytes,
             "requests": client.request_count,

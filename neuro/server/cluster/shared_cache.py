@@ -98,7 +98,7 @@ class SharedCache:
     def purge_stats(self) -> dict[str, int]:
         """How far this node is in the purges of the group."""
         behind = self._plane.purges.last_sequence - self._purges.position
-        return {"hiding": int(self._purges.is_hiding), "behind": max(0, behind)}
+        return {"catchup_active": int(self._purges.is_hiding), "lag": max(0, behind)}
 
     def pattern_stats(self) -> dict[str, Any]:
         """What is kept of access patterns here, whoever told it, and what this node adds."""
@@ -134,13 +134,13 @@ class SharedCache:
             "entry_bytes": plane.memory_bytes,
             "purge_position": self._purges.position,
             "purge_last": plane.purges.last_sequence,
-            "hiding": self._purges.is_hiding,
+            "purge_catchup": self._purges.is_hiding,
             "patterns": self.pattern_stats(),
             "pending": len(member.pending),
             "counts": {
                 "batches": member.batches_sent,
                 "changes": member.changes_sent,
-                "refused": member.changes_refused,
+                "rejected": member.changes_refused,
                 "dropped": member.pending.dropped,
                 **self._announcer.stats(),
             },

@@ -147,9 +147,9 @@ class DnsService:
         return {
             "zone": zone.name,
             "is_listening": self._server is not None and bool(self._server.addresses),
-            "fault": "; ".join(filter(None, self._faults.values())) or None,
+            "error": "; ".join(filter(None, self._faults.values())) or None,
             "nodes": nodes,
-            "questions": {} if self._server is None else dict(self._server.counts),
+            "queries": {} if self._server is None else dict(self._server.counts),
         }
 
     # ------------------------------------------------------------- proofs for an ACME server

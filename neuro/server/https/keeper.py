@@ -165,7 +165,7 @@ class CertificateKeeper:
                 }
                 for each in self.served
             ],
-            "fault": self._fault or None,
+            "error": self._fault or None,
         }
 
     def _serve(self) -> None:

@@ -59,7 +59,7 @@ class Forgetting:
     async def forget_urls(self, prefix: str) -> dict[str, Any] | None:
         """Forgets here what was learned about URLs that begin so, and tells the others.
 
-        `are_others_told` is False in the answer where they can not be: without a quorum.
+        `is_replicated` is False in the answer where they can not be: without a quorum.
         """
         found = await self._forget(prefix)
         number = secrets.token_hex(8)
@@ -73,7 +73,7 @@ class Forgetting:
         except (OSError, NeuroCacheError) as error:
             _log.warning("other nodes do not forget", extra={"reason": str(error)})
             are_told = False
-        return None if found is None else {**found, "are_others_told": are_told}
+        return None if found is None else {**found, "is_replicated": are_told}
 
     async def _run(self) -> None:
         await self._vault.wait_current()

@@ -127,7 +127,7 @@ class ModelKeeper:
     async def describe(self) -> dict[str, Any]:
         """All models, the latest first, and why the one in use is not here; plain JSON."""
         return {
-            "fault": self._fault,
+            "error": self._fault,
             "models": [self._describe(model) for model in self._record.list_all()],
         }
 

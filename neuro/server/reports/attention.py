@@ -41,7 +41,7 @@ _REASONS: Final = {
         "the group's configuration has not arrived, so the node knows no site",
         "neurocache ctl config history",
     ),
-    "purges_refused": ("the disk takes no purges", "neurocache ctl log --status 5xx"),
+    "purges_failing": ("the disk takes no purges", "neurocache ctl log --status 5xx"),
     "drained": (
         "the node is out of rotation until somebody undoes it",
         "neurocache ctl drain --undo",
@@ -67,13 +67,13 @@ def find_attention(
     Args:
         status: The document of `/api/v1/status`.
         minutes: Points of the history by column, the newest minutes.
-        lines: `origins` of `/api/v1/line`.
+        lines: `origins` of `/api/v1/overload`.
     """
     rows = [*_judge_node(status), *_judge_answers(minutes)]
-    rows += [_judge_line(line) for line in lines if line["suffers_for_s"] is not None]
+    rows += [_judge_line(line) for line in lines if line["overloaded_for_s"] is not None]
     for origin in status["origins"]:
         rows += _judge_origin(origin)
-    if behind := (status.get("revision") or {}).get("behind"):
+    if behind := (status.get("revision") or {}).get("error"):
         text = f"the group's configuration is not in force here: {behind}"
         rows.append(("error", text, "neurocache ctl config history"))
     if (dns := status.get("dns")) is not None:
@@ -81,11 +81,9 @@ def find_attention(
     if status.get("https") is not None:
         rows += _judge_https(status["https"])
     rows += [
-        _judge_end(
-            each["file"], each["days_left"], each["remedy"] or "neurocache ctl status -o json"
-        )
+        _judge_end(each["file"], each["days_left"], each["fix"] or "neurocache ctl status -o json")
         for each in status["certificates"]
-        if each["ends_soon"]
+        if each["expiring_soon"]
     ]
     if status["store"] is not None:
         rows += _judge_store(status["store"])
@@ -97,21 +95,21 @@ Row = tuple[str, str, str]
 
 
 def _judge_https(https: Mapping[str, Any]) -> Iterator[Row]:
-    if https["fault"]:
-        yield "error", f"certificates: {https['fault']}", "neurocache ctl config reload --dry-run"
+    if https["error"]:
+        yield "error", f"certificates: {https['error']}", "neurocache ctl config reload --dry-run"
     for order in https.get("acme") or ():
         if order["failures"] and not order["has_certificate"]:
             text = f"{order['name']} has no certificate that browsers trust: {order['reason']}"
             yield "error", text, "neurocache ctl status -o json"
     for certificate in https["certificates"]:
-        if certificate["ends_soon"]:
+        if certificate["expiring_soon"]:
             whose = f"the certificate of {', '.join(certificate['names'])}"
             yield _judge_end(whose, certificate["days_left"], "neurocache ctl status -o json")
 
 
 def _judge_dns(dns: Mapping[str, Any]) -> Iterator[Row]:
-    if dns["fault"]:
-        yield "error", f"the name server: {dns['fault']}", "neurocache doctor"
+    if dns["error"]:
+        yield "error", f"the name server: {dns['error']}", "neurocache doctor"
     for node in dns["nodes"]:
         if node["state"] == "unreached":
             text = f"node {node['node']} runs, but others cannot connect where its clients do"
@@ -140,9 +138,9 @@ def _judge_node(status: Mapping[str, Any]) -> Iterator[Row]:
     for trouble in status["slab"].get("warnings", ()):
         yield "warning", f"{trouble['text']}; {trouble['fix']}", "neurocache doctor"
     shared = status["shared"]
-    if shared is not None and (fault := shared["control_plane"].get("fault")):
+    if shared is not None and (fault := shared["control_plane"].get("error")):
         yield "error", f"the control plane: {fault}", "neurocache ctl status"
-    if shared is not None and shared.get("hiding") and status.get("ready"):
+    if shared is not None and shared.get("purge_catchup") and status.get("ready"):
         text = "what was stored before the start is not served until the group says what was purged"
         yield "warning", text, "neurocache ctl health"
 
@@ -156,7 +154,7 @@ def _judge_answers(minutes: Sequence[Mapping[str, float]]) -> Iterator[Row]:
 
 
 def _judge_line(line: Mapping[str, Any]) -> Row:
-    done = "requests stand in a line" if line["is_in_force"] else "the line only watches"
+    done = "requests stand in a line" if line["is_active"] else "the line only watches"
     return "warning", f"{line['url']} has more to do than it can: {done}", "neurocache ctl line"
 
 

@@ -91,7 +91,7 @@ class SiteNumbers:
                 await self._write(self._clock.wall_s())
 
     async def describe(self, span: str, site: str, node: int) -> dict[str, Any]:
-        """The document of `/api/v1/numbers`; this node's are of now, the others' a minute old."""
+        """The document of `/api/v1/analytics`; this node's are of now, the others' a minute old."""
         async with self._turn:  # however many look, one thread works for them
             counts, books = self._edge.read_site_counts(), self._open_books()
             idle = dict.fromkeys(map(_Place, self._find_there()), Book({}, 0))

@@ -88,7 +88,9 @@ class RoomWatch:
         return {
             "disk_read_mean_s": find_read_mean_s(self._samples),
             "restoring": restoring if found.is_scanning else None,
-            "warnings": [trouble._asdict() for trouble in self.troubles],
+            "warnings": [
+                {"code": code, "text": text, "fix": fix} for code, text, fix in self.troubles
+            ],
         }
 
     async def _run(self) -> None:

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from neuro.server.revisions.orders import Orders
     from neuro.telemetry.access_tap import AccessTap
 
-SCHEMA_VERSION = 1
+SCHEMA_VERSION = 2
 ATTENTION_MINUTES = 3
 """What is judged as of late."""
 _US_PER_S = 1_000_000
@@ -50,7 +50,6 @@ _EDGE_KEYS = (
     "requests",
     "requests_in_flight",
     "hits_native",
-    "handed_over",
     "shed",
     "bytes_received",
     "bytes_sent",
@@ -95,7 +94,7 @@ class NodeStatus:
         policy: NodePolicy | None = None,
         costs: Costs | None = None,
         room: RoomWatch | None = None,
-        describe_lines: Callable[[], dict[str, Any]] = lambda: {"regulars": 0, "origins": []},
+        describe_lines: Callable[[], dict[str, Any]] = lambda: {"returning": 0, "origins": []},
     ) -> None:
         self.describe_lines = describe_lines
         self._room = room
@@ -148,7 +147,7 @@ class NodeStatus:
         if self.revisions is not None and self.revisions.follower.is_missing:
             reasons.append("config_missing")
         if self._purger is not None and self._purger.is_refused:
-            reasons.append("purges_refused")
+            reasons.append("purges_failing")
         if self.group.is_drained:
             reasons.append("drained")
         if self.is_draining:
@@ -312,8 +311,8 @@ class NodeStatus:
         return {
             "now": self._clock.wall_ms() / 1_000,
             "points": self._watch.history.newest(),
-            "attention": find_attention(status, minutes, lines["origins"]),
-            "line": lines,
+            "alerts": find_attention(status, minutes, lines["origins"]),
+            "overload": lines,
             "status": status,
             "prediction": self.describe_prediction(),
             "policy": self.describe_policy(),
@@ -386,6 +385,7 @@ class NodeStatus:
             "edge": {
                 "address": self.edge_address,
                 **{key: engine[key] for key in _EDGE_KEYS},
+                "slow_path": engine["handed_over"],
             },
             "https": self.describe_https(),
             "dns": self.describe_dns(),

@@ -120,7 +120,11 @@ class Follower:
     def describe(self) -> dict[str, object]:
         """For the status document."""
         runs = self._shared.number if self._shared else 0
-        return {"runs": runs, "is_tasting": self._taste is not None, "behind": self.behind or None}
+        return {
+            "revision": runs,
+            "is_canary": self._taste is not None,
+            "error": self.behind or None,
+        }
 
     @property
     def _shared(self) -> SharedText | None:

@@ -108,15 +108,17 @@ class Orders:
         return {
             "stable": state.stable,
             "next": state.next,
-            "step": state.step,
-            "taster": state.taster,
-            "tasted_s": taster.tasted_s if taster else 0,
+            "step": "canary" if state.step == rollout.TASTE else state.step,
+            "canary_node": state.taster,
+            "canary_elapsed_s": taster.tasted_s if taster else 0,
             "revisions": [_describe_entry(entry, state) for entry in reversed(state.entries)],
             "nodes": [
-                {"node": node, "runs": report.runs, "behind": report.behind}
+                {"node": node, "revision": report.runs, "error": report.behind}
                 for node, report in sorted(live.items())
             ],
-            "apart": sorted({node.id for node in self._parts.plane.nodes()} - live.keys()),
+            "unmanaged_nodes": sorted(
+                {node.id for node in self._parts.plane.nodes()} - live.keys()
+            ),
             "replay": tell_replay(row for report in heard.values() for row in report.replay),
         }
 
@@ -145,7 +147,7 @@ class Orders:
         stable = await self._read(state, state.stable)
         revision = await asyncio.to_thread(complete_files, order["text"], order["files"], stable)
         packed = await asyncio.to_thread(self._pack, revision)
-        taste_s = order.get("taste_s", rollout.TASTE_S)
+        taste_s = order.get("canary_s", rollout.TASTE_S)
         result = await self.follower.check(revision, order["name"], probes_origins=taste_s > 0)
         lines = await asyncio.to_thread(tell_difference, stable, revision)
         answer = {"number": 0, "lines": lines, "replay": tell_replay(result.changes)}
@@ -274,15 +276,15 @@ def _doubt(error: NeuroCacheError) -> RevisionRefused:
 
 
 def _describe_entry(entry: Entry, state: State) -> dict[str, Any]:
-    word = "was in force" if entry.was_in_force else "given up"
+    word = "superseded" if entry.was_in_force else "aborted"
     return {
         "number": entry.number,
-        "state": {state.stable: "in force", state.next: "on its way"}.get(entry.number, word),
+        "state": {state.stable: "active", state.next: "rolling_out"}.get(entry.number, word),
         "at": entry.at_s,
         "node": entry.node,
         "note": entry.note,
-        "taste_s": entry.taste_s,
-        "verdict": entry.verdict,
+        "canary_s": entry.taste_s,
+        "decision": entry.verdict,
     }
 
 

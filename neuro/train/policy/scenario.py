@@ -31,7 +31,7 @@ WINDOW: Final = WINDOW_REQUESTS
 LOOKS: Final = 5
 LOOK: Final = WINDOW // LOOKS
 """Requests after which a node has noticed that its origin is slow."""
-NOT_AHEAD: Final = Action(refresh_caution=inf, prefetch_caution=inf)
+NOT_AHEAD: Final = Action(refresh_threshold=inf, prefetch_threshold=inf)
 OFF: Final = replace(NOT_AHEAD, darings=(0.0,) * len(KINDS))
 """Nothing is fetched ahead, and nothing given stale."""
 
@@ -125,12 +125,12 @@ class Play:
     def _steer(self) -> None:
         """As neuro.server.policy does it."""
         knobs, price = self.policy.knobs, self.cache.price
-        price.floor = knobs["origin_price"]
+        price.floor = knobs["origin_cost"]
         extra, wasted = knobs["extra_requests"] / 100, knobs["wasted_bytes"] / 100
         price.set_budgets(Budgets(extra, wasted_bytes=wasted))
-        price.cautions["refresh"] = knobs["refresh_caution"]
-        price.cautions["prefetch"] = knobs["prefetch_caution"]
-        self.cache.staleness.darings = tuple(knobs[f"{kind}_daring"] for kind in KINDS)
+        price.cautions["refresh"] = knobs["refresh_threshold"]
+        price.cautions["prefetch"] = knobs["prefetch_threshold"]
+        self.cache.staleness.darings = tuple(knobs[f"{kind}_stale_risk"] for kind in KINDS)
 
     def _look(self) -> float:
         """A part of the window; how long visitors waited in it, in waits for a quiet origin."""

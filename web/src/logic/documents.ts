@@ -1,20 +1,5 @@
 // Made by `python build/admin_api.py` from neuro/admin/documents; not edited by hand.
 
-/** What fetches ahead of clients have earned since the start, in misses of visitors. */
-export interface Account {
-  windows: number;
-  requests: number;
-  saved: number;
-  unused: number;
-  /** requests that origins would not have got without them */
-  extra: number;
-  earned: number;
-  earned_ms: number;
-  earned_per_request: number | null;
-  /** per request, of the latest windows, oldest first */
-  latest: number[];
-}
-
 /** What all nodes use from now on. */
 export interface ActiveModel {
   /** empty: none */
@@ -34,39 +19,6 @@ export interface Advice {
   lines: string[];
 }
 
-/** One who would turn the knobs: tried in turns with the rule, in force if he earns more. */
-export interface Adviser {
-  name: string;
-  state: string;
-  windows: number;
-  windows_needed: number;
-  differs: number | null;
-  /** over the rule, misses a request; null: not known yet */
-  gain: number | null;
-  /** 95 % bound of the gain */
-  lower: number | null;
-  upper: number | null;
-}
-
-/** An adviser as it is kept in a file. */
-export interface AdviserFile {
-  format: string;
-  name: string;
-  /** by what, and from what */
-  made: Record<string, string | number>;
-  /** of each input, in training */
-  means: number[];
-  deviations: number[];
-  layers: AdviserLayer[];
-}
-
-/** Of an adviser's network. */
-export interface AdviserLayer {
-  /** a row for each output */
-  weights: number[][];
-  biases: number[];
-}
-
 /** Bytes by size and age of objects; each last row and column is for the rest. */
 export interface AgeGrid {
   /** upper ends of the rows, bytes */
@@ -83,11 +35,24 @@ export interface Alarm {
 }
 
 /** Something that an operator should know of. */
-export interface Attention {
+export interface Alert {
   level: "error" | "warning";
   text: string;
   /** shows more, or mends it */
   command: string;
+}
+
+/** What the nodes of the group have answered; the others' newest minute is not in it yet. */
+export interface Analytics {
+  schema_version: number;
+  span: string;
+  total: Traffic;
+  /** all of them, the busiest first; of `node` if one is named */
+  sites: TrafficSite[];
+  /** all of them; for `site` if one is named */
+  nodes: TrafficNode[];
+  /** the oldest first; the last one is running */
+  points: TrafficPeriod[];
 }
 
 /** What is stored, and how often it was of use. */
@@ -107,13 +72,24 @@ export interface Cache {
   outcomes: Record<string, number>;
 }
 
+/** One that was made about the key. */
+export interface CacheEvent {
+  at_ms: number;
+  cache_status: string;
+  reason: string;
+  source: string;
+  explanation: string;
+  status: number | null;
+  origin: string | null;
+}
+
 /** One that clients are shown; `from` is a file or an authority. */
 export interface Certificate {
   names: string[];
   from: string;
   expires_at: string;
   days_left: number;
-  ends_soon: boolean;
+  expiring_soon: boolean;
 }
 
 /** Certificates by which nodes know each other, or are known to etcd. */
@@ -122,9 +98,9 @@ export interface CertificateFile {
   expires_at: string;
   days_left: number;
   /** somebody has to renew it now */
-  ends_soon: boolean;
+  expiring_soon: boolean;
   /** the command for that, where there is one */
-  remedy: string;
+  fix: string;
 }
 
 /** Of a value; an empty text is none. */
@@ -142,7 +118,7 @@ export interface Code {
 }
 
 /** Which session to make a code for. */
-export interface CodeOrder {
+export interface CodeRequest {
   /** one that changes nothing */
   read_only?: boolean;
 }
@@ -156,7 +132,7 @@ export interface CodeUse {
 export interface ControlPlane {
   kind: "raft" | "etcd";
   endpoint?: string;
-  fault?: string;
+  error?: string;
 }
 
 /** A URL without its query, and what origins did for it. */
@@ -166,95 +142,19 @@ export interface Costly {
   taken_s: number;
   requests: number;
   /** answers that could be stored, or confirmed what is */
-  kept: number;
+  cacheable: number;
 }
 
-/** Finished answers. */
-export interface Counted {
-  requests: number;
-  /** of bodies */
-  bytes: number;
-  hits: number;
-  /** answers that the cache could have given */
-  lookups: number;
-  status_2xx: number;
-  status_3xx: number;
-  status_4xx: number;
-  status_5xx: number;
-  /** from the request's head to the last byte */
-  mean_s: number | null;
-  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
-  durations: number[];
-}
-
-/** Those of one node. */
-export interface CountedNode {
-  requests: number;
-  /** of bodies */
-  bytes: number;
-  hits: number;
-  /** answers that the cache could have given */
-  lookups: number;
-  status_2xx: number;
-  status_3xx: number;
-  status_4xx: number;
-  status_5xx: number;
-  /** from the request's head to the last byte */
-  mean_s: number | null;
-  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
-  durations: number[];
-  node: number;
-}
-
-/** Those of a minute, an hour, or a day or month of UTC. */
-export interface CountedPeriod {
-  requests: number;
-  /** of bodies */
-  bytes: number;
-  hits: number;
-  /** answers that the cache could have given */
-  lookups: number;
-  status_2xx: number;
-  status_3xx: number;
-  status_4xx: number;
-  status_5xx: number;
-  /** from the request's head to the last byte */
-  mean_s: number | null;
-  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
-  durations: number[];
-  /** its start, in seconds since 1970 */
-  time: number;
-}
-
-/** Those of one site. */
-export interface CountedSite {
-  requests: number;
-  /** of bodies */
-  bytes: number;
-  hits: number;
-  /** answers that the cache could have given */
-  lookups: number;
-  status_2xx: number;
-  status_3xx: number;
-  status_4xx: number;
-  status_5xx: number;
-  /** from the request's head to the last byte */
-  mean_s: number | null;
-  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
-  durations: number[];
-  /** empty: of no site in force, or of sites that are too quiet to be kept */
-  name: string;
-}
-
-/** One that was made about the key. */
+/** What a request would get, and by which rule. */
 export interface Decision {
-  at_ms: number;
-  word: string;
+  /** as in the access log; REVALIDATE where the origin will decide */
+  cache_status: string;
   reason: string;
   source: string;
-  why: string;
-  status: number | null;
-  origin: string | null;
+  explanation: string;
+  status?: number | null;
+  /** what else happens */
+  then?: string | null;
 }
 
 /** Between two revisions. */
@@ -268,14 +168,14 @@ export interface Difference {
 export interface Dns {
   zone: string;
   is_listening: boolean;
-  fault: string | null;
+  error: string | null;
   nodes: ZoneNode[];
   /** by `udp`, by `tcp`, and `limited` */
-  questions: Record<string, number>;
+  queries: Record<string, number>;
 }
 
 /** Whether this node is out of rotation. */
-export interface DrainOrder {
+export interface DrainRequest {
   /** true: no balancer should send anybody here */
   drained: boolean;
 }
@@ -296,31 +196,48 @@ export interface Edge {
   /** answered from the slab without Python, 206 and 304 included */
   hits_native: number;
   /** given to Python */
-  handed_over: number;
+  slow_path: number;
   /** answered with 503 because a bound was reached */
   shed: number;
   bytes_received: number;
   bytes_sent: number;
 }
 
+/** Why there is no answer. */
+export interface Error {
+  code: string;
+  error: string;
+}
+
 /** One who foresees requests: how often the next was among its first 1, 5 or 10 guesses. */
 export interface Expert {
   name: string;
-  hit1: number;
-  hit5: number;
-  hit10: number;
+  top1: number;
+  top5: number;
+  top10: number;
+}
+
+/** A supposed request: nothing is fetched, and no limit is counted. */
+export interface ExplainRequest {
+  /** http://HOST/PATH?QUERY */
+  url: string;
+  method?: string;
+  /** names and values; without Accept-Encoding that of a browser, with an empty one none */
+  headers?: ([string, string])[];
+  /** its address */
+  client?: string;
 }
 
 /** What is known about a URL. */
-export interface Explained {
+export interface ExplainResponse {
   schema_version: number;
   node: string;
   now: number;
-  verdict: Verdict;
+  decision: Decision;
   /** where it would stand, while its origin suffers */
-  line?: string | null;
+  overload?: string | null;
   /** the fields that were supposed */
-  asked_with?: ([string, string])[];
+  request_headers?: ([string, string])[];
   advice?: Advice | null;
   site: ExplainedSite | null;
   key?: ExplainedKey;
@@ -328,31 +245,31 @@ export interface Explained {
   freshness?: Freshness | null;
   filled_from?: string | null;
   /** what became of the last response, and why */
-  storability?: Decision | null;
+  storability?: CacheEvent | null;
   purge?: ExplainedPurge;
   uncacheable_for_s?: number;
   /** who fetches it, and who waits */
-  flight?: Record<string, unknown>;
+  fetch?: Record<string, unknown>;
   holders?: Holders;
   /** the last decisions about the key but for plain hits */
-  events?: Decision[];
+  events?: CacheEvent[];
 }
 
 /** By what the object is found. */
 export interface ExplainedKey {
   primary: string;
   /** asks for another answer than the page */
-  is_otherwise?: boolean;
+  has_implicit_vary?: boolean;
   parameters_kept?: string[];
   parameters_dropped?: string[];
-  selected_by?: Selecting[];
+  selected_by?: SelectingHeader[];
   variants_known?: number;
 }
 
 /** Purges that concern the object. */
 export interface ExplainedPurge {
   is_soft_purged: boolean;
-  of_late: PurgeOfLate[];
+  recent: RecentPurge[];
 }
 
 /** Which rules count. */
@@ -374,33 +291,10 @@ export interface Failures {
   last_ago_s: number;
 }
 
-/** Why there is no answer. */
-export interface Fault {
-  code: string;
-  error: string;
-}
-
 /** Of fetches ahead. */
 export interface FetchQueue {
   waiting: number;
   running: number;
-}
-
-/** Where visitors go from a URL. */
-export interface Follower {
-  url: string;
-  /** visits that were seen, older ones count for less */
-  sessions: number;
-  /** of the visits */
-  share: number;
-  /** whether it is stored */
-  state?: string;
-}
-
-/** Where visitors of a URL go next. */
-export interface Followers {
-  url: string;
-  followers: Follower[];
 }
 
 /** What to forget: one of these. */
@@ -415,46 +309,28 @@ export interface Forget {
 export interface Forgotten {
   forgotten: number;
   /** false: repeat it, there was no quorum */
-  are_others_told?: boolean;
-}
-
-/** Objects whose URL contains a text. */
-export interface Found {
-  schema_version: number;
-  scanned: number;
-  /** false: there were too many to look at all */
-  is_complete: boolean;
-  objects: number;
-  bytes: number;
-  grid: AgeGrid;
-  /** the 100 largest */
-  rows: FoundObject[];
-}
-
-/** One that a search found. */
-export interface FoundObject {
-  url: string;
-  status: number;
-  /** of a file in slices: those that are here */
-  bytes: number;
-  age_s: number;
-  /** 0 or less: it is stale; null: it never will be */
-  ttl_s: number | null;
-  is_variant: boolean;
+  is_replicated?: boolean;
 }
 
 /** Whether it may be served, and why. */
 export interface Freshness {
   is_fresh: boolean;
-  lines: Sum[];
+  lines: FreshnessTerm[];
+}
+
+/** A line of the sums of RFC 9111 sections 4.2.1 and 4.2.3. */
+export interface FreshnessTerm {
+  name: string;
+  value_s: number | null;
+  how: string;
 }
 
 /** Switches fetches ahead off where they do harm. */
-export interface Guard {
+export interface Guardrail {
   is_tripped: boolean;
   windows_left: number;
   trips: number;
-  why: string;
+  reason: string;
 }
 
 /** Rates of the last 5 minutes, hour and day; kept over a restart. */
@@ -491,9 +367,9 @@ export interface Knob {
   minimum: number;
   maximum: number;
   may_be_off: boolean;
-  set_by: "operator" | "rule" | "adviser" | "guard";
+  set_by: "operator" | "baseline" | "learned" | "guardrail";
   since: string;
-  why: string;
+  reason: string;
 }
 
 /** A knob that got another value. */
@@ -503,11 +379,11 @@ export interface KnobDecision {
   from: number | null;
   to: number | null;
   by: string;
-  why: string;
+  reason: string;
 }
 
 /** What to turn. */
-export interface KnobOrder {
+export interface KnobRequest {
   /** a number, or "off" */
   set?: Record<string, number | string>;
   /** knobs that the node may turn again */
@@ -546,6 +422,20 @@ export interface Leader {
   leader: number;
 }
 
+/** One who would turn the knobs: tried in turns with the rule, in force if he earns more. */
+export interface LearnedPolicy {
+  name: string;
+  state: string;
+  windows: number;
+  windows_needed: number;
+  differs: number | null;
+  /** over the rule, misses a request; null: not known yet */
+  gain: number | null;
+  /** 95 % bound of the gain */
+  lower: number | null;
+  upper: number | null;
+}
+
 /** How far PPO has learned on from this node's own traffic. */
 export interface Learning {
   /** it takes a budget of outdated answers, and `policy.practice` */
@@ -561,43 +451,16 @@ export interface Learning {
   is_failing: boolean;
 }
 
-/** Requests of clients since the start, of the times when the origin suffered. */
-export interface LineCounts {
-  /** came to the line; hits never do */
-  asked: number;
-  /** got a place after a wait */
-  waited: number;
-  /** got the page that comes back by itself */
-  sent_away: number;
-  /** clients that did, programs too */
-  came_back: number;
-  /** got 503 without a page: of programs, and what belongs to pages */
-  refused: number;
-  /** of clients that were here before */
-  regulars: number;
-  /** of these: waited for more than a second, or got 503 */
-  regulars_noticed: number;
-  /** where the line only watches: new visitors without a place */
-  would_send_away: number;
-}
-
-/** Of one node. */
-export interface Lines {
-  /** clients that it knows from quiet times */
-  regulars: number;
-  origins: OriginLine[];
-}
-
 /** What the dashboard is told every second. */
 export interface LiveEvent {
   /** seconds since 1970 */
   now: number;
   /** the last of each resolution of the history */
   points: (number[] | null)[];
-  attention: Attention[];
+  alerts: Alert[];
   status: Status;
   prediction: Prediction;
-  line?: Lines;
+  overload?: Overload;
   /** null or absent: the node decides nothing */
   policy?: Policy | null;
 }
@@ -632,7 +495,7 @@ export interface LogLine {
   referer: string;
   user_agent: string;
   /** by which most answers are chosen; of credentials and cookies only that there were some */
-  fields: ([string, string])[];
+  headers: ([string, string])[];
 }
 
 /** Of the store, as this one knows it; how far others are only their leader knows. */
@@ -660,7 +523,7 @@ export interface MemberList {
 }
 
 /** Which member is meant. */
-export interface MemberOrder {
+export interface MemberRequest {
   node: number;
 }
 
@@ -670,18 +533,18 @@ export interface Missed {
   age_s: number;
   status: number;
   /** the answer could be stored, or confirmed what is */
-  is_kept: boolean;
+  is_cacheable: boolean;
 }
 
 /** The models of the group, the latest first. */
 export interface ModelList {
   /** why this node goes on without the one in use */
-  fault: string;
+  error: string;
   models: KnownModel[];
 }
 
 /** Which model is meant. */
-export interface ModelOrder {
+export interface ModelRequest {
   /** the start of its name; empty: none, or the one in use */
   model?: string;
 }
@@ -701,21 +564,33 @@ export interface Next {
   fetched_bytes: number;
   used_bytes: number;
   wasted_bytes: number;
-  asked?: number;
+  evaluated?: number;
   experts?: Expert[];
 }
 
-/** What the nodes of the group have answered; the others' newest minute is not in it yet. */
-export interface Numbers {
+/** Objects whose URL contains a text. */
+export interface ObjectList {
   schema_version: number;
-  span: string;
-  total: Counted;
-  /** all of them, the busiest first; of `node` if one is named */
-  sites: CountedSite[];
-  /** all of them; for `site` if one is named */
-  nodes: CountedNode[];
-  /** the oldest first; the last one is running */
-  points: CountedPeriod[];
+  scanned: number;
+  /** false: there were too many to look at all */
+  is_complete: boolean;
+  objects: number;
+  bytes: number;
+  grid: AgeGrid;
+  /** the 100 largest */
+  rows: ObjectSummary[];
+}
+
+/** One that a search found. */
+export interface ObjectSummary {
+  url: string;
+  status: number;
+  /** of a file in slices: those that are here */
+  bytes: number;
+  age_s: number;
+  /** 0 or less: it is stale; null: it never will be */
+  ttl_s: number | null;
+  is_variant: boolean;
 }
 
 /** A session that has begun. */
@@ -741,23 +616,31 @@ export interface Origin {
   first_byte_mean_s: number | null;
 }
 
+/** What a request to an origin costs, in visitors' waits. */
+export interface OriginCost {
+  operator: number;
+  now: number;
+  /** the origins' latency now, by that when they are at rest */
+  slowdown: number;
+}
+
 /** Before one origin. */
-export interface OriginLine {
+export interface OriginOverload {
   url: string;
   mode: "auto" | "watch" | "off";
   /** null: it does not */
-  suffers_for_s: number | null;
-  is_in_force: boolean;
+  overloaded_for_s: number | null;
+  is_active: boolean;
   /** until an answer begins on a quiet day; null: not known yet */
-  quiet_s: number | null;
+  baseline_latency_s: number | null;
   /** the same of late */
   latency_s: number | null;
-  answers_per_s: number;
+  responses_per_s: number;
   /** requests that it gets at once; null: no line is in force */
-  places: number | null;
+  concurrency_limit: number | null;
   in_flight: number;
   waiting: number;
-  counts: LineCounts;
+  counts: OverloadCounts;
 }
 
 /** What became of one kind of fetches ahead, since the start. */
@@ -775,6 +658,33 @@ export interface Outcomes {
   fetched_bytes: number;
   used_bytes: number;
   wasted_bytes: number;
+}
+
+/** Of one node. */
+export interface Overload {
+  /** clients that it knows from quiet times */
+  returning: number;
+  origins: OriginOverload[];
+}
+
+/** Requests of clients since the start, of the times when the origin suffered. */
+export interface OverloadCounts {
+  /** came to the line; hits never do */
+  requests: number;
+  /** got a place after a wait */
+  queued: number;
+  /** got the page that comes back by itself */
+  waiting_page: number;
+  /** clients that did, programs too */
+  retried: number;
+  /** got 503 without a page: of programs, and what belongs to pages */
+  shed: number;
+  /** of clients that were here before */
+  returning: number;
+  /** of these: waited for more than a second, or got 503 */
+  returning_delayed: number;
+  /** where the line only watches: new visitors without a place */
+  would_shed: number;
 }
 
 /** How pages of a size class are divided. */
@@ -799,15 +709,15 @@ export interface Patterns {
 export interface Policy {
   schema_version: number;
   goal: "hits" | "bytes" | "latency";
-  origin_work: string;
-  price: Price;
-  in_force: string;
+  origin_cost: string;
+  cost: OriginCost;
+  active: string;
   knobs: Knob[];
   /** the newest first, up to 200 */
   decisions: KnobDecision[];
-  account?: Account;
-  advisers?: Adviser[];
-  guard?: Guard;
+  reward?: Reward;
+  learned_policies?: LearnedPolicy[];
+  guardrail?: Guardrail;
   stale?: Stale;
   learning?: Learning;
 }
@@ -816,25 +726,17 @@ export interface Policy {
 export interface Prediction {
   /** false: there is nothing else */
   enabled: boolean;
-  price?: number;
+  threshold?: number;
   /** what is left of each budget, 0 to 1 */
-  purses?: Record<string, number>;
+  budgets?: Record<string, number>;
   refresh?: Refresh;
   next?: Next;
   requests?: RequestCounts;
   /** what pages name and browsers will ask for */
-  parts?: Outcomes;
+  subresources?: Outcomes;
   /** next segments and pages, by name or number */
   sequences?: Outcomes;
   queue?: FetchQueue;
-}
-
-/** What a request to an origin costs, in visitors' waits. */
-export interface Price {
-  operator: number;
-  now: number;
-  /** the origins' latency now, by that when they are at rest */
-  slowdown: number;
 }
 
 /** How far the group is, by ids of nodes. */
@@ -844,15 +746,21 @@ export interface PurgeNodes {
   down: number[];
 }
 
-/** One that struck the object. */
-export interface PurgeOfLate {
-  at: number;
+/** A purge that is in force, or what it would do. */
+export interface PurgeReport {
+  /** its number in the group; null without one */
+  sequence: number | null;
+  nodes: PurgeNodes | null;
   soft: boolean;
-  by: string;
+  dry_run: boolean;
+  /** of this node, variants one by one; null: still being counted */
+  objects: number | null;
+  bytes: number | null;
+  sample: string[];
 }
 
 /** What to purge: at least one thing, at most 1,000. */
-export interface PurgeOrder {
+export interface PurgeRequest {
   /** URLs, each with all its variants */
   urls?: string[];
   /** URLs that what is meant begins with, byte for byte */
@@ -869,21 +777,8 @@ export interface PurgeOrder {
   dry_run?: boolean;
 }
 
-/** A purge that is in force, or what it would do. */
-export interface PurgeReport {
-  /** its number in the group; null without one */
-  sequence: number | null;
-  nodes: PurgeNodes | null;
-  soft: boolean;
-  dry_run: boolean;
-  /** of this node, variants one by one; null: still being counted */
-  objects: number | null;
-  bytes: number | null;
-  sample: string[];
-}
-
 /** A configuration for all nodes. */
-export interface PushOrder {
+export interface PushRequest {
   /** TOML: sites, `[https]`, `[origin]`, `[cache]`, `[policy]` */
   text: string;
   /** what faults call it */
@@ -894,7 +789,7 @@ export interface PushOrder {
   base?: number;
   note?: string;
   /** for how long one node tries it first; 30 */
-  taste_s?: number;
+  canary_s?: number;
   dry_run?: boolean;
 }
 
@@ -906,17 +801,6 @@ export interface Pushed {
   lines: string[];
   /** what would become of this node's last requests */
   replay: string[];
-}
-
-/** A supposed request: nothing is fetched, and no limit is counted. */
-export interface Question {
-  /** http://HOST/PATH?QUERY */
-  url: string;
-  method?: string;
-  /** names and values; without Accept-Encoding that of a browser, with an empty one none */
-  fields?: ([string, string])[];
-  /** its address */
-  client?: string;
 }
 
 /** A URL or a host, and how much it was asked for. */
@@ -942,6 +826,13 @@ export interface Reasons {
   reasons: Record<string, string>;
 }
 
+/** One that struck the object. */
+export interface RecentPurge {
+  at: number;
+  soft: boolean;
+  by: string;
+}
+
 /** Objects renewed before they end. */
 export interface Refresh {
   fetched: number;
@@ -962,7 +853,7 @@ export interface Refresh {
   /** of renewals that brought another body */
   changed_share: number;
   /** that an object is asked for again, by requests in this lifetime and in the one before */
-  chances: number[][];
+  probabilities: number[][];
 }
 
 /** What a reload did, or would do. */
@@ -972,7 +863,7 @@ export interface Reload {
   /** paths that changed and wait for one */
   needs_restart: string[];
   /** why nothing was changed */
-  faults: string[];
+  errors: string[];
   /** what is set for nothing */
   warnings: string[];
 }
@@ -982,9 +873,9 @@ export interface RequestCounts {
   learned: number;
   /** with one that may mean a login */
   cookie: number;
-  robot: number;
+  bot: number;
   /** no GET of a site, or with credentials or a signature */
-  not_open: number;
+  ineligible: number;
   /** the answer is no whole response in the shared cache */
   not_stored: number;
   /** with signs of a secret, excluded, or gone from the cache */
@@ -1002,32 +893,32 @@ export interface Restoring {
 /** A node that is there. */
 export interface RevisionNode {
   node: number;
-  runs: number;
+  revision: number;
   /** why it cannot run the one in force */
-  behind: string;
+  error: string;
 }
 
 /** What became of a revision. */
 export interface RevisionRow {
   number: number;
-  state: "in force" | "on its way" | "was in force" | "given up";
+  state: "active" | "rolling_out" | "superseded" | "aborted";
   /** when it was pushed, in seconds since 1970 */
   at: number;
   /** where */
   node: number;
   note: string;
-  taste_s: number;
+  canary_s: number;
   /** why it was given up, or what tasting has shown */
-  verdict: string;
+  decision: string;
 }
 
 /** Which configuration for all this node runs. */
-export interface RevisionRun {
+export interface RevisionStatus {
   /** 0: none of the group's yet */
-  runs: number;
-  is_tasting: boolean;
+  revision: number;
+  is_canary: boolean;
   /** why it cannot run the one in force */
-  behind: string | null;
+  error: string | null;
 }
 
 /** One revision. */
@@ -1044,20 +935,35 @@ export interface Revisions {
   stable: number;
   /** the one on its way; 0: none */
   next: number;
-  step: "" | "check" | "taste";
-  taster: number;
-  tasted_s: number;
+  step: "" | "check" | "canary";
+  canary_node: number;
+  canary_elapsed_s: number;
   /** the newest first */
   revisions: RevisionRow[];
   nodes: RevisionNode[];
   /** nodes with a configuration of their own, or an older build */
-  apart: number[];
+  unmanaged_nodes: number[];
   /** what the newest one makes of the last requests of all nodes */
   replay: string[];
 }
 
+/** What fetches ahead of clients have earned since the start, in misses of visitors. */
+export interface Reward {
+  windows: number;
+  requests: number;
+  saved: number;
+  unused: number;
+  /** requests that origins would not have got without them */
+  extra: number;
+  total: number;
+  total_ms: number;
+  per_request: number | null;
+  /** per request, of the latest windows, oldest first */
+  latest: number[];
+}
+
 /** Where to go back to. */
-export interface RollbackOrder {
+export interface RollbackRequest {
   /** 0: the revision before */
   to?: number;
   /** instead: gives up this one, if it is still on its way */
@@ -1067,7 +973,7 @@ export interface RollbackOrder {
 }
 
 /** A field by which variants differ. */
-export interface Selecting {
+export interface SelectingHeader {
   name: string;
   /** in its normal form */
   value: string | null;
@@ -1076,12 +982,12 @@ export interface Selecting {
 
 /** What whoever asks may do. */
 export interface Session {
-  may_look: boolean;
+  can_read: boolean;
   /** purge, and turn knobs */
-  may_change: boolean;
+  can_purge: boolean;
   /** change the group */
-  may_operate: boolean;
-  is_from_here: boolean;
+  can_operate: boolean;
+  is_local: boolean;
 }
 
 /** A value in force. */
@@ -1114,7 +1020,7 @@ export interface Shared {
   purge_position: number;
   purge_last: number;
   /** older objects wait for purges of the group */
-  hiding: boolean;
+  purge_catchup: boolean;
   pending: number;
   counts: Record<string, number>;
 }
@@ -1173,7 +1079,7 @@ export interface Slab {
   disk_read_mean_s: number | null;
   /** null once the scan after a start has ended */
   restoring: Restoring | null;
-  warnings: Trouble[];
+  warnings: Warning[];
   /** of 1 MiB each */
   pages_total: number;
   pages_free: number;
@@ -1197,9 +1103,9 @@ export interface SlabPages {
 
 /** What budgets of outdated answers have brought, and what one would where none is set. */
 export interface Stale {
-  in_force: StaleTally;
-  advised: StaleTally;
-  advised_one_in: number;
+  active: StaleTally;
+  projected: StaleTally;
+  projected_one_in: number;
   /** those that spare most, up to 20 */
   budgets: StaleBudget[];
 }
@@ -1209,7 +1115,7 @@ export interface StaleBudget {
   /** that the budget is for, since it was set */
   requests: number;
   /** of these, got an expired copy and did not wait */
-  spared: number;
+  served_stale: number;
   /** of these, the renewal found unchanged */
   confirmed: number;
   /** and changed; the rest is not known */
@@ -1218,7 +1124,7 @@ export interface StaleBudget {
   /** its place among `[[site.stale]]`, from 1; 0: all other paths */
   rule: number;
   /** else the counts say what it would have brought */
-  is_in_force: boolean;
+  is_active: boolean;
   /** one answer in so many may be outdated */
   one_in: number;
 }
@@ -1228,7 +1134,7 @@ export interface StaleTally {
   /** that the budget is for, since it was set */
   requests: number;
   /** of these, got an expired copy and did not wait */
-  spared: number;
+  served_stale: number;
   /** of these, the renewal found unchanged */
   confirmed: number;
   /** and changed; the rest is not known */
@@ -1262,7 +1168,7 @@ export interface Status {
   /** null without a group */
   shared: Shared | null;
   /** null with a configuration of its own */
-  revision?: RevisionRun | null;
+  revision?: RevisionStatus | null;
 }
 
 /** A page of a visit. */
@@ -1355,15 +1261,25 @@ export interface StoredObject {
   filled_at: number;
   tags: string[];
   flags: string[];
-  fields: ([string, string])[];
+  headers: ([string, string])[];
   is_filling: boolean;
 }
 
-/** A line of the sums of RFC 9111 sections 4.2.1 and 4.2.3. */
-export interface Sum {
-  name: string;
-  value_s: number | null;
-  how: string;
+/** Where visitors go from a URL. */
+export interface Successor {
+  url: string;
+  /** visits that were seen, older ones count for less */
+  sessions: number;
+  /** of the visits */
+  share: number;
+  /** whether it is stored */
+  state?: string;
+}
+
+/** Where visitors of a URL go next. */
+export interface Successors {
+  url: string;
+  successors: Successor[];
 }
 
 /** Another leader, or none. */
@@ -1399,24 +1315,108 @@ export interface Top {
   missed: Missed[];
 }
 
+/** Finished answers. */
+export interface Traffic {
+  requests: number;
+  /** of bodies */
+  bytes: number;
+  hits: number;
+  /** answers that the cache could have given */
+  lookups: number;
+  status_2xx: number;
+  status_3xx: number;
+  status_4xx: number;
+  status_5xx: number;
+  /** from the request's head to the last byte */
+  mean_s: number | null;
+  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
+  durations: number[];
+}
+
+/** Those of one node. */
+export interface TrafficNode {
+  requests: number;
+  /** of bodies */
+  bytes: number;
+  hits: number;
+  /** answers that the cache could have given */
+  lookups: number;
+  status_2xx: number;
+  status_3xx: number;
+  status_4xx: number;
+  status_5xx: number;
+  /** from the request's head to the last byte */
+  mean_s: number | null;
+  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
+  durations: number[];
+  node: number;
+}
+
+/** Those of a minute, an hour, or a day or month of UTC. */
+export interface TrafficPeriod {
+  requests: number;
+  /** of bodies */
+  bytes: number;
+  hits: number;
+  /** answers that the cache could have given */
+  lookups: number;
+  status_2xx: number;
+  status_3xx: number;
+  status_4xx: number;
+  status_5xx: number;
+  /** from the request's head to the last byte */
+  mean_s: number | null;
+  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
+  durations: number[];
+  /** its start, in seconds since 1970 */
+  time: number;
+}
+
+/** Those of one site. */
+export interface TrafficSite {
+  requests: number;
+  /** of bodies */
+  bytes: number;
+  hits: number;
+  /** answers that the cache could have given */
+  lookups: number;
+  status_2xx: number;
+  status_3xx: number;
+  status_4xx: number;
+  status_5xx: number;
+  /** from the request's head to the last byte */
+  mean_s: number | null;
+  /** answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others */
+  durations: number[];
+  /** empty: of no site in force, or of sites that are too quiet to be kept */
+  name: string;
+}
+
 /** A warning about memory or disk. */
-export interface Trouble {
+export interface Warning {
   /** as among the warnings of /readyz */
-  word: string;
+  code: string;
   text: string;
   fix: string;
 }
 
-/** What a request would get, and by which rule. */
-export interface Verdict {
-  /** as in the access log; REVALIDATE where the origin will decide */
-  word: string;
-  reason: string;
-  source: string;
-  why: string;
-  status?: number | null;
-  /** what else happens */
-  then?: string | null;
+/** An adviser as it is kept in a file. */
+export interface WeightsFile {
+  format: string;
+  name: string;
+  /** by what, and from what */
+  made: Record<string, string | number>;
+  /** of each input, in training */
+  means: number[];
+  deviations: number[];
+  layers: WeightsLayer[];
+}
+
+/** Of an adviser's network. */
+export interface WeightsLayer {
+  /** a row for each output */
+  weights: number[][];
+  biases: number[];
 }
 
 /** A node as the zone has it. */

@@ -11,7 +11,7 @@ export interface SessionState extends Session {
 }
 
 let state: SessionState = {
-  may_look: true, may_change: false, may_operate: false, is_from_here: true, fault: "",
+  can_read: true, can_purge: false, can_operate: false, is_local: true, fault: "",
 };
 const listeners = new Set<() => void>();
 

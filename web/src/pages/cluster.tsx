@@ -16,7 +16,7 @@ export function Cluster({ live }: PageProps) {
   const { store, shared, reasons } = live.status;
   const [order, setOrder] = useState<Order | null>(null);
   const [done, setDone] = useState("");
-  const { may_operate } = useSession();
+  const { can_operate } = useSession();
   const choose = (next: Order) => { setDone(""); setOrder(next); };
   return (
     <>
@@ -25,11 +25,11 @@ export function Cluster({ live }: PageProps) {
         <Command text="neurocache ctl members list" />
       </div>
       {store && <StoreFigures store={store} />}
-      {store && <Members store={store} isDrained={reasons.includes("drained")} onOrder={may_operate ? choose : null} />}
+      {store && <Members store={store} isDrained={reasons.includes("drained")} onOrder={can_operate ? choose : null} />}
       {store?.members.length === 1 && <Joining first={store.members[0]!} origin={live.status.origins[0]?.url} />}
       <p className={done ? "notice" : "hidden"} role="status">{done}</p>
       {order && <OrderForm key={order.title} order={order} onEnd={(text) => { setOrder(null); setDone(text); }} />}
-      {store && !may_operate && (
+      {store && !can_operate && (
         <p className="notice">
           To change the group from here, open the link that this command prints: <Command text="neurocache ctl dashboard" />
         </p>

@@ -13,7 +13,7 @@ const LOOKS: Record<string, string> = { "+": "comes", "-": "goes", "@": "muted" 
 
 export function Configuration() {
   const { data, fault } = usePoll<Revisions>("config/history", 1000);
-  const { may_operate } = useSession();
+  const { can_operate } = useSession();
   const [order, setOrder] = useState<Order | null>(null);
   const [compared, setCompared] = useState<Difference | null>(null);
   const [refusal, setRefusal] = useState("");
@@ -23,13 +23,13 @@ export function Configuration() {
       (found) => { setCompared(found); setRefusal(""); }, (error: Error) => setRefusal(error.message),
     );
   };
-  const actions = (row: RevisionRow) => may_operate && (
+  const actions = (row: RevisionRow) => can_operate && (
     <span className="buttons">
       <button type="button" className="quiet" aria-label={`Compare ${row.number}`} onClick={() => compare(row.number)}>Compare</button>
-      {row.state === "was in force" && (
+      {row.state === "superseded" && (
         <button type="button" className="quiet" aria-label={`Go back to ${row.number}`} onClick={() => setOrder(goBack(row.number))}>Go back</button>
       )}
-      {row.state === "on its way" && <button type="button" className="quiet" onClick={() => setOrder(stop(row.number))}>Stop</button>}
+      {row.state === "rolling_out" && <button type="button" className="quiet" onClick={() => setOrder(stop(row.number))}>Stop</button>}
     </span>
   );
   return (
@@ -40,12 +40,12 @@ export function Configuration() {
       </div>
       {(fault || refusal) && <p className="notice error" role="alert">{fault || refusal}</p>}
       {data && <Progress revisions={data} />}
-      {!may_operate && (
+      {!can_operate && (
         <p className="notice">
           To see and change the text from here, open the link that this command prints: <Command text="neurocache ctl dashboard" />
         </p>
       )}
-      {data && may_operate && <Editor revisions={data} />}
+      {data && can_operate && <Editor revisions={data} />}
       {order && <OrderForm key={order.title} order={order} onEnd={() => setOrder(null)} />}
       {compared && (
         <section className="card form">
@@ -60,7 +60,7 @@ export function Configuration() {
             empty="None yet"
             rows={data.revisions.map((row) => ({
               key: String(row.number),
-              cells: [row.number, row.state, `${new Date(row.at * 1000).toLocaleString()}, at node ${row.node}`, row.note, row.verdict, actions(row)],
+              cells: [row.number, row.state, `${new Date(row.at * 1000).toLocaleString()}, at node ${row.node}`, row.note, row.decision, actions(row)],
             }))}
           />
         </section>
@@ -70,18 +70,18 @@ export function Configuration() {
 }
 
 function Progress({ revisions }: { revisions: Revisions }) {
-  const { stable, next, taster, tasted_s, nodes, apart, replay } = revisions;
+  const { stable, next, canary_node, canary_elapsed_s, nodes, unmanaged_nodes, replay } = revisions;
   const newest = revisions.revisions[0];
-  const running = nodes.filter(({ runs }) => runs === stable).length;
+  const running = nodes.filter(({ revision }) => revision === stable).length;
   let text = stable ? `Revision ${stable} is in force on ${running} of ${nodes.length} nodes` : "The group has no configuration yet";
-  if (next) text = taster ? `Node ${taster} tastes revision ${next}: ${tasted_s} of ${newest?.taste_s} s` : `All nodes check revision ${next}`;
+  if (next) text = canary_node ? `Node ${canary_node} tastes revision ${next}: ${canary_elapsed_s} of ${newest?.canary_s} s` : `All nodes check revision ${next}`;
   return (
     <section className="card form" aria-live="polite">
       <h2>{text}</h2>
       {next > 0 && replay.map((line) => <p key={line}>{line}</p>)}
-      {newest?.state === "given up" && <p className="notice error">Revision {newest.number} was given up: {newest.verdict}</p>}
-      {nodes.map(({ node, behind }) => behind && <p key={node} className="notice error">Node {node} is behind: {behind}</p>)}
-      {apart.map((node) => <p key={node} className="notice">Node {node} has a configuration of its own</p>)}
+      {newest?.state === "aborted" && <p className="notice error">Revision {newest.number} was given up: {newest.decision}</p>}
+      {nodes.map(({ node, error }) => error && <p key={node} className="notice error">Node {node} is behind: {error}</p>)}
+      {unmanaged_nodes.map((node) => <p key={node} className="notice">Node {node} has a configuration of its own</p>)}
     </section>
   );
 }

@@ -3,7 +3,7 @@
 import { useEffect, useState } from "react";
 import { ask } from "../logic/api.ts";
 import { completeUrl } from "../logic/complete.ts";
-import type { Explained, Top } from "../logic/documents.ts";
+import type { ExplainResponse, Top } from "../logic/documents.ts";
 import { age, bytes, clock } from "../logic/format.ts";
 import { makeHref, setQuery } from "../logic/route.ts";
 import { quote } from "../logic/words.ts";
@@ -25,7 +25,7 @@ export function Explain({ live, query, site }: PageProps) {
   const flags = [
     ...(method ? ["-X", method] : []), ...(client ? ["--client", client] : []), ...lines.flatMap((line) => ["-H", line]),
   ].map((word) => ` ${quote(word)}`).join("");
-  const [answer, setAnswer] = useState<Explained | null>(null);
+  const [answer, setAnswer] = useState<ExplainResponse | null>(null);
   const [fault, setFault] = useState("");
   const [asked, setAsked] = useState(0);
   useEffect(() => {
@@ -35,7 +35,7 @@ export function Explain({ live, query, site }: PageProps) {
       return;
     }
     const fields = lines.map((line) => [line.split(":", 1)[0], line.slice(line.indexOf(":") + 1)]);
-    ask<Explained>("explain", { url, method, client, fields }).then(
+    ask<ExplainResponse>("explain", { url, method, client, headers: fields }).then(
       (found) => { setAnswer(found); setFault(""); },
       (error: Error) => { setAnswer(null); setFault(error.message); },
     );
@@ -72,22 +72,22 @@ export function Explain({ live, query, site }: PageProps) {
   );
 }
 
-function Answer({ answer, url }: { answer: Explained; url: string }) {
-  const { verdict, stored, freshness, storability, advice, events = [] } = answer;
-  const isRefused = !stored && storability?.word === "NOT-STORED";
+function Answer({ answer, url }: { answer: ExplainResponse; url: string }) {
+  const { decision: verdict, stored, freshness, storability, advice, events = [] } = answer;
+  const isRefused = !stored && storability?.cache_status === "NOT-STORED";
   return (
     <>
       <section className="notice answer" aria-label="Verdict">
         <div>
           <p className="large">
-            <Verdict word={verdict.word} /> {sentence(verdict.why)}
-            {isRefused && `: ${storability.why}`}
+            <Verdict word={verdict.cache_status} /> {sentence(verdict.explanation)}
+            {isRefused && `: ${storability.explanation}`}
           </p>
           <p className="muted">
             {verdict.source}
             {verdict.then && ` · ${verdict.then}`}
           </p>
-          {answer.line && <p>In the line: {answer.line}</p>}
+          {answer.overload && <p>In the line: {answer.overload}</p>}
         </div>
         {stored && <a href={makeHref("purge", { kind: "urls", value: url })}>Purge it…</a>}
       </section>
@@ -114,7 +114,7 @@ function Answer({ answer, url }: { answer: Explained; url: string }) {
           empty="Nothing is remembered; plain hits are not noted"
           rows={events.toReversed().map((event, index) => ({
             key: `${event.at_ms}-${index}`,
-            cells: [clock(event.at_ms / 1000), <Verdict word={event.word} />, event.why, event.source],
+            cells: [clock(event.at_ms / 1000), <Verdict word={event.cache_status} />, event.explanation, event.source],
           }))}
         />
       </section>
@@ -132,15 +132,15 @@ function Answer({ answer, url }: { answer: Explained; url: string }) {
       )}
       {stored && (
         <details className="card">
-          <summary>All {stored.fields.length} header fields</summary>
-          <Facts rows={stored.fields} />
+          <summary>All {stored.headers.length} header fields</summary>
+          <Facts rows={stored.headers} />
         </details>
       )}
     </>
   );
 }
 
-function tellStored({ stored, filled_from, holders, purge, uncacheable_for_s, storability }: Explained): [string, string][] {
+function tellStored({ stored, filled_from, holders, purge, uncacheable_for_s, storability }: ExplainResponse): [string, string][] {
   const rows: [string, string][] = [];
   if (stored) {
     const size = stored.bytes === null ? "still arriving" : bytes(stored.bytes);
@@ -149,16 +149,16 @@ function tellStored({ stored, filled_from, holders, purge, uncacheable_for_s, st
     if (stored.tags.length) rows.push(["tags", stored.tags.join(" ")]);
   } else {
     rows.push(["response", "nothing is stored"]);
-    if (storability) rows.push(["last one", `${storability.word.toLowerCase().replace("-", " ")}: ${storability.why}`]);
+    if (storability) rows.push(["last one", `${storability.cache_status.toLowerCase().replace("-", " ")}: ${storability.explanation}`]);
   }
   if (uncacheable_for_s) rows.push(["not kept", `remembered as uncacheable for ${age(uncacheable_for_s)}`]);
   if (purge?.is_soft_purged) rows.push(["purged", "soft: stale until it is renewed"]);
-  for (const item of purge?.of_late ?? []) rows.push(["purged", `${clock(item.at)} by ${item.by}`]);
+  for (const item of purge?.recent ?? []) rows.push(["purged", `${clock(item.at)} by ${item.by}`]);
   if (holders?.peers?.length) rows.push(["also on", `node ${holders.peers.join(", ")}`]);
   return rows;
 }
 
-function tellKey({ site, key, asked_with = [] }: Explained): [string, string][] {
+function tellKey({ site, key, request_headers = [] }: ExplainResponse): [string, string][] {
   const rows: [string, string][] = [];
   if (site) rows.push(["site", site.title], ["rules", site.rules.join(", ") || "none is for this path"]);
   if (key) rows.push(["key", key.primary]);
@@ -167,7 +167,7 @@ function tellKey({ site, key, asked_with = [] }: Explained): [string, string][] 
     rows.push(["varies by", `${item.name} = ${item.value ?? "(absent)"}`]);
   }
   if (key?.variants_known) rows.push(["variants", `${key.variants_known} known`]);
-  for (const [name, value] of asked_with) rows.push(["asked with", `${name}: ${value}`]);
+  for (const [name, value] of request_headers) rows.push(["asked with", `${name}: ${value}`]);
   return rows;
 }
 

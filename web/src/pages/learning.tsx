@@ -21,12 +21,12 @@ const GOAL_NOTES = {
   latency: "visitors wait as little as possible",
 } as const;
 /** Those by which own fetches are switched off. */
-const OWN_FETCHES = ["refresh_caution", "prefetch_caution"];
+const OWN_FETCHES = ["refresh_threshold", "prefetch_threshold"];
 
 export function Learning({ live, site }: PageProps) {
   const policy = live.policy!;
-  const { advisers = [], guard, stale } = policy;
-  const { may_operate } = useSession();
+  const { learned_policies: advisers = [], guardrail: guard, stale } = policy;
+  const { can_operate } = useSession();
   const [order, setOrder] = useState<Order | null>(null);
   return (
     <>
@@ -36,11 +36,11 @@ export function Learning({ live, site }: PageProps) {
       </div>
       {guard?.is_tripped && (
         <p className="notice warning">
-          Nothing is fetched ahead for {count(guard.windows_left)} more windows of requests: {guard.why}
+          Nothing is fetched ahead for {count(guard.windows_left)} more windows of requests: {guard.reason}
         </p>
       )}
       <p className="lead">{tellGain(policy)}</p>
-      <Switch policy={policy} onOrder={may_operate ? setOrder : null} />
+      <Switch policy={policy} onOrder={can_operate ? setOrder : null} />
       {order && <OrderForm key={order.title} order={order} onEnd={() => setOrder(null)} />}
       {stale && <Advice stale={stale} />}
       {stale && site && <Budgets rows={stale.budgets.filter((row) => row.site === site.name)} />}
@@ -57,23 +57,23 @@ export function Learning({ live, site }: PageProps) {
 }
 
 /** All that it is worth, in one sentence. A renewal behind a stale answer is no request more. */
-function tellGain({ account, stale }: Policy): string {
-  const spared = (account?.saved ?? 0) + (stale?.in_force.spared ?? 0);
+function tellGain({ reward: account, stale }: Policy): string {
+  const spared = (account?.saved ?? 0) + (stale?.active.served_stale ?? 0);
   if (spared === 0) return "Nobody was spared a wait yet: the node looks at some hundred requests first.";
   const extra = account?.requests ? account.extra / account.requests : 0;
-  const outdated = stale?.in_force.spared ? ` and ${count(stale.in_force.outdated)} outdated answers` : "";
+  const outdated = stale?.active.served_stale ? ` and ${count(stale.active.outdated)} outdated answers` : "";
   const who = spared === 1 ? "1 visitor" : `${count(spared)} visitors`;
   return `${who} did not wait, for ${count(100 * extra)} more requests to your site in 100${outdated}.`;
 }
 
 /** What a budget of outdated answers would bring where none is set. */
-function Advice({ stale: { advised, advised_one_in } }: { stale: Stale }) {
-  const more = Math.min(100, Math.round((100 * advised.spared) / Math.max(1, advised.requests)));
+function Advice({ stale: { projected, projected_one_in } }: { stale: Stale }) {
+  const more = Math.min(100, Math.round((100 * projected.served_stale) / Math.max(1, projected.requests)));
   if (more === 0) return null;
   return (
     <div className="notice good">
-      With 1 outdated answer in {count(advised_one_in)}, <b>{more} more of 100 requests would not wait</b>. To allow that, write into the configuration:
-      <pre>{`[policy]\noutdated_max = "1/${advised_one_in}"`}</pre>
+      With 1 outdated answer in {count(projected_one_in)}, <b>{more} more of 100 requests would not wait</b>. To allow that, write into the configuration:
+      <pre>{`[policy]\noutdated_max = "1/${projected_one_in}"`}</pre>
       <Command text="neurocache ctl config reload" />
     </div>
   );
@@ -89,8 +89,8 @@ function Budgets({ rows }: { rows: Stale["budgets"] }) {
           key: `${row.site} ${row.rule}`,
           cells: [
             row.rule ? `${row.site}, stale[${row.rule}]` : row.site,
-            row.is_in_force ? `1 in ${count(row.one_in)}` : `none; with 1 in ${count(row.one_in)}:`,
-            count(row.requests), percent(row.requests ? row.spared / row.requests : null), count(row.outdated),
+            row.is_active ? `1 in ${count(row.one_in)}` : `none; with 1 in ${count(row.one_in)}:`,
+            count(row.requests), percent(row.requests ? row.served_stale / row.requests : null), count(row.outdated),
           ],
         }))}
       />
@@ -99,17 +99,17 @@ function Budgets({ rows }: { rows: Stale["budgets"] }) {
 }
 
 function Account({ policy }: { policy: Policy }) {
-  const { account, learning } = policy;
+  const { reward: account, learning } = policy;
   return (
     <dl className="tiles">
       <Tile name="What matters" value={GOALS[policy.goal]} note={GOAL_NOTES[policy.goal]} />
-      <Tile name="An origin's work" value={policy.origin_work} note={`one costs ${policy.price.now.toPrecision(2)} of a visitor's wait`} />
-      <Tile name="Who turns the knobs" value={tellWho(policy.in_force)} note={tellGuard(policy)} />
+      <Tile name="An origin's work" value={policy.origin_cost} note={`one costs ${policy.cost.now.toPrecision(2)} of a visitor's wait`} />
+      <Tile name="Who turns the knobs" value={tellWho(policy.active)} note={tellGuard(policy)} />
       {learning && <Tile name="Updates of PPO" value={learning.is_on ? count(learning.updates) : "off"} note={tellLearning(learning)} />}
       {account && (
         <>
           <Tile name="Found what was fetched ahead" value={count(account.saved)} note={`${count(account.unused)} fetches were for nobody`} />
-          <Tile name="Waiting that was spared" value={latency(account.earned_ms / 1_000)} note="less what the fetches cost" />
+          <Tile name="Waiting that was spared" value={latency(account.total_ms / 1_000)} note="less what the fetches cost" />
         </>
       )}
     </dl>
@@ -117,7 +117,7 @@ function Account({ policy }: { policy: Policy }) {
 }
 
 export function tellWho(name: string): string {
-  return { rule: "the rule", guard: "nobody", ppo: "PPO", learned: "PPO", practice: "PPO, to practise" }[name] ?? name;
+  return { baseline: "the rule", guardrail: "nobody", ppo: "PPO", learned: "PPO", exploration: "PPO, to practise" }[name] ?? name;
 }
 
 function tellLearning({ is_on, is_failing, steps, steps_needed }: NonNullable<Policy["learning"]>): string {
@@ -126,8 +126,8 @@ function tellLearning({ is_on, is_failing, steps, steps_needed }: NonNullable<Po
   return `${count(steps)} of ${count(steps_needed)} windows of practice for the next`;
 }
 
-function tellGuard({ guard, in_force }: Policy): string {
-  if (in_force === "guard") return "the guard has stopped own fetches";
+function tellGuard({ guardrail: guard, active }: Policy): string {
+  if (active === "guardrail") return "the guard has stopped own fetches";
   if (!guard) return "";
   return guard.trips ? `the guard stepped in ${count(guard.trips)} times` : "the guard never had to step in";
 }
@@ -173,7 +173,7 @@ function Knobs({ knobs, now }: { knobs: Knob[]; now: number }) {
             <><Name text={knob.name} /><span className="muted block">{knob.text}</span></>,
             <b>{tellValue(knob.value, knob.unit)}</b>,
             knob.is_off_by_operator ? "off" : knob.operator === null ? NONE : tellValue(knob.operator, knob.unit),
-            knob.set_by, age(now - Date.parse(knob.since) / 1_000), knob.why,
+            knob.set_by, age(now - Date.parse(knob.since) / 1_000), knob.reason,
           ],
         }))}
       />
@@ -195,7 +195,7 @@ function Decisions({ policy: { decisions, knobs } }: { policy: Policy }) {
           key: `${row.at}-${row.knob}-${index}`,
           cells: [
             <code>{row.knob}</code>, clock(Date.parse(row.at) / 1_000),
-            tellValue(row.from, units.get(row.knob) ?? ""), tellValue(row.to, units.get(row.knob) ?? ""), row.by, row.why,
+            tellValue(row.from, units.get(row.knob) ?? ""), tellValue(row.to, units.get(row.knob) ?? ""), row.by, row.reason,
           ],
         }))}
       />

@@ -2,7 +2,7 @@
 
 import { useEffect, useState } from "react";
 import { ask } from "../logic/api.ts";
-import type { Found } from "../logic/documents.ts";
+import type { ObjectList } from "../logic/documents.ts";
 import { age, bytes, count, latency, NONE, percent } from "../logic/format.ts";
 import { setQuery } from "../logic/route.ts";
 import { nameSite, quote } from "../logic/words.ts";
@@ -18,11 +18,11 @@ const ROWS = 12;
 
 export function Objects({ live, query, site }: PageProps) {
   const text = query.get("contains") ?? "";
-  const [found, setFound] = useState<Found | null>(null);
+  const [found, setFound] = useState<ObjectList | null>(null);
   const [fault, setFault] = useState("");
   useEffect(() => {
     const timer = setTimeout(() => {
-      ask<Found>(`objects?${new URLSearchParams({ contains: text, site: site?.name ?? "" })}`).then(
+      ask<ObjectList>(`objects?${new URLSearchParams({ contains: text, site: site?.name ?? "" })}`).then(
         (answer) => { setFound(answer); setFault(""); },
         (error: Error) => setFault(error.message),
       );
@@ -132,7 +132,7 @@ function tellFreshness(ttl_s: number | null): string {
   return ttl_s > 0 ? age(ttl_s) : "stale";
 }
 
-function tell({ objects, bytes: size, rows, scanned, is_complete }: Found): string {
+function tell({ objects, bytes: size, rows, scanned, is_complete }: ObjectList): string {
   const part = is_complete ? "" : `, of the first ${count(scanned)} looked at`;
   const shown = rows.length < objects ? `; the ${rows.length} largest` : "";
   return `${count(objects)} objects, ${bytes(size)}${part}${shown}`;

@@ -1,7 +1,7 @@
 // Is it healthy, what does it do, what is it worth: the questions in this order.
 
 import { useMemo } from "react";
-import type { Attention, Costly, Ranked, Site } from "../logic/documents.ts";
+import type { Alert, Costly, Ranked, Site } from "../logic/documents.ts";
 import { bytes, count, latency, percent, rate } from "../logic/format.ts";
 import { makeHref, setQuery } from "../logic/route.ts";
 import { RANGES, pick, quantile, ratio, spared, total } from "../logic/series.ts";
@@ -23,9 +23,9 @@ export function Overview({ live, history, query, site }: PageProps) {
   return (
     <>
       {!site && <h1 className="hidden">Overview</h1>}
-      <Health rows={live.attention} />
+      <Health rows={live.alerts} />
       {site && <h1>{site.name} on node {live.status.id}</h1>}
-      {keepOrigins(live.line?.origins ?? [], site).map((origin) => <Line key={origin.url} origin={origin} />)}
+      {keepOrigins(live.overload?.origins ?? [], site).map((origin) => <Line key={origin.url} origin={origin} />)}
       {site ? <SiteSums query={query} node={live.status.id} /> : (
         <>
           <Figures live={live} history={history} range={range} />
@@ -48,7 +48,7 @@ function keepOrigins<T extends { url: string }>(origins: T[], site: Site | null)
   return origins.filter(({ url }) => site?.origins.includes(url) ?? true);
 }
 
-export function Health({ rows }: { rows: Attention[] }) {
+export function Health({ rows }: { rows: Alert[] }) {
   if (rows.length === 0) {
     return <p className="notice good"><b>Healthy.</b> Nothing needs attention.</p>;
   }
@@ -163,7 +163,7 @@ function CostlyUrls({ rows }: { rows: Costly[] }) {
         caption="What costs origins most, last 5 minutes"
         columns={["Path", "Requests", "Time they took", "Can be cached"]}
         empty="No origin was asked in these minutes"
-        rows={rows.slice(0, 8).map(({ name, taken_s, requests, kept }) => ({
+        rows={rows.slice(0, 8).map(({ name, taken_s, requests, cacheable: kept }) => ({
           key: name,
           cells: [
             <Url text={name} />, count(requests), <Share ratio={taken_s / longest} text={latency(taken_s)} />,
@@ -209,7 +209,7 @@ function Outcomes({ live, site }: Narrowed) {
         rows={found.map(([name, value]) => ({
           key: name,
           cells: [
-            <a href={makeHref("requests", { word: name.toUpperCase() })}>{name.replaceAll("_", " ")}</a>, count(value),
+            <a href={makeHref("requests", { cache_status: name.toUpperCase() })}>{name.replaceAll("_", " ")}</a>, count(value),
             <Share ratio={value / all} text={percent(value / all)} />,
           ],
         }))}

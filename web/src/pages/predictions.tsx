@@ -44,7 +44,7 @@ export function Predictions({ live, query, site }: PageProps) {
       </dl>
       {live.policy && (
         <p className="notice">
-          Who decides how much is fetched ahead: <b>{tellWho(live.policy.in_force)}</b>.{" "}
+          Who decides how much is fetched ahead: <b>{tellWho(live.policy.active)}</b>.{" "}
           <a href={makeHref("learning")}>Why, and how to switch it off</a>
         </p>
       )}
@@ -62,8 +62,8 @@ export function Predictions({ live, query, site }: PageProps) {
         </section>
       </div>
       {prediction.next && <Walk query={query} site={site} />}
-      {prediction.next?.experts && <Experts experts={prediction.next.experts} asked={prediction.next.asked ?? 0} />}
-      {prediction.refresh && <Chances rows={prediction.refresh.chances.slice(1)} />}
+      {prediction.next?.experts && <Experts experts={prediction.next.experts} asked={prediction.next.evaluated ?? 0} />}
+      {prediction.refresh && <Chances rows={prediction.refresh.probabilities.slice(1)} />}
       <p className="muted">
         To switch it off: <a href={makeHref("learning")}>on the page Learning</a>, for good with{" "}
         <code>--no-prediction</code>, for one site with <code>prediction = false</code>.
@@ -72,7 +72,7 @@ export function Predictions({ live, query, site }: PageProps) {
   );
 }
 
-function Budgets({ prediction: { purses = {}, price = 0 } }: { prediction: Prediction }) {
+function Budgets({ prediction: { budgets: purses = {}, threshold: price = 0 } }: { prediction: Prediction }) {
   return (
     <section className="card">
       <Table
@@ -143,8 +143,8 @@ function Experts({ experts, asked }: { experts: Expert[]; asked: number }) {
       <Table
         caption={`Who foresaw the next request, of ${count(asked)}`}
         columns={["Expert", "First guess", "Among 5", "Among 10"]} empty="Nobody has been asked yet"
-        rows={experts.map(({ name, hit1, hit5, hit10 }) => ({
-          key: name, cells: [name.replaceAll("_", " "), percent(hit1), percent(hit5), percent(hit10)],
+        rows={experts.map(({ name, top1, top5, top10 }) => ({
+          key: name, cells: [name.replaceAll("_", " "), percent(top1), percent(top5), percent(top10)],
         }))}
       />
     </section>

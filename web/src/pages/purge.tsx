@@ -35,7 +35,7 @@ function PurgeForm({ live, query, site }: Omit<PageProps, "history">) {
   const [report, setReport] = useState<PurgeReport | null>(null);
   const [fault, setFault] = useState("");
   const [typed, setTyped] = useState("");
-  const { may_change } = useSession();
+  const { can_purge } = useSession();
   // A dry run looks at this node only; the purge is for all.
   const hasOthers = (live.status.shared?.nodes.length ?? 0) > 1;
 
@@ -65,13 +65,13 @@ function PurgeForm({ live, query, site }: Omit<PageProps, "history">) {
         <h1>Purge</h1>
         <Command text={`neurocache ctl purge ${words.join(" ")}${isSoft ? " --soft" : ""}`} />
       </div>
-      {!may_change && (
+      {!can_purge && (
         <p className="notice">
           To purge from here, open the link that this command prints: <Command text="neurocache ctl dashboard" />
         </p>
       )}
       <form className="card form" onSubmit={(event) => { event.preventDefault(); run(true); }}>
-        <fieldset disabled={!may_change}>
+        <fieldset disabled={!can_purge}>
           <legend className="hidden">What to purge</legend>
           <div className="choices" role="radiogroup" aria-label="What to purge">
             {(Object.keys(KINDS) as Kind[]).map((name) => (

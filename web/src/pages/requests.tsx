@@ -14,7 +14,7 @@ import { Verdict } from "../parts/verdict.tsx";
 import type { PageProps } from "./index.ts";
 
 const WORDS = ["HIT", "STALE", "MISS", "REVALIDATED", "COLLAPSED", "BYPASS", "ERROR", "OBJECT", "PREFETCHED"];
-const FILTERS = ["site", "status", "word", "host", "path"] as const;
+const FILTERS = ["site", "status", "cache_status", "host", "path"] as const;
 
 export function Requests({ query }: PageProps) {
   const [isPaused, setPaused] = useState(false);
@@ -45,7 +45,7 @@ export function Requests({ query }: PageProps) {
         {field("status", "Status", "404, 5xx")}
         <label>
           Outcome
-          <select value={query.get("word") ?? ""} onChange={(event) => setQuery({ word: event.target.value })}>
+          <select value={query.get("cache_status") ?? ""} onChange={(event) => setQuery({ cache_status: event.target.value })}>
             <option value="">any</option>
             {WORDS.map((word) => <option key={word}>{word}</option>)}
           </select>
@@ -98,7 +98,7 @@ function findScheme({ scheme, protocol }: Row): string {
 }
 
 /** What the explanation has to suppose, beside the URL, to be about this very request. */
-function asItCame({ method, client, user_agent, fields }: Row): Record<string, string> {
+function asItCame({ method, client, user_agent, headers: fields }: Row): Record<string, string> {
   const lines = fields.map(([name, value]) => `${name}: ${value}`);
   if (!fields.some(([name]) => name === "accept-encoding")) lines.push("accept-encoding:");
   if (user_agent) lines.push(`user-agent: ${user_agent}`);

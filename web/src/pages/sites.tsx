@@ -1,6 +1,6 @@
 // The whole CDN: what all nodes have answered for all sites, or one for one, up to a year back.
 
-import type { Counted } from "../logic/documents.ts";
+import type { Traffic } from "../logic/documents.ts";
 import { bytes, count, latency, percent } from "../logic/format.ts";
 import { makeHref } from "../logic/route.ts";
 import { ratio } from "../logic/series.ts";
@@ -18,7 +18,7 @@ export function Sites({ live, query }: PageProps) {
   const here = (changes: Record<string, string>) => makeHref("sites", { ...Object.fromEntries(query), ...changes });
   return (
     <>
-      <Health rows={live.attention} />
+      <Health rows={live.alerts} />
       <div className="heading">
         <h1>{site || "All sites"} on {node ? `node ${node}` : "all nodes"}</h1>
         {(site || node) && <a href={here({ site: "", node: "" })}>The whole CDN</a>}
@@ -40,7 +40,7 @@ export function Sites({ live, query }: PageProps) {
   );
 }
 
-function Counts({ caption, first, rows }: { caption: string; first: string; rows: [string, string, Counted][] }) {
+function Counts({ caption, first, rows }: { caption: string; first: string; rows: [string, string, Traffic][] }) {
   const most = Math.max(1, ...rows.map(([, , row]) => row.requests));
   return (
     <section className="card">

@@ -1,17 +1,17 @@
 // What each adviser has earned beside the rule, in turns with it: a point with the bounds
 // between which it lies in 95 of 100 cases. A table behind it says the same.
 
-import type { Adviser } from "../logic/documents.ts";
+import type { LearnedPolicy } from "../logic/documents.ts";
 import { count, NONE, percent } from "../logic/format.ts";
 import { Table } from "./table.tsx";
 
 const NAMES: Record<string, string> = { ppo: "PPO", learned: "PPO, learned here" };
 const STATES: Record<string, string> = {
-  waiting: "waits for its turn", trial: "is tried", in_force: "is in force", failed: "failed", idle: "is switched off",
+  waiting: "waits for its turn", trial: "is tried", active: "is in force", failed: "failed", idle: "is switched off",
 };
 const MARGIN = 1.15;
 
-export function Advisers({ advisers }: { advisers: Adviser[] }) {
+export function Advisers({ advisers }: { advisers: LearnedPolicy[] }) {
   const known = advisers.filter(({ gain }) => gain !== null);
   const ends = known.flatMap(({ gain, lower, upper }) => [gain!, lower ?? gain!, upper ?? gain!]);
   const reach = MARGIN * Math.max(1e-6, ...ends.map(Math.abs));

@@ -1,10 +1,10 @@
 // Objects by size and age, as a map: the stronger the colour, the more room they take.
 
 import type { CSSProperties } from "react";
-import type { Found } from "../logic/documents.ts";
+import type { ObjectList } from "../logic/documents.ts";
 import { age, bytes, NONE, tick } from "../logic/format.ts";
 
-export function Ages({ found }: { found: Found }) {
+export function Ages({ found }: { found: ObjectList }) {
   const { sizes, ages_s, bytes: cells } = found.grid;
   const largest = Math.max(1, ...cells.flat());
   const upTo = (limits: number[], index: number, tell: (value: number) => string) =>

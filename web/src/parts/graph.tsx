@@ -3,7 +3,7 @@
 
 import { useEffect, useState } from "react";
 import { ask } from "../logic/api.ts";
-import type { Follower, Followers } from "../logic/documents.ts";
+import type { Successor, Successors } from "../logic/documents.ts";
 import { percent } from "../logic/format.ts";
 
 const FIRST_MAX = 6;
@@ -19,7 +19,7 @@ const SHARE_LETTERS = 8;
 interface Step {
   url: string;
   share: number;
-  next: Follower[];
+  next: Successor[];
 }
 
 export function Graph({ url, makeLink }: { url: string; makeLink: (url: string) => string }) {
@@ -65,7 +65,7 @@ export function Graph({ url, makeLink }: { url: string; makeLink: (url: string) 
 }
 
 async function load(url: string): Promise<Step[]> {
-  const find = (from: string) => ask<Followers>("prediction/next", { url: from }).then(({ followers }) => followers);
+  const find = (from: string) => ask<Successors>("prediction/next", { url: from }).then(({ successors }) => successors);
   const first = (await find(url)).slice(0, FIRST_MAX);
   const next = await Promise.all(first.map((each) => find(each.url)));
   return first.map((each, index) => ({ url: each.url, share: each.share, next: next[index]!.slice(0, SECOND_MAX) }));

@@ -15,9 +15,9 @@ export function Misses({ site }: { site: Site | null }) {
         caption="The last misses"
         columns={["URL", "Status", "Can be cached", "When"]}
         empty="None in the last 5 minutes"
-        rows={data.missed.map(({ url, status, is_kept, age_s }) => ({
+        rows={data.missed.map(({ url, status, is_cacheable, age_s }) => ({
           key: url,
-          cells: [<Url text={url} />, status, is_kept ? "yes" : <b className="verdict far">no</b>, `${age(age_s)}\u00a0ago`],
+          cells: [<Url text={url} />, status, is_cacheable ? "yes" : <b className="verdict far">no</b>, `${age(age_s)}\u00a0ago`],
         }))}
       />
     </section>

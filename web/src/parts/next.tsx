@@ -2,7 +2,7 @@
 
 import { useEffect, useState } from "react";
 import { ask } from "../logic/api.ts";
-import type { Followers } from "../logic/documents.ts";
+import type { Successors } from "../logic/documents.ts";
 import { percent } from "../logic/format.ts";
 import { Share, Table } from "./table.tsx";
 import { Url } from "./url.tsx";
@@ -17,11 +17,11 @@ interface Props {
 }
 
 export function Next({ url, makeLink, isFirst }: Props) {
-  const [found, setFound] = useState<Followers["followers"]>([]);
+  const [found, setFound] = useState<Successors["successors"]>([]);
   useEffect(() => {
     let isOpen = true;
-    ask<Followers>("prediction/next", { url }).then(
-      ({ followers }) => isOpen && setFound(followers), () => isOpen && setFound([]),
+    ask<Successors>("prediction/next", { url }).then(
+      ({ successors }) => isOpen && setFound(successors), () => isOpen && setFound([]),
     );
     return () => { isOpen = false; };
   }, [url]);

@@ -1,7 +1,7 @@
 // The site that pages are narrowed to. It stands in the address, and goes along from page to page.
 
 import type { ReactNode } from "react";
-import type { Numbers, Site, Top } from "../logic/documents.ts";
+import type { Analytics, Site, Top } from "../logic/documents.ts";
 import { setQuery } from "../logic/route.ts";
 import { usePoll } from "./use_poll.ts";
 
@@ -9,7 +9,7 @@ import { usePoll } from "./use_poll.ts";
 const FORGOTTEN = { host: "", url: "", method: "", client: "", fields: "", kind: "", value: "", from: "" };
 
 export function SiteChoice({ chosen }: { chosen: string }) {
-  const known = usePoll<Numbers>("numbers", 60_000).data?.sites.map(({ name }) => name) ?? [];
+  const known = usePoll<Analytics>("analytics", 60_000).data?.sites.map(({ name }) => name) ?? [];
   const names = [...new Set([...known, chosen])].filter(Boolean).sort();
   return (
     <select aria-label="Site" value={chosen} onChange={(event) => setQuery({ ...FORGOTTEN, site: event.target.value })}>

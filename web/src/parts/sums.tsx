@@ -1,7 +1,7 @@
 // What was answered for all sites or the chosen one, up to a year back: figures and charts.
 
 import { useMemo } from "react";
-import type { Counted, Numbers } from "../logic/documents.ts";
+import type { Traffic, Analytics } from "../logic/documents.ts";
 import { bytes, count, latency, percent } from "../logic/format.ts";
 import { setQuery } from "../logic/route.ts";
 import { ratio } from "../logic/series.ts";
@@ -18,7 +18,7 @@ const QUICK_BUCKETS = 4;
 export function useSums(query: URLSearchParams, node: string) {
   const span = Object.hasOwn(PERIODS, query.get("span") ?? "") ? query.get("span")! : "hour";
   const site = query.get("site") ?? "";
-  return { span, site, ...usePoll<Numbers>(`numbers?${new URLSearchParams({ span, site, node })}`, 10_000) };
+  return { span, site, ...usePoll<Analytics>(`analytics?${new URLSearchParams({ span, site, node })}`, 10_000) };
 }
 
 export function Sums({ span, site, data, fault }: ReturnType<typeof useSums>) {
@@ -42,7 +42,7 @@ export function Sums({ span, site, data, fault }: ReturnType<typeof useSums>) {
   );
 }
 
-function Tiles({ total }: { total: Counted }) {
+function Tiles({ total }: { total: Traffic }) {
   const sum = (values: number[]) => values.reduce((all, value) => all + value, 0);
   const quick = ratio(sum(total.durations.slice(0, QUICK_BUCKETS)), sum(total.durations));
   const tiles: [string, string, string][] = [
@@ -62,7 +62,7 @@ function Tiles({ total }: { total: Counted }) {
   );
 }
 
-function Charts({ data }: { data: Numbers }) {
+function Charts({ data }: { data: Analytics }) {
   return useMemo(() => {
     const { points, span } = data;
     const shared = { times: points.map(({ time }) => time), isByDay: span === "month" || span === "year" };

@@ -339,7 +339,7 @@ pub fn refusalText(turn: *Turn, status: u16, out: []u8) []const u8 {
     writer.contentLength(phrase.len + 1);
     if (status == 503) writer.text("Retry-After: 1\r\n");
     writer.text("Cache-Status: " ++ cache_name ++ "; detail=");
-    writer.text(if (status == 503) "overloaded" else "refused");
+    writer.text(if (status == 503) "overloaded" else "bad-request");
     writer.text("\r\n");
     writer.endHead(.linger);
     writer.text(phrase);
