@@ -182,7 +182,7 @@ def soak(
     node = Node(
         origin.folder.parent / "node", liar.server_address[1], (), options.core,
         binary=options.program, threads=options.threads, words=("--purge-from", "127.0.0.1"),
-        config="[edge]\ncheck_every = 1\n",
+        config="[edge]\nshadow_check_every = 1\n",
     )  # fmt: skip
     start(stack, node)
     run = Soak(node.port, liar)

@@ -5,7 +5,7 @@ are played through the simulated cache of bench.prediction, with the policy of a
 Never: the cache, the price or the policy. `--write` adds the figures to docs/benchmarks/policy.md.
 
 The cost of a request is what clients wait for, and a quarter of it for each request to the origin,
-as `policy.origin_work = "normal"` has it.
+as `policy.origin_cost = "normal"` has it.
 """
 
 from __future__ import annotations

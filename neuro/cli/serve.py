@@ -21,8 +21,7 @@ import neuro
 from neuro.cli import exit_codes
 from neuro.cli.messages import print_detail, print_error, print_warnings
 from neuro.cli.serve_words import arrange
-from neuro.config import OPTIONS, LoadedConfig, Option, load_config
-from neuro.config.former import FORMER_FLAGS
+from neuro.config import EXTRA_FLAGS, OPTIONS, LoadedConfig, Option, load_config
 from neuro.config.kinds import BOOLEAN
 from neuro.config.option import COMMON
 from neuro.errors import ConfigError, NativeMissing, NeuroCacheError, StartError
@@ -85,8 +84,9 @@ def read_flags(arranged: Sequence[str]) -> tuple[dict[str, str], Path | None, bo
     """What `arrange` gave, as texts by flag; the file that was named; whether only to check."""
     flags, rest = dict[str, str](), list(arranged)
     takes_value = {option.flag for option in OPTIONS if option.kind is not BOOLEAN}
-    takes_value |= {"--config", *FORMER_FLAGS}
+    takes_value |= {"--config", *(extra.flag for extra in EXTRA_FLAGS if not extra.is_switch)}
     switches = {option.flag for option in OPTIONS if option.kind is BOOLEAN}
+    switches |= {extra.flag for extra in EXTRA_FLAGS if extra.is_switch}
     while rest:
         name = rest.pop(0)
         if name in takes_value:
@@ -120,7 +120,8 @@ def render_help(columns: int, *, wants_all: bool) -> str:
 
 def _group_options(*, wants_all: bool) -> Iterator[tuple[str, Sequence[tuple[str, str]]]]:
     """Ours, then what people need, then perhaps the others by their sections."""
-    yield "options", OWN_OPTIONS
+    extras = [(f"{each.flag} {each.metavar}", each.help) for each in EXTRA_FLAGS if each.help]
+    yield "options", [*OWN_OPTIONS, *extras]
     known = {option.path: option for option in OPTIONS}
     for title, paths in COMMON.items():
         yield title, [_describe(known.pop(path)) for path in paths]

@@ -10,8 +10,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from neuro.cli.words import refuse_words
-from neuro.config import OPTIONS
-from neuro.config.former import FORMER_FLAGS
+from neuro.config import EXTRA_FLAGS, OPTIONS
 from neuro.config.kinds import BOOLEAN, ORIGIN_URL
 from neuro.errors import UnitError
 
@@ -66,6 +65,8 @@ def arrange(words: Sequence[str]) -> list[str]:
         SystemExit: an option or a word that means nothing here; what does has been said.
     """
     takes_value = {option.flag: option.kind is not BOOLEAN for option in OPTIONS} | _OWN
+    current = dict(takes_value)
+    takes_value |= {extra.flag: not extra.is_switch for extra in EXTRA_FLAGS}
     arranged, rest = list[str](), list(words)
     while rest:
         word = rest.pop(0)
@@ -74,7 +75,7 @@ def arrange(words: Sequence[str]) -> list[str]:
             refuse_words(f"`{word}` belongs to no option", _guess_argument(word))
         name = _find_name(name, takes_value)
         negated = name.replace("--no-", "--", 1)
-        if takes_value.get(name) or name in FORMER_FLAGS:
+        if takes_value.get(name):
             if not equals and not rest:
                 refuse_words(f"`{name}` wants a value", "neurocache serve --help")
             arranged += [name, value if equals else rest.pop(0)]
@@ -83,7 +84,7 @@ def arrange(words: Sequence[str]) -> list[str]:
         elif name in takes_value or takes_value.get(negated) is False:
             arranged.append(name)
         else:
-            refuse_words(f"there is no option `{name}`", _guess_option(name, takes_value))
+            refuse_words(f"there is no option `{name}`", _guess_option(name, current))
     return arranged
 
 

@@ -6,8 +6,9 @@ content into them, and never acts on a value: that is the composition root's bus
 
 from __future__ import annotations
 
+from neuro.config.flags import EXTRA_FLAGS
 from neuro.config.load import LoadedConfig, load_config
 from neuro.config.option import Option
 from neuro.config.schema import OPTIONS, Config
 
-__all__ = ["OPTIONS", "Config", "LoadedConfig", "Option", "load_config"]
+__all__ = ["EXTRA_FLAGS", "OPTIONS", "Config", "LoadedConfig", "Option", "load_config"]

@@ -1,7 +1,8 @@
-"""Options of earlier versions: what they set, a node decides by itself.
+"""Keys and values that were removed.
 
-Owns their names, so that an old file, variable or flag gets a warning and not an error. Their
-values are not read.
+A file, stored revision, variable or flag that still uses one loads with a warning, and the setting
+is ignored. Anything unknown that is not listed here is an error, so typos are still caught. When
+you remove a key or a value, add it here. Renamed ones belong in `neuro.config.aliases`.
 """
 
 from __future__ import annotations
@@ -25,8 +26,8 @@ FORMER: Final = {
     "patterns.sample_percent": "",
     "patterns.clients_min": "",
     "patterns.gap": "",
-    "prediction.extra_requests_percent": "policy.origin_work",
-    "prediction.wasted_bytes_percent": "policy.origin_work",
+    "prediction.extra_requests_percent": "policy.origin_cost",
+    "prediction.wasted_bytes_percent": "policy.origin_cost",
     "prediction.horizon": "",
     "site.timeouts.bytes_per_s_min": "site.timeouts.total",
     "site.timeouts.upload_bytes_per_s_min": "",
@@ -37,15 +38,22 @@ FORMER: Final = {
     "site.cache.heuristic_max": "cache.heuristic_percent",
     "site.cache.request_directives": "cache.request_directives",
 }
-"""Each with the option that still has a say in the matter, if any."""
-_FLAGGED: Final = [path for path in FORMER if not path.startswith("site.")]
-FORMER_FLAGS: Final = {f"--{path}".replace(".", "-").replace("_", "-"): path for path in _FLAGGED}
-FORMER_VARIABLES: Final = {
-    f"NEUROCACHE_{path}".replace(".", "_").upper(): path for path in _FLAGGED
+"""Removed keys, each with the closest remaining setting, if there is one."""
+REMOVED_VALUES: Final[set[tuple[str, str]]] = set()
+"""Path and value. The key falls back to its default, so do not list values of required keys."""
+FORMER_FLAGS: Final = {
+    f"--{path}".replace(".", "-").replace("_", "-"): path
+    for path in FORMER
+    if not path.startswith("site.")
 }
 
 
 def describe_former(source: str, path: str) -> str:
-    """The warning, for whoever has set it there."""
+    """Return the warning for a removed key."""
     rest = f"; see `{FORMER[path]}`" if FORMER[path] else ""
-    return f"{source}: {path}: is no option any more, the node decides that itself{rest}"
+    return f"{source}: {path}: this setting was removed and is ignored; delete it{rest}"
+
+
+def describe_removed_value(source: str, path: str, value: str) -> str:
+    """Return the warning for a removed value."""
+    return f"{source}: {path}: the value `{value}` was removed; the default is used instead"

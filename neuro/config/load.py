@@ -15,7 +15,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from neuro.config.former import FORMER, FORMER_FLAGS, FORMER_VARIABLES, describe_former
+from neuro.config.aliases import Diagnostics, resolve_aliases
+from neuro.config.flags import KNOWN_VARIABLES, resolve_arguments
 from neuro.config.revision import SharedText, is_shared, load_kept, read_text
 from neuro.config.rules import find_conflicts
 from neuro.config.schema import OPTIONS, SECTIONS, Config
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from neuro.config.sites.schema import SiteConfig
     from neuro.config.table import Locate, Where
 
+_OPTIONS = {option.path: option for option in OPTIONS}
 _ENVIRONMENT_PREFIX = "NEUROCACHE_"
 # Kubernetes puts variables like these into every pod beside a Service named "neurocache".
 _FOREIGN_VARIABLE = re.compile(r"NEUROCACHE_(SERVICE_(HOST|PORT).*|PORT|PORT_[0-9]+_(TCP|UDP).*)")
@@ -85,7 +87,7 @@ class LoadedConfig:
     values: tuple[EffectiveValue, ...]
     file: Path | None
     warnings: tuple[str, ...]
-    """What was set for nothing, and where."""
+    """Deprecated and removed settings, each with its first location."""
     own: _Gathering = field(repr=False, compare=False)
     """What file, environment and flags say."""
     shared: SharedText | None = None
@@ -125,11 +127,15 @@ class _Gathering:
     values: dict[str, Any] = field(default_factory=dict)
     sources: dict[str, str] = field(default_factory=dict)
     faults: list[str] = field(default_factory=list)
-    warnings: list[str] = field(default_factory=list)
+    warnings: dict[str, str] = field(default_factory=dict)
     broken: set[str] = field(default_factory=set)
     sites: tuple[SiteConfig, ...] = ()
     sites_source: str = ""
     has_read_file: bool = False
+
+    @property
+    def diagnostics(self) -> Diagnostics:
+        return Diagnostics(self.faults, self.warnings)
 
     def set(self, option: Option, value: Any, source: str) -> None:
         self.values[option.path] = value
@@ -163,8 +169,7 @@ def load_config(
     file = _find_file(gathering, environ, config_file, base)
     if file is not None:
         _read_file(gathering, file, base)
-    _read_environment(gathering, environ, base)
-    _read_flags(gathering, flags, base)
+    _read_arguments(gathering, flags, environ, base)
     return _finish(gathering, file, _find_shared(gathering))
 
 
@@ -174,7 +179,7 @@ def _find_shared(own: _Gathering) -> SharedText | None:
         return None
     whole = _copy(own)
     _fill_defaults(whole)
-    kept, first = load_kept(whole.values["node.data_dir"]), whole.values["cluster.first_config"]
+    kept, first = load_kept(whole.values["node.data_dir"]), whole.values["cluster.initial_config"]
     if kept is not None or first is None:
         return kept
     try:
@@ -190,7 +195,7 @@ def _copy(own: _Gathering) -> _Gathering:
         values=dict(own.values),
         sources=dict(own.sources),
         faults=list(own.faults),
-        warnings=list(own.warnings),
+        warnings=dict(own.warnings),
         broken=set(own.broken),
     )
 
@@ -248,7 +253,7 @@ def _finish(own: _Gathering, file: Path | None, shared: SharedText | None) -> Lo
     )
     sites = join_sites(gathering.values, gathering.sites)
     config = _build_config(gathering.values, sites)
-    return LoadedConfig(config, effective, file, tuple(gathering.warnings), own, shared)
+    return LoadedConfig(config, effective, file, tuple(gathering.warnings.values()), own, shared)
 
 
 def load_values(file: Path, environ: Mapping[str, str]) -> dict[str, Any]:
@@ -261,7 +266,7 @@ def load_values(file: Path, environ: Mapping[str, str]) -> dict[str, Any]:
     _read_file(gathering, file.absolute(), Path.cwd())
     if not gathering.has_read_file:
         raise ConfigError(gathering.faults[0], faults=tuple(gathering.faults))
-    _read_environment(gathering, environ, Path.cwd())
+    _read_arguments(gathering, {}, environ, Path.cwd())
     _fill_defaults(gathering)
     return gathering.values
 
@@ -320,7 +325,7 @@ def _read_document(gathering: _Gathering, name: str, text: str, locate: Locate) 
             line = before.count("\n") + 1
             gathering.sites_source = f"{name}:{line}" if found else name
             gathering.faults.extend(faults)
-            gathering.warnings.extend(warnings)
+            gathering.warnings.update(warnings)
             continue
         _read_table(gathering, where, section, table, locate)
 
@@ -340,14 +345,13 @@ def _read_table(
             f"{where(section)}: `{section}` is a section: write `[{section}]` above its keys"
         )
         return
-    options = {option.key: option for option in OPTIONS if option.section == section}
-    for key, item in table.items():
-        source = where(section, key)
-        option = options.get(key)
-        path = f"{section}.{key}"
-        if path in FORMER:
-            gathering.warnings.append(describe_former(source, path))
-            continue
+
+    def source_of(path: str) -> str:
+        return where(section, path.partition(".")[2])
+
+    given = {f"{section}.{key}": item for key, item in table.items()}
+    for path, (item, written) in resolve_aliases(given, gathering.diagnostics, source_of).items():
+        source, option = source_of(written), _OPTIONS.get(path)
         if option is None:
             gathering.faults.append(f"{source}: unknown key `{path}`{_suggest(path, False)}")
             continue
@@ -359,32 +363,32 @@ def _read_table(
         _accept(gathering, option, value, source, locate)
 
 
-def _read_environment(gathering: _Gathering, environ: Mapping[str, str], base: Path) -> None:
-    options = {option.environment_name: option for option in OPTIONS}
-    for name, text in sorted(environ.items()):
+def _read_arguments(
+    gathering: _Gathering, flags: Mapping[str, str], environ: Mapping[str, str], base: Path
+) -> None:
+    """Apply the environment, then the flags."""
+    _check_variable_names(gathering, environ)
+    in_file = gathering.values.keys()
+    lacks_certificate = "cluster.tls_ca_file" in in_file and not (
+        in_file >= {"cluster.tls_certificate_file", "cluster.tls_key_file"}
+    )
+    for arguments in resolve_arguments(
+        flags, environ, gathering.diagnostics, lacks_cluster_certificate=lacks_certificate
+    ):
+        for path, (text, source) in arguments.items():
+            _read_text(gathering, _OPTIONS[path], text, source, base)
+
+
+def _check_variable_names(gathering: _Gathering, environ: Mapping[str, str]) -> None:
+    for name in sorted(environ.keys() - KNOWN_VARIABLES):
         if not name.startswith(_ENVIRONMENT_PREFIX) or name == CONFIG_VARIABLE:
             continue
         if name in (*_CTL_VARIABLES, *_DEVELOPMENT_VARIABLES) or _FOREIGN_VARIABLE.fullmatch(name):
             continue
-        if name in FORMER_VARIABLES:
-            gathering.warnings.append(describe_former(name, FORMER_VARIABLES[name]))
-            continue
-        option = options.get(name)
-        if option is None:
-            near = difflib.get_close_matches(name, options, n=1, cutoff=0.6)
-            hint = f"; did you mean `{near[0]}`?" if near else ""
-            gathering.faults.append(f"environment: unknown variable `{name}`{hint}")
-            continue
-        _read_text(gathering, option, text, name, base)
-
-
-def _read_flags(gathering: _Gathering, flags: Mapping[str, str], base: Path) -> None:
-    for option in OPTIONS:
-        if option.flag in flags:
-            _read_text(gathering, option, flags[option.flag], option.flag, base)
-    for flag, path in FORMER_FLAGS.items():
-        if flag in flags:
-            gathering.warnings.append(describe_former(flag, path))
+        current = [option.environment_name for option in OPTIONS]
+        near = difflib.get_close_matches(name, current, n=1, cutoff=0.6)
+        hint = f"; did you mean `{near[0]}`?" if near else ""
+        gathering.faults.append(f"environment: unknown variable `{name}`{hint}")
 
 
 def _read_text(

@@ -18,7 +18,13 @@ Values = Mapping[str, Any]
 """Values by path; what derived defaults may look at."""
 COMMON: Final = {
     "a site": (
-        *("origin.url", "edge.bind", "edge.also", "edge.trusted_proxies", "cache.default_ttl"),
+        *(
+            "origin.url",
+            "edge.bind",
+            "edge.extra_binds",
+            "edge.trusted_proxies",
+            "cache.default_ttl",
+        ),
         *("https.certificates", "https.names", "https.redirect"),
     ),
     "this machine": (

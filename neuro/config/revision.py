@@ -35,7 +35,8 @@ FILE_KEYS: Final = {
     "https.acme_eab_file": True,
     "https.client_ca_file": False,
     "origin.tls_ca_file": False,
-    "policy.adviser_file": False,
+    "policy.weights_file": False,
+    "policy.adviser_file": False,  # Deprecated name in stored revisions. dialect: ok
 }
 """Those that name files, and whether these hold secrets."""
 TEXT_BYTES_MAX: Final = 16 << 20

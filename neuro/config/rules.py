@@ -38,7 +38,7 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
 
     edge: Address = values["edge.bind"]
     admin: Address = values["admin.bind"]
-    also = [("edge.also", address) for address in values["edge.also"]]
+    also = [("edge.extra_binds", address) for address in values["edge.extra_binds"]]
     for path, address in (("edge.bind", edge), *also, ("admin.bind", admin)):
         if not _is_numeric(address.host):
             yield fault(path, f"`{address.host}` is a name: write a numeric address")
@@ -54,13 +54,14 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
                 "or say that you mean it with `--insecure`",
             )
     if len(also) > _FURTHER_ADDRESSES_MAX:
-        yield fault("edge.also", f"has more than {_FURTHER_ADDRESSES_MAX} addresses")
-    families = {":" in address.host for address in (edge, *values["edge.also"])}
+        yield fault("edge.extra_binds", f"has more than {_FURTHER_ADDRESSES_MAX} addresses")
+    families = {":" in address.host for address in (edge, *values["edge.extra_binds"])}
     for host in values["dns.addresses"]:
         if (":" in host) not in families and not values["edge.proxy_protocol"]:
             wanted = f"{'[::]' if ':' in host else '0.0.0.0'}:{edge.port}"  # noqa: S104
             yield fault(
-                "dns.addresses", f"nobody is served at `{host}`: add `{wanted}` to `edge.also`"
+                "dns.addresses",
+                f"nobody is served at `{host}`: add `{wanted}` to `edge.extra_binds`",
             )
     if edge.port and edge == admin:
         yield fault("admin.bind", f"`{admin}` is the address of the edge as well")
@@ -78,8 +79,8 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
         yield fault("origin.url", "is the edge of this node: requests would go round in a circle")
     if values["cluster.shared_config"] and not values["cluster.enabled"]:
         yield fault("cluster.shared_config", "revisions lie in the store: leave out `--no-cluster`")
-    if values["cluster.first_config"] is not None and not values["cluster.shared_config"]:
-        yield fault("cluster.first_config", "is of no use without `cluster.shared_config = true`")
+    if values["cluster.initial_config"] is not None and not values["cluster.shared_config"]:
+        yield fault("cluster.initial_config", "is of no use without `cluster.shared_config = true`")
     if values["cluster.enabled"]:
         yield from _find_cluster_faults(values, fault_of=fault)
         yield from _find_etcd_faults(values, fault_of=fault)
@@ -106,8 +107,8 @@ def _find_cluster_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
             )
     if values["cluster.transport"] == "quic" and not tls:
         yield fault_of("cluster.transport", "`quic` needs `cluster.tls_ca_file` and its fellows")
-    if values["cluster.enrolled"] and not tls:
-        yield fault_of("cluster.enrolled", "needs `cluster.tls_ca_file` and its fellows")
+    if values["cluster.managed_ca"] and not tls:
+        yield fault_of("cluster.managed_ca", "needs `cluster.tls_ca_file` and its fellows")
     if values["cluster.witness"] and not values["cluster.join"]:
         yield fault_of("cluster.witness", "needs `cluster.join`: a witness founds no group")
     peers = values["cluster.peers"]
@@ -122,7 +123,7 @@ def _find_etcd_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
     endpoints: tuple[Address, ...] = values["cluster.control_plane"]
     if not endpoints:
         return
-    for path in ("cluster.peers", "cluster.join", "cluster.enrolled"):
+    for path in ("cluster.peers", "cluster.join", "cluster.managed_ca"):
         if values[path]:
             yield fault_of(path, "means nothing with etcd: nodes find each other there")
     if values["etcd.tls_ca_file"] is None and not values["node.insecure"]:

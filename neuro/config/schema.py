@@ -59,14 +59,14 @@ class EdgeConfig:
         flag="--edge",
         derive=lambda values: Address("127.0.0.1", _EDGE_PORT_OF_NODE_1 + values["node.id"] - 1),
     )
-    also: tuple[Address, ...] = option(
+    extra_binds: tuple[Address, ...] = option(
         ADDRESSES,
         "Up to 8 further addresses whose clients are served alike, by http and https: "
         "`0.0.0.0:80` beside a `bind` of `0.0.0.0:443`",
         reason="one port is enough for both",
         default=(),
         default_text="none",
-        flag="--edge-also",
+        flag="--edge-extra-binds",
     )
     trusted_proxies: tuple[Network, ...] = option(
         NETWORKS,
@@ -141,13 +141,20 @@ class EdgeConfig:
         minimum=1,
         maximum=16_384,
     )
-    check_every: int = option(
+    fast_path: bool = option(
+        BOOLEAN,
+        "Handle common misses in the edge engine. If `false`, every miss takes the slow path "
+        "through Python",
+        reason="a miss on the slow path costs about 10 times as much CPU",
+        default=True,
+    )
+    shadow_check_every: int = option(
         INTEGER,
         "Of so many misses that the engine fetches by itself, one is judged again by the rules and "
         "compared. 0: the engine fetches nothing by itself, and a miss costs ten times as much",
         reason="a check costs as much as twenty misses",
         default=1_000,
-        minimum=0,
+        minimum=1,
         maximum=1_000_000,
     )
     request_line_bytes_max: int = option(

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Protocol, TypeVar, cast
 
-from neuro.config.former import FORMER, describe_former
+from neuro.config.aliases import RENAMED_KEYS, Diagnostics, resolve_aliases
 from neuro.config.kinds import Kind, toml_name
 from neuro.config.sites.kinds import ArrayKind
 from neuro.errors import UnitError
@@ -123,8 +123,8 @@ class TableReader:
     def __init__(self, where: Where, locate: Locate) -> None:
         self._where = where
         self._locate = locate
-        self.faults: list[str] = []
-        self.warnings: list[str] = []
+        self.diagnostics = Diagnostics()
+        self.faults = self.diagnostics.errors
 
     def read_array(
         self, table_type: type[Any], value: object, *path: str, count_max: int = TABLES_MAX
@@ -151,27 +151,30 @@ class TableReader:
         keys = keys_of(table_type)
         inner = subtables_of(table_type)
         values: dict[str, Any] = {}
-        for name, item in value.items():
+        prefix = _current_prefix(_generic(path))
+        settings = resolve_aliases(
+            {prefix + name: item for name, item in value.items()},
+            self.diagnostics,
+            lambda written: self._where(*path, written.removeprefix(prefix)),
+        )
+        for current, (item, written) in settings.items():
+            name, at = current.removeprefix(prefix), (*path, written.removeprefix(prefix))
             if name in keys:
-                self._read_key(keys[name], item, values, *path, name)
+                self._read_key(keys[name], item, values, *at)
             elif name in inner:
                 inner_type, is_array = inner[name]
                 if is_array:
-                    values[name] = self.read_array(inner_type, item, *path, name)
+                    values[name] = self.read_array(inner_type, item, *at)
                 elif isinstance(item, dict):
-                    values[name] = self.read(inner_type, item, *path, name)
+                    values[name] = self.read(inner_type, item, *at)
                 else:
-                    self.fault((*path, name), f"expected a table, found {toml_name(item)}")
-            elif (former := _generic((*path, name))) in FORMER:
-                self.warnings.append(describe_former(self._where(*path, name), former))
+                    self.fault(at, f"expected a table, found {toml_name(item)}")
             else:
                 near = difflib.get_close_matches(name, [*keys, *inner], n=1, cutoff=0.6)
                 hint = f"; did you mean `{near[0]}`?" if near else ""
-                self.faults.append(
-                    f"{self._where(*path, name)}: unknown key `{_dotted((*path, name))}`{hint}"
-                )
+                self.faults.append(f"{self._where(*at)}: unknown key `{_dotted(at)}`{hint}")
         for key in keys.values():
-            if key.is_required and key.name not in value:
+            if key.is_required and prefix + key.name not in settings:
                 self.fault((*path, key.name), "is missing", at=path)
         if len(self.faults) > count:
             return None
@@ -213,6 +216,11 @@ def _find_faults(made: Any) -> Iterator[tuple[str, str]]:
 def _generic(path: tuple[str, ...]) -> str:
     """`site.key.query`, of whichever site."""
     return ".".join(part for part in path if not part.isdecimal())
+
+
+def _current_prefix(table_path: str) -> str:
+    """Return the current name of a table, followed by a dot."""
+    return f"{RENAMED_KEYS[table_path].path if table_path in RENAMED_KEYS else table_path}."
 
 
 def _dotted(path: tuple[str, ...]) -> str:

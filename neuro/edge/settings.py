@@ -168,7 +168,7 @@ class SiteSettings:
     origins: OriginsSettings | None = None  # None: `origin` alone
     hosts: tuple[str, ...] = ()
     rules: SiteConfig | None = None  # None: no rules beyond RFC 9111; its hosts are the site's
-    profile: str = "careful"  # or "permissive": neuro.edge.site.profiles
+    profile: str = "strict"  # or "permissive": neuro.edge.site.profiles
     default_ttl_s: int = 0  # docs/development/decisions/0011
     negative_ttl_s: int = 0
     heuristic_percent: int = 10  # of the time since Last-Modified; 0: no guess

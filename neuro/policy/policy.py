@@ -29,7 +29,7 @@ WINDOW_S: Final = 5.0
 NOT_SPARE: Final = 1.5
 """An origin that takes so many times as long as when it is quiet has no time to spare."""
 DOUBT_WINDOWS: Final = 200
-"""For which the word `spare` counts as `normal` then."""
+"""For which the word `low` counts as `normal` then."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,7 +229,7 @@ class Policy:
 
     def _find_worth(self) -> float:
         """The operator's price, unless he has called an origin spare that is not."""
-        is_doubted = self._doubt_windows and self._said.origin_work == "spare"
+        is_doubted = self._doubt_windows and self._said.origin_work == "low"
         return price_of("normal" if is_doubted else self._said.origin_work)
 
     def _find_price(self) -> float:
@@ -264,7 +264,7 @@ class Policy:
             self.knobs.tried = dict(zip(_ADVISED, values, strict=True))
 
     def _set_price(self, now_s: float) -> None:
-        price, why = self._find_price(), f"policy.origin_work is {self._said.origin_work}"
+        price, why = self._find_price(), f"policy.origin_cost is {self._said.origin_work}"
         if self._find_worth() > price_of(self._said.origin_work):
             why += ", but origins have been slow of late"
         extra, wasted = budgets_of(self._find_worth())

@@ -1,6 +1,6 @@
 """What the operator's words mean in figures.
 
-Owns the two tables. `policy.goal` says what the cache is for, `policy.origin_work` how dear a
+Owns the two tables. `policy.goal` says what the cache is for, `policy.origin_cost` how dear a
 request to the origin is that no visitor waits for. Measured on public logs; docs/guides/prefetch/tuning.md
 says what each word changes.
 """
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-ORIGIN_PRICES: Final = {"spare": 0.1, "normal": 0.25, "precious": 0.5}
+ORIGIN_PRICES: Final = {"low": 0.1, "normal": 0.25, "high": 0.5}
 """What such a request costs, in waits of visitors for the origin."""
 LARGE_BYTES: Final = 160 * 1024
 """Answers of this size on average spend a quarter of a miss on the line: 50 ms until the first
@@ -20,7 +20,7 @@ _BUDGET_PERCENT_MAX: Final = 50
 
 
 def price_of(origin_work: str) -> float:
-    """The price that `policy.origin_work` names, by a word or as a number."""
+    """The price that `policy.origin_cost` names, by a word or as a number."""
     return ORIGIN_PRICES.get(origin_work) or float(origin_work)
 
 

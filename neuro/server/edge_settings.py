@@ -66,7 +66,7 @@ class SettingsMaker:
     def make(self, config: Config, tokens: NodeTokens | None = None) -> EdgeSettings:
         """See `make_edge_settings`; any thread may ask."""
         https = (config.https.hsts_ms, sends_to_https(config.https))
-        policy = (config.policy.lifetimes, config.policy.outdated_max)
+        policy = (config.policy.adaptive_ttl, config.policy.outdated_max)
         cas = self._cas = digest_origin_cas(config, self._cas)
         common = (config.origin, config.cache, policy, https, cas)
         known = [settings for made_by, settings in self._made if made_by == common]
@@ -122,14 +122,14 @@ def make_edge_settings(
         limits=EdgeLimits(
             tunnels_max=share_tunnels(edge.tunnels_max),
             tunnel_idle_ms=edge.tunnel_idle_timeout_ms,
-            check_every=edge.check_every,
+            check_every=edge.shadow_check_every if edge.fast_path else 0,
         ),
         purge_tokens=tokens.for_purges,
         purge_from=config.admin.purge_from,
         loop_token=name,
         prediction=PredictionSettings(
             foresees=config.prediction.next_pages,
-            pace=config.prediction.pace,
+            pace=config.prediction.time_scale,
             with_cookies=config.patterns.cookies,
             excluded=config.patterns.exclude or (),
             models=config.node.data_dir / DIRECTORY_NAME,
@@ -167,7 +167,7 @@ def _make_site(config: Config, site: SiteConfig, ca_digest: bytes) -> SiteSettin
         default_ttl_s=inherit("default_ttl_ms") // _MS_PER_S,
         negative_ttl_s=inherit("negative_ttl_ms") // _MS_PER_S,
         heuristic_percent=config.cache.heuristic_percent,
-        guesses_by_requests=config.policy.lifetimes,
+        guesses_by_requests=config.policy.adaptive_ttl,
         outdated_one_in=config.policy.outdated_max,
         stale_when_disconnected_s=inherit("stale_when_disconnected_ms") // _MS_PER_S,
         object_bytes_max=min(inherit("object_bytes_max"), config.cache.object_bytes_max),

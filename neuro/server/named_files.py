@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 _NOT_COMPARED: Final = (
     # Written by the node, or read only once by design.
-    *("node.data_dir", "log.access_file", "cluster.first_config"),
+    *("node.data_dir", "log.access_file", "cluster.initial_config"),
     # Watched: the node applies a new file without a reload.
     *("cluster.tls_", "etcd.tls_certificate_file", "etcd.tls_key_file", "dns.geo_file"),
 )

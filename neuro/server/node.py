@@ -284,7 +284,7 @@ class Node:
         config = self._config.patterns
         if not config.enabled:
             return None
-        gap_ms = GAP_MS // self._config.prediction.pace
+        gap_ms = GAP_MS // self._config.prediction.time_scale
         limits = VisitLimits(gap_ms, excluded=config.exclude or ())
         settings = VisitSettings(limits, with_cookies=config.cookies)
         return VisitWatch(settings, edge.access, store, patterns, self._clock)
@@ -474,8 +474,8 @@ def _probe_addresses(config: Config) -> None:
     """A port that is taken is told before anything is opened."""
     probe_address(config.edge.bind, "--edge")
     probe_address(config.admin.bind, "--admin")
-    for address in config.edge.also:
-        probe_address(address, "--edge-also")
+    for address in config.edge.extra_binds:
+        probe_address(address, "--edge-extra-binds")
 
 
 def _make_control(config: Config, content_address: str) -> Control:

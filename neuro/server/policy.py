@@ -55,7 +55,7 @@ class NodePolicy:
         self._clock = clock
         self._eviction_policy = config.cache.eviction_policy
         self._policy = Policy(read_said(config), self._now_s())
-        self._adviser_file = config.policy.adviser_file
+        self._adviser_file = config.policy.weights_file
         self._trained_file = config.node.data_dir / TRAINED_NAME
         self._taking = asyncio.Lock()
         self._policy.consult(self._load_advisers())
@@ -81,7 +81,7 @@ class NodePolicy:
     def configure(self, config: Config) -> None:
         """Another configuration is in force; what the node has learned stays."""
         self._eviction_policy = config.cache.eviction_policy
-        self._adviser_file = config.policy.adviser_file
+        self._adviser_file = config.policy.weights_file
         self._policy.consult(self._load_advisers())
         self._switch_learning(config)
         self._policy.configure(read_said(config), self._now_s())
@@ -152,13 +152,13 @@ class NodePolicy:
     def _switch_learning(self, config: Config) -> None:
         rules = (rule for site in config.sites for rule in site.stale)
         has_budget = config.policy.outdated_max > 0 or any(rule.outdated_max for rule in rules)
-        self._learning.switch(is_on=config.policy.practice and has_budget)
+        self._learning.switch(is_on=config.policy.online_learning and has_budget)
         self._policy.practice = self._learning.practice
 
     def _check_free(self) -> None:
         if self._adviser_file is not None:
             raise AdviserConfigured(
-                f"`policy.adviser_file` names this node's adviser, `{self._adviser_file}`: "
+                f"`policy.weights_file` names this node's adviser, `{self._adviser_file}`: "
                 "`--file FILE` trains that, and `neurocache ctl config reload` reads it"
             )
 
@@ -231,9 +231,9 @@ def read_said(config: Config) -> Said:
     """What an operator has written, as the policy is told."""
     return Said(
         goal=config.policy.goal,
-        origin_work=config.policy.origin_work,
+        origin_work=config.policy.origin_cost,
         knobs={
-            "prefetch_requests": config.policy.own_requests_max,
-            "prefetch_bytes": config.policy.own_bytes_max,
+            "prefetch_requests": config.policy.prefetch_requests_max,
+            "prefetch_bytes": config.policy.prefetch_bytes_max,
         },
     )

@@ -92,7 +92,9 @@ class Reloader:
             ConfigError, OSError: all is as it was.
         """
         async with self._turn:
+            logged = self._loaded.warnings
             await self._put(await asyncio.to_thread(self._loaded.with_shared, shared))
+            warn_of_settings([each for each in self._loaded.warnings if each not in logged])
 
     def describe(self) -> dict[str, str]:
         """What is in force, by path, without what origins are sent as credentials."""
@@ -173,7 +175,7 @@ class Reloader:
 def warn_of_settings(warnings: Sequence[str]) -> None:
     """Says what was set for nothing, if anything was."""
     if warnings:
-        _log.warning("some settings mean nothing any more", extra={"settings": list(warnings)})
+        _log.warning("deprecated settings in configuration", extra={"settings": list(warnings)})
 
 
 def _is_live(path: str) -> bool:

@@ -343,8 +343,13 @@ class LocalCluster:
         if self.state.transport == "quic":
             words += ["--raft-transport", "quic"]
             files = self._certificates(f"node-{node.id}")
-            words += ["--tls-ca", str(files.ca), "--tls-cert", str(files.certificate)]
-            words += ["--tls-key", str(files.key)]
+            words += [
+                "--cluster-tls-ca",
+                str(files.ca),
+                "--cluster-tls-cert",
+                str(files.certificate),
+            ]
+            words += ["--cluster-tls-key", str(files.key)]
         return words
 
     def _write_token(self) -> None:

@@ -170,7 +170,7 @@ def replay(
     Raises:
         LocalClusterError: a node or an origin cannot be started.
     """
-    pace = ["--prediction-pace", f"{options.pace:.0f}"]
+    pace = ["--prediction-time-scale", f"{options.pace:.0f}"]
     wanted = {"count": 1, "memory": options.memory}
     with (
         running_cluster(directory, "off", extra=["--no-prediction"], **wanted) as off,

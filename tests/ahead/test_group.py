@@ -48,7 +48,16 @@ def nodes(tmp_path: Path) -> Iterator[dict[int, ServedNode]]:
     origin = TaggingOrigin()
     ports = {node: (reserve_port(), reserve_port()) for node in NODES}
     peers = ",".join(f"{node}=127.0.0.1:{raft}/{api}" for node, (raft, api) in ports.items())
-    words = ["--peers", peers, "--origin", origin.url, "--threads", "1", "--prediction-pace", "450"]
+    words = [
+        "--peers",
+        peers,
+        "--origin",
+        origin.url,
+        "--threads",
+        "1",
+        "--prediction-time-scale",
+        "450",
+    ]
     made: dict[int, ServedNode] = {}
     try:
         for node in NODES:

@@ -38,7 +38,7 @@ ATTACKS: tuple[tuple[str, bytes, dict[str, str]], ...] = (
 @pytest.mark.slow
 def test_nothing_private_is_learnt_from_clients(start_target: Start) -> None:
     """Every client asks for all of it, several times, between two public pages."""
-    words = ("--prediction-pace", "450", "--patterns-exclude", "*/excluded/*")
+    words = ("--prediction-time-scale", "450", "--patterns-exclude", "*/excluded/*")
     with start_target(*words) as target:
         for path in ("/first", "/last"):
             target.origin.answers[path.encode()] = whole(b"page", FRESH)

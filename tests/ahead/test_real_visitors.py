@@ -24,7 +24,7 @@ async def test_cookies_of_analytics_are_learned_from_and_the_rest_is_accounted_f
 ) -> None:
     origin.gives(b"/a", b"page", FRESH)
     origin.gives(b"/own", b"page", b"Cache-Control: no-store")
-    rules = site(key=KeyConfig(harmless_cookies=("theme",)))
+    rules = site(key=KeyConfig(ignored_cookies=("theme",)))
     asked = (
         *[(b"/a", AGENT, b"Cookie: _ga=GA1.1.7; theme=dark")] * 2,  # a miss and a hit
         (b"/a", AGENT, b"Cookie: _ga=GA1.1.7; session=1"),

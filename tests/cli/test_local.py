@@ -122,7 +122,11 @@ def test_doctor_looks_at_the_certificates_of_members(tmp_path: Path) -> None:
     own = issue("node-1", days=0.1)
     write(tmp_path / "own.key", own.key_pem())
     write(tmp_path / "own.pem", own.pem)
-    words = {"--tls-ca": "ca.pem", "--tls-cert": "own.pem", "--tls-key": "own.key"}
+    words = {
+        "--cluster-tls-ca": "ca.pem",
+        "--cluster-tls-cert": "own.pem",
+        "--cluster-tls-key": "own.key",
+    }
     config = load_config(words, {}, directory=tmp_path).config
     for text, levels in (
         (own.pem, ["warn", "ok"]),

@@ -17,7 +17,7 @@ from neuro.config.sites.schema import SiteConfig
 from neuro.server.reload import Reloader
 
 FILE = "[cache]\nscrub_bytes_per_s = '1MiB'\n"
-TOLD = "cache.scrub_bytes_per_s: is no option any more"
+TOLD = "cache.scrub_bytes_per_s: this setting was removed"
 
 
 @pytest.fixture(autouse=True)
@@ -29,7 +29,7 @@ def _old_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 def test_file_variable_and_flag_get_a_warning_each() -> None:
     environ = {"NEUROCACHE_PATTERNS_GAP": "5m"}
     loaded = load_config({"--origin-idle-connections-max": "9"}, environ)
-    assert loaded.warnings[0].endswith("the node decides that itself")
+    assert loaded.warnings[0].endswith("is ignored; delete it")
     assert [warning.split(": ")[:2] for warning in loaded.warnings] == [
         ["neurocache.toml:2", "cache.scrub_bytes_per_s"],
         ["NEUROCACHE_PATTERNS_GAP", "patterns.gap"],

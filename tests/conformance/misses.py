@@ -81,4 +81,4 @@ CAREFUL: Final = ALWAYS | {
 }
 """Missed under the default profile."""
 
-MISSES: Final = {"careful": CAREFUL, "permissive": ALWAYS}
+MISSES: Final = {"strict": CAREFUL, "permissive": ALWAYS}

@@ -18,7 +18,7 @@ _HEAD = """# Conformance: {suite}
 Made by `python -m tests.conformance --write`; do not edit by hand.
 
 The public suite against `neurocache serve --origin ORIGIN`, one site at `/`, scored by the suite's own
-verdict function. `careful` is the default profile, `permissive` is `--profile permissive`
+verdict function. `strict` is the default profile, `permissive` is `--profile permissive`
 ([decision 0050](../decisions/0050-profiles.md)).
 
 | profile | protocol | required | optimal |

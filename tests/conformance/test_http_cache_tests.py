@@ -15,7 +15,7 @@ from tests.conformance.report import count_passed, missed, score
 from tests.conformance.suite import HTTP1, Row, SuiteUnavailable, install, run_on_node
 from tests.tidy.repository import ROOT
 
-GATE = {"careful": "h3", "permissive": HTTP1}
+GATE = {"strict": "h3", "permissive": HTTP1}
 """A protocol for each profile: `python -m tests.conformance` compares all of them."""
 
 

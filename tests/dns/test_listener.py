@@ -111,5 +111,5 @@ def test_no_address_is_named_at_which_the_edge_cannot_be() -> None:
         check(both)
     assert "2001:db8::7" in refused.value.faults[0]
     home = Home.find(["--dns-addresses", both["dns.addresses"]], "7001")
-    also = check(home.make_settings("192.0.2.7") | AS_JOINED).edge.also
+    also = check(home.make_settings("192.0.2.7") | AS_JOINED).edge.extra_binds
     assert sorted(map(str, also)) == ["0.0.0.0:80", "[::]:443", "[::]:80"]

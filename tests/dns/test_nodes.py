@@ -57,9 +57,9 @@ def wait_for_one_serial(port: int, servers: tuple[int, ...]) -> None:
 def start_two(group: RevisionGroup, port: int) -> tuple[ServedNode, ServedNode]:
     """Each knows that the other is ready: while neither is, both are named too."""
     for node in (1, 2):
-        own = 'first_config = "../first.toml"\n' if node == 1 else ""
+        own = 'initial_config = "../first.toml"\n' if node == 1 else ""
         own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
-        group.spawn(node, own + "answers_per_s = 0", "--edge", f"127.0.0.{node}:0")
+        group.spawn(node, own + "responses_per_s = 0", "--edge", f"127.0.0.{node}:0")
     nodes = group.nodes[1], group.nodes[2]
     for running in nodes:
         running.wait_until_ready()
@@ -106,9 +106,9 @@ def test_a_group_names_who_serves_and_proves_a_wildcard_at_all_of_them(tmp_path:
     ):
 
         def spawn(node: int, edge: int) -> ServedNode:
-            own = 'first_config = "../first.toml"\n' if node == 1 else ""
+            own = 'initial_config = "../first.toml"\n' if node == 1 else ""
             own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
-            return group.spawn(node, own + "answers_per_s = 0", "--edge", f"127.0.0.{edge}:0")
+            return group.spawn(node, own + "responses_per_s = 0", "--edge", f"127.0.0.{edge}:0")
 
         text = f'[zone]\nname = "{ZONE}"\naddresses = 3\nttl = "1s"\n'
         text += group.origin.site(host=f"*.{ZONE}")
@@ -168,7 +168,7 @@ def test_a_node_alone_answers_once_it_has_a_zone_and_its_port(tmp_path: Path) ->
     server = ("127.0.0.1", reserve_port())
     file = write(tmp_path / "neurocache.toml", b"")
     binds = f"192.0.2.7:{server[1]},127.0.0.1:{server[1]}"  # one that is missing spoils no other
-    words = ("--no-cluster", "--dns-bind", binds, "--dns-answers-per-s", "1")
+    words = ("--no-cluster", "--dns-bind", binds, "--dns-responses-per-s", "1")
     with served(tmp_path, *words) as node, contextlib.ExitStack() as stack:
 
         def describe() -> dict[str, object]:

@@ -170,7 +170,7 @@ def test_who_asks_for_another_answer_than_the_page_is_the_same_to_python() -> No
             st.sampled_from(["GET", "HEAD", "OPTIONS"]),
         )
         def check(lines: list[tuple[str, str]], harmless: list[bytes], method: str) -> None:
-            key = KeyConfig(harmless_headers=tuple(name.decode() for name in harmless))
+            key = KeyConfig(ignored_headers=tuple(name.decode() for name in harmless))
             site = SiteRules(SiteConfig(hosts=("*",), origins=(OriginEntry("http://o"),), key=key))
             install(driver, encode_sites([site], text_every=0))
             head = "".join(f"{name}: {value}\r\n" for name, value in lines)
@@ -272,7 +272,7 @@ def test_cookies_mean_a_person_to_the_engine_where_they_do_to_its_twin_in_python
             st.sampled_from([";", "; ", " ;\t"]),
         )
         def check(more: list[str], lines: list[list[tuple[str, str]]], separator: str) -> None:
-            key = KeyConfig(harmless_cookies=tuple(more))
+            key = KeyConfig(ignored_cookies=tuple(more))
             config = SiteConfig(hosts=("*",), origins=(OriginEntry("http://o"),), key=key)
             rules = SiteRules(config)
             install(driver, encode_sites([rules], text_every=0))

@@ -84,7 +84,7 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
     with running_origin() as origin:
         config.write_text(SITE.format(origin=origin.url))
         other = Address("127.0.0.1", reserve_port())
-        words = ("--config", str(config), "--edge-also", str(other), "--alt-svc-port", "443")
+        words = ("--config", str(config), "--edge-extra-binds", str(other), "--alt-svc-port", "443")
         with served(tmp_path, *words) as node:
             own = tmp_path / "data" / "https" / "authority" / "ca.pem"
             status, fields = get(node.edge, "localhost", own)

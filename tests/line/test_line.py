@@ -158,8 +158,8 @@ async def test_hits_never_meet_the_line_and_a_stale_page_is_better_than_none(sit
 async def test_some_never_see_the_page_and_are_let_in_front(
     origin: Origin, tmp_path: Path, method: bytes, target: bytes, lines: list[bytes]
 ) -> None:
-    line = {"first": ["/checkout*"], "members": ["session*"]}
-    async with open_crowded(origin, tmp_path, line=line) as site:
+    line = {"priority_paths": ["/checkout*"], "session_cookies": ["session*"]}
+    async with open_crowded(origin, tmp_path, overload=line) as site:
         origin.gives(target, b"page", b"Cache-Control: no-store", b"Connection: close")
         regular = await site.make_regular("192.0.2.1")
         await site.fill()
@@ -213,15 +213,15 @@ async def test_what_nobody_waits_for_goes_last(site: Crowded) -> None:
     assert site.origin.requests[-2].target == b"/page?new"
 
 
-@pytest.mark.parametrize("mode", ["watch", "off"])
+@pytest.mark.parametrize("mode", ["dry-run", "off"])
 async def test_a_line_that_watches_or_is_off_lets_everybody_through(
     origin: Origin, tmp_path: Path, mode: str
 ) -> None:
-    async with open_crowded(origin, tmp_path, line={"mode": mode}) as site:
+    async with open_crowded(origin, tmp_path, overload={"mode": mode}) as site:
         await site.fill()
         assert (await site.browse(b"/page")).status == 200
         assert not site.line.strain.is_in_force
-        assert site.line.counts.would_shed == (mode == "watch")
+        assert site.line.counts.would_shed == (mode == "dry-run")
 
 
 async def test_explain_says_where_a_request_would_stand_and_counts_nothing(site: Crowded) -> None:

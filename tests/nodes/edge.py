@@ -36,7 +36,7 @@ from neuro.store import ObjectStore
 MIB = 1 << 20
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
 """For whoever does not test deadlines: origin, node and clients share a loop, which may be held up."""
-CHECK_EVERY = int(os.environ.get("NEUROCACHE_EDGE_CHECK_EVERY", "1"))
+CHECK_EVERY = int(os.environ.get("NEUROCACHE_EDGE_FAST_PATH") != "false")
 """All that the engine fetches by itself is judged again; with 0 Python fetches all."""
 Answer = Callable[["OriginRequest"], Awaitable[None]]
 

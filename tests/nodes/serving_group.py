@@ -77,8 +77,8 @@ class Group:
             words.append("--join")
         tls = self._tls.get(node)
         if tls is not None:
-            words += ["--tls-ca", str(tls.ca), "--tls-cert", str(tls.certificate)]
-            words += ["--tls-key", str(tls.key)]
+            words += ["--cluster-tls-ca", str(tls.ca), "--cluster-tls-cert", str(tls.certificate)]
+            words += ["--cluster-tls-key", str(tls.key)]
         with (directory / "log.jsonl").open("ab") as log:
             self._killed.discard(node)
             self.processes[node] = subprocess.Popen(

@@ -38,7 +38,7 @@ def make_saboteur() -> str:
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
     directory = tmp_path_factory.mktemp("node")
     (directory / "saboteur.json").write_text(make_saboteur())
-    (directory / "neurocache.toml").write_text('[policy]\nadviser_file = "saboteur.json"\n')
+    (directory / "neurocache.toml").write_text('[policy]\nweights_file = "saboteur.json"\n')
     with running_origin() as origin, served(directory, "--origin", origin.url) as node:
         yield node
 
@@ -107,7 +107,7 @@ def test_a_file_that_a_trainer_has_left_half_written_changes_nothing(node: Serve
 
 
 def test_whoever_configures_an_adviser_keeps_it(node: ServedNode) -> None:
-    with pytest.raises(AdminRefused, match="`policy.adviser_file` names this node's adviser"):
+    with pytest.raises(AdminRefused, match="`policy.weights_file` names this node's adviser"):
         ask_adviser(node)
 
 

@@ -44,8 +44,8 @@ class Node:
     ("goal", "origin_work", "values"),
     [
         ("latency", "normal", (100, 0.25, 10, 15)),
-        ("hits", "spare", (100, 0.1, 25, 38)),
-        ("bytes", "precious", (0, 0.5, 5, 8)),
+        ("hits", "low", (100, 0.1, 25, 38)),
+        ("bytes", "high", (0, 0.5, 5, 8)),
         ("bytes", "2", (0, 2, 1, 2)),
     ],
 )
@@ -92,7 +92,7 @@ def test_an_origin_that_stays_slow_has_become_a_slower_one() -> None:
 
 
 def test_an_origin_that_was_slow_is_not_spare_for_a_while() -> None:
-    node = Node(Said(origin_work="spare"))
+    node = Node(Said(origin_work="low"))
     knobs = node.policy.knobs
     node.pass_window(latency_ms=200)
     assert (knobs["origin_cost"], knobs["extra_requests"]) == (0.1, 25)

@@ -192,7 +192,7 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
         # The authority asks the node that has nothing but its own file.
         second = group.spawn(2, '[cache]\nnegative_ttl = "1s"\n', "--edge", f"127.0.0.1:{port}")
         second.wait_until_ready()
-        group.spawn(1, 'first_config = "../first.toml"\n').wait_until_ready()
+        group.spawn(1, 'initial_config = "../first.toml"\n').wait_until_ready()
         group.wait_for(1)
         (tmp_path / "acme.pem").unlink()
         for running in group.nodes.values():

@@ -217,7 +217,7 @@ def test_a_reload_keeps_what_was_set_while_the_node_ran(node: ServedNode, file: 
         return goal
 
     assert policy("set", "eviction_goal", "20").startswith("eviction_goal: 20 %, by the operator")
-    file.write_text('[policy]\ngoal = "bytes"\norigin_work = 0.5\n' + file.read_text())
+    file.write_text('[policy]\ngoal = "bytes"\norigin_cost = 0.5\n' + file.read_text())
     assert ctl(node, "reload").stdout.endswith("reloaded\n")
     state = json.loads(policy("status", "-o", "json"))
     knobs = {knob["name"]: knob["value"] for knob in state["knobs"]}

@@ -285,7 +285,7 @@ async def test_nodes_give_each_other_the_answer_to_a_prefetch(start_edge: Any, o
 
 async def test_a_site_whose_answers_are_all_alike_keeps_one(start_edge: Any, origin: Any) -> None:
     answers_by_request(origin)
-    key = KeyConfig(harmless_headers=("accept", "Content-Type", "X-Requested-With", "Sec-*"))
+    key = KeyConfig(ignored_headers=("accept", "Content-Type", "X-Requested-With", "Sec-*"))
     rules = SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), key=key)
     async with start_edge(origin.url, rules=rules) as edge:
         assert {(await edge.get(b"/", *lines)).body for lines in [(), *APART]} == {b"page"}

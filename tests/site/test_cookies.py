@@ -154,8 +154,8 @@ async def test_what_its_origin_calls_fresh_and_static_files_stay_shared(
     "rules",
     [
         ruled("force"),
-        ruled(harmless_cookies=("sess*",)),
-        ruled(harmless_cookies=("*",)),
+        ruled(ignored_cookies=("sess*",)),
+        ruled(ignored_cookies=("*",)),
     ],
 )
 async def test_the_operator_may_say_that_no_page_depends_on_a_cookie(

@@ -59,7 +59,7 @@ async def test_ignored_cookie_and_header_patterns_keep_responses_shared(
     start_edge: Any, origin: Any, check_every: int
 ) -> None:
     origin.gives(b"/", b"page", b"Content-Type: text/html")
-    rules = read_site('key = { harmless_cookies = ["*_ab*x"], harmless_headers = ["X-*-Id"] }')
+    rules = read_site('key = { ignored_cookies = ["*_ab*x"], ignored_headers = ["X-*-Id"] }')
     options = {"rules": rules, "check_every": check_every, "default_ttl_s": 600}
     async with start_edge(origin.url, **options) as edge:
         await edge.get(b"/", b"Cookie: shop_ab_x=1", b"X-Install-Id: 1")
@@ -124,16 +124,16 @@ async def test_cors_patterns_are_expanded_in_a_preflight(start_edge: Any, origin
     [
         ('key.headers = ["X-Tenant-*"]', "key.headers"),
         ('key.cookies = ["^cart"]', "key.cookies"),
-        ('key.harmless_cookies = ["ab_.*"]', "key.harmless_cookies"),
+        ('key.ignored_cookies = ["ab_.*"]', "key.ignored_cookies"),
         ('key.query_deny = ["utm_.*"]', "key.query_deny"),
         ('key.query_allow = ["a|b"]', "key.query_allow"),
         ('bypass = [{ cookies = ["a|b"] }]', "cookies"),
         ('bypass = [{ path = ["*.(php|asp)"] }]', "path"),
         ('bypass = [{ path = ["*.{php,asp}"] }]', "path"),
         ('bypass = [{ path = ["/account/.*"] }]', "path"),
-        ('line.members = ["session$"]', "line.members"),
-        ('client = [{ agents = ["GPTBot|CCBot"] }]', "agents"),
-        ('client = [{ agents = ["[Bb]ot"] }]', "agents"),
+        ('overload.session_cookies = ["session$"]', "overload.session_cookies"),
+        ('client = [{ user_agents = ["GPTBot|CCBot"] }]', "user_agents"),
+        ('client = [{ user_agents = ["[Bb]ot"] }]', "user_agents"),
         ('request_headers = [{ set = { "X-*" = "1" } }]', "set"),
         ('request_headers = [{ set = { X-Real-IP = "$remote_addr" } }]', "set"),
         ('response_headers = [{ set = { Link = "<$scheme://$host/>" } }]', "set"),
@@ -152,8 +152,8 @@ def test_pattern_that_cannot_work_is_rejected(text: str, key: str) -> None:
 
 def test_values_that_only_resemble_patterns_are_accepted() -> None:
     read_site(
-        'key = { harmless_cookies = ["_sp_id.*"], query_deny = ["a[]", "$top"] }\n'
-        'client = [{ agents = ["[FBAN/", "(compatible; +http://a.test)"] }]\n'
+        'key = { ignored_cookies = ["_sp_id.*"], query_deny = ["a[]", "$top"] }\n'
+        'client = [{ user_agents = ["[FBAN/", "(compatible; +http://a.test)"] }]\n'
         'request_headers = [{ set = { A = "$2y$10$abc", B = "pa$word", C = \'{"a":1}\' } }]\n'
         'bypass = [{ path = ["/.*", "/odata/$metadata", "/a(1)"] }]\n'
         'cors = { origins = ["*"], expose = ["*"] }'

@@ -36,7 +36,7 @@ def password(tmp_path: Path) -> dict[str, str]:
 async def test_a_name_is_refused_also_what_is_cached_but_for_robots_txt(
     origin: Origin, tmp_path: Path
 ) -> None:
-    rules = [{"networks": ["192.0.2.0/24"], "action": "allow"}, {"agents": ["gptBOT"]}]
+    rules = [{"networks": ["192.0.2.0/24"], "action": "allow"}, {"user_agents": ["gptBOT"]}]
     origin.gives(b"/robots.txt", b"rules")
     async with open_crowded(origin, tmp_path, client=rules) as site:
         assert (await site.browse(b"/cached")).status == 200
@@ -52,7 +52,7 @@ async def test_a_rule_for_paths_holds_for_each_spelling_and_leaves_other_hits_na
     origin: Origin, tmp_path: Path
 ) -> None:
     origin.gives(b"/blame/a", b"blame", b"Cache-Control: max-age=600")
-    rules = [{"agents": ["GPTBot"], "path": ["/blame/*"]}]
+    rules = [{"user_agents": ["GPTBot"], "path": ["/blame/*"]}]
     async with open_crowded(origin, tmp_path, client=rules) as site:
         for target in (b"/blame/a", b"/cached"):
             await site.browse(target)
@@ -62,11 +62,13 @@ async def test_a_rule_for_paths_holds_for_each_spelling_and_leaves_other_hits_na
         assert site.edge.service.stats()["hits_native"] == 1
 
 
-@pytest.mark.parametrize("milder", [{"action": "slow", "rate": "30/m"}, {"counts": "misses"}])
+@pytest.mark.parametrize(
+    "milder", [{"action": "throttle", "rate": "30/m"}, {"applies_to": "misses"}]
+)
 async def test_no_detour_leads_through_a_milder_rule(
     origin: Origin, tmp_path: Path, milder: dict[str, str]
 ) -> None:
-    rules = [{"agents": ["GPTBot"], "path": ["/git/*"], **milder}, {"agents": ["GPTBot"]}]
+    rules = [{"user_agents": ["GPTBot"], "path": ["/git/*"], **milder}, {"user_agents": ["GPTBot"]}]
     detours = (b"/git/../private", b"/git/%2e%2e/private")
     async with open_crowded(origin, tmp_path, client=rules) as site:
         for target in (b"/git/a", *detours):
@@ -76,7 +78,7 @@ async def test_no_detour_leads_through_a_milder_rule(
 
 
 async def test_a_rule_for_misses_costs_hits_nothing(origin: Origin, tmp_path: Path) -> None:
-    rules = [{"agents": ["GPTBot"], "counts": "misses"}]
+    rules = [{"user_agents": ["GPTBot"], "applies_to": "misses"}]
     async with open_crowded(origin, tmp_path, client=rules) as site:
         assert (await site.ask(b"/cached", BOT)).status == 403
         assert explain(site, "/cached", BOT) == "client-denied"
@@ -90,7 +92,9 @@ async def test_a_rule_for_misses_costs_hits_nothing(origin: Origin, tmp_path: Pa
 async def test_who_is_slowed_down_has_one_rate_for_all_its_addresses(
     origin: Origin, tmp_path: Path, counts: str
 ) -> None:
-    rules = [{"networks": ["10.0.0.0/8"], "action": "slow", "rate": "30/m", "counts": counts}]
+    rules = [
+        {"networks": ["10.0.0.0/8"], "action": "throttle", "rate": "30/m", "applies_to": counts}
+    ]
     async with open_crowded(origin, tmp_path, client=rules) as site:
         replies = [await site.ask(b"/page") for _ in range(BURST + 1)]
         assert [reply.status for reply in replies] == [200] * BURST + [429]
@@ -132,9 +136,9 @@ async def test_who_guesses_passwords_is_not_told_when_he_is_right(
     ("tables", "fix"),
     [
         ({"client": [{"path": ["/a"]}]}, "names nobody"),
-        ({"client": [{"agents": [""]}]}, "write a word"),
-        ({"client": [{"agents": ["a"], "action": "slow"}]}, 'rate = "1/s"'),
-        ({"client": [{"agents": ["a"], "rate": "1/s"}]}, 'action = "slow"'),
+        ({"client": [{"user_agents": [""]}]}, "write a word"),
+        ({"client": [{"user_agents": ["a"], "action": "throttle"}]}, 'rate = "1/s"'),
+        ({"client": [{"user_agents": ["a"], "rate": "1/s"}]}, 'action = "throttle"'),
         ({"access": {"password_file": "nameless"}}, "NAME:PASSWORD"),
         ({"access": {"password_file": "open"}}, "chmod 600"),
     ],

@@ -309,7 +309,7 @@ async def test_bypasses_hold_for_every_spelling_of_a_path(start_edge: Any, origi
 
 async def test_set_cookie_is_refused_or_stripped(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a", b"x", FRESH, b"Set-Cookie: id=1")
-    for policy, is_hit in (("refuse", False), ("strip", True)):
+    for policy, is_hit in (("no-store", False), ("strip", True)):
         rules = site(cache=SiteCacheConfig(set_cookie=policy))
         async with start_edge(origin.url, rules=rules) as edge:
             for _ in range(2):
@@ -448,7 +448,9 @@ async def test_a_client_over_its_rate_gets_429_with_retry_after(
         reply = await edge.get(b"/a")
         assert reply.status == 429
         assert 3_500 < int(reply.get(b"retry-after") or b"0") <= 3_600
-        only_misses = LimitsConfig(client_rate=Rate(1, 3_600_000), client_burst=1, counts="misses")
+        only_misses = LimitsConfig(
+            client_rate=Rate(1, 3_600_000), client_burst=1, applies_to="misses"
+        )
         await reload_site(edge, site(limits=only_misses))
         assert [(await edge.get(b"/a")).status for _ in range(5)] == [200] * 5
         await edge.get(b"/b?1")

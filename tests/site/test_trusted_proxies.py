@@ -96,7 +96,7 @@ async def test_rules_and_limits_are_for_the_client_and_not_for_the_proxy(
         hosts=("*",),
         origins=(OriginEntry(origin.url),),
         access=AccessConfig(deny=(ipaddress.ip_network("192.0.2.0/24"),)),
-        limits=LimitsConfig(client_rate=Rate(1, 3_600_000), client_burst=1, counts="all"),
+        limits=LimitsConfig(client_rate=Rate(1, 3_600_000), client_burst=1, applies_to="all"),
     )
     async with start_edge(origin.url, rules=rules, **TRUSTED) as edge:
 

@@ -193,7 +193,7 @@ async def test_a_field_in_vary_is_a_part_of_the_key(edge: Any, origin: Any) -> N
     "rules",
     [
         {"key": KeyConfig(headers=("X-Evil",))},
-        {"key": KeyConfig(harmless_headers=("x-ev*",))},
+        {"key": KeyConfig(ignored_headers=("x-ev*",))},
         {"request_headers": (HeaderEdit(remove=("X-Evil",)),)},
         {"request_headers": (HeaderEdit(set=(("X-Evil", "ours"),)),)},
     ],

@@ -99,9 +99,9 @@ class Cluster:
             *("--id", str(node), "--data", str(directory / "data"), "--memory", "8MiB"),
             *("--threads", "1", "--edge", "127.0.0.1:0", "--admin", "127.0.0.1:0"),
             *("--log-format", "json", "--raft-transport", self._transport, "--peers", peers),
-            *("--raft-bind", raft, "--client-bind", client, "--tls-ca", str(tls.ca)),
+            *("--raft-bind", raft, "--client-bind", client, "--cluster-tls-ca", str(tls.ca)),
             *("--content-bind", raft.rpartition(":")[0] + ":0"),
-            *("--tls-cert", str(tls.certificate), "--tls-key", str(tls.key)),
+            *("--cluster-tls-cert", str(tls.certificate), "--cluster-tls-key", str(tls.key)),
         ]
         environment = clean_environment()
         if self._preload is not None:

@@ -318,8 +318,8 @@ class SharingNodes:
             *("--data", str(directory / "data"), "--raft-bind", raft, "--client-bind", client),
             *("--edge", f"{self.host(node)}:{EDGE_PORT}"),
             *("--admin", f"{self.host(node)}:{ADMIN_PORT}"),
-            *("--tls-ca", str(tls.ca), "--tls-cert", str(tls.certificate)),
-            *("--tls-key", str(tls.key), *self._words),
+            *("--cluster-tls-ca", str(tls.ca), "--cluster-tls-cert", str(tls.certificate)),
+            *("--cluster-tls-key", str(tls.key), *self._words),
         ]
         with (directory / "log.jsonl").open("ab") as log:
             self.processes[node] = subprocess.Popen(

@@ -59,7 +59,7 @@ def begin(machines: Machines, origin: str, authority: dict[str, str]) -> None:
     up = f"neurocache up --zone {ZONE} --region eu --site {WWW},*.shop.{ZONE}={origin}"
     second, third = find_lines(machines.type(1, f"{up} --zone-networks 9.0.0.0/8=us", **authority))
     machines.type(2, f"{second} --region us")
-    machines.type(3, f"{third} --region asia --dns-answers-per-s 0")
+    machines.type(3, f"{third} --region asia --dns-responses-per-s 0")
 
 
 def visit(world: World, trusted: ssl.SSLContext, name: str = WWW) -> bytes | None:

@@ -141,7 +141,7 @@ def test_each_node_has_the_sums_of_all_access_logs(
         sites = [group.origin.site(host=host) for host in (*hosts, "*.wild.test")]
         (tmp_path / "first.toml").write_text("".join(sites))
         for node in (1, 2, 3):
-            own = 'first_config = "../first.toml"\n' if node == 1 else ""
+            own = 'initial_config = "../first.toml"\n' if node == 1 else ""
             group.spawn(
                 node,
                 own + '[log]\naccess = true\naccess_format = "json"\naccess_file = "access.log"\n',

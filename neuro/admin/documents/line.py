@@ -22,7 +22,7 @@ class OriginOverload(TypedDict):
     """Before one origin."""
 
     url: str
-    mode: Literal["auto", "watch", "off"]
+    mode: Literal["auto", "dry-run", "off"]
     overloaded_for_s: Annotated[float | None, "null: it does not"]
     is_active: bool
     baseline_latency_s: Annotated[

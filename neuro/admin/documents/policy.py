@@ -111,7 +111,7 @@ class Stale(TypedDict):
 class Learning(TypedDict):
     """How far PPO has learned on from this node's own traffic."""
 
-    is_on: Annotated[bool, "it takes a budget of outdated answers, and `policy.practice`"]
+    is_on: Annotated[bool, "it takes a budget of outdated answers, and `policy.online_learning`"]
     updates: Annotated[int, "that have made the adviser `learned`, also before a restart"]
     steps: Annotated[int, "windows of practice that wait for the next"]
     steps_needed: int

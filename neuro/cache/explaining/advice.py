@@ -37,10 +37,10 @@ def advise_on_refusal(path: str, reason: str, status: int, unkeyed: Sequence[str
         lines = ["[[site.response_headers]]", _name_path(path), 'remove = ["Set-Cookie"]']
         return Advice("If nobody needs the cookie that it sets", lines)
     if reason == "unkeyed-header" and unkeyed:
-        lines = ["[site.key]", f"harmless_headers = {json.dumps(list(unkeyed))}"]
+        lines = ["[site.key]", f"ignored_headers = {json.dumps(list(unkeyed))}"]
         return Advice("If the answer is the same whatever these fields say", lines)
     if reason == "cookie-without-freshness":
-        lines = ["[site.key]", 'harmless_cookies = ["NAME"]']
+        lines = ["[site.key]", 'ignored_cookies = ["NAME"]']
         return Advice("If a cookie of your visitors changes no page", lines)
     return None
 

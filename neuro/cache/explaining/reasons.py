@@ -97,11 +97,13 @@ _DENIAL: Final = (
     Rule("client-denied", "site.client", "a rule refuses the client by its name or network"),
     Rule("client-throttled", "site.client", "a rule slows the client down by its name or network"),
     Rule("password", "site.access", "the site's password is missing or wrong"),
-    Rule("overload-queued", "site.line", "the origin suffers: the request stood in its line"),
+    Rule("overload-queued", "site.overload", "the origin suffers: the request stood in its line"),
     Rule(
-        "overload-waiting-page", "site.line", "the origin suffers: the visitor is told to come back"
+        "overload-waiting-page",
+        "site.overload",
+        "the origin suffers: the visitor is told to come back",
     ),
-    Rule("overload-shed", "site.line", "the origin suffers, and had no place in time"),
+    Rule("overload-shed", "site.overload", "the origin suffers, and had no place in time"),
     Rule("redirect", "site.redirect", "a rule of the site redirects"),
     Rule("path-traversal", "site.rewrite", "a rewrite or redirect would get a `..` segment"),
     Rule("https-redirect", "https.redirect", "the site is for https"),

@@ -57,7 +57,7 @@ def _describe(origin: dict[str, Any]) -> Iterator[tuple[str, str]]:
             "concurrency_limit",
             f"{origin['concurrency_limit']:,}, and {origin['waiting']:,} wait; {rate}",
         )
-    if origin["mode"] == "watch":
+    if origin["mode"] == "dry-run":
         yield "watching", f"{counts['would_shed']:,} new visitors would have found no place"
     if counts["requests"]:
         yield (
@@ -73,7 +73,7 @@ def _describe(origin: dict[str, Any]) -> Iterator[tuple[str, str]]:
 
 def _describe_state(origin: dict[str, Any]) -> str:
     if origin["mode"] == "off":
-        return "no line: `mode` of `[site.line]` is `off`"
+        return "no line: `mode` of `[site.overload]` is `off`"
     if origin["baseline_latency_s"] is None:
         return "quiet; too few answers yet to know how fast it is"
     quiet, for_s = _show_time(origin["baseline_latency_s"]), origin["overloaded_for_s"]

@@ -81,7 +81,7 @@ def add_verbs(verbs: Verbs) -> None:
         type=Path,
         metavar="FILE",
         help="go on from the adviser in it, if it is there, write the result to it, and give it to "
-        "no node: for `policy.adviser_file`",
+        "no node: for `policy.weights_file`",
     )
     for verb in (status, setting, reset, train):
         add_looking_options(verb)
@@ -156,7 +156,7 @@ def _give_adviser(options: argparse.Namespace, data: bytes) -> None:
         prefix = "neurocache-adviser-"
         with tempfile.NamedTemporaryFile(prefix=prefix, suffix=".json", delete=False) as file:
             file.write(data)
-        print_detail(f"what was learned is in `{file.name}`, for `policy.adviser_file`")
+        print_detail(f"what was learned is in `{file.name}`, for `policy.weights_file`")
         raise
 
 
@@ -274,7 +274,7 @@ def _describe_adviser(adviser: dict[str, Any]) -> str:
 
 def _describe_learning(learning: dict[str, Any]) -> str:
     if not learning["is_on"]:
-        return "PPO does not learn on: that takes an `outdated_max`, and `policy.practice`"
+        return "PPO does not learn on: that takes an `outdated_max`, and `policy.online_learning`"
     text = (
         f"PPO learns on: {learning['updates']:,} updates, "
         f"{learning['steps']} of {learning['steps_needed']} windows of practice for the next"

@@ -32,7 +32,7 @@ _KINDS: Final = (
     ("sequences", "fetched because they are next in a sequence"),
 )
 _LEFT_OUT: Final = (
-    ("cookie", "had a cookie that may mean a login; `site.key.harmless_cookies` names others"),
+    ("cookie", "had a cookie that may mean a login; `site.key.ignored_cookies` names others"),
     ("bot", "came from robots, or without a `User-Agent`"),
     ("ineligible", "were no GET of a site, or had credentials or a signature"),
     ("not_stored", "got no whole answer that is stored; `neurocache ctl explain URL` says why"),

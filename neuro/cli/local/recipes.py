@@ -32,7 +32,7 @@ _WORDPRESS: Final = f"""\
 [site.key]
 ignore_tracking_parameters = true
 # They stay after a logout.
-harmless_cookies = ["wp_lang", "wp-settings-*"]
+ignored_cookies = ["wp_lang", "wp-settings-*"]
 
 {_SIGNED_IN}\
 except_path = ["/wp-includes/*", "/wp-content/themes/*", "/wp-admin/*.css", "/wp-admin/*.js"]
@@ -58,7 +58,7 @@ ignore_tracking_parameters = true
 # Never without `signed_in` below, which then keeps sessions apart.
 cookies = ["django_language"]
 # A page that holds the token sets this cookie anew, and so is never stored.
-harmless_cookies = ["csrftoken"]
+ignored_cookies = ["csrftoken"]
 
 {_SIGNED_IN}\
 except_path = ["/static/*"]

@@ -15,12 +15,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cli import exit_codes
 from neuro.cli.local.words import OwnOption
-from neuro.cli.messages import print_detail, print_error
+from neuro.cli.messages import print_detail, print_error, print_warnings
 from neuro.cli.serve import read_flags
 from neuro.cli.serve_words import arrange
 from neuro.cli.words import refuse_words
 from neuro.cluster.trust.ca import TlsFiles
 from neuro.config import OPTIONS, Config, load_config
+from neuro.config.aliases import Diagnostics
+from neuro.config.flags import resolve_arguments
 from neuro.config.kinds import BOOLEAN, INTEGER
 from neuro.config.load import load_values
 from neuro.config.sections.node import find_data_home
@@ -47,8 +49,8 @@ PLACE_OPTIONS: Final = (
 _PORT_MAX: Final = 65_535
 _DECIDED: Final = (
     *("node.id", "cluster.enabled", "cluster.control_plane", "cluster.peers", "cluster.join"),
-    *("cluster.tls_", "cluster.enrolled", "cluster.witness", "cluster.raft_bind"),
-    *("cluster.client_bind", "sharing.content_bind", "cluster.shared_", "cluster.first_"),
+    *("cluster.tls_", "cluster.managed_ca", "cluster.witness", "cluster.raft_bind"),
+    *("cluster.client_bind", "sharing.content_bind", "cluster.shared_", "cluster.initial_"),
 )
 _HEAD: Final = """\
 # This machine's own settings, written by `neurocache {command}`. Sites, https and all else that is
@@ -75,13 +77,7 @@ class Home:
         flags, file, _ = read_flags(arrange(words))
         if not port.isdecimal() or not 0 < int(port) <= _PORT_MAX + 1 - PORT_COUNT:
             refuse_words(f"`{port}` is no port with two more behind it", f"--port {PORT}")
-        given = Settings()
-        for option in OPTIONS:
-            text = flags.get(option.flag, os.environ.get(option.environment_name))
-            if option.path.startswith(_DECIDED) and option.flag in flags:
-                refuse_words(f"`{option.flag}` is chosen for you", "leave it out, or use `serve`")
-            if text is not None and not option.path.startswith(_DECIDED):
-                given[option.path] = _settle(option, text)
+        given = _read_given(flags)
         if file is None:
             is_system = os.geteuid() == 0 and not os.environ.get("XDG_CONFIG_HOME")
             usual = SYSTEM_FILE if is_system else default_files(os.environ, Path())[1]
@@ -104,7 +100,7 @@ class Home:
         """
         if self.file.exists():
             values = load_values(self.file, {})
-            if values["cluster.enrolled"]:
+            if values["cluster.managed_ca"]:
                 return values
             config = load_config({}, {}, config_file=self.file).config
             if config.sites or config.cluster.peers or config.cluster.control_plane:
@@ -153,7 +149,7 @@ class Home:
             named = filter(None, self.given.get("dns.addresses", "").split(","))
             others = set(map(_find_anywhere, named)) - {anywhere}
             also = [(anywhere, 80), *((other, port) for other in others for port in (443, 80))]
-            settings["edge.also"] = ",".join(format_address(*each) for each in also)
+            settings["edge.extra_binds"] = ",".join(format_address(*each) for each in also)
         return settings | self.given
 
     def write(self, command: str, settings: Settings, node: int, peers: str) -> None:
@@ -162,7 +158,7 @@ class Home:
         settings = settings | {
             "node.id": str(node),
             "cluster.peers": peers,
-            "cluster.enrolled": "true",
+            "cluster.managed_ca": "true",
             "cluster.tls_ca_file": str(tls.ca),
             "cluster.tls_certificate_file": str(tls.certificate),
             "cluster.tls_key_file": str(tls.key),
@@ -172,6 +168,23 @@ class Home:
             print(f"kept the former configuration as {aside}")
         write_file(self.file, (_HEAD.format(command=command) + render(settings)).encode(), 0o644)
         print(f"wrote {self.file}; data and keys lie in {self.data_dir}")
+
+
+def _read_given(flags: Mapping[str, str]) -> Settings:
+    """Return what flags and environment set, under the current names; exit if they are invalid."""
+    diagnostics = Diagnostics()
+    from_environment, from_flags = resolve_arguments(flags, os.environ, diagnostics)
+    if diagnostics.errors:
+        refuse_words(diagnostics.errors[0], "neurocache serve --help-all")
+    print_warnings(list(diagnostics.warnings.values()))
+    given, arguments = Settings(), from_environment | from_flags
+    for option in OPTIONS:
+        if option.path.startswith(_DECIDED) and option.path in from_flags:
+            flag = from_flags[option.path].source
+            refuse_words(f"`{flag}` is chosen for you", "leave it out, or use `serve`")
+        if option.path in arguments and not option.path.startswith(_DECIDED):
+            given[option.path] = _settle(option, arguments[option.path].text)
+    return given
 
 
 def _find_anywhere(host: str) -> str:
@@ -201,7 +214,7 @@ def check(settings: Settings, sites: str = "") -> Config:
 
 def probe(config: Config) -> None:
     """Raises StartError unless the node could listen wherever it is to."""
-    for address in (config.edge.bind, *config.edge.also):
+    for address in (config.edge.bind, *config.edge.extra_binds):
         probe_address(address, "--edge")
     probe_address(config.admin.bind, "--admin")
     cluster = config.cluster

@@ -186,7 +186,7 @@ class Service:
             print_warnings([f"{UNIT} needs {needs}"])
             return False
         self._file.parent.chmod(0o755)  # whatever root's umask is
-        if (first := self.values["cluster.first_config"]) is not None:
+        if (first := self.values["cluster.initial_config"]) is not None:
             let_group_read(first, user.pw_gid)
         os.chown(STATE, user.pw_uid, user.pw_gid)
         # Never by a link: who has taken the node over may have put one there.

@@ -74,7 +74,7 @@ def _bring_up(home: Home, host: str, sites: str) -> int:
     first = _FIRST_HEAD + homes.render(shared) + sites
     if (values := home.read_member()) is None:
         _found(home, host or _find_own_host(), shared, sites, first)
-    elif (file := values["cluster.first_config"]) is None or file.read_text("utf-8") != first:
+    elif (file := values["cluster.initial_config"]) is None or file.read_text("utf-8") != first:
         raise home.refuse_anew(values, "change its sites with `neurocache ctl config push FILE`")
     else:
         home.go_on(values, host)
@@ -104,7 +104,7 @@ def _found(home: Home, host: str, shared: Settings, sites: str, first: str) -> N
     files.key.replace(home.tls.key)
     first_file = home.file.with_name(_FIRST_NAME)
     homes.write_file(first_file, first.encode(), 0o600)  # secrets may be written into it
-    settings |= {"cluster.shared_config": "true", "cluster.first_config": str(first_file)}
+    settings |= {"cluster.shared_config": "true", "cluster.initial_config": str(first_file)}
     # A record without peers permits the first start to bootstrap the cluster.
     MembershipRecord(config.cluster.name, 1).save(home.data_dir)
     home.write("up", settings, 1, f"1={format_address(host, home.port)}/{home.port + 1}")

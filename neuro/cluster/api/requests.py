@@ -223,7 +223,7 @@ async def _refuse_invitations(_message: Message, _timeout_ms: int) -> Message:
     """A member that keeps its group's door puts its own operations in the place of this."""
     raise InvalidRequest(
         "this node invites nobody: ask a member with data that was started by `neurocache up` or "
-        "`neurocache join`, or has `cluster.enrolled`"
+        "`neurocache join`, or has `cluster.managed_ca`"
     )
 
 

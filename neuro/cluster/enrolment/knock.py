@@ -170,7 +170,7 @@ async def ask_door(door: Address, knock: bytes, authority_hash: bytes) -> Answer
     if found is None:
         raise NoAnswer(
             f"whoever answers at `{door}` does not speak for the group",
-            hint="see that a member with `cluster.enrolled` runs there; nothing secret was sent",
+            hint="see that a member with `cluster.managed_ca` runs there; nothing secret was sent",
         )
     fields, authority = found
     if "error" in fields:

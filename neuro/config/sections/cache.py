@@ -38,11 +38,11 @@ class CacheConfig:
         flag="--eviction-policy",
     )
     profile: str = option(
-        choice("careful", "permissive"),
+        choice("strict", "permissive"),
         "How far an origin is believed. `permissive` also stores responses with `Set-Cookie`, "
         "`400` with explicit freshness, and answers with loose framing",
-        reason="what `careful` leaves out has leaked or poisoned pages elsewhere",
-        default="careful",
+        reason="what `strict` leaves out has leaked or poisoned pages elsewhere",
+        default="strict",
         flag="--profile",
     )
     default_ttl_ms: int = option(

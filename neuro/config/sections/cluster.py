@@ -89,10 +89,10 @@ class ClusterConfig:
         default=False,
         flag="--shared-config",
     )
-    first_config: Path | None = option(
+    initial_config: Path | None = option(
         PATH,
         "File with those sections, which becomes revision 1 if the group has none yet",
-        flag="--first-config",
+        flag="--initial-config",
     )
     raft_bind: Address = option(
         ADDRESS,
@@ -129,26 +129,26 @@ class ClusterConfig:
     tls_ca_file: Path | None = option(
         PATH,
         "Certificate of the group's authority; see `neurocache ctl ca`",
-        flag="--tls-ca",
+        flag="--cluster-tls-ca",
     )
     tls_certificate_file: Path | None = option(
         PATH,
         "Certificate of this node",
-        flag="--tls-cert",
+        flag="--cluster-tls-cert",
     )
     tls_key_file: Path | None = option(
         PATH,
         "Key of this node's certificate; readable by its owner only",
-        flag="--tls-key",
+        flag="--cluster-tls-key",
     )
-    enrolled: bool = option(
+    managed_ca: bool = option(
         BOOLEAN,
         "Let the group sign certificates: this node's is renewed in its file, machines join by "
         "invitation, and a node's counts only while it is a member. A `ca.key` beside "
         "`cluster.tls_ca_file` is given to the group for that. `neurocache up` and `join` set it",
         reason="then every member with data holds the authority's key",
         default=False,
-        flag="--enrolled",
+        flag="--managed-ca",
     )
     witness: bool = option(
         BOOLEAN,
@@ -192,9 +192,9 @@ class SharingConfig:
         "How long a node that starts with an empty cache may copy from the others what the group "
         "asks for most, into half of its cache; meanwhile `/readyz` says `warming`. 0: not at all",
         reason="the first visitors of a new machine get hits, and the origin notices nothing",
-        default_text="`30s` with `cluster.enrolled` or `cluster.join`, else `0s`",
+        default_text="`30s` with `cluster.managed_ca` or `cluster.join`, else `0s`",
         flag="--warm-up",
-        derive=lambda values: 30_000 * (values["cluster.enrolled"] or values["cluster.join"]),
+        derive=lambda values: 30_000 * (values["cluster.managed_ca"] or values["cluster.join"]),
         minimum=0,
         maximum=3_600_000,
     )

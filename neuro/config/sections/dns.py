@@ -153,7 +153,7 @@ class DnsConfig:
         "A MaxMind DB with countries and continents, such as `GeoLite2-Country.mmdb`; read again "
         "when it changes",
     )
-    answers_per_s: int = option(
+    responses_per_s: int = option(
         INTEGER,
         "Answers by UDP to one /24 or /56 in a second; beyond, every second question is sent to "
         "TCP, and the others get nothing. 0: no limit",

@@ -16,28 +16,28 @@ from neuro.config.kinds import BOOLEAN, INTEGER, ONE_IN, PATH, SIZE, Kind, choic
 from neuro.config.option import option
 from neuro.errors import UnitError
 
-ORIGIN_WORK_WORDS = ("spare", "normal", "precious")
-ORIGIN_WORK_MIN = 0.01
-ORIGIN_WORK_MAX = 10.0
+ORIGIN_COST_PRESETS = ("low", "normal", "high")
+ORIGIN_COST_MIN = 0.01
+ORIGIN_COST_MAX = 10.0
 
 
-def _parse_origin_work(text: str) -> str:
-    if text in ORIGIN_WORK_WORDS:
+def _parse_origin_cost(text: str) -> str:
+    if text in ORIGIN_COST_PRESETS:
         return text
     try:
         number = float(text)
     except ValueError:
         number = math.nan
-    if not ORIGIN_WORK_MIN <= number <= ORIGIN_WORK_MAX:
-        raise UnitError(f"expected {_ORIGIN_WORK.wants}, found `{text}`", text=text)
+    if not ORIGIN_COST_MIN <= number <= ORIGIN_COST_MAX:
+        raise UnitError(f"expected {_ORIGIN_COST.wants}, found `{text}`", text=text)
     return f"{number:g}"
 
 
-_ORIGIN_WORK = Kind(
-    "origin work",
-    "`spare`, `normal`, `precious` or a number from 0.01 to 10",
-    "spare|normal|precious|NUMBER",
-    _parse_origin_work,
+_ORIGIN_COST = Kind(
+    "`low`, `normal`, `high` or a number",
+    "`low`, `normal`, `high` or a number from 0.01 to 10",
+    "low|normal|high|NUMBER",
+    _parse_origin_cost,
     str,
     takes_numbers=True,
 )
@@ -54,10 +54,10 @@ class PolicyConfig:
         reason="somebody waits for each miss",
         default="latency",
     )
-    origin_work: str = option(
-        _ORIGIN_WORK,
-        "How dear a request to the origin is that no visitor waits for: `spare`, `normal`, "
-        "`precious`, or its price in waits of visitors (`0.25` is `normal`)",
+    origin_cost: str = option(
+        _ORIGIN_COST,
+        "How dear a request to the origin is that no visitor waits for: `low`, `normal`, "
+        "`high`, or its price in waits of visitors (`0.25` is `normal`)",
         reason="to spare one visitor the wait may cost the origin four requests",
         default="normal",
     )
@@ -69,7 +69,7 @@ class PolicyConfig:
         reason="an origin's lifetimes hold until you say otherwise",
         default=0,
     )
-    lifetimes: bool = option(
+    adaptive_ttl: bool = option(
         BOOLEAN,
         "Where an origin states no lifetime, guess it for each object by how often it is asked for "
         "and how long it has not changed, for an hour at most",
@@ -77,7 +77,7 @@ class PolicyConfig:
         "where many would see them",
         default=True,
     )
-    own_requests_max: int | None = option(
+    prefetch_requests_max: int | None = option(
         INTEGER,
         "Requests a second that the node makes before anybody asks, whatever they seem to be worth",
         reason="an origin that serves a busy site does not notice them",
@@ -85,7 +85,7 @@ class PolicyConfig:
         minimum=0,
         maximum=100_000,
     )
-    own_bytes_max: int | None = option(
+    prefetch_bytes_max: int | None = option(
         SIZE,
         "The same in bytes of bodies a minute",
         reason="a tenth of a gigabit line",
@@ -93,14 +93,14 @@ class PolicyConfig:
         minimum=0,
         maximum=1 << 40,
     )
-    practice: bool = option(
+    online_learning: bool = option(
         BOOLEAN,
         "Where an `outdated_max` is set, PPO tries other risks and prices in a twelfth of the "
         "requests, within your budgets, and learns from what came of it",
         reason="what it learns decides only where it earns more than the rule",
         default=True,
     )
-    adviser_file: Path | None = option(
+    weights_file: Path | None = option(
         PATH,
         "A file with an adviser of your own, beside the one that came with this version; it is "
         "tried in turns with the rule, and a reload reads the file again",

@@ -30,7 +30,7 @@ class PredictionConfig:
         reason="learned in memory, from requests that name no person; up to 90 MB on a large site",
         default=True,
     )
-    pace: int = option(
+    time_scale: int = option(
         INTEGER,
         "How many times faster than life visitors are, for a log that is replayed; `neurocache "
         "test replay` sets it",
@@ -60,7 +60,7 @@ class PatternsConfig:
         BOOLEAN,
         "Also count requests with a cookie that may mean a login, whose answers came from the "
         "cache like everybody's",
-        reason="cookies of analytics, and those of `site.key.harmless_cookies`, never matter",
+        reason="cookies of analytics, and those of `site.key.ignored_cookies`, never matter",
         default=False,
     )
     exclude: tuple[str, ...] | None = option(

@@ -1,6 +1,6 @@
 """Which clients go first while an origin suffers, and rules about clients by name.
 
-Owns the schema of `[site.line]` and `[[site.client]]`. Never looks at a request.
+Owns the schema of `[site.overload]` and `[[site.client]]`. Never looks at a request.
 """
 
 # ruff: noqa: RUF009 (setting() makes a dataclass field, and is called once for each on purpose)
@@ -26,7 +26,7 @@ _PATHS = array(PATH_PATTERN, plural="path patterns")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LineConfig:
+class OverloadConfig:
     """While an origin has more to do than it can, requests for it stand in a line.
 
     Who would wait too long gets a page that comes back by itself, and then goes ahead. Nothing
@@ -34,14 +34,14 @@ class LineConfig:
     """
 
     mode: str = setting(
-        choice("auto", "watch", "off"),
-        "`watch` measures and counts whom it would send away, and lets everybody through",
+        choice("auto", "dry-run", "off"),
+        "`dry-run` measures and counts whom it would send away, and lets everybody through",
         default="auto",
     )
-    first: tuple[str, ...] = setting(
+    priority_paths: tuple[str, ...] = setting(
         _PATHS, "Paths that are let in front and never get the page, like `/checkout*`", default=()
     )
-    members: tuple[str, ...] = setting(
+    session_cookies: tuple[str, ...] = setting(
         array(COOKIE_PATTERN, plural="cookies"),
         "Cookies of a login, for which the same holds; `*` matches any characters",
         default=(),
@@ -56,7 +56,7 @@ class ClientRule:
     No rule is for reading `/robots.txt`. Anybody can send any `User-Agent`.
     """
 
-    agents: tuple[str, ...] = setting(
+    user_agents: tuple[str, ...] = setting(
         array(AGENT_PATTERN, plural="texts"),
         "Requests whose `User-Agent` has one of these in it, in capitals or not; `*` matches "
         "any characters",
@@ -67,12 +67,12 @@ class ClientRule:
     )
     path: tuple[str, ...] = setting(_PATHS, "Paths it is for", default=("/*",))
     action: str = setting(
-        choice("refuse", "slow", "allow"),
+        choice("deny", "throttle", "allow"),
         "403; 429 beyond `rate`; or nothing, as an exception to the rules below",
-        default="refuse",
+        default="deny",
     )
-    rate: Rate | None = setting(RATE, "For `slow`: requests of all these clients together")
-    counts: str = setting(
+    rate: Rate | None = setting(RATE, "For `throttle`: requests of all these clients together")
+    applies_to: str = setting(
         choice("all", "misses"),
         "`all` requests, or only those that are not answered from the cache; `all` takes every "
         "request for its paths off the native path",
@@ -81,14 +81,14 @@ class ClientRule:
 
     def find_faults(self) -> Iterator[tuple[str, str]]:
         """A rule names somebody, and has a rate just where it slows down."""
-        if not self.agents and not self.networks:
-            yield "agents", 'names nobody: write `agents = ["GPTBot"]`, or `networks`'
-        if "" in self.agents:
-            yield "agents", "an empty text is in every name: write a word of it"
-        if self.action == "slow" and self.rate is None:
-            yield "action", '`slow` needs a rate: write `rate = "1/s"`'
-        if self.action != "slow" and self.rate is not None:
-            yield "rate", 'counts only for who is slowed down: write `action = "slow"`'
+        if not self.user_agents and not self.networks:
+            yield "user_agents", 'names nobody: write `user_agents = ["GPTBot"]`, or `networks`'
+        if "" in self.user_agents:
+            yield "user_agents", "an empty text is in every name: write a word of it"
+        if self.action == "throttle" and self.rate is None:
+            yield "action", '`throttle` needs a rate: write `rate = "1/s"`'
+        if self.action != "throttle" and self.rate is not None:
+            yield "rate", 'counts only for who is slowed down: write `action = "throttle"`'
 
 
 def find_password_fault(file: Path) -> str | None:

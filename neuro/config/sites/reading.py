@@ -15,6 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from neuro.config.aliases import RENAMED_KEYS
 from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig, find_site_conflicts
 from neuro.config.table import Locate, TableReader, Where, keys_of, subtables_of
@@ -32,6 +33,10 @@ _USUAL_HEAD = re.compile(rf"\[\[site\]\]\nhosts = {_PLAIN_TEXTS}\norigins = {_PL
 _RULES_KEPT = 256
 """Thousands of sites are written by a program, from a few patterns."""
 _PLAIN_SITE = SiteConfig()
+_RULE_TABLES = {
+    *subtables_of(SiteConfig),
+    *(key.old for key in RENAMED_KEYS.values() if key.table == SITES_KEY),
+}
 _STAND_IN = {"hosts": [DEFAULT_HOST], "origins": ["http://localhost"]}
 
 
@@ -52,7 +57,12 @@ def parse_text(text: str) -> tuple[dict[str, Any], str]:
         TOMLDecodeError: it is no TOML.
     """
     pieces = split_sites(text)
-    known = [None, *map(_read_alone, pieces[1:])]
+    known: list[SiteConfig | None] = [None]
+    warned = set[str]()
+    for site, subjects in map(_read_alone, pieces[1:]):
+        # The first site with a deprecated name is read again, to warn with its line number.
+        known.append(site if subjects <= warned else None)
+        warned |= subjects
     rest = "".join(
         piece if site is None else "\n" * piece.count("\n")
         for piece, site in zip(pieces, known, strict=True)
@@ -72,21 +82,24 @@ def parse_text(text: str) -> tuple[dict[str, Any], str]:
 
 
 @functools.lru_cache(maxsize=SITES_MAX)
-def _read_alone(text: str) -> SiteConfig | None:
-    """None where there is more to it than one site's text: a file, a section, a fault."""
+def _read_alone(text: str) -> tuple[SiteConfig | None, frozenset[str]]:
+    """Parse the text of one site. Return the site and the subjects of its warnings.
+
+    The site is None if the text names a file, contains another section or has an error.
+    """
     if NAMES_FILE.search(text):
-        return None
+        return None, frozenset()
     head = _USUAL_HEAD.match(text)
     try:
         document = _parse_rules(text[head.end() :]) if head else tomllib.loads(text)
     except tomllib.TOMLDecodeError:
-        return None
+        return None, frozenset()
     if len(document) != 1 or len(document[SITES_KEY]) != 1:
-        return None
+        return None, frozenset()
     own = {"hosts": json.loads(head[1]), "origins": json.loads(head[2])} if head else {}
     reader = TableReader(lambda *_: "", lambda _: Path(os.devnull, "none"))
     site: SiteConfig | None = reader.read(SiteConfig, document[SITES_KEY][0] | own, SITES_KEY)
-    return None if reader.warnings else site
+    return site, frozenset(reader.diagnostics.warnings)
 
 
 @functools.lru_cache(maxsize=_RULES_KEPT)
@@ -97,20 +110,21 @@ def _parse_rules(text: str) -> dict[str, Any]:
 
 def read_sites(
     value: object, where: Where, locate: Locate
-) -> tuple[tuple[SiteConfig, ...], list[str], list[str]]:
+) -> tuple[tuple[SiteConfig, ...], list[str], dict[str, str]]:
     """The sites of a file, its faults and warnings; with faults the sites are incomplete.
 
     Rules without any `[[site]]` above them make a site without origins: `origin.url` is to be that.
     """
     reader = TableReader(where, locate)
-    if isinstance(value, dict) and value and value.keys() <= subtables_of(SiteConfig).keys():
+    warnings = reader.diagnostics.warnings
+    if isinstance(value, dict) and value and value.keys() <= _RULE_TABLES:
         rules = reader.read(SiteConfig, value | _STAND_IN, SITES_KEY)
-        return (replace(rules, origins=()),) if rules else (), reader.faults, reader.warnings
+        return (replace(rules, origins=()),) if rules else (), reader.faults, warnings
     sites = reader.read_array(SiteConfig, value, SITES_KEY, count_max=SITES_MAX)
     if not reader.faults:
         for index, key, reason in find_site_conflicts(sites):
             reader.fault((SITES_KEY, str(index), key), reason)
-    return sites, reader.faults, reader.warnings
+    return sites, reader.faults, warnings
 
 
 def find_origin_conflicts(

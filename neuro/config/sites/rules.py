@@ -336,7 +336,7 @@ class LimitsConfig:
         minimum=1,
         maximum=10_000_000,
     )
-    counts: str = setting(
+    applies_to: str = setting(
         choice("all", "misses"),
         "`all` requests, or only those that are not answered from the cache; `all` takes every "
         "request of the site off the native path",

@@ -22,7 +22,7 @@ from neuro.config.kinds import (
     SIZE,
     choice,
 )
-from neuro.config.sites.clients import ClientRule, LineConfig
+from neuro.config.sites.clients import ClientRule, OverloadConfig
 from neuro.config.sites.kinds import HOST_PATTERN, ORIGIN, OriginEntry, array
 from neuro.config.sites.origins import (
     BalanceConfig,
@@ -118,7 +118,7 @@ class KeyConfig:
         "Request headers in the key, by exact name",
         default=(),
     )
-    harmless_headers: tuple[str, ...] = setting(
+    ignored_headers: tuple[str, ...] = setting(
         array(ALLOWED_HEADER_PATTERN, plural="field names"),
         "Request headers that affect no response, in addition to the built-in list; `*` matches "
         "any characters. The response to a request with any other unkeyed header is not stored. "
@@ -132,7 +132,7 @@ class KeyConfig:
         "Cookies whose values are part of the key; `*` matches any characters",
         default=(),
     )
-    harmless_cookies: tuple[str, ...] = setting(
+    ignored_cookies: tuple[str, ...] = setting(
         array(ALLOWED_COOKIE_PATTERN, plural="cookies"),
         "Cookies that say nothing about a person, beside the well-known ones; `*` matches any "
         "characters. Who sends another one gets no page that only a guess or "
@@ -181,7 +181,7 @@ class SiteCacheConfig:
         maximum=DAY_MS,
     )
     profile: str | None = setting(
-        choice("careful", "permissive"),
+        choice("strict", "permissive"),
         "How far the origins are believed",
         default_text=_INHERITED,
     )
@@ -205,11 +205,11 @@ class SiteCacheConfig:
         default_text=_INHERITED,
     )
     set_cookie: str | None = setting(
-        choice("refuse", "strip", "store"),
-        "Responses with Set-Cookie: `refuse` to store them, `strip` the header and store, or "
+        choice("no-store", "strip", "store"),
+        "Responses with Set-Cookie: `no-store` to store them, `strip` the header and store, or "
         "`store` it and send it to every client. With `strip`, a response that is not shared "
         "keeps its cookie",
-        default_text="as the profile says: `refuse` or, where it is `permissive`, `store`",
+        default_text="as the profile says: `no-store` or, where it is `permissive`, `store`",
     )
     stale_when_disconnected_ms: int | None = setting(
         DURATION,
@@ -318,7 +318,7 @@ class SiteConfig:
     cors: CorsConfig = table(CorsConfig)
     access: AccessConfig = table(AccessConfig)
     client: tuple[ClientRule, ...] = tables(ClientRule)
-    line: LineConfig = table(LineConfig)
+    overload: OverloadConfig = table(OverloadConfig)
     error_page: tuple[ErrorPage, ...] = tables(ErrorPage)
 
     @property

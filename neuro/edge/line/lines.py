@@ -32,7 +32,7 @@ FILE_NAME: Final = "quiet"
 SAVE_S: Final = 60.0
 KEPT_MAX: Final = 4_096
 """Origins in the file, those of sites that nobody has asked since the start among them."""
-_MODES: Final = ("off", "watch", "auto")
+_MODES: Final = ("off", "dry-run", "auto")
 """Sites may want different things of one origin; the last of these is told."""
 _log = logging.getLogger("neuro.edge")
 
@@ -161,7 +161,7 @@ class Lines:
 
 
 def _choose_mode(rules: SiteRules, of_others: str | None) -> str:
-    return max(rules.config.line.mode, of_others or "off", key=_MODES.index)
+    return max(rules.config.overload.mode, of_others or "off", key=_MODES.index)
 
 
 def _read(file: Path) -> dict[str, list[float]]:

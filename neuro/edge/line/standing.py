@@ -103,15 +103,15 @@ class SiteLine:
     def __init__(
         self, rules: SiteRules, lines: Sequence[Line], visitors: Visitors, engines: SearchEngines
     ) -> None:
-        config = rules.config.line
+        config = rules.config.overload
         self.title = rules.title
         self.has_line = config.mode == "auto"
-        self.is_watching = config.mode == "watch"
+        self.is_watching = config.mode == "dry-run"
         self.visitors = visitors
         self._lines = lines
         self._engines = engines
-        self._first = PathSet(config.first)
-        self._members = NamePatterns(name.encode("ascii") for name in config.members)
+        self._first = PathSet(config.priority_paths)
+        self._members = NamePatterns(name.encode("ascii") for name in config.session_cookies)
         self._harmless = rules.harmless_cookies
         self._exempt = NetworkSet(rules.config.limits.exempt)
         self._waited: Recent[bool] = Recent(600.0)

@@ -26,6 +26,16 @@ _INHERITED: Final = (
     *("checks_content_type", "hsts_s"),
 )
 _DIGEST_BYTES: Final = 8
+# Digests are stored with every object and compared between nodes. Renamed settings are therefore
+# hashed under their original spelling.
+_HASHED_NAMES: Final = {
+    "ignored_headers": "harmless_headers",  # dialect: ok
+    "ignored_cookies": "harmless_cookies",  # dialect: ok
+}
+_HASHED_VALUES: Final = {
+    "profile": {"strict": "careful"},
+    "set_cookie": {"no-store": "refuse"},  # dialect: ok
+}
 
 
 def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
@@ -49,7 +59,9 @@ def _find_set(table: Any, names: tuple[str, ...] = ()) -> dict[str, Any]:
         if item.default_factory is not dataclasses.MISSING:
             default = item.default_factory()
         if value != default and (not names or item.name in names):
-            found[item.name] = _to_plain(value)
+            if item.name in _HASHED_VALUES:
+                value = _HASHED_VALUES[item.name].get(value, value)
+            found[_HASHED_NAMES.get(item.name, item.name)] = _to_plain(value)
     return found
 
 

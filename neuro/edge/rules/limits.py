@@ -97,7 +97,7 @@ class Limits:
         self._in_flight: dict[int, InFlight] = {}  # by the number of the request
         self._exempt = NetworkSet(config.exempt)
         self.is_needed = bool(self._client or self._site or self._in_flight_max)
-        self.counts_hits = self.is_needed and config.counts == "all"
+        self.counts_hits = self.is_needed and config.applies_to == "all"
 
     def enter(self, request: int, address: str, now_ms: float) -> float:
         """Counts a request, until `leave` and for as long as an origin works on it.

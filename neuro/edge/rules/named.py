@@ -39,13 +39,15 @@ class NamedRule:
 
     def __init__(self, config: ClientRule) -> None:
         self.action = config.action
-        self.counts_hits = config.counts == "all" and config.action != "allow"
+        self.counts_hits = config.applies_to == "all" and config.action != "allow"
         self.paths = PathSet(config.path)
-        self._agents = NamePatterns(f"*{text.lower()}*".encode("ascii") for text in config.agents)
+        self._agents = NamePatterns(
+            f"*{text.lower()}*".encode("ascii") for text in config.user_agents
+        )
         self._networks = NetworkSet(config.networks)
         self._limit = None if config.rate is None else RateLimit(config.rate, BURST, 1)
         interval_ms = 0.0 if config.rate is None else config.rate.period_ms / config.rate.events
-        self.severity = (config.action == "refuse", interval_ms, self.counts_hits)
+        self.severity = (config.action == "deny", interval_ms, self.counts_hits)
 
     def is_for(self, address: str, agent: bytes, path: bytes) -> bool:
         """Whether all its conditions hold; `agent` is in lower case."""

@@ -219,7 +219,7 @@ class SiteRules:
         self._request_edits = Edits(config.request_headers)
         self.edited_names = NamePatterns((*self._request_edits.patterns, COOKIE_PREFIX + b"*"))
         self.harmless_names = tuple(
-            name.lower().encode("ascii") for name in config.key.harmless_headers
+            name.lower().encode("ascii") for name in config.key.ignored_headers
         )
         is_cut = self._request_edits.takes_away
         told = [name for name, fields in GROUPS.items() if not all(map(is_cut, fields))]
@@ -229,7 +229,7 @@ class SiteRules:
         self.shares_apps = app in self.asking and app not in self.selection.names
         """Whether Android's apps, which name themselves in that field, get the page of all."""
         # A cookie in the key selects its own variant, so it does not make a request personal.
-        names = ["*"] if is_cut(b"cookie") else [*config.key.cookies, *config.key.harmless_cookies]
+        names = ["*"] if is_cut(b"cookie") else [*config.key.cookies, *config.key.ignored_cookies]
         self.harmless_cookies = HarmlessCookies(name.encode("ascii") for name in names)
         self._bypass = [_Bypass(rule, self.harmless_cookies) for rule in config.bypass]
         self._response_edits = Edits(config.response_headers)
@@ -328,7 +328,7 @@ class SiteRules:
     ) -> Denial | None:
         """Whether a rule refuses the client by name: one for all requests, or for misses."""
         rule = find_rule(self._named, facts, fields)
-        if rule is None or rule.action != "refuse" or rule.counts_hits == is_miss:
+        if rule is None or rule.action != "deny" or rule.counts_hits == is_miss:
             return None
         return Denial(403, "This site does not answer your program or network", "client-denied")
 

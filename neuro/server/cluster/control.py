@@ -144,7 +144,7 @@ class ControlPlane:
         api = ClientApi(driver, self._state.keys)
         stack.push_async_callback(api.close)
         enrolment = None
-        if config.enrolled and tls is not None and self.content_tls is not None:
+        if config.managed_ca and tls is not None and self.content_tls is not None:
             enrolment = Enrolment(tls, self.content_tls.trust, driver, transport)
             stack.push_async_callback(enrolment.close)
         try:
@@ -164,7 +164,7 @@ class ControlPlane:
         if tls is not None and context is not None and self.content_tls is not None:
             contexts = (context, self.content_tls.server, self.content_tls.client)
             others = [self.content_tls.trust.reload, transport.carrier.reload]
-            remedy = RENEW_ENROLLED if config.enrolled else RENEW
+            remedy = RENEW_ENROLLED if config.managed_ca else RENEW
             self._certificates = watch_certificates(tls, contexts, others, remedy)
             stack.push_async_callback(self._certificates.close)
         stack.callback(asyncio.create_task(self._watch_failure(driver)).cancel)

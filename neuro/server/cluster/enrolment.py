@@ -1,4 +1,4 @@
-"""What a node with `cluster.enrolled` does beside being a member: its part in who is one.
+"""What a node with `cluster.managed_ca` does beside being a member: its part in who is one.
 
 Owns the tasks of it, and that only members' certificates open the ports of clients and of content.
 Never what is said or signed (neuro.cluster.enrolment). A witness has no authority to keep: it only

@@ -46,7 +46,7 @@ def find_peers_to_rejoin(config: Config, founders: Configuration) -> dict[NodeId
         ) from error
     if record is None or (record.cluster_id, record.node) != (config.cluster.name, config.node.id):
         # `neurocache up` writes a record before the first start, so this is a later start.
-        is_made_by_up = config.cluster.enrolled and config.cluster.first_config is not None
+        is_made_by_up = config.cluster.managed_ca and config.cluster.initial_config is not None
         return {} if is_made_by_up else None
     return None if record.allows_bootstrap(founders) else record.peers
 

@@ -53,7 +53,7 @@ class Warmth:
         assert peers is not None
         demand = Demand(self._store.find_key, self._metadata, note_hits)
         peers.server.list_wanted = demand.to_bytes
-        expects_others = self._config.cluster.enrolled
+        expects_others = self._config.cluster.managed_ca
         self._edge.access.subscribe(
             pick=lambda block: demand.pick(block) if expects_others or not peers.is_alone() else b""
         )

@@ -241,7 +241,9 @@ class DnsService:
 
     def _serve(self, config: Config, zone: Zone, nearness: Nearness) -> None:
         if self._server is None:
-            self._server = NameServer(Answers(zone, nearness.find_region), config.dns.answers_per_s)
+            self._server = NameServer(
+                Answers(zone, nearness.find_region), config.dns.responses_per_s
+            )
         server, before = self._server, self._server.answers
         if before.zone.named != zone.named:
             _log.info("the zone names other nodes", extra={"nodes": self._verdicts})

@@ -119,8 +119,12 @@ class Group:
     async def start(self, machine: Machine, *switches: str) -> None:
         files = machine.files
         flags = {"--id": machine.node, "--data": machine.place, "--peers": machine.peers}
-        flags |= {"--tls-ca": files.ca, "--tls-cert": files.certificate, "--tls-key": files.key}
-        flags |= dict.fromkeys(("--enrolled", *switches), "true")
+        flags |= {
+            "--cluster-tls-ca": files.ca,
+            "--cluster-tls-cert": files.certificate,
+            "--cluster-tls-key": files.key,
+        }
+        flags |= dict.fromkeys(("--managed-ca", *switches), "true")
         flags["--join"] = "true" if machine.node > 1 else "false"
         config = load_config({flag: str(text) for flag, text in flags.items()}, {}).config
         self.running[machine.node] = member = ControlPlane(config)

@@ -438,7 +438,7 @@ export interface LearnedPolicy {
 
 /** How far PPO has learned on from this node's own traffic. */
 export interface Learning {
-  /** it takes a budget of outdated answers, and `policy.practice` */
+  /** it takes a budget of outdated answers, and `policy.online_learning` */
   is_on: boolean;
   /** that have made the adviser `learned`, also before a restart */
   updates: number;
@@ -627,7 +627,7 @@ export interface OriginCost {
 /** Before one origin. */
 export interface OriginOverload {
   url: string;
-  mode: "auto" | "watch" | "off";
+  mode: "auto" | "dry-run" | "off";
   /** null: it does not */
   overloaded_for_s: number | null;
   is_active: boolean;

@@ -32,7 +32,7 @@ export function Line({ origin }: { origin: OriginOverload }) {
 
 function listTiles({ counts, ...origin }: OriginOverload): Tile[] {
   const pace: Tile = ["An answer takes", latency(origin.latency_s ?? 0), `${latency(origin.baseline_latency_s ?? 0)} when quiet`];
-  if (origin.mode === "watch") {
+  if (origin.mode === "dry-run") {
     return [pace, ["Would have found no place", count(counts.would_shed), "the line only watches"]];
   }
   const calm = counts.returning ? 1 - counts.returning_delayed / counts.returning : null;

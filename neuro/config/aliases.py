@@ -1,0 +1,157 @@
+"""Deprecated names of settings, and their translation to the current names.
+
+Stored revisions and existing files contain the old names, so they keep working and produce one
+warning each. Settings that were removed altogether are listed in `neuro.config.former`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from neuro.config.former import FORMER, REMOVED_VALUES, describe_former, describe_removed_value
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+
+class RenamedKey(NamedTuple):
+    """A key or table with a new name. `old_flag` is set unless it follows from the old path."""
+
+    table: str
+    old: str
+    new: str
+    old_flag: str = ""
+
+    @property
+    def old_path(self) -> str:
+        """The deprecated name, as `table.key`."""
+        return f"{self.table}.{self.old}"
+
+    @property
+    def path(self) -> str:
+        """The current name, as `table.key`."""
+        return f"{self.table}.{self.new}"
+
+
+class RenamedValue(NamedTuple):
+    """A value with a new spelling. `path` is the current name of its key."""
+
+    path: str
+    old: str
+    new: str
+
+
+ALIASES: Final = (
+    RenamedKey("edge", "also", "extra_binds"),
+    RenamedKey("edge", "check_every", "shadow_check_every"),
+    RenamedKey("dns", "answers_per_s", "responses_per_s"),  # dialect: ok
+    RenamedValue("cache.profile", "careful", "strict"),
+    RenamedKey("cluster", "enrolled", "managed_ca", "--enrolled"),  # dialect: ok
+    RenamedKey("cluster", "first_config", "initial_config", "--first-config"),
+    RenamedKey("prediction", "pace", "time_scale"),  # dialect: ok
+    RenamedKey("policy", "origin_work", "origin_cost"),  # dialect: ok
+    RenamedValue("policy.origin_cost", "spare", "low"),  # dialect: ok
+    RenamedValue("policy.origin_cost", "precious", "high"),  # dialect: ok
+    RenamedKey("policy", "lifetimes", "adaptive_ttl"),
+    RenamedKey("policy", "own_requests_max", "prefetch_requests_max"),
+    RenamedKey("policy", "own_bytes_max", "prefetch_bytes_max"),
+    RenamedKey("policy", "practice", "online_learning"),  # dialect: ok
+    RenamedKey("policy", "adviser_file", "weights_file"),  # dialect: ok
+    RenamedKey("site.key", "harmless_headers", "ignored_headers"),  # dialect: ok
+    RenamedKey("site.key", "harmless_cookies", "ignored_cookies"),  # dialect: ok
+    RenamedValue("site.cache.profile", "careful", "strict"),
+    RenamedValue("site.cache.set_cookie", "refuse", "no-store"),  # dialect: ok
+    RenamedKey("site.limits", "counts", "applies_to"),
+    RenamedKey("site.client", "agents", "user_agents"),
+    RenamedKey("site.client", "counts", "applies_to"),
+    RenamedValue("site.client.action", "refuse", "deny"),  # dialect: ok
+    RenamedValue("site.client.action", "slow", "throttle"),
+    RenamedKey("site", "line", "overload"),
+    RenamedKey("site.overload", "first", "priority_paths"),
+    RenamedKey("site.overload", "members", "session_cookies"),
+    RenamedValue("site.overload.mode", "watch", "dry-run"),
+)
+"""Every deprecated name. Never delete a row: stored revisions may still use it."""
+
+RENAMED_KEYS: Final = {each.old_path: each for each in ALIASES if isinstance(each, RenamedKey)}
+_RENAMED_VALUES: Final = {
+    (each.path, each.old): each.new for each in ALIASES if isinstance(each, RenamedValue)
+}
+CHECK_EVERY: Final = "edge.check_every"
+"""The one key that was split: its value 0 became `edge.fast_path = false`."""
+FAST_PATH: Final = "edge.fast_path"
+
+
+class Setting(NamedTuple):
+    """An unparsed value, and the path under which it was written."""
+
+    value: Any
+    written_as: str
+
+
+@dataclass(slots=True)
+class Diagnostics:
+    """Errors and warnings. Warnings are keyed by their subject, so each is reported once."""
+
+    errors: list[str] = field(default_factory=list)
+    warnings: dict[str, str] = field(default_factory=dict)
+
+
+def resolve_aliases(
+    given: Mapping[str, Any],
+    diagnostics: Diagnostics,
+    source_of: Callable[[str], str],
+    spell: Callable[[str], str] = str,
+) -> dict[str, Setting]:
+    """Translate the settings of one table, of the environment or of the flags to current names.
+
+    Removed keys and values are dropped with a warning. Unknown keys are returned unchanged.
+
+    Args:
+        given: Unparsed values by path.
+        source_of: Returns where a path was set: file and line, flag or variable.
+        spell: Returns the name of a path in this source; by default the path itself.
+    """
+    resolved: dict[str, Setting] = {}
+    for written, value in given.items():
+        if written in FORMER:
+            diagnostics.warnings.setdefault(written, describe_former(source_of(written), written))
+            continue
+        path = RENAMED_KEYS[written].path if written in RENAMED_KEYS else written
+        if path != written:
+            is_off = written == CHECK_EVERY and type(value) in (int, str) and str(value) == "0"
+            both = [each for each in (path, FAST_PATH if is_off else path) if each in given]
+            if both:
+                diagnostics.errors.append(
+                    f"{source_of(written)}: both `{spell(written)}` and its replacement "
+                    f"`{spell(both[0])}` are set; remove `{spell(written)}`"
+                )
+                continue
+            if written == CHECK_EVERY and FAST_PATH not in given:
+                switch = not is_off if type(value) is int else str(not is_off)
+                resolved[FAST_PATH] = Setting(switch, written)
+            old, new = f"`{spell(written)}`", f"`{spell(path)}`"
+            if is_off:
+                old, new = f"{old} set to 0", f"`{spell(FAST_PATH)}` set to `false`"
+            if written not in diagnostics.warnings:
+                warn_deprecated(diagnostics, written, source_of(written), old, new)
+            if is_off:
+                continue
+        if isinstance(value, str) and (path, value) in REMOVED_VALUES:
+            warning = describe_removed_value(source_of(written), path, value)
+            diagnostics.warnings.setdefault(f"{path}={value}", warning)
+        elif isinstance(value, str) and (current := _RENAMED_VALUES.get((path, value))):
+            old = f"the value `{value}` of `{path}`"
+            warn_deprecated(diagnostics, f"{path}={value}", source_of(written), old, f"`{current}`")
+            resolved[path] = Setting(current, written)
+        else:
+            resolved[path] = Setting(value, written)
+    return resolved
+
+
+def warn_deprecated(
+    diagnostics: Diagnostics, subject: str, source: str, old: str, new: str
+) -> None:
+    """Record a deprecation warning, unless there is one about this subject already."""
+    diagnostics.warnings.setdefault(subject, f"{source}: {old} is deprecated; use {new}")
