@@ -37,12 +37,12 @@ FILES = {
     "app/account/page.js": """
         import { writeFileSync } from "node:fs";
         import { cookies } from "next/headers";
-        import { renew } from "../../pasted";
+        import { purgePath } from "../../pasted";
         async function act(form) {
           "use server";
           if (form.has("name")) (await cookies()).set("who", form.get("name"));
           if (form.has("leave")) (await cookies()).delete("who");
-          if (form.has("text")) { writeFileSync("text", form.get("text")); renew("/news"); }
+          if (form.has("text")) { writeFileSync("text", form.get("text")); purgePath("/news"); }
         }
         export default async () => <>
           <p>hello {(await cookies()).get("who")?.value || "stranger"}</p>
