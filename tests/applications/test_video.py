@@ -7,7 +7,7 @@ import os
 from tests.applications.harness import DEBIAN, Site
 from tests.nodes.serving import wait_until
 
-FILM = "films/sintel"
+FILM = "video/sintel"
 
 
 def ffmpeg(site: Site, words: str) -> str:

@@ -1,4 +1,4 @@
-"""The first page that a new operator reads, run as it is written, on the ports that it names."""
+"""Run the commands of the quickstart exactly as written, on the ports that it names."""
 
 from __future__ import annotations
 
@@ -16,12 +16,14 @@ PAGE = ROOT / "docs" / "getting-started" / "quickstart.md"
 SITE = """
 set -e
 ip link set lo up
-mkdir site && echo hello > site/index.html && touch -d '100 days ago' site/index.html
-{python} -m http.server 9000 --bind 127.0.0.1 --directory site 2>/dev/null &
+({origin}) >/dev/null 2>&1 &
+for attempt in $(seq 600); do curl -so /dev/null http://127.0.0.1:9000/ && break; sleep 0.1; done
 {serve} 2>log &
 for attempt in $(seq 600); do neurocache ctl health >/dev/null 2>&1 && break; sleep 0.1; done
-{ask}
-{keep}
+{requests}
+{purge}
+{requests}
+{save}
 """
 
 
@@ -31,8 +33,9 @@ def test_the_page_before_my_site_works_when_pasted(tmp_path: Path) -> None:
     """In a network of its own: the page's ports may be taken on this machine."""
     if os.geteuid() != 0:
         pytest.skip("only root can make a network")
-    serve, ask, keep, _ = re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.DOTALL)
-    script = SITE.format(python=sys.executable, serve=serve.strip(), ask=ask, keep=keep)
+    blocks = re.findall(r"```sh\n(.*?)\n```", PAGE.read_text(), re.DOTALL)
+    _build, origin, serve, requests, purge, save = blocks
+    script = SITE.format(origin=origin, serve=serve, requests=requests, purge=purge, save=save)
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     ran = subprocess.run(
         ["unshare", "--net", "--pid", "--fork", "--kill-child", "bash", "-c", script],
@@ -48,6 +51,8 @@ def test_the_page_before_my_site_works_when_pasted(tmp_path: Path) -> None:
     first, second, *rest = ran.stdout.splitlines()
     assert "fwd=uri-miss" in first
     assert "; hit" in second
+    after_purge = next(line for line in rest if line.startswith("Cache-Status"))
+    assert "fwd=uri-miss" in after_purge
     assert "wrote neurocache.toml" in rest
     assert any(re.match(r"ok +node +ready", line) for line in rest)
     assert not [line for line in rest if line.startswith("fail")]
