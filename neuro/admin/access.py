@@ -41,9 +41,10 @@ def refuse_token(
     if tokens.admit(given, is_operator=is_operator):
         return None
     status = tokens.refusal_status
+    problem = "invalid or insufficient token" if given else "missing token"
     document = {
         "code": "wrong_token" if status == 401 else "no_token",
-        "error": f"{what} need `Authorization: Bearer TOKEN`",
+        "error": f"{problem}: {what} require the header `Authorization: Bearer TOKEN`",
     }
     if tokens.own_file and is_from_here(request):
         document["token_file"] = tokens.own_file  # For operators and earlier versions of `ctl`.
@@ -76,7 +77,10 @@ def refuse_stranger(request: Request, what: str) -> Response | None:
     """The refusal of whoever does not ask from this machine; None: he may."""
     if is_from_here(request):
         return None
-    text = f"{what} are asked for from this machine, with the field `{ACTION_FIELD}`"
+    text = (
+        f"request rejected: {what} are accepted only from the node's own host, with the "
+        "header `X-NeuroCache-Action: 1`"
+    )
     return fault(403, "not_local", text)
 
 
@@ -84,7 +88,7 @@ def refuse_look(request: Request, tokens: Tokens) -> Response | None:
     """The refusal of whoever may not see URLs and clients; None: he may."""
     if is_from_here(request) or find_session(request) is not None:
         return None
-    return refuse_token(request, tokens, "questions from other machines")
+    return refuse_token(request, tokens, "non-local requests")
 
 
 def fault(status: int, code: str, text: str) -> Response:

@@ -49,8 +49,8 @@ _SECURITY_FIELDS = (
     (b"referrer-policy", b"no-referrer"),
 )
 _FOREIGN_NAME = (
-    "this port does not know the host name by which it was asked: use its address, or give the "
-    "name to the node with `--admin-names NAME`"
+    "host name not allowed on the admin port: use the node's IP address, or allow the "
+    "name with `--admin-names NAME`"
 )
 _PROBES = ("/healthz", "/readyz", "/readyz/store")
 """Balancers ask by whatever name they know, and the answer tells nobody anything."""
@@ -150,7 +150,12 @@ class _Guard:
         host = fields.get(b"host", b"").decode("latin-1")
         origin = fields.get(b"origin")
         if origin is not None and origin.partition(b"://")[2].decode("latin-1") != host:
-            refusal = fault(403, "cross_origin", "pages of other sites get no answer")
+            refusal = fault(
+                403,
+                "cross_origin",
+                "cross-origin request rejected: the `Origin` header does not match the "
+                "`Host` header. Behind a reverse proxy, forward `Host` unchanged",
+            )
             await refusal(scope, receive, send_with_fields)
             return
         is_probe = scope["path"] in _PROBES

@@ -41,14 +41,15 @@ def list_explain_operations(view: ExplainView) -> Iterator[Operation]:
 
     yield Operation(
         path="/api/v1/reasons",
-        text="What the reasons in the access log mean; `peer-N` is not among them: from node N",
+        text="List the reasons that appear in the access log, with explanations. `peer-N` "
+        "(fetched from node N) is not listed",
         run=tell_reasons,
         form=Reasons,
     )
     yield Operation(
         path="/api/v1/explain",
         method="POST",
-        text="What is known about a URL, and what a request for it would get",
+        text="Explain the cache state of a URL and how a request for it would be handled",
         run=explain,
         access=Access.LOOK,
         code=ExplainInvalid.code,

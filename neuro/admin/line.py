@@ -32,7 +32,7 @@ def list_line_operations(view: LineView) -> Iterator[Operation]:
 
     yield Operation(
         path="/api/v1/overload",
-        text="Whether origins suffer, and what became of those who stood in their lines",
+        text="Get the overload protection state and counters of each origin",
         run=show,
         form=Overload,
     )

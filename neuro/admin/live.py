@@ -75,7 +75,11 @@ def list_live_operations(view: LiveView) -> Iterator[Operation]:
 
     async def follow(_: Call) -> Response:
         if feed.followers >= FOLLOWERS_MAX:
-            return fault(503, "live_busy", f"{FOLLOWERS_MAX} follow already")
+            return fault(
+                503,
+                "live_busy",
+                f"too many live streams: the limit is {FOLLOWERS_MAX}; close a dashboard tab",
+            )
         return StreamingResponse(feed.follow(), media_type=EVENTS)
 
     async def show_history(_: Call) -> Response:
@@ -83,15 +87,16 @@ def list_live_operations(view: LiveView) -> Iterator[Operation]:
 
     yield Operation(
         path="/api/v1/live",
-        text=f"What the dashboard is told every second; up to {FOLLOWERS_MAX} follow at once",
+        text="Stream the node's state as one server-sent event per second, to at most "
+        f"{FOLLOWERS_MAX} clients",
         run=follow,
         form=LiveEvent,
         media_type=EVENTS,
-        refusals={503: "too many follow already"},
+        refusals={503: "Too many open streams"},
     )
     yield Operation(
         path="/api/v1/history",
-        text="Rates of the last 5 minutes, hour and day; kept over a restart",
+        text="Get request rates and latencies of the last 5 minutes, hour and day",
         run=show_history,
         form=History,
     )

@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 SILENCE_S: Final = 10.0
 """After so long a comment is sent, so that whoever has left is noticed."""
 _FILTERS: Final = (
-    ("site", "the name of one"),
-    ("host", "one host"),
-    ("status", "one such as 404, or a class such as 4xx"),
-    ("cache_status", "what the cache did: MISS"),
-    ("path", "a pattern with `*` and `?`"),
+    ("site", "Site name"),
+    ("host", "Request host"),
+    ("status", "Status code such as `404`, or class such as `4xx`"),
+    ("cache_status", "Cache status such as `MISS`"),
+    ("path", "Pattern for the path and query, with `*` and `?`"),
 )
 
 
@@ -49,7 +49,7 @@ def list_log_operations(view: LogView) -> Iterator[Operation]:
     async def follow(call: Call) -> Response:
         tap = view.find_access_tap()
         if tap is None:
-            text = "the node has just begun, and notes no requests yet"
+            text = "access log not available: the node is still starting; try again shortly"
             return fault(409, "access_log_off", text)
         try:
             body = _follow(tap, parse_filter(dict(call.request.query_params), view.is_host_of))
@@ -61,8 +61,8 @@ def list_log_operations(view: LogView) -> Iterator[Operation]:
 
     yield Operation(
         path="/api/v1/log",
-        text="The access log as it goes by. An `event: lost` says how many lines a slow follower "
-        "lost. Up to 8 follow at once",
+        text="Stream the access log as server-sent events, to at most 8 clients. An `event: "
+        "lost` reports how many entries were dropped because the client read too slowly",
         run=follow,
         access=Access.LOOK,
         code=TapInvalid.code,
@@ -71,7 +71,7 @@ def list_log_operations(view: LogView) -> Iterator[Operation]:
         ),
         form=LogLine,
         media_type=EVENTS,
-        refusals={409: "the node notes no requests yet"},
+        refusals={409: "The node is still starting"},
     )
 
 
@@ -94,9 +94,9 @@ def _format(line: AccessLine) -> str:
 
 
 class LogLine(TypedDict):
-    """One finished answer."""
+    """One access log entry."""
 
-    ts: Annotated[str, "when the request came"]
+    ts: Annotated[str, "Time at which the request arrived, RFC 3339"]
     client: str | None
     scheme: NotRequired[Literal["http", "https"]]
     host: str
@@ -104,14 +104,17 @@ class LogLine(TypedDict):
     target: str
     protocol: str
     status: int
-    bytes: Annotated[int, "of the body"]
+    bytes: Annotated[int, "Response body size"]
     duration_s: float
-    aborted: NotRequired[Annotated[bool, "the client gave up before the end"]]
-    cache: Annotated[str, "what the cache did"]
+    aborted: NotRequired[
+        Annotated[bool, "Whether the client disconnected before the response was complete"]
+    ]
+    cache: Annotated[str, "Cache status, such as `HIT` or `MISS`"]
     reason: str
     referer: str
     user_agent: str
     headers: Annotated[
         list[tuple[str, str]],
-        "by which most answers are chosen; of credentials and cookies only that there were some",
+        "Request headers that commonly select a variant. For credentials and cookies, only "
+        "their presence is shown",
     ]

@@ -27,7 +27,7 @@ SLAB_PAGES_DEFAULT: Final = 4_096
 SLAB_PAGES_MAX: Final = 16_384
 """Pages in one answer: about 300 kB of JSON, made in some milliseconds."""
 _PAGE_MAX: Final = 999_999_999
-_SITE: Final = Parameter("site", "the name of one; empty: all", "", maximum=SEARCH_LENGTH_MAX)
+_SITE: Final = Parameter("site", "Site name; empty for all sites", "", maximum=SEARCH_LENGTH_MAX)
 
 
 class LookView(Protocol):
@@ -68,31 +68,37 @@ def list_site_operations(view: LookView) -> Iterator[Operation]:
     async def show_site(call: Call) -> Response:
         name = call.values["name"]
         if (found := view.describe_site(name)) is None:
-            return fault(404, "no_site", f"no site is called `{name}` on this node")
+            return fault(404, "no_site", f"site `{name}` not found on this node")
         return JSONResponse(found)
 
     yield Operation(
         path="/api/v1/analytics",
-        text="What all nodes of the group have answered, by site, by node and over time",
+        text="Get the traffic of the cluster by site, by node and over time",
         run=show,
         access=Access.LOOK,
         code="analytics_invalid",
         parameters=(
-            Parameter("span", f"the last one of {spans}", "hour", choices=tuple(SPANS)),
+            Parameter(
+                "span", f"Period to report, ending now: {spans}", "hour", choices=tuple(SPANS)
+            ),
             _SITE,
-            Parameter("node", "the id of one; 0: all", 0, maximum=_PAGE_MAX),
+            Parameter("node", "Node ID; 0 for all nodes", 0, maximum=_PAGE_MAX),
         ),
         form=Analytics,
     )
     yield Operation(
         path="/api/v1/site",
-        text="The hosts and origins of a site",
+        text="Get the hosts and origins of a site",
         run=show_site,
         access=Access.LOOK,
         code="site_invalid",
-        parameters=(Parameter("name", "as the numbers call it", "", maximum=SEARCH_LENGTH_MAX),),
+        parameters=(
+            Parameter(
+                "name", "Site name, as in `/api/v1/analytics`", "", maximum=SEARCH_LENGTH_MAX
+            ),
+        ),
         form=Site,
-        refusals={404: "no site is called so"},
+        refusals={404: "Site not found"},
     )
 
 
@@ -123,7 +129,7 @@ def list_look_operations(view: LookView) -> Iterator[Operation]:
 
     yield Operation(
         path="/api/v1/top",
-        text="URLs and hosts that were asked for most in the last minutes",
+        text="List the most requested URLs and hosts of the last minutes",
         run=show_top,
         access=Access.LOOK,
         code="top_invalid",
@@ -132,32 +138,37 @@ def list_look_operations(view: LookView) -> Iterator[Operation]:
     )
     yield Operation(
         path="/api/v1/settings",
-        text="Each value in force with its source, its meaning, and whether a reload changes it",
+        text="List the active settings with their sources, descriptions and whether a reload "
+        "can change them",
         run=show_settings,
         access=Access.LOOK,
         form=Settings,
     )
     yield Operation(
         path="/api/v1/objects",
-        text="Stored objects whose URL contains a text; of more than 500,000 objects the first so "
-        "many are looked at",
+        text="Search cached objects by URL. At most 500,000 objects are scanned",
         run=search,
         access=Access.LOOK,
         code="search_invalid",
         parameters=(
-            Parameter("contains", "part of the URL; empty: all", "", maximum=SEARCH_LENGTH_MAX),
+            Parameter(
+                "contains",
+                "Substring of the URL; empty for all objects",
+                "",
+                maximum=SEARCH_LENGTH_MAX,
+            ),
             _SITE,
         ),
         form=ObjectList,
     )
     yield Operation(
         path="/api/v1/slab/pages",
-        text="The slab's map: what each page holds",
+        text="Get the occupancy of slab pages",
         run=show_pages,
         code="pages_invalid",
         parameters=(
-            Parameter("first", "the first page", 0, maximum=_PAGE_MAX),
-            Parameter("count", "how many", SLAB_PAGES_DEFAULT, 1, SLAB_PAGES_MAX),
+            Parameter("first", "Index of the first page", 0, maximum=_PAGE_MAX),
+            Parameter("count", "Number of pages", SLAB_PAGES_DEFAULT, 1, SLAB_PAGES_MAX),
         ),
         form=SlabPages,
     )

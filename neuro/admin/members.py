@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol, TypedDict
 from starlette.responses import JSONResponse, Response
 
 from neuro.admin.access import fault
-from neuro.admin.api.operation import Access, Call, Operation
+from neuro.admin.api.operation import Access, Call, Operation, show_value
 from neuro.admin.documents.figures import Readiness
 from neuro.errors import NeuroCacheError
 
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
 
 _REFUSALS = {
-    409: "the group refuses, and says why",
-    503: "nobody leads, or it is not known whether the change was made",
+    409: "The cluster rejected the change",
+    503: "There is no leader, or the outcome of the change is unknown",
 }
 _UNSURE = ("not_leader", "cluster_unreachable", "request_timeout")
 
@@ -27,7 +27,7 @@ _UNSURE = ("not_leader", "cluster_unreachable", "request_timeout")
 class GroupRefused(NeuroCacheError):
     """The group was not changed, or, where that is not certain, nobody knows."""
 
-    code = "group_refused"
+    code = "cluster_rejected"
     reason: str = ""
     """The group's own code."""
     is_certain: bool = True
@@ -55,16 +55,20 @@ def list_members_operations(view: MembersView) -> Iterator[Operation]:
     async def drain(call: Call) -> Response:
         is_drained = call.document.get("drained")
         if not isinstance(is_drained, bool):
-            return fault(400, "members_invalid", "`drained` is true or false")
+            return fault(
+                400,
+                "members_invalid",
+                f"invalid field `drained`: expected true or false, got {show_value(is_drained)}",
+            )
         return JSONResponse(await view.drain(is_drained=is_drained, by=call.actor))
 
     yield Operation(
         path="/api/v1/members/transfer",
         method="POST",
-        text="Has another member lead the store, as `neurocache ctl members transfer`",
+        text="Transfer Raft leadership to another member, like `neurocache ctl members transfer`",
         run=_change(view.transfer_leadership),
         access=Access.OPERATE,
-        what="changes of the group",
+        what="cluster changes",
         code="members_invalid",
         body=MemberRequest,
         form=Leader,
@@ -73,11 +77,11 @@ def list_members_operations(view: MembersView) -> Iterator[Operation]:
     yield Operation(
         path="/api/v1/members/remove",
         method="POST",
-        text="Takes a member out for good, as `neurocache ctl members remove`: its id is never "
-        "used again",
+        text="Remove a member permanently, like `neurocache ctl members remove`. Its ID "
+        "cannot be reused",
         run=_change(view.remove_member),
         access=Access.OPERATE,
-        what="changes of the group",
+        what="cluster changes",
         code="members_invalid",
         body=MemberRequest,
         form=MemberList,
@@ -86,11 +90,12 @@ def list_members_operations(view: MembersView) -> Iterator[Operation]:
     yield Operation(
         path="/api/v1/drain",
         method="POST",
-        text="Takes this node out of rotation, or back, as `neurocache ctl drain`: `/readyz` says "
-        "`drained`, leadership is given away, and whoever still comes is served",
+        text="Take this node out of rotation or put it back, like `neurocache ctl drain`. A "
+        "drained node reports `drained` in `/readyz`, transfers leadership and keeps "
+        "serving requests",
         run=drain,
         access=Access.OPERATE,
-        what="changes of the group",
+        what="cluster changes",
         code="members_invalid",
         body=DrainRequest,
         form=Readiness,
@@ -103,7 +108,11 @@ def _change(
     async def run(call: Call) -> Response:
         node = call.document.get("node")
         if type(node) is not int or node < 1:
-            return fault(400, "members_invalid", "`node` is the number of a member")
+            return fault(
+                400,
+                "members_invalid",
+                f"invalid field `node`: expected a positive node ID, got {show_value(node)}",
+            )
         try:
             return JSONResponse(await change(node, by=call.actor))
         except GroupRefused as error:
@@ -114,35 +123,35 @@ def _change(
 
 
 class MemberRequest(TypedDict):
-    """Which member is meant."""
+    """The member to act on."""
 
     node: int
 
 
 class DrainRequest(TypedDict):
-    """Whether this node is out of rotation."""
+    """Whether to take this node out of rotation."""
 
-    drained: Annotated[bool, "true: no balancer should send anybody here"]
+    drained: Annotated[bool, "True to drain the node, false to put it back into rotation"]
 
 
 class Leader(TypedDict):
-    """Who leads now."""
+    """The current leader."""
 
     leader: int
 
 
 class KnownMember(TypedDict):
-    """A member after a change."""
+    """A cluster member."""
 
     node: int
     role: Literal["voter", "learner", "witness"]
     leader: bool
     raft_address: str
     client_address: str
-    version: Annotated[int, "what its build knows, a group uses what all know; 0: it has not said"]
+    version: Annotated[int, "Highest protocol version that the member supports; 0 if not reported"]
 
 
 class MemberList(TypedDict):
-    """Who belongs to the group."""
+    """The cluster members after a change."""
 
     members: list[KnownMember]

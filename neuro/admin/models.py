@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 
 PATH: Final = "/api/v1/models"
 _CODE: Final = "model_invalid"
-_OFF: Final = {409: "nothing is predicted"}
+_OFF: Final = {409: "Prediction is disabled"}
 _REFUSALS: Final = {
     **_OFF,
-    500: "the node's disk refused",
-    503: "without a quorum the group can not be told",
+    500: "Disk error",
+    503: "No quorum",
 }
 
 
@@ -59,7 +59,7 @@ def list_model_operations(find_view: Callable[[], ModelsView | None]) -> Iterato
     """All of them; without a view the node predicts nothing."""
     yield Operation(
         path=PATH,
-        text="The trained models of the group, the latest first",
+        text="List the trained prediction models of the cluster, newest first",
         run=_answer(find_view, lambda view, _: view.describe()),
         form=ModelList,
         refusals=_OFF,
@@ -67,7 +67,7 @@ def list_model_operations(find_view: Callable[[], ModelsView | None]) -> Iterato
     yield Operation(
         path=f"{PATH}/show",
         method="POST",
-        text="A model's report and its URLs",
+        text="Get a model's training report and URLs",
         run=_answer(find_view, lambda view, call: view.show(_read_name(call.document))),
         access=Access.LOOK,
         code=_CODE,
@@ -85,12 +85,12 @@ def _list_changes(find_view: Callable[[], ModelsView | None]) -> Iterator[Operat
     yield Operation(
         path=PATH,
         method="POST",
-        text="Gives a new model to the group",
+        text="Upload a model to the cluster",
         run=_answer(find_view, add),
         access=Access.OPERATE,
-        what="new models",
+        what="model uploads",
         code=_CODE,
-        parameters=(Parameter("activate", "all nodes use it from now on", default=False),),
+        parameters=(Parameter("activate", "Also activate the model on all nodes", default=False),),
         body=bytes,
         body_bytes_max=MODEL_BYTES_MAX,
         form=KnownModel,
@@ -99,10 +99,10 @@ def _list_changes(find_view: Callable[[], ModelsView | None]) -> Iterator[Operat
     yield Operation(
         path=f"{PATH}/activate",
         method="POST",
-        text="All nodes use this model from now on, or none",
+        text="Activate a model on all nodes, or deactivate the active one",
         run=_answer(find_view, lambda view, call: view.put_in_use(_read_name(call.document))),
         access=Access.OPERATE,
-        what="changes of models",
+        what="model changes",
         code=_CODE,
         body=ModelRequest,
         form=ActiveModel,
@@ -111,13 +111,13 @@ def _list_changes(find_view: Callable[[], ModelsView | None]) -> Iterator[Operat
     yield Operation(
         path=f"{PATH}/rollback",
         method="POST",
-        text="Back to what was in use before",
+        text="Reactivate the previously active model",
         run=_answer(find_view, lambda view, _: view.roll_back()),
         access=Access.OPERATE,
-        what="changes of models",
+        what="model changes",
         code=_CODE,
         form=ActiveModel,
-        refusals={400: "there was nothing", **_REFUSALS},
+        refusals={400: "There is no previous model", **_REFUSALS},
     )
 
 
@@ -127,15 +127,19 @@ def _answer(
     async def answer(call: Call) -> Response:
         view = find_view()
         if view is None:
-            return fault(409, "prediction_off", "this node does not predict")
+            return fault(
+                409,
+                "prediction_off",
+                "prediction is disabled on this node; see docs/guides/prefetch/prediction.md",
+            )
         try:
             return JSONResponse(await ask(view, call))
         except ModelInvalid as error:
             return fault(400, _CODE, error.message)
         except NeuroCacheError as error:
-            return fault(503, error.code, f"the group can not be told: {error.message}")
+            return fault(503, error.code, f"cannot update the cluster's models: {error.message}")
         except OSError as error:
-            return fault(500, "disk", f"the node's disk refused: {error.strerror}")
+            return fault(500, "disk", f"cannot access the model file: {error.strerror}")
 
     return answer
 
@@ -147,38 +151,42 @@ def _read_name(document: dict[str, Any]) -> str:
 
 
 class KnownModel(TypedDict):
-    """A model of the group."""
+    """A trained prediction model in the cluster."""
 
-    model: Annotated[str, "the start of its name, which is its hash"]
-    active: Annotated[bool, "all nodes use it, or will once they have it"]
-    made_s: Annotated[int, "seconds since 1970"]
+    model: Annotated[str, "Model ID: a prefix of its hash"]
+    active: Annotated[bool, "Whether all nodes use the model, or will once they have downloaded it"]
+    made_s: Annotated[int, "Unix time at which it was trained"]
     size_bytes: int
     url_count: int
-    scores: Annotated[dict[str, Any], "of its training"]
-    nodes: Annotated[list[str], "those that have it"]
+    scores: Annotated[dict[str, Any], "Evaluation results from training"]
+    nodes: Annotated[list[str], "Nodes that have the model"]
 
 
 class ModelList(TypedDict):
-    """The models of the group, the latest first."""
+    """The trained models of the cluster, newest first."""
 
-    error: Annotated[str, "why this node goes on without the one in use"]
+    error: Annotated[str, "Why this node is not using the active model"]
     models: list[KnownModel]
 
 
 class ShownModel(KnownModel):
-    """One model with what it knows."""
+    """A model with its training report and its URLs."""
 
-    report: Annotated[dict[str, Any], "of its training"]
+    report: Annotated[dict[str, Any], "Training report"]
     urls: list[str]
 
 
 class ModelRequest(TypedDict, total=False):
-    """Which model is meant."""
+    """The model to act on."""
 
-    model: Annotated[str, "the start of its name; empty: none, or the one in use"]
+    model: Annotated[
+        str,
+        "Prefix of the model ID. If empty, `show` returns the active model and `activate` "
+        "deactivates it",
+    ]
 
 
 class ActiveModel(TypedDict):
-    """What all nodes use from now on."""
+    """The model that all nodes now use."""
 
-    active: Annotated[str, "empty: none"]
+    active: Annotated[str, "Model ID; empty if no model is active"]

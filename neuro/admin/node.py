@@ -63,7 +63,7 @@ def list_health_operations(view: HealthView) -> Iterator[Operation]:
     async def tell_store_readiness(_: Call) -> Response:
         found = view.find_store_reasons()
         if found is None:
-            return fault(404, "no_store", "this node runs without the store")
+            return fault(404, "no_store", "the KV store is disabled on this node")
         return _tell_readiness(found)
 
     async def give_metrics(_: Call) -> Response:
@@ -71,28 +71,28 @@ def list_health_operations(view: HealthView) -> Iterator[Operation]:
 
     yield Operation(
         path="/healthz",
-        text="The process runs and its event loop turns",
+        text="Liveness check: the process is running and its event loop is responsive",
         run=tell_health,
         media_type="text/plain",
     )
     yield Operation(
         path="/readyz",
-        text="Whether traffic should come",
+        text="Readiness check: whether the node should receive traffic",
         run=tell_readiness,
         form=Readiness,
         others={503: Readiness},
     )
     yield Operation(
         path="/readyz/store",
-        text="Whether clients of the store should use this member",
+        text="Readiness check of this node's member of the KV store",
         run=tell_store_readiness,
         form=Readiness,
         others={503: Readiness},
-        refusals={404: "the node runs without the store"},
+        refusals={404: "The KV store is disabled"},
     )
     yield Operation(
         path="/metrics",
-        text="[Prometheus metrics](metrics.md)",
+        text="Get the Prometheus metrics",
         run=give_metrics,
         media_type="text/plain",
     )
@@ -111,23 +111,27 @@ def list_node_operations(view: HealthView) -> Iterator[Operation]:
         report = await view.reload(by=call.actor, is_dry_run=call.values["dry_run"])
         return JSONResponse(report, status_code=422 if report["errors"] else 200)
 
-    yield Operation(path="/api/v1/status", text="The status document", run=show_status, form=Status)
+    yield Operation(
+        path="/api/v1/status", text="Get the status of the node", run=show_status, form=Status
+    )
     yield Operation(
         path="/api/v1/config",
-        text="Every option and every key of a site in force, by path; not what `request_headers` "
-        "set, which may be a secret",
+        text="Get the active configuration as a map from key to value. Values of "
+        "`request_headers` are omitted because they may be secret",
         run=show_config,
         form=dict[str, str],
     )
     yield Operation(
         path="/api/v1/config/reload",
         method="POST",
-        text="Reads the configuration again",
+        text="Reload the configuration file",
         run=reload,
         access=Access.HERE,
-        what="reloads",
+        what="configuration reloads",
         code="reload_invalid",
-        parameters=(Parameter("dry_run", "only says what would change", default=False),),
+        parameters=(
+            Parameter("dry_run", "Report the changes without applying them", default=False),
+        ),
         form=Reload,
         others={422: Reload},
     )

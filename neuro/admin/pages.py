@@ -26,9 +26,9 @@ _FOR_EVER: Final = "public, max-age=31536000, immutable"
 _LAST_BUILT: Final = "sources.txt"
 _MISSING: Final = b"""<!doctype html><html lang="en"><title>NeuroCache</title>
 <meta http-equiv="refresh" content="3"><h1>The dashboard is not built yet</h1>
-<p><code>make build</code> builds it; <code>make serve</code> does, too, or says in its terminal why
-not. It appears here by itself.
-<a href="api/v1/status">The same figures as JSON</a> are here."""
+<p><code>make build</code> builds it. <code>make serve</code> also builds it, and prints any build
+error in its terminal. This page reloads automatically.
+The node's status is also available <a href="api/v1/status">as JSON</a>."""
 
 
 def make_pages() -> list[Route]:

@@ -56,17 +56,17 @@ def list_policy_operations(view: PolicyView) -> Iterator[Operation]:
 
     yield Operation(
         path=PATH,
-        text="What matters to the operator, who is in force, and who has set what",
+        text="Get the tuning goal, the active policy and the value of each knob",
         run=show,
         form=Policy,
     )
     yield Operation(
         path=PATH,
         method="POST",
-        text="Turns knobs, or gives them back to the node",
+        text="Set knobs, or return them to automatic control",
         run=change,
         access=Access.OPERATE,
-        what="changes of the policy",
+        what="policy changes",
         code=KnobInvalid.code,
         body=KnobRequest,
         form=Policy,
@@ -89,29 +89,30 @@ def _list_adviser_operations(view: PolicyView) -> Iterator[Operation]:
         except AdviserConfigured as error:
             return fault(409, error.code, error.message)
         except OSError as error:
-            return fault(500, "disk", f"the node's disk refused: {error.strerror}")
+            return fault(500, "disk", f"cannot write the weights file: {error.strerror}")
 
     path = f"{PATH}/weights"
-    configured = {409: "the configuration names another"}
+    configured = {409: "The weights are set by `policy.weights_file`"}
     yield Operation(
         path=path,
-        text="The adviser that training goes on from",
+        text="Download the policy weights that fine-tuning starts from",
         run=show,
         access=Access.OPERATE,  # who may not give it back learns so before minutes of training
-        what="trainings of advisers",
+        what="policy weight downloads",
         form=WeightsFile,
         refusals=configured,
     )
     yield Operation(
         path=path,
         method="POST",
-        text="Gives the node a trained adviser, which is tried in turns with the rule",
+        text="Upload policy weights. The node compares them with the baseline policy in a "
+        "switchback test",
         run=take,
         access=Access.OPERATE,
-        what="new advisers",
+        what="policy weight uploads",
         code=AdviserInvalid.code,
         body=bytes,
         body_bytes_max=FILE_BYTES_MAX,
         form=Policy,
-        refusals={**configured, 500: "the node's disk refused"},
+        refusals={**configured, 500: "Disk error"},
     )

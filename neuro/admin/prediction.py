@@ -30,7 +30,9 @@ PATTERNS_MAX: Final = 1_000
 """Sessions in one answer: some megabytes of JSON at worst."""
 PATTERNS_SKIP_MAX: Final = 1_000_000
 """More than nodes keep."""
-_OFF: Final = "this node does not learn where visitors go next"
+_OFF: Final = (
+    "next-request prediction is disabled on this node; see docs/guides/prefetch/prediction.md"
+)
 
 
 class PredictionView(Protocol):
@@ -63,7 +65,12 @@ def list_prediction_operations(view: PredictionView) -> Iterator[Operation]:
     async def show_patterns(call: Call) -> Response:
         found = await view.describe_patterns(call.values["count"], call.values["skip"])
         if found is None:
-            return fault(409, "patterns_off", "this node runs without the store, which keeps them")
+            return fault(
+                409,
+                "patterns_off",
+                "access patterns are not available: they are kept in the KV store, "
+                "which is disabled on this node",
+            )
         return JSONResponse(found)
 
     async def show(_: Call) -> Response:
@@ -74,53 +81,58 @@ def list_prediction_operations(view: PredictionView) -> Iterator[Operation]:
             return await view.forget_client(address)
         prefix = document.get("url_prefix")
         if not isinstance(prefix, str) or not prefix.startswith(("http://", "https://")):
-            raise ExplainInvalid("give `client`, an address, or `url_prefix`: http://HOST/...")
+            raise ExplainInvalid(
+                "invalid request body: expected `client` (an IP address) or "
+                "`url_prefix` (starting with http:// or https://)"
+            )
         if "*" in (prefix := prefix.removesuffix("*")):
-            raise ExplainInvalid("`*` is supported only at the end of `url_prefix`")
+            raise ExplainInvalid(
+                f"invalid `url_prefix` `{prefix}`: `*` is supported only at the end"
+            )
         return await view.forget_urls(prefix)
 
     yield Operation(
         path="/api/v1/patterns",
         method="POST",
-        text="The newest access patterns that are kept, the newest last",
+        text="List the most recent stored access patterns, newest last",
         run=show_patterns,
         access=Access.LOOK,
         code="patterns_invalid",
         parameters=(
-            Parameter("count", "how many", PATTERNS_DEFAULT, 1, PATTERNS_MAX),
-            Parameter("skip", "so many newer ones are left out", 0, 0, PATTERNS_SKIP_MAX),
+            Parameter("count", "Number of sessions", PATTERNS_DEFAULT, 1, PATTERNS_MAX),
+            Parameter("skip", "Number of newest sessions to skip", 0, 0, PATTERNS_SKIP_MAX),
         ),
         form=Patterns,
-        refusals={409: "without the store none are kept"},
+        refusals={409: "The KV store is disabled"},
     )
     yield Operation(
         path="/api/v1/prediction",
-        text="What was fetched before anybody asked, what came of it, and what it may cost now",
+        text="Get prefetch results and the remaining prefetch budgets",
         run=show,
         form=Prediction,
     )
     yield Operation(
         path="/api/v1/prediction/next",
         method="POST",
-        text="Where visitors of a URL go next",
+        text="List the URLs that clients request after a given URL",
         run=_answer(view.foresee),
         access=Access.LOOK,
         code=CODE,
         body=ExplainRequest,
         form=Successors,
-        refusals={409: "nothing is learned"},
+        refusals={409: "Prediction is disabled"},
     )
     yield Operation(
         path="/api/v1/prediction/forget",
         method="POST",
-        text="Drops what was learned about URLs that begin so, or of a client",
+        text="Delete what the predictor has learned about a URL prefix or a client",
         run=_answer(forget),
         access=Access.OPERATE,
-        what="changes of what was learned",
+        what="deletions of learned data",
         code=CODE,
         body=Forget,
         form=Forgotten,
-        refusals={409: "nothing is learned"},
+        refusals={409: "Prediction is disabled"},
     )
 
 

@@ -38,13 +38,18 @@ def list_purge_operations(view: PurgeView) -> Iterator[Operation]:
             return fault(503, error.code, error.message)
         except PurgeInvalid as error:
             return fault(503 if error.code == "purge_busy" else 400, error.code, error.message)
-        except OSError:
-            return fault(500, "disk", "the purge could not be written to the disk; repeat it")
+        except OSError as error:
+            return fault(
+                500,
+                "disk",
+                f"cannot write the purge to disk: {error.strerror}; check the disk, then "
+                "repeat the purge",
+            )
 
     yield Operation(
         path="/api/v1/purge",
         method="POST",
-        text="Purges what the body names, on all nodes; see below",
+        text="Purge cached objects on all nodes by URL, prefix, host or tag",
         run=purge,
         access=Access.CHANGE,
         what="purges",
@@ -53,7 +58,7 @@ def list_purge_operations(view: PurgeView) -> Iterator[Operation]:
         body_bytes_max=BODY_BYTES_MAX,
         form=PurgeReport,
         refusals={
-            500: "the disk refused; repeat the purge",
-            503: "no quorum, or too many purges are on their way",
+            500: "Disk error; repeat the purge",
+            503: "No quorum, or too many purges in progress",
         },
     )

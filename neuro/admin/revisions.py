@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, NotRequired, P
 from starlette.responses import JSONResponse, Response
 
 from neuro.admin.access import fault
-from neuro.admin.api.operation import Access, Call, Operation, Parameter
+from neuro.admin.api.operation import Access, Call, Operation, Parameter, name_type
 from neuro.errors import ConfigError, NeuroCacheError
 
 if TYPE_CHECKING:
@@ -25,11 +25,11 @@ TASTE_S_MAX: Final = 3_600
 _NUMBER_MAX: Final = 999_999_999
 _FAULTS_MAX: Final = 50
 _CODE: Final = "revision_invalid"
-_NONE: Final = {404: "the node has a configuration of its own, or there is no such revision"}
+_NONE: Final = {404: "The node uses a local configuration, or the revision does not exist"}
 _REFUSALS: Final = {
     **_NONE,
-    409: "another revision came first; the text has what that one changes",
-    503: "no majority answers",
+    409: "Conflict with another revision; the message lists that revision's changes",
+    503: "No quorum",
 }
 
 
@@ -79,10 +79,14 @@ def list_revision_operations(find_view: Callable[[], RevisionsView | None]) -> I
     def number(name: str, text: str) -> Parameter:
         return Parameter(name, text, default=0, maximum=_NUMBER_MAX)
 
-    guarded: dict[str, Any] = {"access": Access.OPERATE, "what": "revisions", "code": _CODE}
+    guarded: dict[str, Any] = {
+        "access": Access.OPERATE,
+        "what": "cluster configuration requests",
+        "code": _CODE,
+    }
     yield Operation(
         path="/api/v1/config/history",
-        text="The revisions of the group's configuration, and which one each node runs",
+        text="List the revisions of the cluster configuration and the revision that each node runs",
         run=serve(_describe),
         access=Access.LOOK,
         form=Revisions,
@@ -90,18 +94,21 @@ def list_revision_operations(find_view: Callable[[], RevisionsView | None]) -> I
     )
     yield Operation(
         path="/api/v1/config/revision",
-        text="The text of a revision, as `neurocache ctl config get`",
+        text="Get the text of a revision, like `neurocache ctl config get`",
         run=serve(lambda view, call: view.show(call.values["number"])),
-        parameters=(number("number", "0: the one in force"),),
+        parameters=(number("number", "Revision number; 0 for the active revision"),),
         form=RevisionText,
         refusals=_NONE,
         **guarded,
     )
     yield Operation(
         path="/api/v1/config/diff",
-        text="How two revisions differ, as `neurocache ctl config diff`",
+        text="Compare two revisions, like `neurocache ctl config diff`",
         run=serve(lambda view, call: view.compare(call.values["old"], call.values["new"])),
-        parameters=(number("old", "0: the one before `new`"), number("new", "0: the one in force")),
+        parameters=(
+            number("old", "Revision number; 0 for the revision before `new`"),
+            number("new", "Revision number; 0 for the active revision"),
+        ),
         form=Difference,
         refusals=_NONE,
         **guarded,
@@ -109,7 +116,7 @@ def list_revision_operations(find_view: Callable[[], RevisionsView | None]) -> I
     yield Operation(
         path="/api/v1/config/push",
         method="POST",
-        text="Sets a revision on its way to all nodes, as `neurocache ctl config push`",
+        text="Roll out a new revision to all nodes, like `neurocache ctl config push`",
         run=serve(lambda view, call: view.push(_read_push(call.document), by=call.actor)),
         body=PushRequest,
         body_bytes_max=BODY_BYTES_MAX,
@@ -120,7 +127,8 @@ def list_revision_operations(find_view: Callable[[], RevisionsView | None]) -> I
     yield Operation(
         path="/api/v1/config/rollback",
         method="POST",
-        text="Stops the revision on its way, or goes back, as `neurocache ctl config rollback`",
+        text="Abort the current rollout or roll back to an earlier revision, like "
+        "`neurocache ctl config rollback`",
         run=serve(_go_back),
         body=RollbackRequest,
         form=Pushed,
@@ -135,7 +143,10 @@ async def _answer(
     call: Call,
 ) -> Response:
     if view is None:
-        text = "this node has a configuration of its own: start it with `--shared-config`"
+        text = (
+            "cluster configuration is disabled: this node uses a local configuration; "
+            "start it with `--shared-config`"
+        )
         return fault(404, "no_shared_config", text)
     try:
         return JSONResponse(await work(view, call))
@@ -163,54 +174,76 @@ def _read_push(document: dict[str, Any]) -> dict[str, Any]:
         order, text=str, name=str, files=dict, note=str, dry_run=bool, base=int, canary_s=int
     )
     if len(order["note"]) > NOTE_LENGTH_MAX or not order["note"].isprintable():
-        raise ConfigError(f"a note is one line of up to {NOTE_LENGTH_MAX} characters")
+        raise ConfigError(
+            f"invalid field `note`: expected one line of up to {NOTE_LENGTH_MAX} "
+            "printable characters"
+        )
     if not 0 <= order.get("canary_s", 0) <= TASTE_S_MAX:
-        raise ConfigError(f"a revision is tasted for up to {TASTE_S_MAX} s")
+        raise ConfigError(
+            f"invalid field `canary_s`: expected 0 to {TASTE_S_MAX}, got {order['canary_s']}"
+        )
     try:
         files = {name: base64.b64decode(data) for name, data in order["files"].items()}
     except (ValueError, TypeError):
-        raise ConfigError("`files` has the content of each in Base64") from None
+        raise ConfigError(
+            "invalid field `files`: expected the content of each file in Base64"
+        ) from None
     return order | {"files": files}
 
 
 def _check_types(order: Mapping[str, Any], **types: type) -> None:
     for name, value in order.items():
-        if type(value) is not types.get(name):
-            raise ConfigError(f"`{name}` is missing, unknown, or of another type")
+        if name not in types:
+            raise ConfigError(f"unknown field `{name}`: expected one of {', '.join(types)}")
+        if type(value) is not types[name]:
+            expected, found = name_type(types[name]()), name_type(value)
+            raise ConfigError(f"invalid field `{name}`: expected {expected}, got {found}")
 
 
 class PushRequest(TypedDict):
-    """A configuration for all nodes."""
+    """A new revision of the cluster configuration."""
 
-    text: Annotated[str, "TOML: sites, `[https]`, `[origin]`, `[cache]`, `[policy]`"]
-    name: NotRequired[Annotated[str, "what faults call it"]]
-    files: NotRequired[
-        Annotated[dict[str, str], "Base64, by their names in the text; others stay as they are"]
+    text: Annotated[
+        str, "TOML with the sites and the tables `[https]`, `[origin]`, `[cache]` and `[policy]`"
     ]
-    base: NotRequired[Annotated[int, "refused unless this revision is still the one in force"]]
-    note: NotRequired[str]
-    canary_s: NotRequired[Annotated[int, "for how long one node tries it first; 30"]]
+    name: NotRequired[Annotated[str, "File name to use in error messages"]]
+    files: NotRequired[
+        Annotated[
+            dict[str, str],
+            "Base64 content of the files that the text refers to, by name. Files that are "
+            "omitted stay unchanged",
+        ]
+    ]
+    base: NotRequired[Annotated[int, "Reject the push unless this revision is still active"]]
+    note: NotRequired[Annotated[str, "One line of up to 200 characters for the history"]]
+    canary_s: NotRequired[Annotated[int, "Duration of the canary phase, 0 to 3,600; default 30"]]
     dry_run: NotRequired[bool]
 
 
 class RollbackRequest(TypedDict):
-    """Where to go back to."""
+    """The revision to roll back to, or the rollout to abort."""
 
-    to: NotRequired[Annotated[int, "0: the revision before"]]
-    stop: NotRequired[Annotated[int, "instead: gives up this one, if it is still on its way"]]
-    keep_cache: NotRequired[Annotated[bool, "else the sites that change are purged"]]
+    to: NotRequired[Annotated[int, "Revision to restore; 0 for the previous one"]]
+    stop: NotRequired[
+        Annotated[
+            int,
+            "Instead of rolling back, abort the rollout of this revision if it is still in "
+            "progress",
+        ]
+    ]
+    keep_cache: NotRequired[Annotated[bool, "If false, the sites that change are purged"]]
 
 
 class Pushed(TypedDict):
-    """A revision that is on its way."""
+    """A revision whose rollout has started."""
 
-    number: Annotated[int, "0: a dry run, or nothing has changed"]
-    lines: Annotated[list[str], "what it changes"]
-    replay: Annotated[list[str], "what would become of this node's last requests"]
+    number: Annotated[int, "0 for a dry run, or if nothing changed"]
+    lines: Annotated[list[str], "Description of the changes"]
+    replay: Annotated[list[str], "How the revision would affect this node's recent requests"]
 
 
 class Difference(TypedDict):
-    """Between two revisions."""
+    """The differences between two revisions."""
 
     old: int
     new: int
@@ -218,44 +251,47 @@ class Difference(TypedDict):
 
 
 class RevisionText(TypedDict):
-    """One revision."""
+    """The content of one revision."""
 
     number: int
     text: str
-    files: Annotated[list[str], "the names of those that it has brought along"]
+    files: Annotated[list[str], "Names of the files stored with the revision"]
 
 
 class RevisionRow(TypedDict):
-    """What became of a revision."""
+    """One entry of the revision history."""
 
     number: int
     state: Literal["active", "rolling_out", "superseded", "aborted"]
-    at: Annotated[int, "when it was pushed, in seconds since 1970"]
-    node: Annotated[int, "where"]
+    at: Annotated[int, "Unix time of the push"]
+    node: Annotated[int, "Node that received the push"]
     note: str
     canary_s: int
-    decision: Annotated[str, "why it was given up, or what tasting has shown"]
+    decision: Annotated[str, "Why the rollout was aborted, or the result of the canary phase"]
 
 
 class RevisionNode(TypedDict):
-    """A node that is there."""
+    """The revision that a live node runs."""
 
     node: int
     revision: int
-    error: Annotated[str, "why it cannot run the one in force"]
+    error: Annotated[str, "Why the node cannot apply the active revision"]
 
 
 class Revisions(TypedDict):
-    """The configuration for all nodes."""
+    """The history and rollout state of the cluster configuration."""
 
-    stable: Annotated[int, "the revision in force; 0: none yet"]
-    next: Annotated[int, "the one on its way; 0: none"]
-    step: Literal["", "check", "canary"]
+    stable: Annotated[int, "The active revision; 0 if there is none yet"]
+    next: Annotated[int, "The revision being rolled out; 0 if there is none"]
+    step: Annotated[
+        Literal["", "check", "canary"], "Phase of the rollout; empty if none is in progress"
+    ]
     canary_node: int
     canary_elapsed_s: int
-    revisions: Annotated[list[RevisionRow], "the newest first"]
+    revisions: Annotated[list[RevisionRow], "Newest first"]
     nodes: list[RevisionNode]
     unmanaged_nodes: Annotated[
-        list[int], "nodes with a configuration of their own, or an older build"
+        list[int],
+        "Nodes that use a local configuration or run a version without cluster configuration",
     ]
-    replay: Annotated[list[str], "what the newest one makes of the last requests of all nodes"]
+    replay: Annotated[list[str], "How the newest revision affects the recent requests of all nodes"]

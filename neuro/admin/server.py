@@ -136,7 +136,7 @@ class AdminServer:
         """Begins to answer."""
         listener = self._socket
         if listener is None:
-            raise RuntimeError("bind() comes first")
+            raise RuntimeError("AdminServer.start() was called before bind()")
         await self._start_discovery(listener)
         host = listener.getsockname()[0]
         config = uvicorn.Config(

@@ -21,7 +21,10 @@ if TYPE_CHECKING:
     from neuro.http.bearer import Tokens
 
 BODY_BYTES_MAX: Final = 1_024
-_HINT: Final = "a session needs TLS or this machine: `ssh -L 9001:127.0.0.1:9001 HOST`, then again"
+_HINT: Final = (
+    "cannot open a session over unencrypted HTTP from another host; use HTTPS, or a "
+    "tunnel such as `ssh -L 9001:127.0.0.1:9001 HOST`"
+)
 
 
 def list_session_operations(tokens: Tokens) -> Iterator[Operation]:
@@ -51,10 +54,10 @@ def list_session_operations(tokens: Tokens) -> Iterator[Operation]:
     yield Operation(
         path="/api/v1/session/code",
         method="POST",
-        text="A code that opens one browser session, as `neurocache ctl dashboard` prints it",
+        text="Create a single-use login code for the dashboard, like `neurocache ctl dashboard`",
         run=make_code,
         access=Access.CHANGE,
-        what="sessions",
+        what="login codes",
         code="session_invalid",
         body=CodeRequest,
         body_bytes_max=BODY_BYTES_MAX,
@@ -62,20 +65,20 @@ def list_session_operations(tokens: Tokens) -> Iterator[Operation]:
     )
     yield Operation(
         path="/api/v1/session",
-        text="What whoever asks may look at and change",
+        text="Get the permissions of the caller",
         run=show,
         form=Session,
     )
     yield Operation(
         path="/api/v1/session",
         method="POST",
-        text="Opens a session with a code, for a cookie and the proof that goes beside it",
+        text="Exchange a login code for a session cookie and its `proof`",
         run=_open,
         code="session_invalid",
         body=CodeUse,
         body_bytes_max=BODY_BYTES_MAX,
         form=Opened,
-        refusals={403: "the code was used, or is too old; or it came over the network in clear"},
+        refusals={403: "The code is used or expired, or it was sent unencrypted from another host"},
     )
 
 
@@ -88,7 +91,10 @@ async def _open(call: Call) -> Response:
     now_s = asyncio.get_running_loop().time()
     secrets = sessions.open(str(call.document.get("code", "")), now_s)
     if secrets is None:
-        text = "the link was used already, or is too old: `neurocache ctl dashboard` makes another"
+        text = (
+            "login link is invalid, expired or already used; create a new one with "
+            "`neurocache ctl dashboard`"
+        )
         return fault(403, "code_invalid", text)
     cookie, proof = secrets
     answer = JSONResponse({"proof": proof})
@@ -105,35 +111,37 @@ async def _open(call: Call) -> Response:
 
 
 class CodeRequest(TypedDict):
-    """Which session to make a code for."""
+    """Options for a login code."""
 
-    read_only: NotRequired[Annotated[bool, "one that changes nothing"]]
+    read_only: NotRequired[Annotated[bool, "Open a session that cannot change anything"]]
 
 
 class Code(TypedDict):
-    """What opens one session, once."""
+    """A single-use login code for the dashboard."""
 
     code: str
-    valid_s: float
+    valid_s: Annotated[float, "Time until the code expires"]
     read_only: bool
 
 
 class CodeUse(TypedDict):
-    """A code that opens a session."""
+    """A login code to exchange for a session."""
 
     code: str
 
 
 class Opened(TypedDict):
-    """A session that has begun."""
+    """A new session."""
 
-    proof: Annotated[str, "the value of `X-NeuroCache-Action` that the cookie needs beside it"]
+    proof: Annotated[str, "Value to send in `X-NeuroCache-Action` together with the session cookie"]
 
 
 class Session(TypedDict):
-    """What whoever asks may do."""
+    """The permissions of the caller."""
 
-    can_read: bool
-    can_purge: Annotated[bool, "purge, and turn knobs"]
-    can_operate: Annotated[bool, "change the group"]
-    is_local: bool
+    can_read: Annotated[bool, "May read URLs, client addresses and settings"]
+    can_purge: Annotated[bool, "Has a session that may purge"]
+    can_operate: Annotated[
+        bool, "Has a session that may change the cluster, its configuration, models and knobs"
+    ]
+    is_local: Annotated[bool, "Whether this is a local request"]

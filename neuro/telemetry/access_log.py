@@ -112,7 +112,7 @@ class AccessLog:
         now_s = asyncio.get_running_loop().time()
         if lost > self._reported and now_s - self._warned_s >= WARN_INTERVAL_S:
             self._warned_s, self._reported = now_s, lost
-            _log.warning("lines of the access log were lost", extra=dict(self.stats()))
+            _log.warning("access log entries dropped", extra=dict(self.stats()))
 
 
 class _Writer(threading.Thread):
@@ -144,7 +144,7 @@ class _Writer(threading.Thread):
                 self._write(batch)
             except Exception:  # noqa: BLE001  (one bad batch must not end the log)
                 self.failed += 1
-                _log.exception("a batch of the access log could not be written")
+                _log.exception("access log write failed")
         if self._file is not None:
             self._stream.close()
 
@@ -180,7 +180,7 @@ class _Writer(threading.Thread):
             stream = self._open()
         except OSError as error:
             _log.error(
-                "the access log cannot be opened again, the old file is kept",
+                "access log reopen failed, still writing to the old file",
                 extra={"file": str(self._file), "reason": error.strerror},
             )
             return

@@ -65,12 +65,17 @@ def parse_filter(words: Mapping[str, str], is_host_of: Callable[[str, str], bool
     """
     for name, text in words.items():
         if name not in _NAMES:
-            raise TapInvalid(f"lines are chosen by {', '.join(_NAMES)}, not by `{name}`")
+            raise TapInvalid(f"unknown filter `{name}`: expected one of {', '.join(_NAMES)}")
         if len(text) > PATTERN_LENGTH_MAX:
-            raise TapInvalid(f"`{name}` has at most {PATTERN_LENGTH_MAX} characters")
+            raise TapInvalid(
+                f"invalid filter `{name}`: expected at most {PATTERN_LENGTH_MAX} characters"
+            )
     status = words.get("status", "").lower().replace("x", "?")
     if status and (len(status) != 3 or status.strip("0123456789?")):
-        raise TapInvalid("`status` is one such as 404, or a class such as 4xx")
+        raise TapInvalid(
+            "invalid filter `status`: expected a code such as 404 or a class such as "
+            f"4xx, got `{words['status']}`"
+        )
     word = words.get("cache_status", "").upper()
     is_of_site = partial(is_host_of, words["site"]) if words.get("site") else None
     host, path = words.get("host", "").lower(), words.get("path", "")
@@ -148,7 +153,9 @@ class AccessTap:
             TapInvalid: as many listen as may.
         """
         if len(self._listeners) >= self._listeners_max:
-            raise TapInvalid(f"{self._listeners_max} follow the log already")
+            raise TapInvalid(
+                f"too many access log streams: the limit is {self._listeners_max}; close one"
+            )
         listener = Listener(wanted, self._lines_max)
         self._listeners = (*self._listeners, listener)
         self._on_change()

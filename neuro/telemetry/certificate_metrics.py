@@ -52,8 +52,7 @@ class CertificateCollector(Collector):
         files = [] if control is None else control.describe_certificates()
         yield from _make_gauges(
             "certificate_file",
-            "the certificate by which nodes or etcd know this node, or that of the authority "
-            "behind it,",
+            "the cluster, etcd or CA certificate in this file",
             "file",
             ((each["file"], each) for each in files),
         )
@@ -62,13 +61,13 @@ class CertificateCollector(Collector):
             return
         yield from _make_gauges(
             "certificate",
-            "the certificate of a host",
+            "the host's certificate",
             "host",
             ((each["names"][0] if each["names"] else "", each) for each in state["certificates"]),
         )
         yield GaugeMetricFamily(
             "neurocache_certificates_rejected",
-            "1 while newer certificates are there and cannot be used",
+            "1 while new certificates are present but cannot be loaded",
             value=float(state["error"] is not None),
         )
 
@@ -85,13 +84,13 @@ def _make_gauges(
         is_soon[owner] = row["expiring_soon"] or is_soon.get(owner, False)
     expiry = GaugeMetricFamily(
         f"neurocache_{name}_expires_in_seconds",
-        f"Time until {whose} expires; below 0 afterwards",
+        f"Time until {whose} expires; negative once it has expired",
         labels=[label],
     )
     ending = GaugeMetricFamily(
         f"neurocache_{name}_expiring_soon",
-        f"1 when {whose} should have been renewed: two weeks before its end, or a sixth of its "
-        "life where that is less",
+        f"1 if {whose} is overdue for replacement: it expires within 14 days or 1/6 of "
+        "its validity period, whichever is shorter",
         labels=[label],
     )
     for owner, seconds in left.items():

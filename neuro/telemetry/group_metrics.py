@@ -21,72 +21,97 @@ _US_PER_S = 1_000_000
 
 # (path in the document, metric, help)
 _GAUGES = (
-    (("term",), "term", "Current term"),
-    (("leader",), "leader", "Node that leads, 0 when none is known"),
-    (("last_index",), "last_index", "Last log index held"),
-    (("commit_index",), "commit_index", "Last log index known to be committed"),
-    (("applied_index",), "applied_index", "Last log index applied to the state"),
-    (("first_index",), "first_index", "First log index that is not compacted away"),
-    (("revision",), "revision", "Revision of the key space"),
-    (("keys",), "keys", "Keys"),
-    (("bytes",), "bytes", "Bytes that keys and values count for"),
-    (("leases",), "leases", "Leases"),
-    (("sessions",), "sessions", "Client sessions"),
+    (("term",), "term", "Current Raft term"),
+    (("leader",), "leader", "Node ID of the Raft leader; 0 if none is known"),
+    (("last_index",), "last_index", "Index of the last entry in the Raft log"),
+    (("commit_index",), "commit_index", "Raft commit index"),
+    (("applied_index",), "applied_index", "Index of the last entry applied to the state machine"),
+    (("first_index",), "first_index", "Index of the first entry that has not been compacted"),
+    (("revision",), "revision", "Current revision of the KV store"),
+    (("keys",), "keys", "Keys in the KV store"),
+    (("bytes",), "bytes", "Accounted size of the keys and values in the KV store"),
+    (("leases",), "leases", "Active leases in the KV store"),
+    (("sessions",), "sessions", "Client sessions of the KV store"),
     (("snapshot", "index"), "snapshot_index", "Log index of the latest snapshot"),
     (("snapshot", "bytes"), "snapshot_bytes", "Size of the latest snapshot"),
-    (("disk", "free_bytes"), "disk_free_bytes", "Room left where the log is"),
-    (("disk", "wal_bytes"), "wal_bytes", "Size of the log's segments"),
-    (("disk", "segments"), "wal_segments", "Segments of the log"),
-    (("queues", "commands"), "commands_pending", "Commands that wait for their result"),
-    (("queues", "command_bytes"), "commands_pending_bytes", "Bytes of those commands"),
-    (("queues", "uncommitted"), "entries_uncommitted", "Entries held and not committed"),
-    (("queues", "unapplied"), "entries_unapplied", "Entries committed and not applied"),
-    (("queues", "clients"), "client_connections", "Connections to the client port"),
+    (("disk", "free_bytes"), "disk_free_bytes", "Free space on the disk of the write-ahead log"),
+    (("disk", "wal_bytes"), "wal_bytes", "Size of the write-ahead log"),
+    (("disk", "segments"), "wal_segments", "Segment files of the write-ahead log"),
+    (("queues", "commands"), "commands_pending", "KV commands waiting for their result"),
+    (
+        ("queues", "command_bytes"),
+        "commands_pending_bytes",
+        "Size of the KV commands waiting for their result",
+    ),
+    (("queues", "uncommitted"), "entries_uncommitted", "Log entries that are not committed yet"),
+    (
+        ("queues", "unapplied"),
+        "entries_unapplied",
+        "Committed log entries that are not applied yet",
+    ),
+    (("queues", "clients"), "client_connections", "Open connections to the KV client port"),
 )
 _COUNTERS = (
-    ("commands", "commands", "Commands taken from clients of this member"),
-    ("reads", "reads", "Linearizable reads asked of this member"),
-    ("leader_changes", "leader_changes", "Times another leader was learnt"),
-    ("restores", "restores", "Snapshots of a leader that replaced the state"),
-    ("messages_sent", "messages_sent", "Messages to peers"),
-    ("messages_lost", "messages_lost", "Messages dropped because a peer's queue or link failed"),
-    ("channels_refused", "channels_rejected", "Connections of peers that were refused"),
+    ("commands", "commands", "KV commands received from clients of this member"),
+    ("reads", "reads", "Linearizable reads requested from this member"),
+    ("leader_changes", "leader_changes", "Leader changes seen by this member"),
+    ("restores", "restores", "Snapshots installed from the leader"),
+    ("messages_sent", "messages_sent", "Raft messages sent to peers"),
+    (
+        "messages_lost",
+        "messages_lost",
+        "Raft messages dropped because a peer's queue was full or its connection failed",
+    ),
+    ("channels_refused", "channels_rejected", "Raft connections from peers that were rejected"),
 )
 _PEER_GAUGES = (
-    ("lag", "peer_lag_entries", "Entries the peer does not hold yet, on the leader"),
-    ("silent_s", "peer_silent_seconds", "Time since the peer was last heard, on the leader"),
-    ("queue_messages", "peer_queue_messages", "Messages that wait for the link to the peer"),
-    ("queue_bytes", "peer_queue_bytes", "Bytes that wait for the link to the peer"),
+    (
+        "lag",
+        "peer_lag_entries",
+        "Log entries that the peer is missing; reported by the leader only",
+    ),
+    (
+        "silent_s",
+        "peer_silent_seconds",
+        "Time since the last message from the peer; reported by the leader only",
+    ),
+    ("queue_messages", "peer_queue_messages", "Raft messages queued for the peer"),
+    ("queue_bytes", "peer_queue_bytes", "Bytes queued for the peer"),
 )
 _ETCD_GAUGES: Final = (
-    ("following", "Whether the node hears what others write"),
-    ("revision", "Revision of etcd up to which the node knows everything"),
-    ("log_bytes", "About what the group's log takes in etcd since its state was stored"),
+    ("following", "1 while the node's etcd watch is receiving updates"),
+    ("revision", "Last etcd revision that the node has applied"),
+    ("log_bytes", "Approximate size of the cluster's log in etcd since the last state snapshot"),
 )
 _ETCD_COUNTERS: Final = (
-    ("requests", "Requests to etcd"),
-    ("failures", "Answers that did not come, or came from a member that cannot serve"),
-    ("restores", "Times the whole state was read"),
-    ("states_stored", "Times this node has stored the state for the group"),
+    ("requests", "Requests sent to etcd"),
+    ("failures", "etcd requests that got no response or reached an unavailable member"),
+    ("restores", "Times the node loaded the complete state from etcd"),
+    ("states_stored", "State snapshots that this node wrote to etcd"),
 )
 ANSWERS = ("entry", "plain", "miss", "failed", "wrong", "skipped")
 GIVEN = ("entry", "plain", "miss")
 _PURGE_GAUGES: Final = (
     (
         "catchup_active",
-        "1 while purges may be missing, so that nothing of before the start is served",
+        "1 while purges may have been missed, so objects from before the restart are not served",
     ),
-    ("lag", "Purges of the group that are known here and not in force yet"),
+    ("lag", "Cluster purges known to this node and not yet applied"),
 )
 
 
 def store_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     """Families of one member."""
-    yield _state("role", "Role of this member: 1 for the one it has", stats["role"], ROLES)
-    yield _gauge("ready", "Whether the member serves clients now", stats["ready"])
+    yield _state(
+        "role",
+        "1 for the current Raft role of this member, 0 for the other roles",
+        stats["role"],
+        ROLES,
+    )
+    yield _gauge("ready", "1 if this member is serving KV clients", stats["ready"])
     has_ended = "store_ended" in stats["reasons"]
     yield _gauge("ended", "1 if the Raft member has failed and the node needs a restart", has_ended)
-    yield _gauge("votes", "Whether the member may take part in elections", stats["votes"])
+    yield _gauge("votes", "1 if this member may vote in elections", stats["votes"])
     for path, name, text in _GAUGES:
         value: Any = stats
         for key in path:
@@ -150,7 +175,9 @@ def _syncs(stats: Mapping[str, Any]) -> HistogramMetricFamily:
         bound = str(2**index / _US_PER_S) if index < len(counts) - 1 else "+Inf"
         buckets.append((bound, float(running)))
     family = HistogramMetricFamily(
-        "neurocache_store_sync_duration_seconds", "How long a sync of the log took", labels=()
+        "neurocache_store_sync_duration_seconds",
+        "Duration of an fsync of the write-ahead log",
+        labels=(),
     )
     family.add_metric((), buckets, stats["sync_us_sum"] / _US_PER_S)
     return family
@@ -194,7 +221,9 @@ def peer_metrics(stats: Mapping[str, Mapping[str, int]]) -> Iterator[Metric]:
     asked, given = stats["asked"], stats["given"]
     family = CounterMetricFamily(
         "neurocache_peer_requests_sent",
-        "Questions to other nodes by what came of them; `skipped`: not asked after failures",
+        "Requests to peers by result: `entry` (a cached object), `plain` (an ordinary "
+        "HTTP response), `miss`, `failed`, `wrong` (failed verification) or `skipped` "
+        "(not sent after recent failures)",
         labels=["result"],
     )
     for answer in ANSWERS:
@@ -202,7 +231,8 @@ def peer_metrics(stats: Mapping[str, Mapping[str, int]]) -> Iterator[Metric]:
     yield family
     family = CounterMetricFamily(
         "neurocache_peer_requests_received",
-        "Questions of other nodes by what they were given",
+        "Requests from peers by result: `entry` (a cached object), `plain` (an ordinary "
+        "HTTP response) or `miss`",
         labels=["result"],
     )
     for answer in GIVEN:
@@ -210,17 +240,17 @@ def peer_metrics(stats: Mapping[str, Mapping[str, int]]) -> Iterator[Metric]:
     yield family
     yield CounterMetricFamily(
         "neurocache_peer_received_bytes",
-        "Body bytes of objects that other nodes announced as an entry",
+        "Body bytes of cached objects received from peers, as announced by them",
         value=asked["entry_bytes"],
     )
     yield CounterMetricFamily(
         "neurocache_peer_sent_bytes",
-        "Body bytes of objects given to other nodes",
+        "Body bytes of cached objects sent to peers",
         value=given["entry_bytes"],
     )
     yield GaugeMetricFamily(
         "neurocache_peer_connections",
-        "Connections of other nodes to the content port",
+        "Open connections from peers to the content port",
         value=given["connections"],
     )
 

@@ -162,5 +162,5 @@ def _read_point(row: Any) -> Point:
     """
     point = tuple(float(value) for value in row)
     if len(point) != len(COLUMNS):
-        raise ValueError("a point has another number of columns")
+        raise ValueError("invalid history point: wrong number of columns")
     return point

@@ -23,13 +23,17 @@ _GAUGES: Final = (
     (
         "concurrency_limit",
         "concurrency_limit",
-        "Requests that an origin gets at once; 0 while no line is in force",
+        "Concurrency limit of the origin; 0 while no limit is enforced",
     ),
-    ("queued_requests", "waiting", "Requests that wait for a place or a connection"),
+    (
+        "queued_requests",
+        "waiting",
+        "Requests waiting for a concurrency slot or a connection to the origin",
+    ),
     (
         "baseline_latency_seconds",
         "baseline_latency_s",
-        "Time until an answer begins on a quiet day; 0: not known yet",
+        "Origin's time to first byte under normal load; 0 until measured",
     ),
 )
 
@@ -45,9 +49,13 @@ class LineCollector(Collector):
         origins = self._describe()["origins"]
         if len(origins) > ORIGINS_MAX:
             origins = [*origins[:ORIGINS_MAX], _add_lines(origins[ORIGINS_MAX:])]
-        text = "1 while an origin has more to do than it can; beyond 64 origins any, as `(other)`"
+        text = "1 while the origin is overloaded; for `(other)`, while any of those origins is"
         suffers = GaugeMetricFamily("neurocache_origin_overloaded", text, labels=["origin"])
-        text = "Requests while an origin suffered, by what `neurocache ctl line -o json` counts"
+        text = (
+            "Client requests while the origin was overloaded. `requests` is the total; "
+            "the other results overlap and are described under `OverloadCounts` in the "
+            "admin API reference"
+        )
         counts = CounterMetricFamily(
             "neurocache_overload_requests", text, labels=["origin", "result"]
         )

@@ -113,7 +113,7 @@ class RepetitionFilter(logging.Filter):
             self._ends_s = now_s + REPEATED_S
         count = self._counts[record.msg] = self._counts.get(record.msg, 0) + 1
         if left_out := self._left_out.pop(record.msg, 0):
-            record.left_out = left_out
+            record.suppressed = left_out
         return count <= REPEATED_MAX
 
 

@@ -52,59 +52,123 @@ LOOKUP_OUTCOMES = (*HIT_OUTCOMES, "miss", "revalidated", "collapsed")
 # (key in the stats, metric, help); a counter's metric gets `_total`.
 _ENGINE_COUNTERS = (
     ("connections_accepted", "connections_accepted", "Client connections accepted"),
-    ("connections_refused", "connections_refused", "Client connections over the limit"),
+    (
+        "connections_refused",
+        "connections_refused",
+        "Client connections rejected because the connection limit was reached",
+    ),
     ("buffer_drops", "buffer_drops", "Client connections closed to stay within the buffer budget"),
-    ("requests", "http_requests", "Complete and valid request heads"),
-    ("hits_native", "native_hits", "Requests answered from the slab without Python"),
-    ("hits_not_modified", "native_hits_not_modified", "Native hits answered with 304"),
-    ("hits_partial", "native_hits_partial", "Native hits answered with 206"),
-    ("handed_over", "slow_path_requests", "Requests given to Python"),
-    ("shed", "requests_shed", "Requests answered with 503 because a bound was reached"),
-    ("turned_away", "overload_shed", "Requests that a line told to come back, with 503"),
-    ("tunnels_joined", "tunnels", "Clients joined to an origin by WebSocket"),
-    ("tunnels_dropped", "tunnels_dropped", "WebSocket connections ended for those who had fewer"),
-    ("bytes_received", "received_bytes", "Bytes read from clients"),
-    ("bytes_sent", "sent_bytes", "Bytes written to clients"),
-    ("fetched_alone", "native_misses", "Requests that the engine answered from an origin itself"),
-    ("questions", "fast_path_upcalls", "Ways of asking and answering that the engine was taught"),
-    ("verdicts_checked", "fast_path_checks", "Native misses that the rules have judged again"),
-    ("verdict_differences", "fast_path_mismatches", "Of those, judged otherwise: each is a bug"),
-    ("handler_failures", "handler_failures", "Requests whose handler failed: each is a bug"),
+    ("requests", "http_requests", "Valid HTTP requests received"),
+    ("hits_native", "native_hits", "Cache hits served on the fast path, without Python"),
+    ("hits_not_modified", "native_hits_not_modified", "Fast-path cache hits with status 304"),
+    ("hits_partial", "native_hits_partial", "Fast-path cache hits with status 206"),
+    ("handed_over", "slow_path_requests", "Requests handled on the slow path (Python)"),
+    (
+        "shed",
+        "requests_shed",
+        "Requests rejected with 503 because a resource limit of the node was reached",
+    ),
+    (
+        "turned_away",
+        "overload_shed",
+        "Requests shed with 503 by overload protection, including waiting pages",
+    ),
+    ("tunnels_joined", "tunnels", "WebSocket connections proxied to an origin"),
+    (
+        "tunnels_dropped",
+        "tunnels_dropped",
+        "WebSocket connections closed at the limit to admit clients that had fewer",
+    ),
+    ("bytes_received", "received_bytes", "Bytes received from clients"),
+    ("bytes_sent", "sent_bytes", "Bytes sent to clients"),
+    (
+        "fetched_alone",
+        "native_misses",
+        "Requests fetched from an origin on the fast path, without Python",
+    ),
+    (
+        "questions",
+        "fast_path_upcalls",
+        "Upcalls from the fast path to Python for a request or response template",
+    ),
+    (
+        "verdicts_checked",
+        "fast_path_checks",
+        "Fast-path misses that Python re-evaluated in a shadow check",
+    ),
+    (
+        "verdict_differences",
+        "fast_path_mismatches",
+        "Shadow checks in which Python and the fast path disagreed; each indicates a bug",
+    ),
+    (
+        "handler_failures",
+        "handler_failures",
+        "Requests whose handler raised an exception; each indicates a bug",
+    ),
 )
 _REJECTIONS = ("400", "408", "414", "431", "501", "505")
 _TIMEOUT_PHASES = ("idle", "send", "body")
 _SLAB_COUNTERS = (
     ("evicted_bytes", "evicted_bytes", "Body bytes of evicted objects"),
-    ("deletes", "deletes", "Objects removed by request"),
-    ("allocation_failures", "allocation_failures", "Objects for which no room could be made"),
-    ("pages_moved", "slab_pages_moved", "Pages taken from one size class for another"),
-    ("objects_relocated", "slab_objects_relocated", "Objects copied from a page that was taken"),
-    ("relocated_bytes", "slab_relocated_bytes", "Bytes of those copies, extents apart"),
-    ("expirations", "slab_expirations", "Objects removed because they had expired for good"),
-    ("objects_restored", "objects_restored", "Objects taken over from an earlier process"),
-    ("objects_torn", "objects_torn", "Headers of an earlier process that were not whole"),
-    ("objects_verified", "objects_verified", "Bodies found whole after a machine crash"),
-    ("objects_corrupt", "objects_corrupt", "Objects found damaged, and not served again"),
-    ("bytes_scrubbed", "scrubbed_bytes", "Bytes looked at by the background check"),
-    ("checkpoints", "slab_checkpoints", "Times that the whole arena was written to its file"),
-    ("sync_failures", "slab_sync_failures", "Background writes of the arena that the disk refused"),
-    ("disk_reads", "cache_disk_reads", "Reads of the cache from the disk, 1 MiB at most each"),
-    ("disk_read_bytes", "cache_disk_read_bytes", "Bytes of those reads"),
-    ("disk_written_bytes", "cache_disk_written_bytes", "Bytes of bodies written to the disk"),
-    ("disk_errors", "cache_disk_errors", "Reads and writes of the cache that the disk refused"),
-    ("reclaimed_bytes", "cache_reclaimed_bytes", "Memory that the kernel took from the cache"),
+    ("deletes", "deletes", "Objects deleted explicitly"),
+    (
+        "allocation_failures",
+        "allocation_failures",
+        "Objects not stored because no space could be freed",
+    ),
+    ("pages_moved", "slab_pages_moved", "Slab pages moved from one size class to another"),
+    (
+        "objects_relocated",
+        "slab_objects_relocated",
+        "Objects copied out of a slab page that was being moved",
+    ),
+    (
+        "relocated_bytes",
+        "slab_relocated_bytes",
+        "Bytes copied out of slab pages that were being moved, excluding extents",
+    ),
+    (
+        "expirations",
+        "slab_expirations",
+        "Objects removed because they had expired and could no longer be used",
+    ),
+    ("objects_restored", "objects_restored", "Objects restored from the cache file at startup"),
+    ("objects_torn", "objects_torn", "Incompletely written object headers found at startup"),
+    ("objects_verified", "objects_verified", "Object bodies verified as intact after a host crash"),
+    ("objects_corrupt", "objects_corrupt", "Corrupt objects detected and no longer served"),
+    ("bytes_scrubbed", "scrubbed_bytes", "Bytes verified by the background scrub"),
+    ("checkpoints", "slab_checkpoints", "Checkpoints that wrote the whole cache to its file"),
+    ("sync_failures", "slab_sync_failures", "Failed background writes of the cache file"),
+    ("disk_reads", "cache_disk_reads", "Disk reads of the cache, up to 1 MiB each"),
+    ("disk_read_bytes", "cache_disk_read_bytes", "Bytes read from the cache file"),
+    ("disk_written_bytes", "cache_disk_written_bytes", "Body bytes written to the cache file"),
+    ("disk_errors", "cache_disk_errors", "Failed disk reads and writes of the cache"),
+    ("reclaimed_bytes", "cache_reclaimed_bytes", "Bytes of cache memory reclaimed by the kernel"),
 )
 _UPSTREAM_COUNTERS = (
-    ("requests", "origin_requests", "Requests sent to the origin; beyond 64 origins as `(other)`"),
-    ("retries", "origin_retries", "Further attempts after a failure"),
-    ("retries_refused", "origin_retries_rejected", "Further attempts that the budget refused"),
-    ("failovers", "origin_failovers", "Requests that came after another origin had failed"),
-    ("breaker_opens", "origin_breaker_opens", "How often the circuit breaker opened"),
-    ("probes", "origin_probes", "Health probes"),
-    ("probe_failures", "origin_probe_failures", "Health probes that failed"),
-    ("connects", "origin_connects", "Connections made to the origin"),
-    ("reused", "origin_connections_reused", "Requests on a connection that was kept"),
-    ("taken_from_clients", "origin_connections_preempted", "Connections taken from slow clients"),
+    ("requests", "origin_requests", "Requests sent to the origin"),
+    ("retries", "origin_retries", "Origin requests retried after a failure"),
+    (
+        "retries_refused",
+        "origin_retries_rejected",
+        "Retries not made because the retry budget was exhausted",
+    ),
+    (
+        "failovers",
+        "origin_failovers",
+        "Requests sent to the origin after another origin had failed",
+    ),
+    ("breaker_opens", "origin_breaker_opens", "Times the origin's circuit breaker opened"),
+    ("probes", "origin_probes", "Health checks sent to the origin"),
+    ("probe_failures", "origin_probe_failures", "Failed health checks of the origin"),
+    ("connects", "origin_connects", "Connections opened to the origin"),
+    ("reused", "origin_connections_reused", "Origin requests that reused a keep-alive connection"),
+    (
+        "taken_from_clients",
+        "origin_connections_preempted",
+        "Origin connections taken from slow clients because other requests were waiting",
+    ),
     ("bytes_sent", "origin_sent_bytes", "Bytes sent to the origin"),
     ("bytes_received", "origin_received_bytes", "Bytes received from the origin"),
 )
@@ -197,24 +261,22 @@ class _NodeCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """All families, from one reading of each source."""
-        yield InfoMetricFamily(
-            "neurocache_build", "Version of the program", {"version": self._version}
-        )
+        yield InfoMetricFamily("neurocache_build", "NeuroCache version", {"version": self._version})
         yield from engine_metrics(self._engine_stats())
         yield from slab_metrics(self._slab_stats())
         yield from upstream_metrics(self._upstream_stats())
         yield histogram(
             "event_loop_lag_seconds",
-            "How late the event loop ran a timer",
+            "Delay of timers in the Python event loop",
             [((), BUCKETS_S, self._loop_lag.bucket_counts, self._loop_lag.sum_s)],
             labels=(),
         )
         yield counter(
             "log_records_dropped",
-            "Log lines lost because stderr was slow",
+            "Log records dropped because stderr was too slow",
             self._log_records_dropped(),
         )
-        text = "Work that ended in an unforeseen exception, in the background too: each is a bug"
+        text = "Unhandled exceptions in requests and background tasks; each indicates a bug"
         yield counter("unhandled_exceptions", text, self._failure_count())
         store = self._store_stats()
         if store is not None:
@@ -236,31 +298,32 @@ def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         yield counter(name, text, stats[key])
     yield labelled(
         "requests",
-        "Finished responses by what the cache did",
+        "Completed responses by cache status",
         "cache",
         ((name, stats["outcomes"][name]) for name in OUTCOMES),
     )
     yield labelled(
         "responses",
-        "Finished responses by status class",
+        "Completed responses by HTTP status class",
         "status_class",
         ((f"{index}xx", stats["status_class"][index]) for index in range(1, 6)),
     )
     yield labelled(
         "requests_rejected",
-        "Malformed or oversized requests",
+        "Requests rejected as malformed, too large or too slow, by HTTP status",
         "status",
         ((status, stats[f"rejected_{status}"]) for status in _REJECTIONS),
     )
     yield labelled(
         "connection_timeouts",
-        "Connections ended by a deadline",
+        "Client connections closed by a timeout: `idle`, `send` or `body`",
         "phase",
         ((phase, stats[f"timeouts_{phase}"]) for phase in _TIMEOUT_PHASES),
     )
     yield labelled(
         "access_events",
-        "Records of finished responses",
+        "Access records of completed responses: `recorded`, `dropped`, or "
+        "`text_dropped` (the request's URL and headers were lost)",
         "result",
         (
             ("recorded", stats["access_recorded"]),
@@ -268,21 +331,34 @@ def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
             ("text_dropped", stats["text_dropped"]),
         ),
     )
-    yield gauge("connections_open", "Client connections", stats["connections_open"])
+    yield gauge("connections_open", "Open client connections", stats["connections_open"])
     yield gauge("buffer_bytes", "Memory in use for connection buffers", stats["buffer_bytes"])
-    yield gauge("buffer_max_bytes", "Budget for connection buffers", stats["buffer_bytes_max"])
-    yield gauge("buffer_pressure", "1 while buffers are being reduced", stats["buffer_pressure"])
-    yield gauge("tunnels_open", "WebSocket connections", stats["tunnels_open"])
-    yield gauge("requests_in_flight", "Requests waiting for an answer", stats["requests_in_flight"])
+    yield gauge(
+        "buffer_max_bytes", "Memory budget for connection buffers", stats["buffer_bytes_max"]
+    )
+    yield gauge(
+        "buffer_pressure",
+        "1 while the node is reducing connection buffers to stay within the budget",
+        stats["buffer_pressure"],
+    )
+    yield gauge("tunnels_open", "Open WebSocket connections", stats["tunnels_open"])
+    yield gauge(
+        "requests_in_flight",
+        "Requests currently waiting for a response on the slow path",
+        stats["requests_in_flight"],
+    )
     yield gauge(
         "fast_path_suspensions",
-        "Sites or request shapes whose misses bypass the fast path after a self-check mismatch",
+        "Sites or request signatures whose misses bypass the fast path after a shadow "
+        "check mismatch",
         stats["fast_path_suspensions"],
     )
-    yield gauge("background_tasks", "Revalidations under way", stats["background_tasks"])
+    yield gauge(
+        "background_tasks", "Background revalidations in progress", stats["background_tasks"]
+    )
     yield histogram(
         "request_duration_seconds",
-        "From the complete head to the last byte handed to the kernel",
+        "Time from receiving the request headers to passing the last response byte to the kernel",
         [
             (
                 ("native",),
@@ -305,37 +381,57 @@ def slab_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         yield counter(name, text, stats[key])
     yield labelled(
         "fills",
-        "Objects that were begun, and those given up",
+        "Cache fills: `started` and `aborted`",
         "result",
         (("started", stats["fills"]), ("aborted", stats["fills_aborted"])),
     )
-    yield gauge("cache_bytes", "Body bytes of live objects", stats["body_bytes_live"])
-    objects = GaugeMetricFamily("neurocache_cache_objects", "Objects by state", labels=["state"])
+    yield gauge("cache_bytes", "Body bytes of cached objects", stats["body_bytes_live"])
+    objects = GaugeMetricFamily(
+        "neurocache_cache_objects",
+        "Objects by state: `live`, `filling`, or `retired` (removed but not yet freed)",
+        labels=["state"],
+    )
     for state in ("live", "filling", "retired"):
         objects.add_metric([state], stats[f"objects_{state}"])
     yield objects
     yield gauge(
-        "slab_quarantined_bytes", "Of damaged objects, not used again", stats["bytes_withheld"]
+        "slab_quarantined_bytes",
+        "Space of corrupt objects that is not reused until the next restart",
+        stats["bytes_withheld"],
     )
-    yield gauge("slab_arena_bytes", "Size of the cache: its file", stats["arena_bytes"])
-    yield gauge("cache_memory_max_bytes", "Bound of the cache's memory", stats["memory_bytes_max"])
-    yield gauge("cache_memory_bytes", "Of the cache that is in memory", stats["memory_bytes"])
-    yield gauge("cache_head_bytes", "Of that memory: heads and small bodies", stats["head_bytes"])
+    yield gauge("slab_arena_bytes", "Size of the cache file", stats["arena_bytes"])
+    yield gauge(
+        "cache_memory_max_bytes",
+        "Limit on the part of the cache that is held in memory",
+        stats["memory_bytes_max"],
+    )
+    yield gauge(
+        "cache_memory_bytes", "Bytes of the cache currently in memory", stats["memory_bytes"]
+    )
+    yield gauge(
+        "cache_head_bytes",
+        "Cache memory that is never paged out: headers and small bodies",
+        stats["head_bytes"],
+    )
     read_s = stats["disk_read_us"] / 1_000_000
-    yield counter("cache_disk_read_seconds", "Time that reads from the disk took", read_s)
-    yield gauge("slab_pages", "Pages of the arena", stats["pages_total"])
-    yield gauge("slab_pages_free", "Pages that no size class owns", stats["pages_free"])
-    yield gauge("slab_index_slots", "Slots of the index", stats["index_slots"])
-    yield gauge("slab_index_used", "Slots of the index in use", stats["index_used"])
+    yield counter("cache_disk_read_seconds", "Time spent reading the cache from disk", read_s)
+    yield gauge("slab_pages", "Slab pages of 1 MiB each", stats["pages_total"])
+    yield gauge("slab_pages_free", "Slab pages not assigned to a size class", stats["pages_free"])
+    yield gauge("slab_index_slots", "Capacity of the cache index, in slots", stats["index_slots"])
+    yield gauge("slab_index_used", "Slots in use in the cache index", stats["index_used"])
     yield from _size_class_metrics(stats["size_classes"])
 
 
 def _size_class_metrics(classes: Sequence[Mapping[str, Any]]) -> Iterator[Metric]:
     gauges = (
-        ("page_count", "size_class_pages", "Pages of the size class"),
-        ("slots_total", "size_class_slots", "Slots of the size class"),
-        ("slots_live", "size_class_slots_live", "Slots that hold a live object"),
-        ("bytes_requested", "size_class_requested_bytes", "Bytes that its live objects need"),
+        ("page_count", "size_class_pages", "Slab pages assigned to the size class"),
+        ("slots_total", "size_class_slots", "Slots in the size class"),
+        ("slots_live", "size_class_slots_live", "Slots of the size class that hold a live object"),
+        (
+            "bytes_requested",
+            "size_class_requested_bytes",
+            "Bytes that the live objects of the size class need",
+        ),
     )
     for key, name, text in gauges:
         family = GaugeMetricFamily(f"neurocache_{name}", text, labels=["slot_bytes"])
@@ -344,7 +440,8 @@ def _size_class_metrics(classes: Sequence[Mapping[str, Any]]) -> Iterator[Metric
         yield family
     waste = GaugeMetricFamily(
         "neurocache_slab_waste_bytes",
-        "Internal: of live slots, beyond what was asked for; external: slots that hold nothing",
+        "Slab fragmentation: `internal` is unused space in occupied slots, `external` "
+        "is empty slots",
         labels=["kind"],
     )
     live = sum(row["slots_live"] * row["slot_bytes"] for row in classes)
@@ -355,7 +452,7 @@ def _size_class_metrics(classes: Sequence[Mapping[str, Any]]) -> Iterator[Metric
     yield waste
     yield labelled(
         "evictions",
-        "Objects evicted to make room",
+        "Objects evicted to free space, by size class",
         "slot_bytes",
         ((str(row["slot_bytes"]), row["evictions"]) for row in classes),
     )
@@ -374,16 +471,24 @@ def upstream_metrics(origins: Mapping[str, Mapping[str, Any]]) -> Iterator[Metri
     for key, name, text in _UPSTREAM_COUNTERS:
         yield labelled(name, text, "origin", ((o, stats[key]) for o, stats in origins.items()))
     errors = CounterMetricFamily(
-        "neurocache_origin_errors", "Failed exchanges with the origin", labels=["origin", "code"]
+        "neurocache_origin_errors",
+        "Failed origin requests, by error code",
+        labels=["origin", "code"],
     )
     responses = CounterMetricFamily(
-        "neurocache_origin_responses", "Answers of the origin", labels=["origin", "status_class"]
+        "neurocache_origin_responses",
+        "Origin responses by HTTP status class",
+        labels=["origin", "status_class"],
     )
     open_count = GaugeMetricFamily(
-        "neurocache_origin_connections", "Open connections", labels=["origin", "state"]
+        "neurocache_origin_connections",
+        "Open origin connections: `idle` or `busy`",
+        labels=["origin", "state"],
     )
     up = GaugeMetricFamily(
-        "neurocache_origin_up", "Whether requests are sent to the origin", labels=["origin"]
+        "neurocache_origin_up",
+        "1 if the origin is considered up and receives requests",
+        labels=["origin"],
     )
     durations = []
     for origin, stats in origins.items():
@@ -408,7 +513,7 @@ def upstream_metrics(origins: Mapping[str, Mapping[str, Any]]) -> Iterator[Metri
     yield open_count
     yield histogram(
         "origin_first_byte_seconds",
-        "From the request to the head of the origin's answer",
+        "Time from sending a request to receiving the origin's response headers",
         durations,
         labels=("origin",),
     )

@@ -25,29 +25,32 @@ def prediction_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     """Families of one node; `stats` is what neuro.edge.ahead.prediction gives."""
     yield GaugeMetricFamily(
         "neurocache_prediction_threshold",
-        "What an object must be worth to be fetched ahead; it rises as the budgets run out",
+        "Minimum expected benefit of a prefetch; rises as the prefetch budgets run out",
         value=stats["threshold"],
     )
     purses = GaugeMetricFamily(
-        "neurocache_prediction_budget_ratio", "How much of each budget is left", labels=["kind"]
+        "neurocache_prediction_budget_ratio",
+        "Remaining share of each prefetch budget, 0 to 1",
+        labels=["kind"],
     )
     for name, fill in stats["budgets"].items():
         purses.add_metric([name], fill)
     yield purses
     fetched = CounterMetricFamily(
         "neurocache_prediction_fetches",
-        "Objects fetched before they were asked for",
+        "Prefetch requests by kind: `refresh` (refresh-ahead), `next` (predicted next "
+        "request), `subresources` or `sequences`",
         labels=["kind"],
     )
     results = CounterMetricFamily(
         "neurocache_prediction_results",
-        "What came of them: confirmed by a 304, late, failed, used, wasted; and requests of "
-        "clients saved from an origin",
+        "Prefetch results: `confirmed` (the origin returned 304), `late`, `failed`, "
+        "`used`, `wasted`, and `saved` (misses avoided)",
         labels=["kind", "result"],
     )
     transferred = CounterMetricFamily(
         "neurocache_prediction_bytes",
-        "Bytes of bodies fetched ahead, and those of them that were used or wasted",
+        "Prefetched body bytes: `fetched`, and of these `used` and `wasted`",
         labels=["kind", "result"],
     )
     for kind in _KINDS:
@@ -61,7 +64,8 @@ def prediction_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     yield from (fetched, results, transferred)
     refused = CounterMetricFamily(
         "neurocache_prediction_rejected",
-        "Fetches that were worth it and were not made: the origin had enough, or it was too late",
+        "Prefetches dropped from the queue: `twice` (duplicate), `full`, `client` "
+        "(per-client limit), `paused` (origin backoff) or `late`",
         labels=["reason"],
     )
     for reason, count in stats["queue"]["rejected"].items():
@@ -77,12 +81,12 @@ def pattern_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     """Families of one node; `stats` is what neuro.server.cluster.shared_cache gives."""
     yield GaugeMetricFamily(
         "neurocache_patterns_bytes",
-        "Access patterns of all nodes that the store keeps",
+        "Size of all nodes' access patterns in the KV store",
         value=stats["bytes"],
     )
     yield CounterMetricFamily(
         "neurocache_patterns_lost",
-        "Sessions that were to be told and were not: no quorum, or too many at once",
+        "Sessions that could not be published because there was no quorum or too many were pending",
         value=stats["lost"],
     )
     watch = stats["watch"]
@@ -90,22 +94,22 @@ def pattern_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         return
     yield GaugeMetricFamily(
         "neurocache_patterns_sampled_ratio",
-        "Share of clients that is looked at",
+        "Share of clients sampled for access patterns, 0 to 1",
         value=watch["sampled"],
     )
     yield CounterMetricFamily(
         "neurocache_patterns_requests",
-        "Answers from the cache that were looked at",
+        "Cacheable requests sampled for access patterns",
         value=watch["visits"],
     )
     yield CounterMetricFamily(
         "neurocache_patterns_published",
-        "Sessions told to the other nodes",
+        "Sessions published to the other nodes",
         value=watch["published"],
     )
     left_out = CounterMetricFamily(
         "neurocache_patterns_excluded",
-        "Visits, steps, URLs and sessions that were not told",
+        "Requests, URLs and sessions excluded from the published access patterns, by reason",
         labels=["reason"],
     )
     for reason, count in watch["excluded"].items():
@@ -131,7 +135,8 @@ class PolicyCollector(Collector):
         state = self._find_state()
         knobs = GaugeMetricFamily(
             "neurocache_policy_knob",
-            "What is in force, in the unit of `ctl policy status`; `by` says who has set it",
+            "Current value of each knob, in the unit shown by `neurocache ctl policy "
+            "status`; `+Inf` means off. `by` names who set it",
             labels=["knob", "by"],
         )
         for knob in state["knobs"]:
@@ -140,12 +145,14 @@ class PolicyCollector(Collector):
         yield knobs
         yield GaugeMetricFamily(
             "neurocache_policy_slowdown_ratio",
-            "How many times as long as on a quiet day origins take, at least 1",
+            "Origin latency divided by its baseline latency; at least 1",
             value=state["cost"]["slowdown"],
         )
         stale = CounterMetricFamily(
             "neurocache_stale_budget_responses",
-            "Expired copies given by `outdated_max` (`spared`), and what their renewals found",
+            "Responses served stale under a staleness budget (`served`), and of these "
+            "the ones that revalidation found unchanged (`confirmed`) or changed "
+            "(`outdated`)",
             labels=["result"],
         )
         totals = state["stale"]["active"]
@@ -155,7 +162,8 @@ class PolicyCollector(Collector):
         yield stale
         updates = CounterMetricFamily(
             "neurocache_policy_updates",
-            "Of PPO from this node's traffic: `made`, also before a restart, and `failed`",
+            "Online learning (PPO) updates: `succeeded`, including those before a "
+            "restart, and `failed`",
             labels=["result"],
         )
         updates.add_metric(["succeeded"], state["learning"]["updates"])

@@ -24,10 +24,18 @@ SITES_MAX: Final = 100
 """The first so many have a label of their own."""
 OTHER: Final = "(other)"
 _COUNTERS: Final = (
-    (numbers.REQUESTS, "site_requests", "Finished responses; beyond 100 sites as `(other)`"),
-    (numbers.BYTES, "site_body_bytes", "Bytes of their bodies"),
-    (numbers.LOOKUPS, "site_lookups", "Responses that the cache could have given"),
-    (numbers.HITS, "site_hits", "Responses that it gave without waiting for an origin"),
+    (numbers.REQUESTS, "site_requests", "Completed responses of the site"),
+    (numbers.BYTES, "site_body_bytes", "Response body bytes of the site"),
+    (
+        numbers.LOOKUPS,
+        "site_lookups",
+        "Responses of the site to requests that could have been served from the cache",
+    ),
+    (
+        numbers.HITS,
+        "site_hits",
+        "Responses of the site served from the cache without waiting for an origin",
+    ),
 )
 
 
@@ -47,7 +55,9 @@ class SiteCollector(Collector):
         for at, name, text in _COUNTERS:
             yield labelled(name, text, "site", ((site, row[at]) for site, row in sites.items()))
         responses = CounterMetricFamily(
-            "neurocache_site_responses", "By status class", labels=["site", "status_class"]
+            "neurocache_site_responses",
+            "Completed responses of the site by HTTP status class",
+            labels=["site", "status_class"],
         )
         for site, row in sites.items():
             for index in range(4):
@@ -55,7 +65,8 @@ class SiteCollector(Collector):
         yield responses
         yield histogram(
             "site_duration_seconds",
-            "From the complete head to the last byte handed to the kernel",
+            "Time from receiving the request headers to passing the last response byte "
+            "to the kernel, by site",
             [
                 (
                     (site,),
@@ -79,11 +90,15 @@ class DnsCollector(Collector):
         """From the part `dns` of the status document."""
         if (dns := self._describe()) is None:
             return
-        yield gauge("dns_listening", "Whether the node answers for the zone", dns["is_listening"])
-        text = "Questions by `udp`, by `tcp`, and `limited` ones"
+        yield gauge(
+            "dns_listening", "1 if the node's name server is listening", dns["is_listening"]
+        )
+        text = "DNS queries: `udp`, `tcp` and `limited` (rate limited)"
         yield labelled("dns_queries", text, "kind", dns["queries"].items())
         nodes = GaugeMetricFamily(
-            "neurocache_dns_nodes", "Nodes of the zone; answers name the `live`", labels=["state"]
+            "neurocache_dns_nodes",
+            "Nodes of the DNS zone by state; `live` nodes are in DNS rotation",
+            labels=["state"],
         )
         for state, count in Counter(node["state"] for node in dns["nodes"]).items():
             nodes.add_metric([state], count)

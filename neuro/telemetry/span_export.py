@@ -92,7 +92,8 @@ class SpanExporter:
         if time.monotonic() - self._warned_s >= WARN_INTERVAL_S:
             self._warned_s = time.monotonic()
             _log.warning(
-                "traces were lost", extra={"to": self._url, "spans": self.lost, "reason": reason}
+                "trace export failed",
+                extra={"url": self._url, "spans_lost": self.lost, "reason": reason},
             )
 
 

@@ -58,40 +58,46 @@ _FAILURES: Final = rate("origin_errors_total", by="origin, code")
 
 ROWS: Final[dict[str, tuple[Panel, ...]]] = {
     "Requests": (
-        Panel("Requests a second", "reqps", nodes(rate("http_requests_total"))),
-        Panel("What became of them", "reqps", {"{{cache}}": rate("requests_total", by="cache")}),
+        Panel("Requests/s", "reqps", nodes(rate("http_requests_total"))),
+        Panel(
+            "Requests by cache status", "reqps", {"{{cache}}": rate("requests_total", by="cache")}
+        ),
         Panel(
             "Hit ratio",
             "percentunit",
             {"requests": f"{_HITS} / {_LOOKUPS}", "bytes": f"1 - {_FETCHED} / {_SENT}"},
         ),
-        Panel("Time to answer", "s", _TIMES),
-        Panel("Server errors", "reqps", nodes(rate("responses_total", ',status_class="5xx"'))),
-        Panel("Sent to clients", "Bps", nodes(rate("sent_bytes_total"))),
+        Panel("Response time", "s", _TIMES),
+        Panel("5xx responses", "reqps", nodes(rate("responses_total", ',status_class="5xx"'))),
+        Panel("Bandwidth to clients", "Bps", nodes(rate("sent_bytes_total"))),
     ),
     "Origins": (
-        Panel("Requests", "reqps", {"{{origin}}": rate("origin_requests_total", by="origin")}),
-        Panel("Failures", "reqps", {"{{origin}} {{code}}": _FAILURES}),
-        Panel("First byte", "s", {"p95": quantile(0.95, "origin_first_byte_seconds")}),
+        Panel(
+            "Origin requests/s", "reqps", {"{{origin}}": rate("origin_requests_total", by="origin")}
+        ),
+        Panel("Origin errors", "reqps", {"{{origin}} {{code}}": _FAILURES}),
+        Panel(
+            "Origin time to first byte", "s", {"p95": quantile(0.95, "origin_first_byte_seconds")}
+        ),
     ),
     "Resources": (
-        Panel("Objects", "short", nodes(gauge("cache_objects", ',state="live"'))),
-        Panel("Evictions a second", "ops", nodes(rate("evictions_total"))),
+        Panel("Cached objects", "short", nodes(gauge("cache_objects", ',state="live"'))),
+        Panel("Evictions/s", "ops", nodes(rate("evictions_total"))),
         Panel("Client connections", "short", nodes(gauge("connections_open"))),
         Panel("CPU", "percentunit", nodes(_CPU)),
-        Panel("Event loop late", "s", {"p99": quantile(0.99, "event_loop_lag_seconds")}),
-        Panel("Stored in the cache", "bytes", nodes(gauge("cache_bytes"))),
-        Panel("Memory of the cache in use", "bytes", nodes(gauge("cache_memory_bytes"))),
-        Panel("Read from the disk", "Bps", nodes(rate("cache_disk_read_bytes_total"))),
+        Panel("Event loop lag", "s", {"p99": quantile(0.99, "event_loop_lag_seconds")}),
+        Panel("Cached bytes", "bytes", nodes(gauge("cache_bytes"))),
+        Panel("Cache memory in use", "bytes", nodes(gauge("cache_memory_bytes"))),
+        Panel("Disk reads", "Bps", nodes(rate("cache_disk_read_bytes_total"))),
     ),
-    "Store": (
-        Panel("Leader, as each node knows it", "none", nodes(gauge("store_leader"))),
+    "KV store": (
+        Panel("Leader ID reported by each node", "none", nodes(gauge("store_leader"))),
         Panel(
-            "Behind the leader",
+            "Replication lag (entries)",
             "short",
             {"node {{peer}}": f"max by (peer) ({gauge('store_peer_lag_entries')})"},
         ),
-        Panel("Sync of the log", "s", {"p99": quantile(0.99, "store_sync_duration_seconds")}),
+        Panel("WAL fsync", "s", {"p99": quantile(0.99, "store_sync_duration_seconds")}),
     ),
 }
 
@@ -121,7 +127,7 @@ def make_dashboard() -> dict[str, Any]:
 _SOURCE: Final = {"type": "prometheus", "uid": "${source}"}
 _SOURCE_CHOICE: Final = {
     "name": "source",
-    "label": "Source",
+    "label": "Data source",
     "type": "datasource",
     "query": "prometheus",
 }

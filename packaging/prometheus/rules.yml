@@ -1,4 +1,4 @@
-# Ratios worth keeping, and what should wake somebody. Each alert names the command that shows more.
+# Recording and alerting rules for NeuroCache. The `command` annotation of an alert shows details.
 groups:
   - name: neurocache-ratios
     rules:
@@ -10,7 +10,7 @@ groups:
         expr: >
           1 - sum by (instance) (rate(neurocache_origin_received_bytes_total[5m]))
           / sum by (instance) (rate(neurocache_sent_bytes_total[5m]))
-      # Who is told to come back gets 503, and is no error. A node of an older version counts none.
+      # 503s from overload protection do not count as errors. Older nodes lack this metric.
       - record: instance:neurocache_overload_shed:rate5m
         expr: >
           sum by (instance) (rate(neurocache_overload_shed_total[5m]))
@@ -27,35 +27,35 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is down: Prometheus cannot scrape it"
           command: systemctl status neurocache
       - alert: NeuroCacheServerErrors
         expr: instance:neurocache_server_error:ratio_rate5m > 0.01
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} answers {{ $value | humanizePercentage }} of requests with 5xx"
+          summary: "{{ $value | humanizePercentage }} of the responses of {{ $labels.instance }} are 5xx errors"
           command: neurocache ctl log --status 5xx
       - alert: NeuroCacheOriginDown
         expr: neurocache_origin_up == 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} sends nothing to {{ $labels.origin }}"
+          summary: "Origin {{ $labels.origin }} is down as seen from {{ $labels.instance }}"
           command: neurocache ctl status
       - alert: NeuroCacheOriginOverloaded
         expr: neurocache_origin_overloaded == 1
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.origin }} has more to do than it can, says {{ $labels.instance }}"
+          summary: "Origin {{ $labels.origin }} is overloaded as seen from {{ $labels.instance }}"
           command: neurocache ctl line
       - alert: NeuroCacheShedding
         expr: rate(neurocache_requests_shed_total[5m]) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} refuses requests because a bound is reached"
+          summary: "{{ $labels.instance }} is rejecting requests with 503 because it reached a resource limit"
           command: neurocache ctl stat 'requests_*'
       - alert: NeuroCacheHitRatioLow
         expr: >
@@ -63,19 +63,19 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} hits {{ $value | humanizePercentage }}, much less than yesterday"
+          summary: "Hit ratio of {{ $labels.instance }} is {{ $value | humanizePercentage }}, below 70% of its value 24 hours ago"
           command: neurocache ctl top --once
       - alert: NeuroCacheCorruptObjects
         expr: increase(neurocache_objects_corrupt_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} found damaged objects: look at its disk and memory"
+          summary: "{{ $labels.instance }} found corrupt cached objects: check its disk and memory"
           command: neurocache ctl stat 'objects_*'
       - alert: NeuroCacheDiskErrors
         expr: increase(neurocache_cache_disk_errors_total[10m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "the disk of {{ $labels.instance }} refuses reads or writes of the cache"
+          summary: "Disk reads or writes of the cache are failing on {{ $labels.instance }}"
           command: neurocache doctor
       - alert: NeuroCacheSlowReads
         expr: >
@@ -84,14 +84,14 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} waits {{ $value | humanizeDuration }} for a read of its cache"
+          summary: "Disk reads of the cache on {{ $labels.instance }} take {{ $value | humanizeDuration }} on average"
           command: neurocache doctor
       - alert: NeuroCacheCertificateExpiring
-        # Some certificates live for a day: theirs is the last sixth.
+        # The second condition keeps short-lived certificates from firing until 1/6 of their validity is left.
         expr: neurocache_certificate_expires_in_seconds < 86400 and neurocache_certificate_expiring_soon == 1
         labels: { severity: critical }
         annotations:
-          summary: "the certificate of {{ $labels.host }} ends in {{ $value | humanizeDuration }}"
+          summary: "The certificate of {{ $labels.host }} expires in {{ $value | humanizeDuration }}"
           command: neurocache doctor
 
   - name: neurocache-store
@@ -100,37 +100,37 @@ groups:
         expr: neurocache_certificate_file_expires_in_seconds and neurocache_certificate_file_expiring_soon == 1
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.file }} on {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           command: neurocache ctl ca renew ./ca
       - alert: NeuroCacheRaftMemberFailed
         expr: neurocache_store_ended == 1
         labels: { severity: critical }
         annotations:
-          summary: "the Raft member of {{ $labels.instance }} has failed: the node misses purges until it is restarted"
+          summary: "The Raft member of {{ $labels.instance }} has failed: the node misses purges until it is restarted"
           command: neurocache doctor
       - alert: NeuroCacheNoLeader
         expr: neurocache_store_leader == 0 unless neurocache_store_ended == 1
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} knows no leader: a majority of members has to run"
+          summary: "{{ $labels.instance }} has no Raft leader: a quorum of members must be running and reachable"
           command: neurocache ctl members list
       - alert: NeuroCacheLeaderChanges
         expr: increase(neurocache_store_leader_changes_total[1h]) > 5
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} saw {{ $value | humanize }} leaders in an hour"
+          summary: "{{ $labels.instance }} saw {{ $value | humanize }} leader changes in the last hour"
           command: neurocache ctl status --cluster
       - alert: NeuroCacheSlowDisk
         expr: histogram_quantile(0.99, rate(neurocache_store_sync_duration_seconds_bucket[5m])) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} waits {{ $value | humanizeDuration }} for its log's disk"
+          summary: "WAL fsync on {{ $labels.instance }} takes {{ $value | humanizeDuration }} at p99"
           command: neurocache ctl status -o json
       - alert: NeuroCacheStoreAlarm
         expr: neurocache_store_alarm > 0
         labels: { severity: critical }
         annotations:
-          summary: "node {{ $labels.peer }} has raised {{ $labels.kind }}"
+          summary: "Node {{ $labels.peer }} raised the KV store alarm {{ $labels.kind }}"
           command: neurocache ctl alarm

@@ -1,4 +1,4 @@
-# What alerts do when something happens: `promtool test rules rules_test.yml`.
+# Unit tests of the alert rules: `promtool test rules rules_test.yml`.
 rule_files: [rules.yml]
 evaluation_interval: 15s
 
@@ -15,7 +15,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: neurocache, instance: "b:9002" }
             exp_annotations:
-              summary: b:9002 does not answer
+              summary: "b:9002 is down: Prometheus cannot scrape it"
               command: systemctl status neurocache
 
   - name: errors count by their share, not by their number
@@ -31,7 +31,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: "b:9002" }
             exp_annotations:
-              summary: b:9002 answers 20% of requests with 5xx
+              summary: 20% of the responses of b:9002 are 5xx errors
               command: neurocache ctl log --status 5xx
 
   - name: who is told to come back is no error, and hides none; a long wave is a warning
@@ -50,7 +50,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: "b:9002" }
             exp_annotations:
-              summary: b:9002 answers 20% of requests with 5xx
+              summary: 20% of the responses of b:9002 are 5xx errors
               command: neurocache ctl log --status 5xx
       - { eval_time: 14m, alertname: NeuroCacheOriginOverloaded }
       - eval_time: 16m
@@ -58,7 +58,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: "a:9001", origin: "http://o" }
             exp_annotations:
-              summary: http://o has more to do than it can, says a:9001
+              summary: Origin http://o is overloaded as seen from a:9001
               command: neurocache ctl line
 
   - name: a group without a leader is told by each member that knows none
@@ -71,7 +71,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: "a:9001" }
             exp_annotations:
-              summary: "a:9001 knows no leader: a majority of members has to run"
+              summary: "a:9001 has no Raft leader: a quorum of members must be running and reachable"
               command: neurocache ctl members list
 
   - name: a failed Raft member has its own alert, and is not reported as a lost quorum
@@ -86,7 +86,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: "a:9001" }
             exp_annotations:
-              summary: "the Raft member of a:9001 has failed: the node misses purges until it is restarted"
+              summary: "The Raft member of a:9001 has failed: the node misses purges until it is restarted"
               command: neurocache doctor
 
   - name: a certificate that ends is told by the share of its life, not by days alone
@@ -109,12 +109,12 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: "a:9001", file: year.pem }
             exp_annotations:
-              summary: year.pem on a:9001 ends in 7d 0h 0m 0s
+              summary: year.pem on a:9001 expires in 7d 0h 0m 0s
               command: neurocache ctl ca renew ./ca
       - eval_time: 1h
         alertname: NeuroCacheCertificateExpiring
         exp_alerts:
           - exp_labels: { severity: critical, instance: "a:9001", host: year.test }
             exp_annotations:
-              summary: the certificate of year.test ends in 12h 0m 0s
+              summary: The certificate of year.test expires in 12h 0m 0s
               command: neurocache doctor

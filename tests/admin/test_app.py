@@ -59,7 +59,7 @@ async def test_a_url_is_explained_to_whoever_asks_from_here(admin: Admin) -> Non
             answer = await client.post(url, json=wrong, headers=headers)
             assert (answer.status_code, answer.json()["code"]) == (400, "explain_invalid")
         answer = await client.post(url, content=b"{", headers=headers)
-        assert answer.json()["error"] == "the body is not JSON"
+        assert answer.json()["error"].startswith("invalid request body: not valid JSON (")
         answer = await client.post(url, content=b" " * 70_000, headers=headers)
         assert answer.status_code == 413
 

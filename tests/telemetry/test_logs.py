@@ -146,5 +146,5 @@ def test_an_origin_that_is_down_fills_no_disk(monkeypatch: pytest.MonkeyPatch) -
     edges = [line for line in lines if line["logger"] == "neuro.edge"]
     assert len(edges) == REPEATED_MAX + 1 + 2
     assert sum(line["logger"] == "neuro.server" for line in lines) == 5_000
-    assert edges[-2]["left_out"] == 5_000 - REPEATED_MAX
-    assert "left_out" not in edges[-1]
+    assert edges[-2]["suppressed"] == 5_000 - REPEATED_MAX
+    assert "suppressed" not in edges[-1]

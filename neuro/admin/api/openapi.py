@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 
 PATH: Final = "/api/v1/openapi.json"
 _ALWAYS: Final = (
-    (403, "a page of another site asks"),
-    (421, "the port is on loopback and was called by another name"),
+    (403, "Cross-origin request"),
+    (421, "Host name not allowed"),
 )
 _SECURITY: Final = {
     Access.ANYBODY: [{}],
@@ -47,10 +47,14 @@ _SCHEMES: Final = {
         "type": "apiKey",
         "in": "header",
         "name": "X-NeuroCache-Action",
-        "description": "`1`, from a program on the node's machine; no page of another site may "
-        "send it. A browser's session counts only beside it",
+        "description": "Set to `1` by a client on the node's own host. Browsers do not let "
+        "cross-origin pages send this header. A dashboard session sends its `proof` here",
     },
-    "token": {"type": "http", "scheme": "bearer", "description": "a token of the node"},
+    "token": {
+        "type": "http",
+        "scheme": "bearer",
+        "description": "The node's admin token or, where sufficient, the purge token",
+    },
 }
 PLACE: Final = "#/components/schemas/"
 _SCALARS: Final[dict[Any, str]] = {
@@ -72,7 +76,7 @@ def describe_itself(operations: Sequence[Operation]) -> Operation:
 
     itself = Operation(
         path=PATH,
-        text="This description, for programs: OpenAPI 3.1",
+        text="Get this API description as an OpenAPI 3.1 document",
         run=show,
         form=dict[str, Any],
     )
@@ -89,7 +93,7 @@ def make_document(operations: Sequence[Operation]) -> dict[str, Any]:
     return {
         "openapi": "3.1.1",
         "info": {
-            "title": "NeuroCache, the admin port of a node",
+            "title": "NeuroCache admin API",
             "version": neuro.__version__,
             "license": {"name": "MIT", "identifier": "MIT"},
         },
@@ -102,25 +106,25 @@ def make_document(operations: Sequence[Operation]) -> dict[str, Any]:
 def list_refusals(operation: Operation) -> Iterator[tuple[int, str]]:
     """The operation's own statuses with a `Error`, and when each is given; one may come twice."""
     if operation.parameters or operation.body:
-        yield 400, "a parameter or the body is of another form"
+        yield 400, "Invalid parameter or request body"
     if operation.access in (Access.LOOK, Access.CHANGE, Access.OPERATE):
-        yield 401, "the token is missing or wrong"
-        yield 403, "nobody was given a token, and none came"
+        yield 401, "Missing or invalid token"
+        yield 403, "Missing token, and no token is configured"
     if operation.access is Access.HERE:
-        yield 403, f"it comes from another machine, or without `{ACTION_FIELD}`"
+        yield 403, f"Request from another host, or without the header `{ACTION_FIELD}`"
     if operation.body:
-        yield 413, f"the body has more than {operation.body_bytes_max} bytes"
+        yield 413, f"Request body larger than {operation.body_bytes_max} bytes"
     yield from operation.refusals.items()
 
 
 def _describe(operation: Operation, schemas: dict[str, Schema]) -> dict[str, Any]:
-    answers: dict[str, Any] = {str(operation.status): {"description": "the answer"}}
+    answers: dict[str, Any] = {str(operation.status): {"description": "Success"}}
     if operation.status != 204:
         form = make_schema(operation.form or str, schemas)
         content = {operation.media_type: {"schema": form}}
         answers[str(operation.status)]["content"] = content
     for status, other in operation.others.items():
-        answers[str(status)] = _answer("the same, and not as it should be", other, schemas)
+        answers[str(status)] = _answer("Failure; the body gives the reasons", other, schemas)
     for status, text in (*list_refusals(operation), *_ALWAYS):
         known = answers.get(str(status))
         texts = f"{known['description']}; {text}" if known else text

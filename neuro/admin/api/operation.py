@@ -12,7 +12,7 @@ import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final, TypedDict
+from typing import TYPE_CHECKING, Annotated, Any, Final, TypedDict
 
 from starlette.requests import ClientDisconnect
 from starlette.routing import Route
@@ -32,14 +32,37 @@ DISCARD_S: Final = 10.0
 """Whoever is refused while he sends would lose the answer with the connection (RFC 9112, section
 9.6), so what he sends is read and forgotten, up to here."""
 _DIGITS_MAX: Final = 9
+_SHOWN_LENGTH_MAX: Final = 80
+_TYPE_NAMES: Final = {
+    dict: "an object",
+    list: "an array",
+    str: "a string",
+    int: "an integer",
+    float: "a number",
+    bool: "a boolean",
+    type(None): "null",
+}
 _FLAGS: Final = {"": False, "0": False, "false": False, "1": True, "true": True}
 
 
 class Error(TypedDict):
-    """Why there is no answer."""
+    """An error response."""
 
-    code: str
-    error: str
+    code: Annotated[str, "Stable code for programs"]
+    error: Annotated[str, "Message for people; may change between versions"]
+
+
+def name_type(value: object) -> str:
+    """Return the JSON type of a parsed value for an error message, such as "an array"."""
+    return _TYPE_NAMES[type(value)]
+
+
+def show_value(value: object) -> str:
+    """Format a value from a request for an error message, truncating long ones."""
+    if isinstance(value, dict | list):
+        return name_type(value)
+    text = json.dumps(value)
+    return text if len(text) <= _SHOWN_LENGTH_MAX else f"{text[:_SHOWN_LENGTH_MAX]}..."
 
 
 class _Unreadable(Exception):
@@ -53,11 +76,11 @@ class _Unreadable(Exception):
 class Access(Enum):
     """Who may; the value is for people."""
 
-    ANYBODY = "anybody"
-    LOOK = "from this machine, with a session, or with a token"
-    CHANGE = "with a session that may change things, or with a token"
-    OPERATE = "with an operator's session, or with the node's own token"
-    HERE = "from this machine"
+    ANYBODY = "public"
+    LOOK = "read"
+    CHANGE = "purge"
+    OPERATE = "operator"
+    HERE = "local"
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,18 +105,23 @@ class Parameter:
             return self.default
         if isinstance(self.default, bool):
             if text.lower() not in _FLAGS:
-                raise _Unreadable(f"`{self.name}` is 1 or 0")
+                raise self._invalid(text, "1, 0, true or false")
             return _FLAGS[text.lower()]
         if isinstance(self.default, int):
             is_number = text.isascii() and text.isdecimal() and len(text) <= _DIGITS_MAX
             if not is_number or not self.minimum <= int(text) <= self.maximum:
-                raise _Unreadable(f"`{self.name}` is {self.minimum} to {self.maximum}")
+                raise self._invalid(text, f"an integer from {self.minimum} to {self.maximum}")
             return int(text)
         if self.choices and text not in self.choices:
-            raise _Unreadable(f"`{self.name}` is one of {', '.join(self.choices)}")
+            raise self._invalid(text, f"one of {', '.join(self.choices)}")
         if not self.choices and len(text) > self.maximum:
-            raise _Unreadable(f"`{self.name}` has at most {self.maximum} characters")
+            raise self._invalid(text, f"at most {self.maximum} characters")
         return text
+
+    def _invalid(self, text: str, expected: str) -> _Unreadable:
+        return _Unreadable(
+            f"invalid parameter `{self.name}`: expected {expected}, got {show_value(text)}"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +152,7 @@ class Operation:
     run: Callable[[Call], Awaitable[Response]]
     method: str = "GET"
     access: Access = Access.ANYBODY
-    what: str = "such questions"
+    what: str = "these requests"
     """In the refusal: "purges need ..."."""
     code: str = "invalid"
     """Of refused parameters and bodies, for programs."""
@@ -182,17 +210,21 @@ async def _read_document(request: Request, operation: Operation) -> dict[str, An
     """The object in the body, an empty one for an empty body; or its bytes, if those are meant."""
     body = await _read_body(request, operation.body_bytes_max)
     if body is None:
-        raise _Unreadable(f"a body has at most {operation.body_bytes_max} bytes", 413)
+        raise _Unreadable(
+            f"request body too large: the limit is {operation.body_bytes_max} bytes", 413
+        )
     if operation.body is bytes:
         return body
     try:
         document = json.loads(body or b"{}")
         if b"\\u" in body:  # half of a surrogate pair is JSON, but no Unicode
             json.dumps(document, ensure_ascii=False).encode("utf-8")
-    except (ValueError, RecursionError):
-        raise _Unreadable("the body is not JSON") from None
+    except (ValueError, RecursionError) as error:
+        raise _Unreadable(f"invalid request body: not valid JSON ({error})") from None
     if not isinstance(document, dict):
-        raise _Unreadable("the body is a JSON object")
+        raise _Unreadable(
+            f"invalid request body: expected a JSON object, got {name_type(document)}"
+        )
     return document
 
 

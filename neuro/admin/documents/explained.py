@@ -6,155 +6,192 @@ from typing import Annotated, Any, NotRequired, TypedDict
 
 
 class ExplainRequest(TypedDict):
-    """A supposed request: nothing is fetched, and no limit is counted."""
+    """A hypothetical request. It is not sent to an origin and does not count against rate
+    limits."""
 
-    url: Annotated[str, "http://HOST/PATH?QUERY"]
-    method: NotRequired[str]
+    url: Annotated[str, "Absolute URL: `http://HOST/PATH?QUERY`"]
+    method: NotRequired[Annotated[str, "Request method; default `GET`"]]
     headers: NotRequired[
         Annotated[
             list[tuple[str, str]],
-            "names and values; without Accept-Encoding that of a browser, with an empty one none",
+            "Request headers as name and value pairs. `Accept-Encoding` defaults to that of a "
+            "browser; an empty value omits it",
         ]
     ]
-    client: NotRequired[Annotated[str, "its address"]]
+    client: NotRequired[Annotated[str, "Client IP address; default `127.0.0.1`"]]
 
 
 class Reasons(TypedDict):
-    """What the words of the cache mean."""
+    """Explanations of the reasons in the access log and in `Cache-Status`."""
 
-    reasons: Annotated[dict[str, str], "the word in the access log, and a sentence"]
+    reasons: Annotated[dict[str, str], "Explanation by reason"]
 
 
 class Decision(TypedDict):
-    """What a request would get, and by which rule."""
+    """How the request would be handled, and which rule decides it."""
 
-    cache_status: Annotated[str, "as in the access log; REVALIDATE where the origin will decide"]
-    reason: str
-    source: str
-    explanation: str
-    status: NotRequired[int | None]
-    then: NotRequired[Annotated[str | None, "what else happens"]]
+    cache_status: Annotated[
+        str,
+        "Cache status as in the access log, or `REVALIDATE` if the result depends on the "
+        "origin's response",
+    ]
+    reason: Annotated[str, "Reason as in the access log"]
+    source: Annotated[str, "RFC section or configuration key that defines the rule"]
+    explanation: Annotated[str, "The reason as a sentence"]
+    status: NotRequired[
+        Annotated[int | None, "HTTP status, if it is known without contacting the origin"]
+    ]
+    then: NotRequired[Annotated[str | None, "Further action, such as a background revalidation"]]
 
 
 class CacheEvent(TypedDict):
-    """One that was made about the key."""
+    """A past caching decision for this cache key."""
 
-    at_ms: int
-    cache_status: str
+    at_ms: Annotated[int, "Unix time in milliseconds"]
+    cache_status: Annotated[
+        str, "Cache status as in the access log, or a storage event such as `STORED`"
+    ]
     reason: str
-    source: str
-    explanation: str
+    source: Annotated[str, "RFC section or configuration key that defines the rule"]
+    explanation: Annotated[str, "The reason as a sentence"]
     status: int | None
     origin: str | None
 
 
 class ExplainedSite(TypedDict):
-    """Which rules count."""
+    """The site that serves the URL."""
 
     title: str
     hosts: list[str]
-    origin_target: Annotated[str, "what the origin is asked for"]
-    rules: Annotated[list[str], "those that are for this path"]
+    origin_target: Annotated[str, "Path and query sent to the origin"]
+    rules: Annotated[list[str], "Site rules that apply to this path"]
 
 
 class SelectingHeader(TypedDict):
-    """A field by which variants differ."""
+    """A request header that selects a variant."""
 
     name: str
-    value: Annotated[str | None, "in its normal form"]
-    because: str
+    value: Annotated[str | None, "Normalized value; null if the request does not have the header"]
+    because: Annotated[str, "Why the header is part of the key, such as `Vary` or `site.key`"]
 
 
 class ExplainedKey(TypedDict):
-    """By what the object is found."""
+    """The cache key of the request."""
 
-    primary: str
-    has_implicit_vary: NotRequired[Annotated[bool, "asks for another answer than the page"]]
-    parameters_kept: NotRequired[list[str]]
-    parameters_dropped: NotRequired[list[str]]
+    primary: Annotated[str, "Primary cache key"]
+    has_implicit_vary: NotRequired[
+        Annotated[
+            bool,
+            "Whether the request has a separate key because it is an XHR, JSON or prefetch request",
+        ]
+    ]
+    parameters_kept: NotRequired[Annotated[list[str], "Query parameters that are part of the key"]]
+    parameters_dropped: NotRequired[Annotated[list[str], "Query parameters that are ignored"]]
     selected_by: NotRequired[list[SelectingHeader]]
-    variants_known: NotRequired[int]
+    variants_known: NotRequired[Annotated[int, "Number of known variants of this key"]]
 
 
 class StoredObject(TypedDict):
-    """What is stored for this request."""
+    """The cached response for the request."""
 
     status: int
-    bytes: int | None
+    bytes: Annotated[int | None, "Body size"]
     age_s: int
-    filled_at: Annotated[int, "seconds since 1970"]
+    filled_at: Annotated[int, "Unix time at which the response was received"]
     tags: list[str]
     flags: list[str]
-    headers: list[tuple[str, str]]
-    is_filling: bool
+    headers: Annotated[list[tuple[str, str]], "Stored response headers as name and value pairs"]
+    is_filling: Annotated[bool, "Whether the body is still being received"]
 
 
 class FreshnessTerm(TypedDict):
-    """A line of the sums of RFC 9111 sections 4.2.1 and 4.2.3."""
+    """One term of the freshness and age calculation of RFC 9111 sections 4.2.1 and 4.2.3."""
 
     name: str
-    value_s: int | None
-    how: str
+    value_s: Annotated[int | None, "Null if unknown"]
+    how: Annotated[str, "Formula or source of the value"]
 
 
 class Freshness(TypedDict):
-    """Whether it may be served, and why."""
+    """Whether the cached response is fresh, with the calculation."""
 
     is_fresh: bool
     lines: list[FreshnessTerm]
 
 
 class RecentPurge(TypedDict):
-    """One that struck the object."""
+    """A recent purge that matches the object."""
 
-    at: int
+    at: Annotated[int, "Unix time"]
     soft: bool
-    by: str
+    by: Annotated[str, "Who requested the purge"]
 
 
 class ExplainedPurge(TypedDict):
-    """Purges that concern the object."""
+    """Purges that affect the object."""
 
     is_soft_purged: bool
     recent: list[RecentPurge]
 
 
 class Holders(TypedDict):
-    """Who has it."""
+    """Nodes that have the object cached."""
 
     this_node: bool
-    peers: list[str] | None
+    peers: Annotated[
+        list[str] | None, "Other nodes known to have it; null if the node does not share its cache"
+    ]
 
 
 class Advice(TypedDict):
-    """What would make more hits."""
+    """A configuration change that would increase the hit ratio."""
 
-    text: Annotated[str, "when it is right"]
-    lines: Annotated[list[str], "for the `[[site]]` in the configuration"]
+    text: Annotated[str, "When the change is appropriate"]
+    lines: Annotated[list[str], "TOML lines to add to the `[[site]]` table"]
 
 
 class ExplainResponse(TypedDict):
-    """What is known about a URL."""
+    """The cache state of a URL, and how a request for it would be handled."""
 
     schema_version: int
     node: str
-    now: int
+    now: Annotated[int, "Unix time"]
     decision: Decision
-    overload: NotRequired[Annotated[str | None, "where it would stand, while its origin suffers"]]
-    request_headers: NotRequired[Annotated[list[tuple[str, str]], "the fields that were supposed"]]
+    overload: NotRequired[
+        Annotated[
+            str | None,
+            "How overload protection would prioritize the request if its origin were overloaded",
+        ]
+    ]
+    request_headers: NotRequired[
+        Annotated[list[tuple[str, str]], "Request headers that were assumed"]
+    ]
     advice: NotRequired[Advice | None]
     site: ExplainedSite | None
     key: NotRequired[ExplainedKey]
-    stored: NotRequired[StoredObject | None]
+    stored: NotRequired[
+        Annotated[StoredObject | None, "Null if no response is cached for this request"]
+    ]
     freshness: NotRequired[Freshness | None]
     filled_from: NotRequired[str | None]
     storability: NotRequired[
-        Annotated[CacheEvent | None, "what became of the last response, and why"]
+        Annotated[CacheEvent | None, "Whether the last origin response was stored, and why"]
     ]
     purge: NotRequired[ExplainedPurge]
-    uncacheable_for_s: NotRequired[float]
-    fetch: NotRequired[Annotated[dict[str, Any], "who fetches it, and who waits"]]
+    uncacheable_for_s: NotRequired[
+        Annotated[float, "Remaining hit-for-miss time, during which requests are not collapsed"]
+    ]
+    fetch: NotRequired[
+        Annotated[
+            dict[str, Any],
+            "Whether an origin fetch is in progress, and how many requests wait for it",
+        ]
+    ]
     holders: NotRequired[Holders]
     events: NotRequired[
-        Annotated[list[CacheEvent], "the last decisions about the key but for plain hits"]
+        Annotated[
+            list[CacheEvent],
+            "Up to 8 recent decisions for this key, excluding plain hits. Kept in memory for "
+            "the 4,096 most recent keys",
+        ]
     ]

@@ -13,22 +13,24 @@ Point = list[float]
 
 
 class Readiness(TypedDict):
-    """Whether traffic should come."""
+    """Whether the node should receive traffic."""
 
     ready: bool
-    reasons: Annotated[list[str], "stable words, see below"]
-    warnings: NotRequired[Annotated[list[str], "what is missing although traffic may come"]]
+    reasons: Annotated[list[str], "Stable codes that say why the node is not ready"]
+    warnings: NotRequired[
+        Annotated[list[str], "Stable codes of problems that do not affect readiness"]
+    ]
 
 
 class Tier(TypedDict):
-    """Points of one length."""
+    """A time series at one resolution."""
 
     interval_s: int
-    points: Annotated[list[Point], "oldest first, a figure for each column"]
+    points: Annotated[list[Point], "Oldest first; each point has one value per column"]
 
 
 class History(TypedDict):
-    """Rates of the last 5 minutes, hour and day; kept over a restart."""
+    """Request rates and latencies of the last 5 minutes, hour and day. Survives restarts."""
 
     schema_version: int
     columns: list[str]
@@ -36,27 +38,27 @@ class History(TypedDict):
 
 
 class Alert(TypedDict):
-    """Something that an operator should know of."""
+    """A problem that needs an operator's attention."""
 
     level: Literal["error", "warning"]
     text: str
-    command: Annotated[str, "shows more, or mends it"]
+    command: Annotated[str, "Command that shows details or fixes the problem"]
 
 
 class LiveEvent(TypedDict):
-    """What the dashboard is told every second."""
+    """The event that the dashboard receives every second."""
 
-    now: Annotated[float, "seconds since 1970"]
-    points: Annotated[list[Point | None], "the last of each resolution of the history"]
+    now: Annotated[float, "Unix time"]
+    points: Annotated[list[Point | None], "The newest point of each tier of the history"]
     alerts: list[Alert]
     status: Status
     prediction: Prediction
     overload: NotRequired[Overload]
-    policy: NotRequired[Annotated[Policy | None, "null or absent: the node decides nothing"]]
+    policy: NotRequired[Annotated[Policy | None, "Null or absent if the node runs no policy"]]
 
 
 class Ranked(TypedDict):
-    """A URL or a host, and how much it was asked for."""
+    """Traffic of one URL or host."""
 
     name: str
     requests: int
@@ -65,110 +67,125 @@ class Ranked(TypedDict):
 
 
 class Costly(TypedDict):
-    """A URL without its query, and what origins did for it."""
+    """Origin time spent on one URL, ignoring its query string."""
 
     name: str
-    taken_s: Annotated[float, "from requests to the heads of answers, together"]
+    taken_s: Annotated[float, "Sum of the times to first byte"]
     requests: int
-    cacheable: Annotated[int, "answers that could be stored, or confirmed what is"]
+    cacheable: Annotated[int, "Responses that were cacheable or revalidated a cached response"]
 
 
 class Missed(TypedDict):
-    """A URL for which a client had an origin asked."""
+    """A recent cache miss."""
 
     url: str
     age_s: int
     status: int
-    is_cacheable: Annotated[bool, "the answer could be stored, or confirmed what is"]
+    is_cacheable: Annotated[
+        bool, "Whether the response was cacheable or revalidated a cached response"
+    ]
 
 
 class Top(TypedDict):
-    """What was asked for most in the last minutes, by a sample; the sums are of all sites."""
+    """The most requested URLs and hosts of the last minutes, estimated from a sample. Totals cover
+    all sites."""
 
     schema_version: int
-    seconds: float
+    seconds: Annotated[float, "Length of the period"]
     requests: int
     hits: int
     bytes: int
-    unnamed: Annotated[int, "answers that cannot be told apart"]
+    unnamed: Annotated[int, "Responses that could not be attributed to a URL"]
     urls: list[Ranked]
     hosts: list[Ranked]
-    costly: Annotated[list[Costly], "what took most of the origins' time, exact"]
-    missed: Annotated[list[Missed], "the last misses, the newest first"]
+    costly: Annotated[list[Costly], "URLs with the most origin time; exact, not sampled"]
+    missed: Annotated[list[Missed], "Recent misses, newest first"]
 
 
 class Site(TypedDict):
-    """One that is in force."""
+    """A site of the active configuration."""
 
     schema_version: int
     name: str
-    hosts: Annotated[list[str], "as they are configured, with their `*`"]
-    origins: Annotated[list[str], "as the status document calls them; other sites may share them"]
+    hosts: Annotated[list[str], "Host names as configured, including wildcards"]
+    origins: Annotated[
+        list[str], "Origin URLs as in the status document; other sites may use the same origins"
+    ]
 
 
 class Traffic(TypedDict):
-    """Finished answers."""
+    """Statistics of completed responses."""
 
     requests: int
-    bytes: Annotated[int, "of bodies"]
+    bytes: Annotated[int, "Body bytes"]
     hits: int
-    lookups: Annotated[int, "answers that the cache could have given"]
+    lookups: Annotated[int, "Responses to requests that could have been served from the cache"]
     status_2xx: int
     status_3xx: int
     status_4xx: int
     status_5xx: int
-    mean_s: Annotated[float | None, "from the request's head to the last byte"]
-    durations: Annotated[list[int], "answers below 1, 4, 16, 64, 256 and 1,024 ms, and the others"]
+    mean_s: Annotated[
+        float | None, "Mean time from receiving the request headers to sending the last byte"
+    ]
+    durations: Annotated[
+        list[int], "Histogram: responses below 1, 4, 16, 64, 256 and 1,024 ms, then all slower ones"
+    ]
 
 
 class TrafficSite(Traffic):
-    """Those of one site."""
+    """Traffic of one site."""
 
-    name: Annotated[str, "empty: of no site in force, or of sites that are too quiet to be kept"]
+    name: Annotated[
+        str,
+        "Empty for traffic that matches no active site, and for sites with too little "
+        "traffic to be tracked separately",
+    ]
 
 
 class TrafficNode(Traffic):
-    """Those of one node."""
+    """Traffic of one node."""
 
     node: int
 
 
 class TrafficPeriod(Traffic):
-    """Those of a minute, an hour, or a day or month of UTC."""
+    """Traffic of one minute, hour, day or month (UTC)."""
 
-    time: Annotated[int, "its start, in seconds since 1970"]
+    time: Annotated[int, "Start of the period, Unix time"]
 
 
 class Analytics(TypedDict):
-    """What the nodes of the group have answered; the others' newest minute is not in it yet."""
+    """Traffic of the whole cluster. Data from other nodes lags by up to one minute."""
 
     schema_version: int
     span: str
     total: Traffic
-    sites: Annotated[list[TrafficSite], "all of them, the busiest first; of `node` if one is named"]
-    nodes: Annotated[list[TrafficNode], "all of them; for `site` if one is named"]
-    points: Annotated[list[TrafficPeriod], "the oldest first; the last one is running"]
+    sites: Annotated[
+        list[TrafficSite], "All sites, busiest first; restricted to the `node` parameter if given"
+    ]
+    nodes: Annotated[list[TrafficNode], "All nodes; restricted to the `site` parameter if given"]
+    points: Annotated[list[TrafficPeriod], "Oldest first; the last period is incomplete"]
 
 
 class Setting(TypedDict):
-    """A value in force."""
+    """One value of the active configuration."""
 
     path: str
-    value: Annotated[str, "credentials are hidden"]
-    source: Annotated[str, "what set it"]
-    text: Annotated[str, "what it is for"]
-    is_live: Annotated[bool, "a reload changes it"]
+    value: Annotated[str, "Credentials are redacted"]
+    source: Annotated[str, "Where the value was set"]
+    text: Annotated[str, "Description of the option"]
+    is_live: Annotated[bool, "Whether a reload can change it without a restart"]
 
 
 class Settings(TypedDict):
-    """The configuration in force."""
+    """The active configuration."""
 
     schema_version: int
     settings: list[Setting]
 
 
 class Change(TypedDict):
-    """Of a value; an empty text is none."""
+    """A changed configuration value. An empty string means that the value is not set."""
 
     path: str
     old: str
@@ -176,10 +193,12 @@ class Change(TypedDict):
 
 
 class Reload(TypedDict):
-    """What a reload did, or would do."""
+    """The result of a configuration reload or of its dry run."""
 
     applied: bool
     changes: list[Change]
-    needs_restart: Annotated[list[str], "paths that changed and wait for one"]
-    errors: Annotated[list[str], "why nothing was changed"]
-    warnings: Annotated[list[str], "what is set for nothing"]
+    needs_restart: Annotated[list[str], "Changed keys that take effect only after a restart"]
+    errors: Annotated[list[str], "Why the configuration was rejected, with line numbers"]
+    warnings: Annotated[
+        list[str], "Deprecated options, and options that are set but have no effect"
+    ]

@@ -6,40 +6,47 @@ from typing import Annotated, Literal, TypedDict
 
 
 class OverloadCounts(TypedDict):
-    """Requests of clients since the start, of the times when the origin suffered."""
+    """Client requests that arrived while the origin was overloaded, since the node started."""
 
-    requests: Annotated[int, "came to the line; hits never do"]
-    queued: Annotated[int, "got a place after a wait"]
-    waiting_page: Annotated[int, "got the page that comes back by itself"]
-    retried: Annotated[int, "clients that did, programs too"]
-    shed: Annotated[int, "got 503 without a page: of programs, and what belongs to pages"]
-    returning: Annotated[int, "of clients that were here before"]
-    returning_delayed: Annotated[int, "of these: waited for more than a second, or got 503"]
-    would_shed: Annotated[int, "where the line only watches: new visitors without a place"]
+    requests: Annotated[int, "Requests that entered admission control; cache hits never do"]
+    queued: Annotated[int, "Requests admitted after waiting in the queue"]
+    waiting_page: Annotated[int, "Requests that got the waiting page"]
+    retried: Annotated[
+        int, "Requests of clients that retried after a 503, including non-browser clients"
+    ]
+    shed: Annotated[
+        int,
+        "Requests that got a 503 without the waiting page: non-browser clients and subresources",
+    ]
+    returning: Annotated[int, "Requests of returning clients"]
+    returning_delayed: Annotated[
+        int, "Requests of returning clients that waited more than 1 s or got a 503"
+    ]
+    would_shed: Annotated[int, "In dry-run mode: requests of new clients that would have been shed"]
 
 
 class OriginOverload(TypedDict):
-    """Before one origin."""
+    """Overload protection state of one origin."""
 
     url: str
     mode: Literal["auto", "dry-run", "off"]
-    overloaded_for_s: Annotated[float | None, "null: it does not"]
-    is_active: bool
+    overloaded_for_s: Annotated[float | None, "Null if the origin is not overloaded"]
+    is_active: Annotated[bool, "Whether the concurrency limit is being enforced"]
     baseline_latency_s: Annotated[
-        float | None, "until an answer begins on a quiet day; null: not known yet"
+        float | None, "Time to first byte under normal load; null until measured"
     ]
-    latency_s: Annotated[float | None, "the same of late"]
+    latency_s: Annotated[float | None, "Recent time to first byte"]
     responses_per_s: float
     concurrency_limit: Annotated[
-        int | None, "requests that it gets at once; null: no line is in force"
+        int | None, "Maximum concurrent requests to the origin; null while no limit is enforced"
     ]
     in_flight: int
-    waiting: int
+    waiting: Annotated[int, "Requests in the queue"]
     counts: OverloadCounts
 
 
 class Overload(TypedDict):
-    """Of one node."""
+    """Overload protection state of one node."""
 
-    returning: Annotated[int, "clients that it knows from quiet times"]
+    returning: Annotated[int, "Number of returning clients, learned under normal load"]
     origins: list[OriginOverload]

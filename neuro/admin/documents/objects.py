@@ -6,72 +6,76 @@ from typing import Annotated, TypedDict
 
 
 class ObjectSummary(TypedDict):
-    """One that a search found."""
+    """A cached object that matches a search."""
 
     url: str
     status: int
-    bytes: Annotated[int, "of a file in slices: those that are here"]
+    bytes: Annotated[int, "Size; for a sliced object, the size of the slices cached on this node"]
     age_s: int
-    ttl_s: Annotated[int | None, "0 or less: it is stale; null: it never will be"]
+    ttl_s: Annotated[
+        int | None, "Remaining TTL: 0 or less if stale, null if the object never expires"
+    ]
     is_variant: bool
 
 
 class AgeGrid(TypedDict):
-    """Bytes by size and age of objects; each last row and column is for the rest."""
+    """Cached bytes by object size (rows) and age (columns). The last row and column have no upper
+    bound."""
 
-    sizes: Annotated[list[int], "upper ends of the rows, bytes"]
-    ages_s: Annotated[list[int], "upper ends of the columns"]
+    sizes: Annotated[list[int], "Upper bounds of the rows, in bytes"]
+    ages_s: Annotated[list[int], "Upper bounds of the columns"]
     bytes: list[list[int]]
 
 
 class ObjectList(TypedDict):
-    """Objects whose URL contains a text."""
+    """Cached objects whose URL contains a search string."""
 
     schema_version: int
     scanned: int
-    is_complete: Annotated[bool, "false: there were too many to look at all"]
+    is_complete: Annotated[bool, "False if the search stopped before it had scanned all objects"]
     objects: int
     bytes: int
     grid: AgeGrid
-    rows: Annotated[list[ObjectSummary], "the 100 largest"]
+    rows: Annotated[list[ObjectSummary], "The 100 largest matches"]
 
 
 class PageClass(TypedDict):
-    """How pages of a size class are divided."""
+    """Layout of the slab pages of one size class."""
 
     slot_bytes: int
-    slots: int
+    slots: Annotated[int, "Slots per page"]
 
 
 class SlabPages(TypedDict):
-    """The slab's map, some pages of it."""
+    """Occupancy of a range of slab pages."""
 
     schema_version: int
     page_bytes: int
     size_classes: list[PageClass]
     first: int
-    next: Annotated[int | None, "where to go on; null at the end"]
+    next: Annotated[int | None, "Value of `first` for the next request; null at the end"]
     pages: Annotated[
         list[tuple[int | None, int, int]],
-        "index of its size class (null: free, or page 0, the superblock), slots taken, and 1 while "
-        "the page is on its way to another class",
+        "For each page from `first` on: the index of its size class (null for a free page "
+        "and for page 0, the superblock); the slots in use (live, filling or still being "
+        "read); and 1 while the page is moving to another size class",
     ]
 
 
 class PurgeRequest(TypedDict, total=False):
-    """What to purge: at least one thing, at most 1,000."""
+    """What to purge. A request needs at least 1 and at most 1,000 selectors."""
 
-    urls: Annotated[list[str], "URLs, each with all its variants"]
-    prefixes: Annotated[list[str], "URLs that what is meant begins with, byte for byte"]
-    hosts: Annotated[list[str], "hosts; one without a port is meant on every port"]
-    tags: Annotated[list[str], "tags from Surrogate-Key or Cache-Tag, byte for byte"]
-    all: Annotated[bool, "everything that came from an origin"]
-    soft: Annotated[bool, "stale instead of gone"]
-    dry_run: Annotated[bool, "nothing is changed"]
+    urls: Annotated[list[str], "Exact URLs, each with all its variants"]
+    prefixes: Annotated[list[str], "URL prefixes, compared byte for byte"]
+    hosts: Annotated[list[str], "Hosts; a host without a port matches every port"]
+    tags: Annotated[list[str], "Tags from `Surrogate-Key` or `Cache-Tag`, compared byte for byte"]
+    all: Annotated[bool, "Purge everything that came from an origin"]
+    soft: Annotated[bool, "Mark objects as stale instead of removing them"]
+    dry_run: Annotated[bool, "Report what would be purged, without purging"]
 
 
 class PurgeNodes(TypedDict):
-    """How far the group is, by ids of nodes."""
+    """Progress of a purge in the cluster, as lists of node IDs."""
 
     applied: list[int]
     pending: list[int]
@@ -79,12 +83,18 @@ class PurgeNodes(TypedDict):
 
 
 class PurgeReport(TypedDict):
-    """A purge that is in force, or what it would do."""
+    """The result of a purge or of its dry run."""
 
-    sequence: Annotated[int | None, "its number in the group; null without one"]
-    nodes: PurgeNodes | None
+    sequence: Annotated[
+        int | None, "Sequence number of the purge in the cluster; null on a node without a cluster"
+    ]
+    nodes: Annotated[PurgeNodes | None, "Null on a node without a cluster"]
     soft: bool
     dry_run: bool
-    objects: Annotated[int | None, "of this node, variants one by one; null: still being counted"]
-    bytes: int | None
-    sample: list[str]
+    objects: Annotated[
+        int | None,
+        "Matching objects on this node, counting each variant; null if counting takes "
+        "longer than 0.1 s",
+    ]
+    bytes: Annotated[int | None, "Size of these objects; null if `objects` is null"]
+    sample: Annotated[list[str], "Some of the matching URLs"]

@@ -6,28 +6,28 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 
 
 class OriginCost(TypedDict):
-    """What a request to an origin costs, in visitors' waits."""
+    """Cost of one background request to an origin, relative to one client waiting for a miss."""
 
-    operator: float
-    now: float
-    slowdown: Annotated[float, "the origins' latency now, by that when they are at rest"]
+    operator: Annotated[float, "Cost configured with `policy.origin_cost`"]
+    now: Annotated[float, "Cost in effect, which rises when origins slow down"]
+    slowdown: Annotated[float, "Current origin latency divided by the baseline latency"]
 
 
 class Knob(TypedDict):
-    """Something that may change at run time, and who has set it."""
+    """A parameter that can change at run time."""
 
     name: str
-    text: str
+    text: Annotated[str, "Description"]
     unit: str
-    value: Annotated[float | None, "in force; null: off"]
-    operator: Annotated[float | None, "the operator's own value; null: he leaves it to the node"]
+    value: Annotated[float | None, "Value in effect; null means off"]
+    operator: Annotated[float | None, "Value set by the operator; null if the node chooses it"]
     is_off_by_operator: bool
-    set_here: Annotated[bool, "by a request of this API; `reset` takes it back"]
+    set_here: Annotated[bool, "Whether it was set through this API; `reset` undoes that"]
     minimum: float
     maximum: float
     may_be_off: bool
     set_by: Literal["operator", "baseline", "learned", "guardrail"]
-    since: str
+    since: Annotated[str, "Time of the last change, RFC 3339"]
     reason: str
 
 
@@ -42,93 +42,110 @@ KnobDecision = TypedDict(
         "reason": str,
     },
 )
-KnobDecision.__doc__ = "A knob that got another value."
+KnobDecision.__doc__ = "A change of a knob's value."
 
 
 class Reward(TypedDict):
-    """What fetches ahead of clients have earned since the start, in misses of visitors."""
+    """Reward of prefetching since the node started, in avoided misses."""
 
-    windows: int
+    windows: Annotated[int, "Completed measurement windows"]
     requests: int
-    saved: int
-    unused: int
-    extra: Annotated[int, "requests that origins would not have got without them"]
-    total: float
-    total_ms: float
+    saved: Annotated[int, "Misses avoided"]
+    unused: Annotated[int, "Prefetches that were not used"]
+    extra: Annotated[int, "Origin requests that would not have been made without prefetching"]
+    total: Annotated[float, "Avoided misses minus the cost of prefetching"]
+    total_ms: Annotated[float, "The total as client waiting time"]
     per_request: float | None
-    latest: Annotated[list[float], "per request, of the latest windows, oldest first"]
+    latest: Annotated[list[float], "Reward per request in recent windows, oldest first"]
 
 
 class LearnedPolicy(TypedDict):
-    """One who would turn the knobs: tried in turns with the rule, in force if he earns more."""
+    """A learned policy. It alternates with the baseline policy in a switchback test and becomes
+    active if its reward is significantly higher."""
 
     name: str
-    state: str
+    state: Annotated[str, "`waiting`, `trial`, `active` or `failed`"]
     windows: int
     windows_needed: int
-    differs: float | None
-    gain: Annotated[float | None, "over the rule, misses a request; null: not known yet"]
-    lower: Annotated[float | None, "95 % bound of the gain"]
-    upper: float | None
+    differs: Annotated[
+        float | None, "Share of windows in which its action differs from the baseline's"
+    ]
+    gain: Annotated[float | None, "Reward per request above the baseline; null until measured"]
+    lower: Annotated[float | None, "Lower 95% confidence bound of the gain"]
+    upper: Annotated[float | None, "Upper 95% confidence bound of the gain"]
 
 
 class Guardrail(TypedDict):
-    """Switches fetches ahead off where they do harm."""
+    """The guardrail, which suspends prefetching while the reward is negative."""
 
     is_tripped: bool
-    windows_left: int
+    windows_left: Annotated[int, "Windows until prefetching resumes"]
     trips: int
     reason: str
 
 
 class StaleTally(TypedDict):
-    """Answers from copies that had expired, by a budget of outdated ones."""
+    """Counters of responses served stale under a staleness budget."""
 
-    requests: Annotated[int, "that the budget is for, since it was set"]
-    served_stale: Annotated[int, "of these, got an expired copy and did not wait"]
-    confirmed: Annotated[int, "of these, the renewal found unchanged"]
-    outdated: Annotated[int, "and changed; the rest is not known"]
+    requests: Annotated[int, "Requests covered by the budget since it was set"]
+    served_stale: Annotated[
+        int, "Requests that were served stale instead of waiting for the origin"
+    ]
+    confirmed: Annotated[int, "Stale responses that revalidation found unchanged"]
+    outdated: Annotated[
+        int,
+        "Stale responses that revalidation found changed. The result of the remaining ones "
+        "is unknown",
+    ]
 
 
 class StaleBudget(StaleTally):
-    """Of a site, or of some of its paths."""
+    """The staleness budget of a site or of some of its paths."""
 
     site: str
-    rule: Annotated[int, "its place among `[[site.stale]]`, from 1; 0: all other paths"]
-    is_active: Annotated[bool, "else the counts say what it would have brought"]
-    one_in: Annotated[int, "one answer in so many may be outdated"]
+    rule: Annotated[int, "Position among the `[[site.stale]]` rules, from 1; 0 for all other paths"]
+    is_active: Annotated[
+        bool, "False if no budget is configured; the counters are then a projection"
+    ]
+    one_in: Annotated[int, "At most one in this many responses may be outdated"]
 
 
 class Stale(TypedDict):
-    """What budgets of outdated answers have brought, and what one would where none is set."""
+    """Effect of the configured staleness budgets, and a projection for traffic without one."""
 
     active: StaleTally
     projected: StaleTally
-    projected_one_in: int
-    budgets: Annotated[list[StaleBudget], "those that spare most, up to 20"]
+    projected_one_in: Annotated[int, "The budget that the projection assumes"]
+    budgets: Annotated[
+        list[StaleBudget], "Up to 20 budgets, those with the most stale responses first"
+    ]
 
 
 class Learning(TypedDict):
-    """How far PPO has learned on from this node's own traffic."""
+    """Progress of online learning (PPO) on this node's traffic."""
 
-    is_on: Annotated[bool, "it takes a budget of outdated answers, and `policy.online_learning`"]
-    updates: Annotated[int, "that have made the adviser `learned`, also before a restart"]
-    steps: Annotated[int, "windows of practice that wait for the next"]
+    is_on: Annotated[bool, "Requires a staleness budget and `policy.online_learning`"]
+    updates: Annotated[
+        int, "Updates of the policy named `learned`, including those before a restart"
+    ]
+    steps: Annotated[int, "Exploration windows collected for the next update"]
     steps_needed: int
-    failures: Annotated[int, "updates that came to nothing, since the start"]
-    is_failing: Annotated[bool, "the last one did; the log says why"]
+    failures: Annotated[int, "Failed updates since the node started"]
+    is_failing: Annotated[bool, "Whether the last update failed; the log has the reason"]
 
 
 class Policy(TypedDict):
-    """What matters to the operator, who is in force, and who has set what."""
+    """The node's tuning state: goal, active policy, knobs and rewards."""
 
     schema_version: int
     goal: Literal["hits", "bytes", "latency"]
     origin_cost: str
     cost: OriginCost
-    active: str
+    active: Annotated[
+        str, "`baseline`, `guardrail`, `exploration`, or the name of a learned policy"
+    ]
     knobs: list[Knob]
-    decisions: Annotated[list[KnobDecision], "the newest first, up to 200"]
+    decisions: Annotated[list[KnobDecision], "Up to 200 knob changes, newest first"]
     reward: NotRequired[Reward]
     learned_policies: NotRequired[list[LearnedPolicy]]
     guardrail: NotRequired[Guardrail]
@@ -137,25 +154,27 @@ class Policy(TypedDict):
 
 
 class KnobRequest(TypedDict, total=False):
-    """What to turn."""
+    """Knobs to set or reset."""
 
-    set: Annotated[dict[str, float | str], 'a number, or "off"']
-    reset: Annotated[list[str], "knobs that the node may turn again"]
+    set: Annotated[dict[str, float | str], "Value by knob name: a number, or `off`"]
+    reset: Annotated[list[str], "Knobs to return to automatic control"]
 
 
 class WeightsLayer(TypedDict):
-    """Of an adviser's network."""
+    """One layer of the policy network."""
 
-    weights: Annotated[list[list[float]], "a row for each output"]
+    weights: Annotated[list[list[float]], "One row per output"]
     biases: list[float]
 
 
 class WeightsFile(TypedDict):
-    """An adviser as it is kept in a file."""
+    """The weights file of a learned policy."""
 
     format: str
     name: str
-    made: Annotated[dict[str, str | float], "by what, and from what"]
-    means: Annotated[list[float], "of each input, in training"]
-    deviations: list[float]
+    made: Annotated[
+        dict[str, str | float], "Provenance: the program and data that produced the weights"
+    ]
+    means: Annotated[list[float], "Mean of each input during training"]
+    deviations: Annotated[list[float], "Standard deviation of each input during training"]
     layers: list[WeightsLayer]

@@ -6,33 +6,34 @@ from typing import Annotated, NotRequired, TypedDict
 
 
 class Outcomes(TypedDict):
-    """What became of one kind of fetches ahead, since the start."""
+    """Results of one kind of prefetch since the node started."""
 
     fetched: int
-    confirmed: Annotated[int, "of them, by a 304"]
-    late: Annotated[int, "somebody asked before the answer was there"]
+    confirmed: Annotated[int, "Fetches to which the origin responded with 304"]
+    late: Annotated[int, "Fetches still in progress when a client requested the object"]
     failed: int
     used: int
-    wasted: int
-    saved: Annotated[int, "visitors who did not wait for an origin"]
+    wasted: Annotated[int, "Fetches that were never used"]
+    saved: Annotated[int, "Misses avoided"]
     fetched_bytes: int
     used_bytes: int
     wasted_bytes: int
 
 
 class Refresh(Outcomes):
-    """Objects renewed before they end."""
+    """Results of refresh-ahead, which revalidates popular objects before they expire."""
 
-    followed: Annotated[int, "objects watched"]
-    changed_share: Annotated[float, "of renewals that brought another body"]
+    followed: Annotated[int, "Objects being tracked"]
+    changed_share: Annotated[float, "Share of revalidations that returned a different body"]
     probabilities: Annotated[
         list[list[float]],
-        "that an object is asked for again, by requests in this lifetime and in the one before",
+        "Probability that an object is requested again, by its number of requests in the "
+        "current and in the previous TTL period",
     ]
 
 
 class Expert(TypedDict):
-    """One who foresees requests: how often the next was among its first 1, 5 or 10 guesses."""
+    """One predictor, with its top-1, top-5 and top-10 accuracy for the next request."""
 
     name: str
     top1: float
@@ -41,84 +42,107 @@ class Expert(TypedDict):
 
 
 class Next(Outcomes):
-    """Likely next requests."""
+    """Results of prefetching the predicted next requests."""
 
-    evaluated: NotRequired[int]
+    evaluated: NotRequired[Annotated[int, "Requests on which the accuracy was measured"]]
     experts: NotRequired[list[Expert]]
 
 
 class RequestCounts(TypedDict):
-    """How many requests next pages were learned from since the start, and why not the others."""
+    """Requests that the predictor learned from since the node started, and those it skipped, by
+    reason."""
 
     learned: int
-    cookie: Annotated[int, "with one that may mean a login"]
-    bot: int
-    ineligible: Annotated[int, "no GET of a site, or with credentials or a signature"]
-    not_stored: Annotated[int, "the answer is no whole response in the shared cache"]
-    private_url: Annotated[int, "with signs of a secret, excluded, or gone from the cache"]
-    too_many: Annotated[int, "under load fewer clients are looked at"]
+    cookie: Annotated[int, "Had a session cookie"]
+    bot: Annotated[int, "Came from a bot or had no `User-Agent`"]
+    ineligible: Annotated[
+        int, "Not a GET request for a site, or had credentials or a URL signature"
+    ]
+    not_stored: Annotated[int, "The response was not a complete response in the shared cache"]
+    private_url: Annotated[
+        int, "The URL appears to contain a secret, is excluded, or is no longer cached"
+    ]
+    too_many: Annotated[int, "Skipped by sampling under load"]
 
 
 class FetchQueue(TypedDict):
-    """Of fetches ahead."""
+    """The prefetch queue."""
 
     waiting: int
     running: int
 
 
 class Prediction(TypedDict):
-    """What is fetched ahead, what came of it, and what it may cost now."""
+    """Prefetch results and the remaining prefetch budgets."""
 
-    enabled: Annotated[bool, "false: there is nothing else"]
-    threshold: NotRequired[float]
-    budgets: NotRequired[Annotated[dict[str, float], "what is left of each budget, 0 to 1"]]
+    enabled: Annotated[bool, "If false, all other fields are absent"]
+    threshold: NotRequired[
+        Annotated[float, "Minimum expected benefit of a prefetch; rises as the budgets run out"]
+    ]
+    budgets: NotRequired[Annotated[dict[str, float], "Remaining share of each budget, 0 to 1"]]
     refresh: NotRequired[Refresh]
     next: NotRequired[Next]
     requests: NotRequired[RequestCounts]
-    subresources: NotRequired[Annotated[Outcomes, "what pages name and browsers will ask for"]]
-    sequences: NotRequired[Annotated[Outcomes, "next segments and pages, by name or number"]]
+    subresources: NotRequired[
+        Annotated[
+            Outcomes, "Prefetches of the scripts, stylesheets and images that pages reference"
+        ]
+    ]
+    sequences: NotRequired[
+        Annotated[
+            Outcomes, "Prefetches of the next segment or page in a numbered or named sequence"
+        ]
+    ]
     queue: NotRequired[FetchQueue]
 
 
 class Successor(TypedDict):
-    """Where visitors go from a URL."""
+    """A URL that clients request after another URL."""
 
     url: str
-    sessions: Annotated[float, "visits that were seen, older ones count for less"]
-    share: Annotated[float, "of the visits"]
-    state: NotRequired[Annotated[str, "whether it is stored"]]
+    sessions: Annotated[float, "Observed sessions; older ones have less weight"]
+    share: Annotated[float, "Share of the sessions, 0 to 1"]
+    state: NotRequired[Annotated[str, "`stored` or `missing` in the cache"]]
 
 
 class Successors(TypedDict):
-    """Where visitors of a URL go next."""
+    """The URLs that clients request after a given URL."""
 
     url: str
     successors: list[Successor]
 
 
 class Forget(TypedDict):
-    """What to forget: one of these."""
+    """Learned data to delete. Give one of the two fields."""
 
-    url_prefix: NotRequired[Annotated[str, "the start of URLs, on all nodes: http://HOST/..."]]
-    client: NotRequired[Annotated[str, "an address, on this node"]]
+    url_prefix: NotRequired[
+        Annotated[str, "URL prefix such as `http://HOST/PATH`; applies to all nodes"]
+    ]
+    client: NotRequired[Annotated[str, "Client IP address; applies to this node"]]
 
 
 class Forgotten(TypedDict):
-    """How much was forgotten."""
+    """The result of deleting learned data."""
 
     forgotten: int
-    is_replicated: NotRequired[Annotated[bool, "false: repeat it, there was no quorum"]]
+    is_replicated: NotRequired[
+        Annotated[
+            bool,
+            "False if the other nodes were not notified because there was no quorum; repeat the "
+            "request",
+        ]
+    ]
 
 
 class Step(TypedDict):
-    """A page of a visit."""
+    """One request of a session."""
 
     url: str
     after_s: float
 
 
 class Pattern(TypedDict):
-    """A visit, without the visitor."""
+    """An anonymized client session."""
 
     client: str
     started_at: str
@@ -126,6 +150,6 @@ class Pattern(TypedDict):
 
 
 class Patterns(TypedDict):
-    """The newest access patterns that are kept, the newest last."""
+    """The most recent stored access patterns, newest last."""
 
     sessions: list[Pattern]

@@ -6,47 +6,55 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 
 class Edge(TypedDict):
-    """Clients' connections and requests since the start."""
+    """Client connections and requests since the node started."""
 
-    address: Annotated[str, "where clients connect"]
+    address: Annotated[str, "Address that clients connect to"]
     connections_open: int
     connections_accepted: int
     connections_refused: int
-    tunnels_open: Annotated[int, "WebSocket connections"]
-    requests: Annotated[int, "valid requests"]
-    requests_in_flight: Annotated[int, "those that wait in Python now"]
-    hits_native: Annotated[int, "answered from the slab without Python, 206 and 304 included"]
-    slow_path: Annotated[int, "given to Python"]
-    shed: Annotated[int, "answered with 503 because a bound was reached"]
+    tunnels_open: Annotated[int, "Open WebSocket connections"]
+    requests: Annotated[int, "Valid requests"]
+    requests_in_flight: Annotated[int, "Requests currently on the slow path"]
+    hits_native: Annotated[
+        int, "Cache hits served on the fast path, including 206 and 304 responses"
+    ]
+    slow_path: Annotated[int, "Requests handled on the slow path (Python)"]
+    shed: Annotated[
+        int, "Requests rejected with 503 because a resource limit of the node was reached"
+    ]
     bytes_received: int
     bytes_sent: int
 
 
 class Cache(TypedDict):
-    """What is stored, and how often it was of use."""
+    """Cache contents and hit ratio."""
 
     objects: int
-    bytes: Annotated[int, "of their bodies"]
-    evictions: Annotated[int, "objects that made room for others"]
-    hits: Annotated[int, "lookups whose body came from the slab without waiting for an origin"]
-    lookups: Annotated[int, "finished answers to requests that the cache could have answered"]
-    hit_ratio: Annotated[float | None, "null before the first lookup"]
-    outcomes: Annotated[dict[str, int], "finished answers by what the cache did"]
+    bytes: Annotated[int, "Body bytes of the cached objects"]
+    evictions: Annotated[int, "Objects evicted to free space"]
+    hits: Annotated[int, "Lookups served from the cache without waiting for an origin"]
+    lookups: Annotated[
+        int, "Completed responses to requests that could have been served from the cache"
+    ]
+    hit_ratio: Annotated[float | None, "Hits divided by lookups; null before the first lookup"]
+    outcomes: Annotated[dict[str, int], "Completed responses by cache status"]
 
 
 class SizeClass(TypedDict):
-    """Objects of about one size, which share pages."""
+    """A slab size class: objects of similar size that share slab pages."""
 
     slot_bytes: int
     page_count: int
     slots_total: int
     slots_live: int
-    bytes_requested: Annotated[int, "of objects in its slots, without what is left of each slot"]
+    bytes_requested: Annotated[
+        int, "Bytes that its objects need, excluding the unused remainder of each slot"
+    ]
     evictions: int
 
 
 class Restoring(TypedDict):
-    """What has been found so far of the objects of the last run."""
+    """Objects of the previous run that the recovery scan has found so far."""
 
     objects: int
     bytes: int
@@ -55,38 +63,46 @@ class Restoring(TypedDict):
 class Warning(TypedDict):  # noqa: A001 - the name of the type in the OpenAPI document
     """A warning about memory or disk."""
 
-    code: Annotated[str, "as among the warnings of /readyz"]
+    code: Annotated[str, "Code as in the `warnings` of `/readyz`"]
     text: str
     fix: str
 
 
 class Slab(TypedDict):
-    """The room for objects: a file, of which all or a part is in memory."""
+    """The cache storage: a file that is partly or completely held in memory."""
 
-    arena_bytes: Annotated[int, "the file's size"]
-    memory_bytes_max: Annotated[int, "of it that may be in memory"]
-    memory_bytes: Annotated[int, "that are"]
-    head_bytes: Annotated[int, "of those: heads and small bodies, which stay there"]
-    disk_read_mean_s: Annotated[float | None, "of the last minute's reads; null where few were"]
-    restoring: Annotated[Restoring | None, "null once the scan after a start has ended"]
+    arena_bytes: Annotated[int, "Size of the cache file"]
+    memory_bytes_max: Annotated[int, "Limit on the part that is held in memory"]
+    memory_bytes: Annotated[int, "Bytes currently in memory"]
+    head_bytes: Annotated[
+        int, "Part of `memory_bytes` that always stays in memory: headers and small bodies"
+    ]
+    disk_read_mean_s: Annotated[
+        float | None,
+        "Mean duration of a disk read in the last minute; null if there were too few reads",
+    ]
+    restoring: Annotated[Restoring | None, "Null once the recovery scan has finished"]
     warnings: list[Warning]
-    pages_total: Annotated[int, "of 1 MiB each"]
+    pages_total: Annotated[int, "Slab pages of 1 MiB each"]
     pages_free: int
-    policy: Annotated[dict[str, Any], "of eviction, and its settings in force"]
-    size_classes: Annotated[list[SizeClass], "those that own pages"]
+    policy: Annotated[dict[str, Any], "Eviction policy and its current parameters"]
+    size_classes: Annotated[list[SizeClass], "Size classes that own at least one page"]
 
 
 class Origin(TypedDict):
-    """A server that is asked for what is not stored."""
+    """State and counters of one origin."""
 
     url: str
     health: Annotated[
-        Literal["ok", "degraded", "failing", "idle"], "judged by exchanges of the last half minute"
+        Literal["ok", "degraded", "failing", "idle"],
+        "Based on the requests of the last 30 s: `ok`, `degraded` (some failed), `failing` "
+        "(all failed) or `idle` (none). Connection errors and 5xx responses count as "
+        "failures",
     ]
-    state: Annotated[str, "up, or why nothing is sent"]
+    state: Annotated[str, "`up`, or the reason why the origin receives no requests"]
     weight: int
     requests: int
-    errors: Annotated[int, "of the connection"]
+    errors: Annotated[int, "Connection errors"]
     errors_5xx: int
     connections_open: int
     connections_idle: int
@@ -97,124 +113,131 @@ Certificate = TypedDict(
     "Certificate",
     {"names": list[str], "from": str, "expires_at": str, "days_left": float, "expiring_soon": bool},
 )
-Certificate.__doc__ = "One that clients are shown; `from` is a file or an authority."
+Certificate.__doc__ = "A certificate served to clients. `from` is its file or its issuing CA."
 
 
 class CertificateFile(TypedDict):
-    """Certificates by which nodes know each other, or are known to etcd."""
+    """A certificate used between nodes or for etcd."""
 
     file: str
     expires_at: str
     days_left: float
-    expiring_soon: Annotated[bool, "somebody has to renew it now"]
-    fix: Annotated[str, "the command for that, where there is one"]
+    expiring_soon: Annotated[bool, "Whether the certificate should be replaced now"]
+    fix: Annotated[str, "Command that replaces it, if there is one"]
 
 
 class Https(TypedDict):
-    """Where certificates come from."""
+    """The certificates served to clients, and their source."""
 
     source: str
     certificates: list[Certificate]
 
 
 class Admin(TypedDict):
-    """This port."""
+    """The admin listener."""
 
     address: str
 
 
 class Failures(TypedDict):
-    """Work that ended in an exception which nobody foresaw, in the background or for a client."""
+    """Unhandled exceptions in requests and background tasks."""
 
-    count: Annotated[int, "since the start"]
-    last: Annotated[str, "the kind of exception; the node's log has the rest"]
+    count: Annotated[int, "Since the node started"]
+    last: Annotated[str, "Type of the last exception; the log has the details"]
     last_ago_s: float
 
 
 class RevisionStatus(TypedDict):
-    """Which configuration for all this node runs."""
+    """The revision of the cluster configuration that this node runs."""
 
-    revision: Annotated[int, "0: none of the group's yet"]
-    is_canary: bool
-    error: Annotated[str | None, "why it cannot run the one in force"]
+    revision: Annotated[int, "0 if the node has not applied a revision yet"]
+    is_canary: Annotated[bool, "Whether the node is running a new revision as the canary"]
+    error: Annotated[str | None, "Why the node cannot apply the active revision"]
 
 
 class ZoneNode(TypedDict):
-    """A node as the zone has it."""
+    """A node in the DNS zone."""
 
     node: int
     name: str
     addresses: list[str]
     region: str | None
-    is_server: Annotated[bool, "it is named as a name server of the zone"]
-    state: Annotated[str, "`live`; `silent`: no lease; `unready`; `unreached` by its neighbours"]
+    is_server: Annotated[bool, "Whether it is listed as a name server of the zone"]
+    state: Annotated[
+        str,
+        "`live`, `silent` (its lease expired), `unready`, or `unreached` (other nodes "
+        "cannot connect to it)",
+    ]
 
 
 class Dns(TypedDict):
-    """The zone, and this node's name server."""
+    """The DNS zone and this node's name server."""
 
     zone: str
     is_listening: bool
     error: str | None
     nodes: list[ZoneNode]
-    queries: Annotated[dict[str, int], "by `udp`, by `tcp`, and `limited`"]
+    queries: Annotated[dict[str, int], "Query counts: `udp`, `tcp` and `limited` (rate limited)"]
 
 
 class Status(TypedDict):
-    """A node, now. New members may come at any time; `schema_version` changes when one goes."""
+    """The current state of a node."""
 
     schema_version: int
     id: str
     version: str
-    started_at: str
+    started_at: Annotated[str, "RFC 3339"]
     uptime_s: float
     ready: bool
-    reasons: Annotated[list[str], "why not, as /readyz says"]
+    reasons: Annotated[list[str], "Why the node is not ready, as in `/readyz`"]
     failures: NotRequired[Failures | None]
     edge: Edge
     https: NotRequired[Https | None]
-    dns: NotRequired[Annotated[Dns | None, "null without a zone"]]
+    dns: NotRequired[Annotated[Dns | None, "Null if no DNS zone is configured"]]
     site_count: NotRequired[int]
-    certificates: Annotated[list[CertificateFile], "of the group"]
+    certificates: Annotated[list[CertificateFile], "Certificates used within the cluster"]
     admin: Admin
     cache: Cache
     slab: Slab
     origins: list[Origin]
-    store: Annotated[Store | None, "null without the store"]
-    shared: Annotated[Shared | None, "null without a group"]
-    revision: NotRequired[Annotated[RevisionStatus | None, "null with a configuration of its own"]]
+    store: Annotated[Store | None, "Null if the node runs without the KV store"]
+    shared: Annotated[Shared | None, "Null on a node without a cluster"]
+    revision: NotRequired[
+        Annotated[RevisionStatus | None, "Null if the node uses a local configuration"]
+    ]
 
 
 # -- The member of the replicated store in this node, and what nodes share.
 
 
 class Member(TypedDict):
-    """Of the store, as this one knows it; how far others are only their leader knows."""
+    """A Raft member as seen by this node. Only the leader knows the replication progress of other
+    members."""
 
     node: int
     kind: Literal["voter", "learner", "witness"]
     leader: bool
     raft_address: str
     client_address: str
-    version: Annotated[int, "what its build knows, a group uses what all know; 0: it has not said"]
+    version: Annotated[int, "Highest protocol version that the member supports; 0 if not reported"]
     progress: str | None
     match_index: int | None
-    lag: Annotated[int | None, "entries behind the leader"]
-    silent_s: float | None
+    lag: Annotated[int | None, "Log entries behind the leader"]
+    silent_s: Annotated[float | None, "Time since the last message from the member"]
     link: str | None
     queue_messages: int
     queue_bytes: int
 
 
 class Alarm(TypedDict):
-    """A member that cannot go on as it should."""
+    """An alarm raised by a member: `nospace` or `corrupt`."""
 
     node: int
     kind: str
 
 
 class StoreSnapshot(TypedDict):
-    """The last one that was taken."""
+    """The latest snapshot."""
 
     index: int
     bytes: int
@@ -222,7 +245,7 @@ class StoreSnapshot(TypedDict):
 
 
 class StoreDisk(TypedDict):
-    """Where the log lies."""
+    """Disk usage and fsync latency of the write-ahead log."""
 
     free_bytes: int
     wal_bytes: int
@@ -233,17 +256,17 @@ class StoreDisk(TypedDict):
 
 
 class StoreQueues(TypedDict):
-    """What waits."""
+    """Pending work of the KV store."""
 
     commands: int
     command_bytes: int
     uncommitted: int
     unapplied: int
-    clients: Annotated[int, "connections"]
+    clients: Annotated[int, "Open client connections"]
 
 
 class StoreCounts(TypedDict):
-    """Since the start."""
+    """KV store counters since the node started."""
 
     commands: int
     reads: int
@@ -257,26 +280,28 @@ class StoreCounts(TypedDict):
 
 
 class TermChange(TypedDict):
-    """Another leader, or none."""
+    """A leader change."""
 
-    at: Annotated[float, "seconds since 1970"]
+    at: Annotated[float, "Unix time"]
     term: int
-    leader: Annotated[int, "0: none"]
+    leader: Annotated[int, "Node ID; 0 if there was no leader"]
 
 
 class Store(TypedDict):
-    """One member, seen by itself."""
+    """The state of this node's member of the KV store."""
 
     cluster_id: str
     node: int
     incarnation: int
     ready: bool
     reasons: list[str]
-    version: Annotated[int, "what the group uses; it rises once every member knows more"]
+    version: Annotated[
+        int, "Protocol version that the cluster uses; rises once all members support a newer one"
+    ]
     role: str
     votes: bool
     term: int
-    leader: Annotated[int, "0: none is known"]
+    leader: Annotated[int, "Node ID; 0 if no leader is known"]
     leader_address: str
     first_index: int
     last_index: int
@@ -293,12 +318,12 @@ class Store(TypedDict):
     disk: StoreDisk
     queues: StoreQueues
     counts: StoreCounts
-    terms: Annotated[list[TermChange], "changes of the leader that this member saw, up to 100"]
+    terms: Annotated[list[TermChange], "Up to 100 leader changes seen by this member"]
     members: list[Member]
 
 
 class ControlPlane(TypedDict):
-    """Who keeps the log that nodes share."""
+    """The backend that stores the cluster's shared state."""
 
     kind: Literal["raft", "etcd"]
     endpoint: NotRequired[str]
@@ -306,23 +331,27 @@ class ControlPlane(TypedDict):
 
 
 class LiveNode(TypedDict):
-    """A node that gives objects to others."""
+    """A node that serves cached objects to its peers."""
 
     node: int
     content_address: str
-    load: Annotated[int, "permille"]
+    load: Annotated[int, "In thousandths"]
 
 
 class Shared(TypedDict):
-    """What the nodes of a group know of each other's objects."""
+    """The state of the shared cache: live nodes, object directory and purges."""
 
     control_plane: ControlPlane
     epoch: int
     nodes: list[LiveNode]
-    entries: Annotated[int, "objects known, of all nodes"]
-    entry_bytes: int
-    purge_position: int
-    purge_last: int
-    purge_catchup: Annotated[bool, "older objects wait for purges of the group"]
-    pending: int
+    entries: Annotated[
+        int, "Entries in the object directory, for all nodes: large, popular and uploaded objects"
+    ]
+    entry_bytes: Annotated[int, "Memory used by the object directory"]
+    purge_position: Annotated[int, "Sequence number of the last purge applied on this node"]
+    purge_last: Annotated[int, "Sequence number of the last known purge"]
+    purge_catchup: Annotated[
+        bool, "Whether objects from before the restart are withheld until missed purges are applied"
+    ]
+    pending: Annotated[int, "Announcements that are not sent yet"]
     counts: dict[str, int]

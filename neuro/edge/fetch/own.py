@@ -47,7 +47,7 @@ _numbers = itertools.count(1 << 61)
 class OwnFetchRefused(UpstreamError):
     """The answer is not what clients get; `retry_after_s` is what it asks for, 0: nothing."""
 
-    code = "refused_to_strangers"
+    code = "background_fetch_rejected"
     status: int = 0
     retry_after_s: int = 0
 
