@@ -34,11 +34,16 @@ def tell_difference(old: Revision, new: Revision) -> list[str]:
         if old.files.get(name) != new.files.get(name)
     ]
     if min(len(before), len(after)) > 5 * LINES_MAX:
-        lines += [f"@@ {len(one) - len(same)} sites go, {len(other) - len(same)} come; the first:"]
+        lines += [
+            (
+                f"@@ {len(one) - len(same)} sites removed, {len(other) - len(same)} added; showing "
+                "the first ones:"
+            )
+        ]
         before, after = before[:LINES_MAX], after[:LINES_MAX]
     lines += _align(before, after)
     more = len(lines) - LINES_MAX
-    return [*lines[:LINES_MAX], f"@@ and {more} lines more"] if more > 0 else lines
+    return [*lines[:LINES_MAX], f"@@ and {more} more lines"] if more > 0 else lines
 
 
 def _align(before: list[str], after: list[str]) -> Iterator[str]:

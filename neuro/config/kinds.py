@@ -76,7 +76,7 @@ def choice(*names: str) -> Kind:
 
 def _parse_integer(text: str) -> int:
     if re.fullmatch(r"0|-?[1-9][0-9]{0,17}", text, re.ASCII) is None:
-        raise UnitError(f"expected a whole number, found `{text}`", text=text)
+        raise UnitError(f"expected an integer, found `{text}`", text=text)
     return int(text)
 
 
@@ -88,7 +88,7 @@ def _parse_boolean(text: str) -> bool:
 
 def _parse_path(text: str) -> Path:
     if not text or "\0" in text:
-        raise UnitError("expected a path, found an empty text", text=text)
+        raise UnitError("expected a path, found an empty string or a NUL character", text=text)
     return Path(text)
 
 
@@ -100,9 +100,13 @@ def _parse_listener(text: str) -> units.Address:
 
 _OTHER_PROTOCOLS = {
     **dict.fromkeys(
-        ("fcgi", "fastcgi"), "a node speaks no FastCGI; put a web server before it, and name that"
+        ("fcgi", "fastcgi"),
+        "FastCGI is not supported; put a web server in front of the application and use that as "
+        "the origin",
     ),
-    **dict.fromkeys(("grpc", "grpcs"), "a node carries no gRPC; let its clients go past the node"),
+    **dict.fromkeys(
+        ("grpc", "grpcs"), "gRPC is not supported; route gRPC clients directly to the server"
+    ),
 }
 
 
@@ -110,13 +114,15 @@ def _parse_origin_url(text: str) -> str:
     if _PLAIN_ORIGIN.fullmatch(text):
         return text  # thousands of sites ask
     wrong = UnitError(
-        f"`{text}` is not an origin: write `http://HOST[:PORT]` or `https://HOST[:PORT]`, "
-        "without path and user, or `unix:/PATH` for a socket",
+        f"invalid origin `{text}`: expected `http://HOST[:PORT]` or `https://HOST[:PORT]` without "
+        "a path or user name, or `unix:/PATH` for a Unix socket",
         text=text,
     )
     if (local := re.fullmatch(r"unix:/+([!-~]+)", text, re.ASCII)) is not None:
         if len(local[1]) >= _SOCKET_PATH_BYTES_MAX:
-            reason = f"has more than {_SOCKET_PATH_BYTES_MAX} letters: move the socket"
+            reason = (
+                f"is longer than {_SOCKET_PATH_BYTES_MAX} characters; use a shorter socket path"
+            )
             raise UnitError(f"the path of `{text}` {reason}", text=text)
         return f"unix:/{local[1]}"
     short = re.fullmatch(r"(?:([^/]*):)?([0-9]{1,5})/?", text, re.ASCII)
@@ -129,7 +135,7 @@ def _parse_origin_url(text: str) -> str:
     except ValueError:
         raise wrong from None
     if parts.scheme in _OTHER_PROTOCOLS:
-        raise UnitError(f"`{text}` is not an origin: {_OTHER_PROTOCOLS[parts.scheme]}", text=text)
+        raise UnitError(f"invalid origin `{text}`: {_OTHER_PROTOCOLS[parts.scheme]}", text=text)
     has_extras = parts.path not in ("", "/") or parts.query or parts.fragment or "@" in parts.netloc
     if parts.scheme not in ("http", "https") or not parts.hostname or has_extras:
         raise wrong
@@ -143,13 +149,16 @@ def _parse_origin_url(text: str) -> str:
 def _parse_server_name(text: str) -> str:
     name, numeric = r"([\w-]{1,63}\.)*[\w-]{1,63}", r"([0-9a-f]{0,4}:){2,7}[0-9a-f]{0,4}"
     if re.fullmatch(f"{name}|{numeric}", text.lower(), re.ASCII) is None:
-        raise UnitError(f"`{text}` is not a name: write it like `example.org`, no port", text=text)
+        raise UnitError(
+            f"invalid server name `{text}`: expected a name like `example.org`, without a port",
+            text=text,
+        )
     return text.lower()
 
 
 def _parse_host_field(text: str) -> str:
     if re.fullmatch(r"([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?", text, re.ASCII) is None:
-        raise UnitError(f"`{text}` is not a host: write `HOST` or `HOST:PORT`", text=text)
+        raise UnitError(f"invalid host `{text}`: expected `HOST` or `HOST:PORT`", text=text)
     return text
 
 
@@ -168,16 +177,16 @@ def _parse_peers(text: str) -> tuple[Peer, ...]:
         match = re.fullmatch(r"([1-9][0-9]{0,2})=(.+:[0-9]{1,5})(?:/([0-9]{1,5}))?", item, re.ASCII)
         if match is None:
             raise UnitError(
-                f"`{item}` is not a peer: write `ID=HOST:PORT` or `ID=HOST:PORT/CLIENT_PORT`, "
+                f"invalid peer `{item}`: expected `ID=HOST:PORT` or `ID=HOST:PORT/CLIENT_PORT`, "
                 "like `1=10.0.0.1:7001`",
                 text=text,
             )
         node, raft = int(match[1]), units.parse_address(match[2])
         client = units.Address(raft.host, int(match[3] or CLIENT_PORT_BASE + node))
         if not 0 < raft.port <= _PORT_MAX or not 0 < client.port <= _PORT_MAX:
-            raise UnitError(f"`{item}` has a port that nobody can reach", text=text)
+            raise UnitError(f"invalid port in `{item}`: expected 1 to {_PORT_MAX}", text=text)
         if node in peers:
-            raise UnitError(f"node {node} is named twice", text=text)
+            raise UnitError(f"node {node} is listed twice; remove one entry", text=text)
         peers[node] = Peer(node, raft, client)
     return tuple(peers[node] for node in sorted(peers))
 
@@ -188,7 +197,11 @@ def _format_peers(peers: tuple[Peer, ...]) -> str:
 
 def _parse_name(text: str) -> str:
     if re.fullmatch(r"[a-z0-9][a-z0-9._-]{0,62}", text, re.ASCII) is None:
-        raise UnitError(f"`{text}` is not a name: use a-z, 0-9, `.`, `_` and `-`", text=text)
+        raise UnitError(
+            f"invalid name `{text}`: expected up to 63 characters from a-z, 0-9, `.`, `_` and "
+            "`-`, starting with a letter or digit",
+            text=text,
+        )
     return text
 
 
@@ -197,7 +210,7 @@ def _parse_url_patterns(text: str) -> tuple[str, ...]:
     for item in patterns:
         if "/" not in item or "://" in item or not item.isascii() or " " in item:
             raise UnitError(
-                f"`{item}` is not a pattern for URLs: write `HOST/PATH`, like `*/account/*`",
+                f"invalid URL pattern `{item}`: expected `HOST/PATH`, like `*/account/*`",
                 text=text,
             )
     return patterns
@@ -214,7 +227,7 @@ def _parse_control_plane(text: str) -> tuple[units.Address, ...]:
         endpoints = ()
     if scheme != "etcd" or not endpoints or any(not endpoint.port for endpoint in endpoints):
         raise UnitError(
-            f"`{text}` is not a control plane: write `raft`, or where etcd serves clients, like "
+            f"invalid control plane `{text}`: expected `raft` or etcd's client addresses, like "
             "`etcd://10.0.0.1:2379,10.0.0.2:2379`",
             text=text,
         )
@@ -227,7 +240,10 @@ def _format_control_plane(endpoints: tuple[units.Address, ...]) -> str:
 
 def _parse_text(text: str) -> str:
     if re.fullmatch(r"[!-~]{1,256}", text, re.ASCII) is None:
-        raise UnitError("expected printable ASCII without spaces", text=text)
+        raise UnitError(
+            f"expected 1 to 256 printable ASCII characters without spaces, found `{text}`",
+            text=text,
+        )
     return text
 
 
@@ -235,9 +251,9 @@ def toml_name(value: object) -> str:
     """What a TOML value is, in words."""
     names: dict[type, str] = {
         bool: "a boolean",
-        int: "a whole number",
-        float: "a number with a fraction",
-        str: "a text",
+        int: "an integer",
+        float: "a float",
+        str: "a string",
         list: "an array",
         dict: "a table",
     }
@@ -245,7 +261,7 @@ def toml_name(value: object) -> str:
 
 
 INTEGER = Kind(
-    "integer", "a whole number", "N", _parse_integer, str, toml_type=int, is_text_in_toml=False
+    "integer", "an integer", "N", _parse_integer, str, toml_type=int, is_text_in_toml=False
 )
 BOOLEAN = Kind(
     "boolean",
@@ -293,7 +309,7 @@ PEERS = Kind(
 )
 URL_PATTERNS = Kind("patterns", "`HOST/PATH,...`", "HOST/PATH,...", _parse_url_patterns, ",".join)
 NAME = Kind("name", "a name of a-z, 0-9, `.`, `_` and `-`", "NAME", _parse_name, str)
-TEXT = Kind("text", "a text without spaces", "TEXT", _parse_text, str)
+TEXT = Kind("text", "a string without spaces", "TEXT", _parse_text, str)
 CONTROL_PLANE = Kind(
     "control plane",
     "`raft` or `etcd://HOST:PORT,...`",
@@ -311,8 +327,8 @@ def _parse_one_in(text: str) -> int:
 
 
 ONE_IN = Kind(
-    "share",
-    "a share like `1/1000`, at most `1/10`, or `off`",
+    "fraction",
+    "a fraction like `1/1000`, at most `1/10`, or `off`",
     "1/N|off",
     _parse_one_in,
     lambda count: f"1/{count}" if count else "off",

@@ -205,10 +205,13 @@ def _add_shared(gathering: _Gathering, shared: SharedText) -> None:
     theirs = _Gathering(faults=gathering.faults, warnings=gathering.warnings)
     _read_document(theirs, shared.name, shared.text, shared.locate)
     gathering.broken |= theirs.broken
-    twice = "is set in {} as well: what is for all nodes stands in the revision alone"
+    twice = (
+        "also set in {}; a setting can be in the cluster configuration or on the node, not both: "
+        "remove one"
+    )
     for path, source in theirs.sources.items():
         if not is_shared(path):
-            reason = "is one node's affair: write it into that node's own file"
+            reason = "not allowed in the cluster configuration; move it to the node's own file"
             gathering.faults.append(f"{source}: {path}: {reason}")
         elif path in gathering.sources:
             gathering.faults.append(f"{source}: {path}: {twice.format(gathering.sources[path])}")
@@ -244,7 +247,7 @@ def _finish(own: _Gathering, file: Path | None, shared: SharedText | None) -> Lo
     if gathering.faults:
         count = len(gathering.faults)
         raise ConfigError(
-            f"the configuration has {count} fault{'s' if count > 1 else ''}",
+            f"the configuration has {count} error{'s' if count > 1 else ''}",
             faults=tuple(gathering.faults),
         )
     effective = tuple(
@@ -283,7 +286,7 @@ def _find_file(
         path = base / named.expanduser()
         if path.is_file():
             return path
-        gathering.faults.append(f"{source}: there is no file `{named}`")
+        gathering.faults.append(f"{source}: file not found: `{named}`")
         return None
     return next((path for path in default_files(environ, base) if path.is_file()), None)
 
@@ -306,7 +309,7 @@ def _read_document(gathering: _Gathering, name: str, text: str, locate: Locate) 
         place = f"{name}:{match[1]}" if match else name
         reason = re.sub(r" \(at .*\)", "", str(error))
         reason = reason[:1].lower() + reason[1:]
-        gathering.faults.append(f"{place}: not valid TOML: {reason}")
+        gathering.faults.append(f"{place}: invalid TOML: {reason}")
         return
     gathering.has_read_file = True
     find_lines = functools.cache(find_key_lines)
@@ -342,7 +345,7 @@ def _read_table(
         return
     if not isinstance(table, dict):
         gathering.faults.append(
-            f"{where(section)}: `{section}` is a section: write `[{section}]` above its keys"
+            f"{where(section)}: `{section}` must be a section; write `[{section}]` above its keys"
         )
         return
 
@@ -409,8 +412,8 @@ def _accept(gathering: _Gathering, option: Option, value: Any, source: str, loca
         gathering.fault(
             option,
             source,
-            f"`{option.format(value)}` is out of range: "
-            f"from {option.format(low)} to {option.format(high)}",
+            f"`{option.format(value)}` is out of range: expected {option.format(low)} to "
+            f"{option.format(high)}",
         )
         return
     if option.kind.is_path:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 Values = Mapping[str, Any]
 """Values by path; what derived defaults may look at."""
 COMMON: Final = {
-    "a site": (
+    "Site": (
         *(
             "origin.url",
             "edge.bind",
@@ -27,11 +27,11 @@ COMMON: Final = {
         ),
         *("https.certificates", "https.names", "https.redirect"),
     ),
-    "this machine": (
+    "Node": (
         *("node.cache_size", "node.memory", "node.data_dir", "node.insecure", "admin.bind"),
         *("objects.token_file", "log.access", "log.access_file"),
     ),
-    "several nodes": (
+    "Cluster": (
         *("node.id", "cluster.peers"),
         *("cluster.tls_ca_file", "cluster.tls_certificate_file", "cluster.tls_key_file"),
     ),

@@ -97,7 +97,9 @@ class Revision:
             text, files, *_ = msgpack.unpackb(zlib.decompress(data))
             return cls(str(text), dict(files))
         except (ValueError, TypeError, zlib.error) as error:
-            raise refuse("a revision is damaged: push it again") from error
+            raise refuse(
+                "cannot decode the revision: its data is corrupt; push it again"
+            ) from error
 
     def find_inside(self, name: str) -> dict[str, bytes]:
         """What it has of a file or folder, by what follows the name."""
@@ -190,12 +192,12 @@ def read_text(file: Path) -> str:
         with file.open("rb") as stream:
             data = stream.read(TEXT_BYTES_MAX + 1)
         if len(data) > TEXT_BYTES_MAX:
-            raise refuse(f"larger than {TEXT_BYTES_MAX >> 20} MiB")
+            raise refuse(f"the file exceeds the limit of {TEXT_BYTES_MAX >> 20} MiB")
         return data.decode("utf-8")
     except OSError as error:
         raise refuse(f"cannot be read: {error.strerror}") from error
     except UnicodeDecodeError as error:
-        raise refuse(f"not UTF-8 at byte {error.start}") from error
+        raise refuse(f"invalid UTF-8 at byte {error.start}") from error
 
 
 def gather_files(text: str, directory: Path) -> Revision:
@@ -214,7 +216,10 @@ def gather_files(text: str, directory: Path) -> Revision:
                     data = stream.read(room + 1)
                 if (room := room - len(data)) < 0:
                     limit = f"{FILES_BYTES_MAX >> 20} MiB"
-                    raise refuse(f"with `{name}` the files are more than {limit}: name fewer")
+                    raise refuse(
+                        f"`{name}` takes the referenced files above the total limit of {limit}; "
+                        "reference fewer or smaller files"
+                    )
                 files[name if file == path else f"{name}/{file.relative_to(path)}"] = data
         except OSError as error:
             raise refuse(f"`{error.filename}` cannot be read: {error.strerror}") from error
@@ -236,10 +241,11 @@ def complete_files(text: str, files: Mapping[str, bytes], stable: Revision) -> R
     for name, keys in _find_uses(text).items():
         if not (inside := given.find_inside(name)):
             if not (inside := stable.find_inside(name)):
-                raise refuse(f"there is no file `{name}`: push from a machine that has it")
+                raise refuse(f"file not found: `{name}`; push from a host that has this file")
             if any(keys - allowed.get(name + rest, keys) for rest in inside):
                 raise refuse(
-                    f"`{name}` holds a secret, and is kept for that use alone: name another file"
+                    f"`{name}` contains a secret and cannot be reused for another setting; use a "
+                    "different file"
                 )
         found |= {name + rest: data for rest, data in inside.items()}
     return Revision(text, found)

@@ -28,6 +28,7 @@ _PRIVATE_FILES = (
     *("objects.token_file", "cluster.tls_key_file", "etcd.tls_key_file", "etcd.password_file"),
 )
 _TLS_FILES = ("cluster.tls_ca_file", "cluster.tls_certificate_file", "cluster.tls_key_file")
+_TLS_KEYS = "`cluster.tls_ca_file`, `cluster.tls_certificate_file` and `cluster.tls_key_file`"
 
 
 def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
@@ -41,46 +42,59 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
     also = [("edge.extra_binds", address) for address in values["edge.extra_binds"]]
     for path, address in (("edge.bind", edge), *also, ("admin.bind", admin)):
         if not _is_numeric(address.host):
-            yield fault(path, f"`{address.host}` is a name: write a numeric address")
+            yield fault(
+                path, f"`{address.host}` is a host name; expected an IP address to listen on"
+            )
         elif not address.is_loopback and not values["node.insecure"]:
             has_tls = path != "admin.bind"
             if has_tls and values["https.certificates"] not in (AUTO, OFF):
                 continue
-            way_out = "give it a certificate with `--tls acme` or `--tls CERTIFICATE,KEY`, "
+            way_out = "configure a certificate with `--tls acme` or `--tls CERTIFICATE,KEY`, "
             yield fault(
                 path,
-                f"`{address}` can be reached by other machines, without TLS; "
-                f"listen on `127.0.0.1`, {way_out if has_tls else ''}"
-                "or say that you mean it with `--insecure`",
+                f"`{address}` would be reachable from other hosts without TLS; listen on "
+                f"`127.0.0.1`, {way_out if has_tls else ''}or allow it with `--insecure`",
             )
     if len(also) > _FURTHER_ADDRESSES_MAX:
-        yield fault("edge.extra_binds", f"has more than {_FURTHER_ADDRESSES_MAX} addresses")
+        yield fault(
+            "edge.extra_binds",
+            f"too many addresses: found {len(also)}, expected at most {_FURTHER_ADDRESSES_MAX}",
+        )
     families = {":" in address.host for address in (edge, *values["edge.extra_binds"])}
     for host in values["dns.addresses"]:
         if (":" in host) not in families and not values["edge.proxy_protocol"]:
             wanted = f"{'[::]' if ':' in host else '0.0.0.0'}:{edge.port}"  # noqa: S104
             yield fault(
                 "dns.addresses",
-                f"nobody is served at `{host}`: add `{wanted}` to `edge.extra_binds`",
+                f"the node does not listen on the IP version of `{host}`; add `{wanted}` to "
+                "`edge.extra_binds`",
             )
     if edge.port and edge == admin:
-        yield fault("admin.bind", f"`{admin}` is the address of the edge as well")
+        yield fault("admin.bind", f"`{admin}` is already used by `edge.bind`; choose another port")
     if values["edge.proxy_protocol"] and not values["edge.trusted_proxies"]:
-        yield fault("edge.proxy_protocol", "name who speaks it in `edge.trusted_proxies`")
+        yield fault(
+            "edge.proxy_protocol", "requires `edge.trusted_proxies`; list the load balancers there"
+        )
     if values["edge.trust_forwarded_host"] and not values["edge.trusted_proxies"]:
         yield fault("edge.trust_forwarded_host", "has no effect without `edge.trusted_proxies`")
     if values["cache.object_bytes_max"] > values["node.cache_size"]:
-        yield fault("cache.object_bytes_max", "larger than `node.cache_size`")
+        yield fault(
+            "cache.object_bytes_max", "exceeds `node.cache_size`; reduce it or enlarge the cache"
+        )
     for path in _WHOLE_SECONDS:
         if values[path] % _MS_PER_S:
-            yield fault(path, "must be whole seconds")
+            yield fault(path, f"expected whole seconds, found {values[path]}ms")
     origin = values["origin.url"]
     if origin is not None and origin.rpartition("://")[2] == str(edge):
-        yield fault("origin.url", "is the edge of this node: requests would go round in a circle")
+        yield fault(
+            "origin.url",
+            f"`{origin}` is this node's own `edge.bind`, so requests would loop; use the address "
+            "of your origin server",
+        )
     if values["cluster.shared_config"] and not values["cluster.enabled"]:
-        yield fault("cluster.shared_config", "revisions lie in the store: leave out `--no-cluster`")
+        yield fault("cluster.shared_config", "requires the KV store; remove `--no-cluster`")
     if values["cluster.initial_config"] is not None and not values["cluster.shared_config"]:
-        yield fault("cluster.initial_config", "is of no use without `cluster.shared_config = true`")
+        yield fault("cluster.initial_config", "requires `cluster.shared_config = true`")
     if values["cluster.enabled"]:
         yield from _find_cluster_faults(values, fault_of=fault)
         yield from _find_etcd_faults(values, fault_of=fault)
@@ -91,32 +105,40 @@ def _find_cluster_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
     tls = [path for path in _TLS_FILES if values[path] is not None]
     for path in _TLS_FILES:
         if tls and path not in tls:
-            yield fault_of(path, f"is missing: `{tls[0]}` is of no use without it")
+            yield fault_of(path, f"not set, but required by `{tls[0]}`")
     for path in ("cluster.raft_bind", "cluster.client_bind"):
         address: Address = values[path]
         if not _is_numeric(address.host):
             yield fault_of(
                 path,
-                f"`{address.host}` is a name: write a numeric address to listen on",
+                f"`{address.host}` is a host name; expected an IP address to listen on",
             )
         elif not address.is_loopback and not tls and not values["node.insecure"]:
             yield fault_of(
                 path,
-                f"`{address}` can be reached by other machines, without TLS; make certificates "
-                "with `neurocache ctl ca`, or say that you mean it with `--insecure`",
+                f"`{address}` would be reachable from other hosts without TLS; create "
+                "certificates with `neurocache ctl ca`, or allow it with `--insecure`",
             )
     if values["cluster.transport"] == "quic" and not tls:
-        yield fault_of("cluster.transport", "`quic` needs `cluster.tls_ca_file` and its fellows")
+        yield fault_of("cluster.transport", f"`quic` requires {_TLS_KEYS}")
     if values["cluster.managed_ca"] and not tls:
-        yield fault_of("cluster.managed_ca", "needs `cluster.tls_ca_file` and its fellows")
+        yield fault_of("cluster.managed_ca", f"requires {_TLS_KEYS}")
     if values["cluster.witness"] and not values["cluster.join"]:
-        yield fault_of("cluster.witness", "needs `cluster.join`: a witness founds no group")
+        yield fault_of(
+            "cluster.witness", "requires `cluster.join`: a witness cannot bootstrap a cluster"
+        )
     peers = values["cluster.peers"]
     if values["cluster.join"] and not peers:
-        yield fault_of("cluster.join", "needs `cluster.peers`: whom to join")
+        yield fault_of(
+            "cluster.join",
+            "requires `cluster.peers`; list the members of the existing cluster there",
+        )
     nodes = [peer.node for peer in peers or ()]
     if nodes and not values["cluster.join"] and values["node.id"] not in nodes:
-        yield fault_of("cluster.peers", f"does not name this node, {values['node.id']}")
+        yield fault_of(
+            "cluster.peers",
+            f"does not include this node (ID {values['node.id']}); add it, or correct `node.id`",
+        )
 
 
 def _find_etcd_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
@@ -125,14 +147,16 @@ def _find_etcd_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
         return
     for path in ("cluster.peers", "cluster.join", "cluster.managed_ca"):
         if values[path]:
-            yield fault_of(path, "means nothing with etcd: nodes find each other there")
+            yield fault_of(
+                path, "cannot be used with etcd, where nodes discover each other; remove it"
+            )
     if values["etcd.tls_ca_file"] is None and not values["node.insecure"]:
         for endpoint in endpoints:
             if not endpoint.is_loopback:
                 yield fault_of(
                     "cluster.control_plane",
-                    f"purges would go to `{endpoint}` in clear; name etcd's authority with "
-                    "`--etcd-ca FILE`, or say that you mean it with `--insecure`",
+                    f"the connection to `{endpoint}` would not use TLS; set etcd's CA with "
+                    "`--etcd-ca FILE`, or allow it with `--insecure`",
                 )
     needed = (
         ("etcd.tls_certificate_file", "etcd.tls_key_file"),
@@ -143,12 +167,13 @@ def _find_etcd_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
     )
     for given, other in needed:
         if values[given] is not None and values[other] is None:
-            yield fault_of(other, f"is missing: `{given}` is of no use without it")
+            yield fault_of(other, f"not set, but required by `{given}`")
     content: Address = values["sharing.content_bind"]
     if values["sharing.enabled"] and content.host in ("0.0.0.0", "::"):  # noqa: S104
         yield fault_of(
             "sharing.content_bind",
-            f"other nodes are told `{content}` and cannot find it: write this node's own address",
+            f"`{content}` is advertised to other nodes, which cannot connect to it; use this "
+            "node's own IP address",
         )
 
 
@@ -166,7 +191,7 @@ def _find_file_faults(values: Values, *, fault_of: Any) -> Iterator[str]:
         if not stat.S_ISREG(mode):
             yield fault_of(path, f"`{file}` is not a file")
         elif path in _PRIVATE_FILES and mode & stat.S_IROTH:
-            yield fault_of(path, f"`{file}` can be read by everybody; run `chmod 600 {file}`")
+            yield fault_of(path, f"`{file}` is world-readable; run `chmod 600 {file}`")
 
 
 def _is_numeric(host: str) -> bool:

@@ -49,54 +49,56 @@ _ADMIN_PORT_BASE = 9000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EdgeConfig:
-    """The listener for clients, and what one client may cost."""
+    """Client listener: addresses, trusted proxies, connection limits and timeouts."""
 
     bind: Address = option(
         ADDRESS,
-        "Address that clients connect to; the host is numeric, port 0 lets the kernel choose",
-        reason="only this machine, until somebody decides otherwise",
+        "Address and port for client connections (HTTP and HTTPS). The host must be an IP "
+        "address. Port 0 selects a free port",
+        reason="other hosts cannot connect until you allow it",
         default_text="127.0.0.1:(8079 + id)",
         flag="--edge",
         derive=lambda values: Address("127.0.0.1", _EDGE_PORT_OF_NODE_1 + values["node.id"] - 1),
     )
     extra_binds: tuple[Address, ...] = option(
         ADDRESSES,
-        "Up to 8 further addresses whose clients are served alike, by http and https: "
-        "`0.0.0.0:80` beside a `bind` of `0.0.0.0:443`",
-        reason="one port is enough for both",
+        "Up to 8 additional listen addresses, each for both HTTP and HTTPS. For example, "
+        "`0.0.0.0:80` in addition to an `edge.bind` of `0.0.0.0:443`",
+        reason="one port serves both protocols",
         default=(),
         default_text="none",
         flag="--edge-extra-binds",
     )
     trusted_proxies: tuple[Network, ...] = option(
         NETWORKS,
-        "Addresses and networks of the proxies and load balancers in front of this node. Only "
-        "their `X-Forwarded-For` and `X-Forwarded-Proto`, or `Forwarded`, are trusted for the "
-        "client's address and scheme",
-        reason="anybody else could claim to be anybody",
+        "IP addresses and networks of the proxies and load balancers in front of this node. The "
+        "client's real IP address and scheme are taken from `X-Forwarded-For` and "
+        "`X-Forwarded-Proto`, or `Forwarded`, only on connections from these addresses",
+        reason="any client can forge these headers",
         default=(),
         flag="--trusted-proxies",
     )
     trust_forwarded_host: bool = option(
         BOOLEAN,
-        "Whether `X-Forwarded-Host` or `Forwarded: host=` from a trusted proxy replaces `Host`, "
-        "and `X-Forwarded-Prefix` and similar headers reach the origin. Enable it only if the "
+        "Replace `Host` with `X-Forwarded-Host` or `Forwarded: host=` from a trusted proxy, and "
+        "forward `X-Forwarded-Prefix` and similar headers to the origin. Enable it only if the "
         "proxy overwrites or removes these headers in every request",
-        reason="most proxies pass on a client's own values, which would then select the site",
+        reason="most proxies forward a client's own values, which would then select the site",
         default=False,
         flag="--trust-forwarded-host",
     )
     proxy_protocol: bool = option(
         BOOLEAN,
-        "Connections from `edge.trusted_proxies` begin with the PROXY protocol, version 1 or 2",
-        reason="only balancers that are told to speak it do",
+        "Expect a PROXY protocol header (version 1 or 2) on connections from "
+        "`edge.trusted_proxies`",
+        reason="load balancers send it only if configured to",
         default=False,
     )
     alt_svc_port: int = option(
         INTEGER,
-        "UDP port at which clients find HTTP/3, told to them in `Alt-Svc`, where a router or a "
-        "container's mapping gives `edge.bind` another number outside; 0: the same number",
-        reason="most nodes are reached at the port that they listen on",
+        "UDP port that the `Alt-Svc` header advertises for HTTP/3. Set it if NAT or a container "
+        "port mapping changes the public port. 0 advertises the port of `edge.bind`",
+        reason="the public port is usually the listen port",
         default=0,
         flag="--alt-svc-port",
         minimum=0,
@@ -104,9 +106,9 @@ class EdgeConfig:
     )
     threads: int = option(
         INTEGER,
-        "Native threads that answer hits",
-        reason="one CPU stays free for misses, which one Python thread handles",
-        default_text="CPUs - 1, from 1 to 16",
+        "Number of edge engine threads. They serve cache hits and fast-path misses",
+        reason="one CPU is left for the Python thread, which handles the slow path",
+        default_text="number of CPUs minus 1, from 1 to 16",
         flag="--threads",
         minimum=1,
         maximum=64,
@@ -114,10 +116,10 @@ class EdgeConfig:
     )
     connections_max: int = option(
         INTEGER,
-        "Open client connections; a further one takes the place of that which has been idle "
-        "longest, and gets 503 where none is idle",
-        reason="an idle connection takes 4 KiB, or 40 KiB with TLS and HTTP/2; "
-        "`edge.buffer_bytes_max` limits the memory of all",
+        "Maximum number of open client connections. At the limit, a new connection replaces the "
+        "one that has been idle longest, or gets a 503 if none is idle",
+        reason="an idle connection uses 4 KiB, or 40 KiB with TLS and HTTP/2; "
+        "`edge.buffer_bytes_max` limits the total",
         default=16_384,
         minimum=1,
         maximum=1_000_000,
@@ -134,9 +136,10 @@ class EdgeConfig:
     )
     requests_in_flight_max: int = option(
         INTEGER,
-        "Requests that wait for an answer to begin; further ones get 503. One client alone gets "
-        "at most four fifths, one site nearly all, so that others are served",
-        reason="bounds memory when an origin stalls; hits are not counted",
+        "Maximum number of requests that are waiting for their response to start. Further "
+        "requests get a 503. One client can use at most 80% of the limit and one site slightly "
+        "less than all of it, so that others are still served",
+        reason="bounds memory use when an origin stalls; cache hits do not count",
         default=8_192,
         minimum=1,
         maximum=16_384,
@@ -150,74 +153,75 @@ class EdgeConfig:
     )
     shadow_check_every: int = option(
         INTEGER,
-        "Of so many misses that the engine fetches by itself, one is judged again by the rules and "
-        "compared. 0: the engine fetches nothing by itself, and a miss costs ten times as much",
-        reason="a check costs as much as twenty misses",
+        "Re-evaluate 1 in N fast-path misses in Python and compare the results. A mismatch "
+        "temporarily suspends the fast path",
+        reason="one check costs as much CPU as 20 misses",
         default=1_000,
         minimum=1,
         maximum=1_000_000,
     )
     request_line_bytes_max: int = option(
         SIZE,
-        "Longest request line; beyond: 414",
-        reason="RFC 9112 section 3 recommends at least 8000",
+        "Maximum length of the request line. Longer requests get a 414",
+        reason="RFC 9112 section 3 recommends at least 8000 bytes",
         default=8_192,
         minimum=256,
         maximum=65_536,
     )
     header_bytes_max: int = option(
         SIZE,
-        "Longest request head; beyond: 431",
-        reason="room for large cookies, and a bound on what a slow client holds",
+        "Maximum total size of the request line and headers. Larger requests get a 431",
+        reason="allows large cookies and bounds the memory that a slow client can hold",
         default=32_768,
         minimum=1_024,
         maximum=1_048_576,
     )
     header_timeout_ms: int = option(
         DURATION,
-        "Time from the first byte of a request to the end of its head; beyond: 408",
-        reason="slow heads are an attack more often than a slow line",
+        "Time limit from the first byte of a request to the end of its headers. Slower requests "
+        "get a 408",
+        reason="slow headers are more often an attack (Slowloris) than a slow network",
         default=10_000,
         minimum=100,
         maximum=_HOUR_MS,
     )
     idle_timeout_ms: int = option(
         DURATION,
-        "Time a connection may wait between requests",
-        reason="what common servers and proxies use",
+        "Keep-alive timeout: how long a client connection may be idle between requests",
+        reason="typical for web servers and proxies",
         default=60_000,
         minimum=100,
         maximum=_HOUR_MS,
     )
     body_timeout_ms: int = option(
         DURATION,
-        "Time without any byte of a request body",
-        reason="a stalled upload holds an origin connection",
+        "Maximum time without receiving any data of a request body",
+        reason="a stalled upload occupies an origin connection",
         default=30_000,
         minimum=100,
         maximum=_HOUR_MS,
     )
     send_timeout_ms: int = option(
         DURATION,
-        "Time in which a client takes no byte of its response",
-        reason="a client that does not read pins its object in the slab",
+        "Maximum time during which a client does not read any data of its response",
+        reason="a client that does not read keeps its object pinned in the cache",
         default=30_000,
         minimum=100,
         maximum=_HOUR_MS,
     )
     tunnels_max: int = option(
         INTEGER,
-        "WebSocket connections carried to origins at once; beyond, the client with most gives way "
-        "to those with fewer, and others get 503",
-        reason="each takes a file beside the client's own, and 32 KiB at worst",
+        "Maximum number of concurrent WebSocket connections. At the limit, the client with the "
+        "most connections loses one to a client with fewer; other attempts get a 503",
+        reason="each uses one additional file descriptor and up to 32 KiB",
         default=4_096,
         minimum=0,
         maximum=1_000_000,
     )
     tunnel_idle_timeout_ms: int = option(
         DURATION,
-        "Time in which no byte moves on a WebSocket connection; then it is closed",
-        reason="longer than the pings of common libraries, 15 to 60 seconds, are apart",
+        "Close a WebSocket connection after this time without data in either direction",
+        reason="common libraries send a ping every 15 to 60 seconds",
         default=600_000,
         minimum=100,
         maximum=24 * _HOUR_MS,
@@ -226,58 +230,61 @@ class EdgeConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OriginConfig:
-    """The server of the default site; limits and timeouts hold for the origins of every site."""
+    """Origin of the default site, and origin connection limits and timeouts for all sites."""
 
     url: str | None = option(
         ORIGIN_URL,
-        "Where misses go whose host no `[[site]]` names; without it and without sites only the "
-        "object API below `/cache/` answers",
+        "Origin server for every host that does not match a `[[site]]`. Without an origin and "
+        "without sites, the node serves only the object API under `/cache/`",
         flag="--origin",
     )
     host: str | None = option(
         HOST_FIELD,
-        "Host field of requests to the origin; none: the client's, or the host of `origin.url` "
-        "where that is a public name such as `example.org`",
+        "`Host` header sent to the origin. If unset, the client's `Host` is forwarded, unless "
+        "`origin.url` has a public host name such as `example.org`, which is then used",
     )
     tls_ca_file: Path | None = option(
         PATH,
-        "Certificate authorities that vouch for an `https` origin; none: the system's",
+        "CA certificates for verifying an HTTPS origin. If unset, the system trust store is used",
     )
     tls_server_name: str | None = option(
         SERVER_NAME,
-        "Name that an `https` origin is called in the handshake, and must have a certificate for; "
-        "none: the host of `origin.url`, or `origin.host` where that is an address",
+        "Server name (SNI) sent to an HTTPS origin and verified against its certificate. If "
+        "unset, the host of `origin.url` is used, or `origin.host` if that host is an IP address",
     )
     connections_max: int = option(
         INTEGER,
-        "Connections to an origin at once; further requests wait for as long as an answer may "
-        "take. Live streams (`text/event-stream`) have as many of their own. Lower it to protect "
-        "a weak origin from a cold cache",
-        reason="as many as requests may wait; long bodies, which cost memory, are 256 at most",
+        "Maximum number of concurrent connections to one origin. Further requests are queued for "
+        "up to the response timeout. Event streams (`text/event-stream`) have a separate limit of "
+        "the same size. Lower it to protect a weak origin while the cache is cold",
+        reason="equals the default of `edge.requests_in_flight_max`; large transfers, which use "
+        "more memory, are limited to 256",
         default=8_192,
         minimum=1,
         maximum=16_384,
     )
     connect_timeout_ms: int = option(
         DURATION,
-        "Time to connect, TLS included",
-        reason="two lost SYN packets are survived",
+        "Time limit for connecting to an origin, including the TLS handshake",
+        reason="tolerates two lost SYN packets",
         default=5_000,
         minimum=10,
         maximum=_HOUR_MS,
     )
     first_byte_timeout_ms: int = option(
         DURATION,
-        "Time from the end of the request to the head of the response; beyond: 504",
-        reason="slow pages exist; a client rarely waits longer",
+        "Time limit from the end of the request to the origin's response headers. On timeout the "
+        "client gets a 504",
+        reason="allows slow responses; clients rarely wait longer",
         default=60_000,
         minimum=10,
         maximum=_HOUR_MS,
     )
     between_bytes_timeout_ms: int = option(
         DURATION,
-        "Time without any byte of a response body; of an event stream at least 10 minutes",
-        reason="a stalled origin must not hold its waiters",
+        "Maximum time without receiving any data of a response body. For event streams it is at "
+        "least 10 minutes",
+        reason="a stalled origin must not block the clients that wait for it",
         default=30_000,
         minimum=10,
         maximum=_HOUR_MS,
@@ -286,31 +293,32 @@ class OriginConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ObjectsConfig:
-    """The object API below `/cache/`."""
+    """Object API: store, read and delete objects under `/cache/`."""
 
     token_file: Path | None = option(
         PATH,
-        "File with the node's token (`Authorization: Bearer ...`): whoever has it may write "
-        "objects, purge, and ask the admin port from elsewhere. If one is named, every write needs "
-        "it; else programs on this machine write without one, where no site is served",
-        reason="made at the first start, readable by the node's user only, where `neurocache ctl` "
-        "finds it",
+        "File with the node's bearer token (`Authorization: Bearer ...`). The token permits "
+        "object writes, purges and remote access to the admin port. If this option is set, every "
+        "write requires the token. Otherwise local clients can write without it, if the node does "
+        "not serve a site",
+        reason="created on first start and readable only by the node's user; `neurocache ctl` "
+        "reads it from there",
         default_text="`token` in `node.data_dir`",
         flag="--token-file",
     )
     local_writes: bool = option(
         BOOLEAN,
-        "Let programs on this machine write without a token, whatever the node serves. Behind a "
-        "proxy on the same machine that may be anybody",
-        reason="with a plain `proxy_pass` in front, an outsider looks like such a program",
+        "Allow local clients to write objects without a token, even if the node serves sites. "
+        "Behind a proxy on the same host, this can open writes to everyone",
+        reason="behind a plain `proxy_pass`, remote clients look like local ones",
         default=False,
         flag="--local-writes",
     )
     hosts: tuple[str, ...] = option(
         HOST_PATTERNS,
-        "Hosts on which `/cache/` belongs to the object API instead of the site; "
-        "`*.example.org` and `*` are allowed. Hosts without a site always serve the API",
-        reason="a site may have its own URLs below `/cache/`",
+        "Hosts on which `/cache/` is routed to the object API instead of the site. "
+        "`*.example.org` and `*` are allowed. Hosts without a site always serve the object API",
+        reason="a site may have its own URLs under `/cache/`",
         default_text="none; `localhost,127.0.0.1,[::1]` with `objects.local_writes`",
         flag="--object-hosts",
         derive=lambda values: _LOOPBACK_HOSTS if values["objects.local_writes"] else (),
@@ -319,39 +327,40 @@ class ObjectsConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AdminConfig:
-    """The port for operators."""
+    """Admin port (dashboard, metrics, health checks, admin API) and purge access."""
 
     bind: Address = option(
         ADDRESS,
-        "Address of the dashboard, `/metrics`, `/healthz`, `/readyz` and `/api/v1/`",
-        reason="it shows what the node does: only this machine may look",
+        "Listen address for the dashboard, `/metrics`, `/healthz`, `/readyz` and `/api/v1/`",
+        reason="it exposes operational data, so only this host can connect",
         default_text="127.0.0.1:(9000 + id)",
         flag="--admin",
         derive=lambda values: Address("127.0.0.1", _ADMIN_PORT_BASE + values["node.id"]),
     )
     names: tuple[str, ...] = option(
         EXACT_HOST_NAMES,
-        "Further host names by which this port may be asked. It answers to its addresses, to this "
-        "machine's name, to the names of the certificate and, beyond loopback, to names of private "
-        "networks; a web page could point any other name here, and read what the node tells",
-        reason="these are what most ask by",
+        "Additional host names that the admin port accepts in the `Host` header. It always "
+        "accepts its IP addresses, this host's name, the certificate's names and, unless it "
+        "listens on loopback, private network names. Other names are rejected to prevent DNS "
+        "rebinding attacks",
+        reason="the built-in names cover most setups",
         default=(),
         flag="--admin-names",
     )
     token_file: Path | None = option(
         PATH,
-        "File with a further token, for applications that purge and may not write objects; on this "
-        "port and with the method PURGE on the edge",
-        reason="who may purge can send all traffic to the origin",
+        "File with an additional token that permits purges but not object writes. It is valid on "
+        "the admin port, and for `PURGE` requests on the client port",
+        reason="a purge can send all traffic to the origin",
         key="purge_token_file",
         flag="--purge-token-file",
     )
     purge_from: tuple[Network, ...] = option(
         NETWORKS,
-        "Addresses and networks of applications that may use the method PURGE on the edge without "
-        "a token. A proxy in front has to stand in `edge.trusted_proxies` and write "
-        "`X-Forwarded-For`, or all its clients have its address",
-        reason="behind a proxy on this machine even 127.0.0.1 may be anybody",
+        "IP addresses and networks that may send `PURGE` requests to the client port without a "
+        "token. A proxy in front of the node must be in `edge.trusted_proxies` and set "
+        "`X-Forwarded-For`; otherwise all its clients appear to have its address",
+        reason="behind a local proxy, even 127.0.0.1 can be any client",
         default=(),
         flag="--purge-from",
     )

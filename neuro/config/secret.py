@@ -51,9 +51,9 @@ def read_secret(file: Path, *, bytes_min: int = SECRET_BYTES_MIN) -> Secret:
         raise _fault(file, f"cannot be read: {error.strerror}") from error
     text = data.strip()
     if len(data) > SECRET_BYTES_MAX or len(text) < bytes_min:
-        raise _fault(file, f"must hold {bytes_min} to {SECRET_BYTES_MAX} characters")
+        raise _fault(file, f"must contain {bytes_min} to {SECRET_BYTES_MAX} characters")
     if any(not 0x21 <= byte <= 0x7E for byte in text):
-        raise _fault(file, "must hold one line of printable ASCII without spaces")
+        raise _fault(file, "must contain one line of printable ASCII without spaces")
     return Secret(text.decode("ascii"))
 
 

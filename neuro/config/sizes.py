@@ -88,7 +88,7 @@ def choose_buffer_bytes(size_bytes: int, memory_bytes: int | None, machine_bytes
 def describe_sizes(size_bytes: int, memory_bytes: int) -> str:
     """What is disk and what is memory, for people."""
     part = "all" if memory_bytes >= size_bytes else f"up to {format_size_rounded(memory_bytes)}"
-    return f"{format_size_rounded(size_bytes)} on the disk, {part} of it in memory too"
+    return f"{format_size_rounded(size_bytes)} on disk, {part} of it also in memory"
 
 
 def judge_sizes(
@@ -101,17 +101,17 @@ def judge_sizes(
     if lies_in_memory(data_dir):
         yield Trouble(
             "disk_is_memory",
-            "the data directory lies in memory (tmpfs), which is no disk: the cache takes all its "
-            f"{format_size_rounded(size_bytes)} there, not {format_size_rounded(memory_bytes)}",
-            f"put `--data` on a disk, or take `--cache-size {memory}`",
+            "the data directory is on tmpfs, so the cache uses its full "
+            f"{format_size_rounded(size_bytes)} of memory instead of "
+            f"{format_size_rounded(memory_bytes)}",
+            f"move `--data` to a disk, or set `--cache-size {memory}`",
         )
     elif asked_bytes is not None and asked_bytes - memory_bytes >= _MIB:
         yield Trouble(
             "memory_lowered",
-            f"`--memory` asks for {format_size_rounded(asked_bytes)}, but the machine or the "
-            f"control group can spare {format_size_rounded(memory_bytes)}: the rest is read from "
-            "the disk",
-            f"say `--cache-size {size}` and leave `--memory` out, or give the node more memory",
+            f"`--memory` is {format_size_rounded(asked_bytes)}, but the host or cgroup can "
+            f"provide only {format_size_rounded(memory_bytes)}; the rest is read from disk",
+            f"set `--cache-size {size}` and remove `--memory`, or give the node more memory",
         )
 
 
@@ -120,9 +120,9 @@ def judge_room(free_bytes: int) -> Iterator[Trouble]:
     if free_bytes < FREE_BYTES_MIN:
         yield Trouble(
             "disk_full",
-            f"beside the cache the disk has {format_size_rounded(free_bytes)} left for the store "
-            "and the logs",
-            "make room on it, or take less with `--cache-size`, which empties the cache",
+            f"low disk space: only {format_size_rounded(free_bytes)} is left for the KV store and "
+            "logs",
+            "free up disk space, or reduce `--cache-size` (this empties the cache)",
         )
 
 

@@ -42,10 +42,10 @@ class Key:
     def shown_default(self) -> str:
         """The default as the reference page says it."""
         if self.is_required:
-            return "none, it must be given"
+            return "required"
         if self.default_text:
             return self.default_text
-        return "`none`" if self.default in (None, ()) else f"`{self.kind.format(self.default)}`"
+        return "`none`" if self.default in (None, (), "") else f"`{self.kind.format(self.default)}`"
 
 
 def setting(
@@ -134,10 +134,10 @@ class TableReader:
         kinds = (dict, table_type)
         if not isinstance(value, list) or not all(isinstance(item, kinds) for item in value):
             name = _generic(path)
-            self.fault(path, f"is an array of tables: write `[[{name}]]` above its keys")
+            self.fault(path, f"expected an array of tables; write `[[{name}]]` above its keys")
             return ()
         if len(value) > count_max:
-            self.fault(path, f"more than {count_max} of them")
+            self.fault(path, f"too many entries: found {len(value)}, expected at most {count_max}")
             return ()
         found = [
             self.read(table_type, item, *path, str(index)) if isinstance(item, dict) else item
@@ -175,7 +175,7 @@ class TableReader:
                 self.faults.append(f"{self._where(*at)}: unknown key `{_dotted(at)}`{hint}")
         for key in keys.values():
             if key.is_required and prefix + key.name not in settings:
-                self.fault((*path, key.name), "is missing", at=path)
+                self.fault((*path, key.name), "required key is missing", at=path)
         if len(self.faults) > count:
             return None
         made = table_type(**values)
@@ -195,11 +195,11 @@ class TableReader:
             return
         low, high = key.minimum, key.maximum
         if (low is not None and value < low) or (high is not None and value > high):
-            limits = f"from {key.kind.format(low)} to {key.kind.format(high)}"
+            limits = f"expected {key.kind.format(low)} to {key.kind.format(high)}"
             self.fault(path, f"`{key.kind.format(value)}` is out of range: {limits}")
             return
         if isinstance(key.kind, ArrayKind) and len(set(value)) != len(value):
-            self.fault(path, "names something twice")
+            self.fault(path, "the list has a duplicate item; remove it")
             return
         if key.kind.is_path:
             value = self._locate(value)

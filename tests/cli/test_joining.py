@@ -164,7 +164,7 @@ def test_up_writes_nothing_where_it_is_wrong_and_nothing_over_another_node(
 ) -> None:
     machine = rent()
     words = ("up", "--address", "127.0.0.1", "--site")
-    assert "public internet" in machine.run(*words, "shop.internal=http://10.0.0.9", code=2)
+    assert "the private name" in machine.run(*words, "shop.internal=http://10.0.0.9", code=2)
     assert "chosen for you" in machine.run(*words, f"{HOST}=http://a", "--id", "2", code=2)
     machine.words[machine.words.index("--edge") + 1] = f"0.0.0.0:{machine.edge.port}"
     for source in ("auto", "off"):

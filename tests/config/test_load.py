@@ -51,7 +51,9 @@ def test_lets_encrypt_is_not_asked_for_a_private_name(tmp_path: Path, server: st
     assert "`--acme-directory URL`" in fault
 
 
-@pytest.mark.parametrize(("scheme", "said"), [("fcgi", "no FastCGI"), ("grpc", "no gRPC")])
+@pytest.mark.parametrize(
+    ("scheme", "said"), [("fcgi", "FastCGI is not supported"), ("grpc", "gRPC is not supported")]
+)
 def test_a_protocol_that_is_not_there_is_named(tmp_path: Path, scheme: str, said: str) -> None:
     (fault,) = faults_of(tmp_path, flags={"--origin": f"{scheme}://127.0.0.1:9000"})
     assert said in fault
@@ -123,15 +125,15 @@ def test_every_fault_is_reported_at_once_with_its_line(tmp_path: Path) -> None:
     assert faults == (
         "neurocache.toml:2: unknown key `edge.thread`; did you mean `edge.threads`?",
         (
-            "neurocache.toml:3: edge.idle_timeout: `5` is not a duration: write a whole number and a "
+            "neurocache.toml:3: edge.idle_timeout: `5` is not a duration: write an integer and a "
             "unit (`ms`, `s`, `m`, `h`, `d`), like `10s` or `1h30m`"
         ),
-        "neurocache.toml:4: edge.connections_max: expected a whole number, found a boolean",
+        "neurocache.toml:4: edge.connections_max: expected an integer, found a boolean",
         "neurocache.toml:6: unknown section `chache`; did you mean `cache`?",
         "neurocache.toml:8: node.id: `300` is out of range: from 1 to 255",
         "environment: unknown variable `NEUROCACHE_ORIGN`; did you mean `NEUROCACHE_ORIGIN`?",
         (
-            "--memory: node.memory: `12mb` is not a size: write a whole number and a unit, "
+            "--memory: node.memory: `12mb` is not a size: write an integer and a unit, "
             "like `256MiB`, `64KiB` or `10MB`"
         ),
     )
@@ -146,10 +148,10 @@ def test_a_key_in_the_wrong_section_is_led_home(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "fault"),
     [
-        ("[edge\n", "neurocache.toml:1: not valid TOML"),
-        ("a = 1\na = 2\n", "neurocache.toml:2: not valid TOML"),
-        ("origin = 'http://x'\n", "neurocache.toml:1: `origin` is a section"),
-        ("[edge]\nthreads = '2'\n", "neurocache.toml:2: edge.threads: expected a whole number"),
+        ("[edge\n", "neurocache.toml:1: invalid TOML"),
+        ("a = 1\na = 2\n", "neurocache.toml:2: invalid TOML"),
+        ("origin = 'http://x'\n", "neurocache.toml:1: `origin` must be a section"),
+        ("[edge]\nthreads = '2'\n", "neurocache.toml:2: edge.threads: expected an integer"),
         ("[log]\nlevel = 'loud'\n", "neurocache.toml:2: log.level: expected one of `trace`"),
         ("edge = {\n threads = 0 }\n", "neurocache.toml"),
         ("edge.threads = 0\n", "neurocache.toml:1: edge.threads: `0` is out of range"),
@@ -172,9 +174,9 @@ def test_lines_are_right_after_strings_and_arrays_over_lines(tmp_path: Path) -> 
 def test_a_named_file_must_exist(tmp_path: Path) -> None:
     with pytest.raises(ConfigError) as caught:
         load_config({}, {}, config_file=tmp_path / "none.toml", directory=tmp_path)
-    assert caught.value.faults[0].startswith("--config: there is no file")
+    assert caught.value.faults[0].startswith("--config: file not found")
     assert faults_of(tmp_path, environ={"NEUROCACHE_CONFIG": "no.toml"})[0].startswith(
-        "NEUROCACHE_CONFIG: there is no file"
+        "NEUROCACHE_CONFIG: file not found"
     )
 
 
@@ -247,10 +249,7 @@ def test_a_token_that_everybody_can_read_is_refused(tmp_path: Path) -> None:
     token.chmod(0o644)
     faults = faults_of(tmp_path, flags={"--token-file": str(token)})
     assert faults == (
-        (
-            f"--token-file: objects.token_file: `{token}` can be read by everybody; "
-            f"run `chmod 600 {token}`"
-        ),
+        (f"--token-file: objects.token_file: `{token}` is world-readable; run `chmod 600 {token}`"),
     )
     token.chmod(0o600)
     loaded = load_config({"--token-file": str(token)}, {}, directory=tmp_path)
@@ -272,7 +271,7 @@ def test_a_token_that_everybody_can_read_is_refused(tmp_path: Path) -> None:
     ],
 )
 def test_an_origin_is_scheme_and_host_only(tmp_path: Path, text: str) -> None:
-    assert "is not an origin" in faults_of(tmp_path, flags={"--origin": text})[0]
+    assert "invalid origin" in faults_of(tmp_path, flags={"--origin": text})[0]
 
 
 @pytest.mark.parametrize(

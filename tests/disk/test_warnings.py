@@ -43,9 +43,9 @@ def examine(folder: Path, **flags: str) -> list[Finding]:
 def test_doctor_says_what_is_memory_and_what_is_disk(folder: Path) -> None:
     (whole,) = examine(folder, memory="32MiB")
     assert sizes.describe_sizes(1_000 * MIB, 1_000 * MIB).startswith("1000 MiB ")
-    assert whole.text == "32 MiB on the disk, all of it in memory too"
+    assert whole.text == "32 MiB on disk, all of it also in memory"
     (part,) = examine(folder, cache_size="64MiB", memory="16MiB")
-    assert part.text == "64 MiB on the disk, up to 16 MiB of it in memory too"
+    assert part.text == "64 MiB on disk, up to 16 MiB of it also in memory"
 
 
 def test_memory_that_was_lowered_names_the_size_that_keeps_the_cache(folder: Path) -> None:
@@ -65,7 +65,7 @@ def test_tmpfs_is_no_disk_wherever_health_is_told(
     assert not is_warned(memory="16MiB")
     assert is_warned(cache_size="24MiB", memory="16MiB")
     with served(in_memory, "--cache-size", "24MiB", "--no-cluster") as node:
-        assert "24 MiB on the disk, up to 16 MiB" in (node.find("ready") or {})["cache"]
+        assert "24 MiB on disk, up to 16 MiB" in (node.find("ready") or {})["cache"]
         assert "`--data`" in (node.find("the cache needs attention") or {})["to_mend_it"]
         assert "disk_is_memory" in node.get_json("/readyz")[1]["warnings"]
         assert "tmpfs" in find_attention(node.get_json("/api/v1/status")[1], [])[0]["text"]

@@ -89,7 +89,8 @@ def test_a_unix_socket_is_an_origin(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("url", "said"), [("unix:app.sock", "`unix:/PATH`"), ("unix:/" + "x" * 107, "move the socket")]
+    ("url", "said"),
+    [("unix:app.sock", "`unix:/PATH`"), ("unix:/" + "x" * 107, "shorter socket path")],
 )
 def test_a_socket_that_cannot_be_is_refused(tmp_path: Path, url: str, said: str) -> None:
     with pytest.raises(ConfigError) as caught:

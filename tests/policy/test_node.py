@@ -140,5 +140,5 @@ def test_a_reload_sets_a_budget_of_outdated_answers_and_names_what_is_none(tmp_p
         assert (rows[1]["one_in"], rows[0]["one_in"], rows[0]["requests"]) == (100, 1_000, 0)
         assert "site default, stale[1]: 0 of 2" in ctl(node, "policy", "status")
         file.write_text('[policy]\noutdated_max = "0.1%"\n')
-        with pytest.raises(AssertionError, match="a share like `1/1000`"):
+        with pytest.raises(AssertionError, match="a fraction like `1/1000`"):
             ctl(node, "config", "reload")

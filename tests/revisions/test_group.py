@@ -92,7 +92,7 @@ def push_with_a_file(group: RevisionGroup, capsys: Capture) -> None:
     assert group.origin.asked["/wrong-page"] == 1, "they share, though each has the page elsewhere"
 
     assert group.push(3, "[edge]\nthreads = 2\n") == exit_codes.USAGE
-    assert "site.toml:2: edge.threads: is one node's affair" in capsys.readouterr().err
+    assert "site.toml:2: edge.threads: not allowed in the cluster" in capsys.readouterr().err
     assert group.push(3, group.origin.site(), "--taste", "0s") == exit_codes.OK
 
 

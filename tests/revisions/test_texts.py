@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from neuro.config import OPTIONS, load_config
+from neuro.config.aliases import RENAMED_KEYS
 from neuro.config.difference import LINES_MAX, tell_difference
 from neuro.config.revision import FILE_KEYS, Revision, complete_files, gather_files, is_shared
 from neuro.config.sites.reading import parse_text, read_sites
@@ -39,12 +40,14 @@ def test_every_key_that_names_a_file_has_it_taken_along() -> None:
             yield from walk(inner, f"{path}.{name}")
 
     options = {one.path for one in OPTIONS if one.kind.is_path and is_shared(one.path)}
-    assert set(FILE_KEYS) == options | set(walk(SiteConfig, "site"))
+    current = options | set(walk(SiteConfig, "site"))
+    deprecated = {old for old, key in RENAMED_KEYS.items() if key.path in current}
+    assert set(FILE_KEYS) == current | deprecated
 
 
 def test_sites_in_both_places_are_an_error_that_names_both(tmp_path: Path) -> None:
     (fault,) = find_faults(tmp_path, site("a.test"), "\n" + site("b.test"))
-    assert fault.startswith("revision 7:2: site: is set in neurocache.toml:3 as well")
+    assert fault.startswith("revision 7:2: site: also set in neurocache.toml:3;")
 
 
 def test_a_revision_reads_no_file_of_the_node(tmp_path: Path) -> None:
@@ -62,14 +65,14 @@ def test_a_secret_that_is_not_at_hand_is_kept_for_its_own_use_alone(name: str) -
     assert complete_files(f"{text}# again\n", {}, stable).files == stable.files
     page = site("b.test", f'[[site.error_page]]\nstatus = [404]\nfile = "{name}"\n')
     for shown in (page, text + page):
-        with pytest.raises(ConfigError, match="holds a secret"):
+        with pytest.raises(ConfigError, match="contains a secret"):
             complete_files(shown, {}, stable)
     assert complete_files(page, {name: b"sorry"}, stable).files == {name: b"sorry"}
 
 
 def test_a_public_node_may_wait_for_its_certificates_but_not_do_without(tmp_path: Path) -> None:
     (fault,) = find_faults(tmp_path, '[edge]\nbind = "0.0.0.0:443"\n', site("a.test"))
-    assert "can be reached by other machines, without TLS" in fault
+    assert "reachable from other hosts without TLS" in fault
 
 
 def test_a_folder_comes_whole_and_nothing_of_it_lies_outside(tmp_path: Path) -> None:

@@ -183,9 +183,9 @@ def test_a_bad_configuration_never_starts_a_node(tmp_path: Path) -> None:
         result = serve(tmp_path, *words)
         assert (result.returncode, result.stdout) == (2, "")
         assert result.stderr.splitlines() == [
-            "error: the configuration has 2 faults",
+            "error: the configuration has 2 errors",
             "  neurocache.toml:2: unknown key `edge.bnd`; did you mean `edge.bind`?",
-            "  neurocache.toml:3: edge.threads: expected a whole number, found a text",
+            "  neurocache.toml:3: edge.threads: expected an integer, found a string",
         ]
     assert [path.name for path in tmp_path.iterdir()] == ["neurocache.toml"]
 

@@ -135,8 +135,8 @@ async def test_who_guesses_passwords_is_not_told_when_he_is_right(
 @pytest.mark.parametrize(
     ("tables", "fix"),
     [
-        ({"client": [{"path": ["/a"]}]}, "names nobody"),
-        ({"client": [{"user_agents": [""]}]}, "write a word"),
+        ({"client": [{"path": ["/a"]}]}, "no client condition"),
+        ({"client": [{"user_agents": [""]}]}, "would match every client"),
         ({"client": [{"user_agents": ["a"], "action": "throttle"}]}, 'rate = "1/s"'),
         ({"client": [{"user_agents": ["a"], "rate": "1/s"}]}, 'action = "throttle"'),
         ({"access": {"password_file": "nameless"}}, "NAME:PASSWORD"),

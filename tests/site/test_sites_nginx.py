@@ -50,7 +50,7 @@ FILES = {
     "api/list.html": "[]",
     "account/me.html": "<p>me</p>",
     "public/assets/app.css": "a{}" * 2_000,
-    "film/a.mp4": "film",
+    "video/a.mp4": "film",
 }
 
 
@@ -224,7 +224,7 @@ def test_redirects_bypasses_and_cors(shop: Shop) -> None:
 
 
 def test_films_need_a_signature_that_the_program_makes(shop: Shop) -> None:
-    url = "http://films.example.org/film/a.mp4"
+    url = "http://videos.example.org/video/a.mp4"
     assert shop.curl(url)[0] == 403
     command = [
         sys.executable,
@@ -245,8 +245,8 @@ def test_films_need_a_signature_that_the_program_makes(shop: Shop) -> None:
         assert (status, body) == (200, "film")
     assert "hit" in fields["cache-status"]
     assert shop.curl(signed.replace("a.mp4", "b.mp4"))[0] == 403
-    assert "GET films.example.org /film/a.mp4 - http" in [
-        line.replace("127.0.0.1", "films.example.org") for line in shop.asked()
+    assert "GET videos.example.org /video/a.mp4 - http" in [
+        line.replace("127.0.0.1", "videos.example.org") for line in shop.asked()
     ]
 
 

@@ -18,13 +18,16 @@ _YEAR_MS = 365 * 24 * _HOUR_MS
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CacheConfig:
-    """What may be stored, and for how long."""
+    """Cacheability, default TTLs and eviction for all sites."""
 
     object_bytes_max: int = option(
         SIZE,
-        "Largest body that is stored; larger ones stream through, and a PUT gets 413",
-        reason="one object may not push out everything else",
-        default_text="a quarter of the cache",
+        "Maximum size of a body that is cached as one object. Larger responses are cached in "
+        "slices if the origin supports range requests and sends a strong validator (see "
+        "`site.cache.slice_bytes`), and are otherwise proxied without caching. A larger `PUT` to "
+        "the object API gets a 413",
+        reason="one object must not evict everything else",
+        default_text="25% of `node.cache_size`",
         flag="--object-bytes-max",
         minimum=1,
         maximum=256 * _GIB,
@@ -32,66 +35,73 @@ class CacheConfig:
     )
     eviction_policy: str = option(
         choice("adaptive", "sieve", "s3-fifo", "gdsf", "lru", "w-tinylfu"),
-        "Which object makes room for a new one",
-        reason="ahead of every fixed policy on most logs, and it follows changes of the traffic",
+        "Algorithm that selects which objects to evict when the cache is full",
+        reason="it beats every fixed policy on most traces and adapts when traffic changes",
         default="adaptive",
         flag="--eviction-policy",
     )
     profile: str = option(
         choice("strict", "permissive"),
-        "How far an origin is believed. `permissive` also stores responses with `Set-Cookie`, "
-        "`400` with explicit freshness, and answers with loose framing",
-        reason="what `strict` leaves out has leaked or poisoned pages elsewhere",
+        "Strictness of the cacheability checks. `permissive` also caches responses with "
+        "`Set-Cookie` and `400` responses with an explicit TTL, and tolerates loose message "
+        "framing",
+        reason="the responses that `strict` excludes have caused data leaks and cache poisoning "
+        "in other caches",
         default="strict",
         flag="--profile",
     )
     default_ttl_ms: int = option(
         DURATION,
-        "Freshness of responses that say nothing about it; whole seconds. Whoever sends a cookie "
-        "that may mean a login gets only static files by it",
-        reason="0 reuses nothing without a hint of the origin",
+        "TTL for responses without an explicit TTL from the origin, in whole seconds; 0 disables "
+        "it. Heuristic freshness (`cache.heuristic_percent`) takes precedence. For requests with "
+        "a session cookie it applies only to static files",
+        reason="a response is reused only if its headers support that",
         default=0,
         minimum=0,
         maximum=_YEAR_MS,
     )
     negative_ttl_ms: int = option(
         DURATION,
-        "The same for errors (4xx and 5xx that may be cached by default); whole seconds",
-        reason="an error that nobody asked to keep is over when its cause is",
+        "Negative caching: TTL for error responses (the 4xx and 5xx statuses that are cacheable "
+        "by default) without an explicit TTL, in whole seconds; 0 disables it",
+        reason="an error should end as soon as its cause is fixed",
         default=0,
         minimum=0,
         maximum=24 * _HOUR_MS,
     )
     heuristic_percent: int = option(
         INTEGER,
-        "Freshness guessed from `Last-Modified`, in percent of the time since, for an hour "
-        "at most; 0 never guesses. Never for requests with a cookie that may mean a login",
-        reason="the share that RFC 9111 names as typical",
+        "Heuristic freshness: TTL for responses without an explicit TTL, as a percentage of the "
+        "time since `Last-Modified`, up to 1 hour; 0 disables it. It never applies to requests "
+        "with a session cookie",
+        reason="RFC 9111 names 10% as typical",
         default=10,
         minimum=0,
         maximum=100,
     )
     stale_when_disconnected_ms: int = option(
         DURATION,
-        "How long after its freshness a response is served while the origin cannot be reached, "
-        "or says 502 or 504 for an application behind it, unless it forbids that; whole seconds, "
-        "0 never without `stale-if-error`",
-        reason="an old page is better than none, and a day is time to repair an origin",
+        "How long after expiry a stale response is served while the origin is unreachable or "
+        "returns 502 or 504, in whole seconds. It does not apply if the response forbids serving "
+        "stale. With 0, only `stale-if-error` permits it",
+        reason="a stale response is better than an error, and one day is enough to repair an "
+        "origin",
         default=24 * _HOUR_MS,
         minimum=0,
         maximum=_YEAR_MS,
     )
     check_content_type: bool = option(
         BOOLEAN,
-        "Do not store what its path and its `Content-Type` name differently, such as a page at "
-        "`/account/x.css`",
-        reason="origins that serve files under any type would lose their cache",
+        "Protect against web cache deception: do not cache a response whose `Content-Type` does "
+        "not match the file extension of its path, such as HTML at `/account/x.css`",
+        reason="origins that send incorrect content types would not be cached",
         default=False,
         flag="--check-content-type",
     )
     request_directives: bool = option(
         BOOLEAN,
-        "Heed `Cache-Control` and `Pragma` of requests, also where the origin states a lifetime",
-        reason="any client could make the origin work",
+        "Honor `Cache-Control` and `Pragma` request headers, even if the origin set an explicit "
+        "TTL",
+        reason="any client could bypass the cache and load the origin",
         default=False,
     )

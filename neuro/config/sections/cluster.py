@@ -43,117 +43,124 @@ def _own_address(values: Values, port_base: int, *, is_raft: bool) -> Address:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterConfig:
-    """The replicated key-value store, and the group of nodes that keeps it."""
+    """Cluster membership, TLS between nodes and the replicated key-value (KV) store."""
 
     enabled: bool = option(
         BOOLEAN,
-        "Run a member of the replicated store",
-        reason="a node alone is a group of one, and others can be added later",
+        "Run a member of the Raft-replicated KV store",
+        reason="a single node is a cluster of one, so nodes can be added later",
         default=True,
         flag="--cluster",
     )
     name: str = option(
         NAME,
-        "Name of the group; members of another group are refused",
-        reason="keeps two groups apart that know each other's addresses",
+        "Cluster name. Nodes with a different cluster name are rejected",
+        reason="keeps two clusters separate even if they know each other's addresses",
         default="neurocache",
         flag="--cluster-name",
     )
     control_plane: tuple[Address, ...] = option(
         CONTROL_PLANE,
-        "What nodes agree with on who holds what and what was purged: their own Raft, or an etcd "
-        "that is there already",
-        reason="nothing else has to be installed, run or watched",
+        "Backend that replicates purges and the directory of which node holds which object: the "
+        "built-in Raft or an existing etcd cluster",
+        reason="there is nothing else to install, run or monitor",
         default=(),
         flag="--control-plane",
     )
     peers: tuple[Peer, ...] | None = option(
         PEERS,
-        "All founders of the group with this node, the same on each; or members of a running "
-        "group, with `--join`",
-        default_text="none: this node alone",
+        "Initial members of the cluster, including this node; use the same list on every node. "
+        "With `--join`, the members of the existing cluster",
+        default_text="none (single node)",
         flag="--peers",
     )
     join: bool = option(
         BOOLEAN,
-        "Enter a running group, to which this node is then added with `neurocache ctl members add`",
-        reason="founding a second group by mistake would split the data",
+        "Join an existing cluster instead of bootstrapping a new one. Then add this node with "
+        "`neurocache ctl members add`",
+        reason="bootstrapping a second cluster by mistake would split the data",
         default=False,
         flag="--join",
     )
     shared_config: bool = option(
         BOOLEAN,
-        "Take sites, `[https]`, `[zone]`, `[origin]`, `[cache]` and `[policy]` from the group, "
-        "where `neurocache ctl config push` changes them for all nodes",
-        reason="a node's own file says all, until somebody decides otherwise",
+        "Take the sites and the `[https]`, `[zone]`, `[origin]`, `[cache]` and `[policy]` "
+        "sections from the cluster configuration. `neurocache ctl config push` changes them on "
+        "all nodes",
+        reason="each node uses only its own file unless you opt in",
         default=False,
         flag="--shared-config",
     )
     initial_config: Path | None = option(
         PATH,
-        "File with those sections, which becomes revision 1 if the group has none yet",
+        "File with the cluster configuration that becomes revision 1, if the cluster has no "
+        "revision yet. Requires `cluster.shared_config`",
         flag="--initial-config",
     )
     raft_bind: Address = option(
         ADDRESS,
-        "Address that other members connect to",
-        reason="what the other members are told, or only this machine",
+        "Listen address for Raft traffic from other members",
+        reason="the address that other members use, or loopback",
         default_text="this node's address in `cluster.peers`, else 127.0.0.1:(7000 + id)",
         flag="--raft-bind",
         derive=lambda values: _own_address(values, _RAFT_PORT_BASE, is_raft=True),
     )
     client_bind: Address = option(
         ADDRESS,
-        "Address that clients of the store connect to",
-        reason="what the other members are told, or only this machine",
+        "Listen address for KV store clients and join requests",
+        reason="the address that other members use, or loopback",
         default_text="this node's client address in `cluster.peers`, else 127.0.0.1:(3000 + id)",
         flag="--client-bind",
         derive=lambda values: _own_address(values, CLIENT_PORT_BASE, is_raft=False),
     )
     transport: str = option(
         choice("tcp", "quic"),
-        "What members' messages travel on; `quic` needs certificates",
-        reason="costs less CPU time",
+        "Transport protocol for Raft traffic. `quic` requires the cluster TLS files",
+        reason="TCP uses less CPU",
         default="tcp",
         flag="--raft-transport",
     )
     lease_reads: bool = option(
         BOOLEAN,
-        "Let a leader answer reads by itself for 0.8 s after a majority was heard, instead of "
-        "asking it for each read. Trusts that the clocks of all members run at the same rate, to "
-        "a fifth, also in virtual machines, which must not be paused",
-        reason="a clock that stands still could make reads old, and nobody would notice",
+        "Let the leader serve reads locally for 0.8 s after it last heard from a quorum, instead "
+        "of contacting a quorum for each read. The clock rates of all members must agree within "
+        "20%, and virtual machines must not be paused",
+        reason="a paused clock could cause undetected stale reads",
         default=False,
         flag="--lease-reads",
     )
     tls_ca_file: Path | None = option(
         PATH,
-        "Certificate of the group's authority; see `neurocache ctl ca`",
+        "CA certificate for mutual TLS between nodes and with KV store clients. Create it with "
+        "`neurocache ctl ca`",
         flag="--cluster-tls-ca",
     )
     tls_certificate_file: Path | None = option(
         PATH,
-        "Certificate of this node",
+        "This node's certificate for mutual TLS within the cluster. It is not served to HTTPS "
+        "clients",
         flag="--cluster-tls-cert",
     )
     tls_key_file: Path | None = option(
         PATH,
-        "Key of this node's certificate; readable by its owner only",
+        "Private key for `cluster.tls_certificate_file`. The file must not be world-readable",
         flag="--cluster-tls-key",
     )
     managed_ca: bool = option(
         BOOLEAN,
-        "Let the group sign certificates: this node's is renewed in its file, machines join by "
-        "invitation, and a node's counts only while it is a member. A `ca.key` beside "
-        "`cluster.tls_ca_file` is given to the group for that. `neurocache up` and `join` set it",
-        reason="then every member with data holds the authority's key",
+        "Let the cluster act as its own CA. This node's certificate file is renewed "
+        "automatically, new nodes join with a join token, and a node's certificate is accepted "
+        "only while the node is a member. The cluster imports `ca.key` from the directory of "
+        "`cluster.tls_ca_file`. `neurocache up` and `neurocache join` set this option",
+        reason="if enabled, every member except a witness holds the CA's private key",
         default=False,
         flag="--managed-ca",
     )
     witness: bool = option(
         BOOLEAN,
-        "This node is a witness of its group: it votes, and neither shares nor purges",
-        reason="a member serves",
+        "Run this node as a witness: it votes in Raft elections, but does not take part in cache "
+        "sharing or purges. Requires `cluster.join`",
+        reason="members normally serve traffic",
         default=False,
         flag="--witness",
     )
@@ -170,29 +177,31 @@ def _beside_raft(values: Values) -> Address:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharingConfig:
-    """What nodes of a group do with each other's objects."""
+    """Cache sharing between the nodes of a cluster."""
 
     enabled: bool = option(
         BOOLEAN,
-        "Ask other nodes of the group for what this one misses, and give them what it has",
-        reason="however many nodes miss, the origin is asked once",
+        "Fetch misses from other nodes of the cluster, and serve cached objects to them",
+        reason="the origin receives one request, however many nodes miss",
         default=True,
         flag="--sharing",
     )
     content_bind: Address = option(
         ADDRESS,
-        "Address where other nodes fetch objects; open only in a group of several",
-        reason="beside the port for members' messages, behind the same firewall",
-        default_text="the address of `cluster.raft_bind`, 500 ports further",
+        "Listen address where other nodes fetch objects. It is opened only in a cluster of "
+        "several nodes",
+        reason="near the Raft port, so the same firewall rule can cover it",
+        default_text="the address of `cluster.raft_bind`, with the port plus 500",
         flag="--content-bind",
         derive=_beside_raft,
     )
     warm_up_ms: int = option(
         DURATION,
-        "How long a node that starts with an empty cache may copy from the others what the group "
-        "asks for most, into half of its cache; meanwhile `/readyz` says `warming`. 0: not at all",
-        reason="the first visitors of a new machine get hits, and the origin notices nothing",
-        default_text="`30s` with `cluster.managed_ca` or `cluster.join`, else `0s`",
+        "Cache warming: how long a node that starts with an empty cache may copy the most popular "
+        "objects from other nodes, into at most half of its cache. `/readyz` reports `warming` "
+        "during that time. 0 disables it",
+        reason="a new node serves hits immediately, without extra load on the origin",
+        default_text="`30s` with `cluster.managed_ca` or `cluster.join`, otherwise `0s`",
         flag="--warm-up",
         derive=lambda values: 30_000 * (values["cluster.managed_ca"] or values["cluster.join"]),
         minimum=0,
@@ -206,38 +215,40 @@ class SharingConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EtcdConfig:
-    """Access to etcd, with `--control-plane etcd://...`."""
+    """Connection to etcd, used with `--control-plane etcd://...`."""
 
     tls_ca_file: Path | None = option(
         PATH,
-        "Certificate authority of etcd; with it, connections are made with TLS",
+        "CA certificate for verifying etcd. Setting it enables TLS",
         flag="--etcd-ca",
     )
     tls_certificate_file: Path | None = option(
         PATH,
-        "Certificate that this node shows to etcd, where it asks for one",
+        "Client certificate for etcd, if etcd requires mutual TLS",
         flag="--etcd-cert",
     )
     tls_key_file: Path | None = option(
         PATH,
-        "Key of that certificate; readable by its owner only",
+        "Private key for `etcd.tls_certificate_file`. The file must not be world-readable",
         flag="--etcd-key",
     )
     user: str | None = option(
         TEXT,
-        "User of etcd, who needs `readwrite` on the prefix `/neurocache/NAME/` of the group",
+        "etcd user name. The user needs `readwrite` permission on the prefix `/neurocache/NAME/`, "
+        "where NAME is `cluster.name`",
         flag="--etcd-user",
     )
     password_file: Path | None = option(
         PATH,
-        "File with that user's password",
-        reason="a secret in a flag or variable is seen by every process on the machine",
+        "File with the password of `etcd.user`",
+        reason="other processes can read flags and environment variables",
         flag="--etcd-password-file",
     )
     history_ms: int = option(
         DURATION,
-        "How much of its history etcd keeps, for all who use it; 0: as etcd is set up itself",
-        reason="as Kubernetes does it: an etcd that nobody tells to forget is full one day",
+        "Compact etcd's history that is older than this. Compaction affects all users of that "
+        "etcd. 0 leaves compaction to etcd's own settings",
+        reason="the same as in Kubernetes; without compaction etcd eventually runs out of space",
         default=300_000,
         flag="--etcd-history",
         minimum=0,

@@ -28,18 +28,23 @@ def _parse_zone(text: str) -> str:
     name = text.lower().removesuffix(".")
     is_name = re.fullmatch(r"([a-z0-9-]{1,63}\.)+[a-z][a-z0-9-]{0,62}", name, re.ASCII)
     if is_name is None or len(name) > _ZONE_LENGTH_MAX:
-        raise UnitError(f"`{text}` is no zone: write a name like `cdn.example.org`", text=text)
+        raise UnitError(f"invalid zone `{text}`: expected a name like `cdn.example.org`", text=text)
     return name
 
 
 def _parse_code(text: str) -> str:
     if re.fullmatch(r"[A-Za-z]{2}", text, re.ASCII) is None:
-        raise UnitError(f"`{text}` is no code: write two letters, like `DE` or `EU`", text=text)
+        raise UnitError(
+            f"invalid country or continent code `{text}`: expected two letters, like `DE` or `EU`",
+            text=text,
+        )
     return text.upper()
 
 
 def _parse_hosts(text: str) -> tuple[str, ...]:
-    wrong = UnitError(f"expected addresses like `203.0.113.7,2001:db8::7`: `{text}`", text=text)
+    wrong = UnitError(
+        f"expected IP addresses like `203.0.113.7,2001:db8::7`, found `{text}`", text=text
+    )
     try:
         found = [ipaddress.ip_address(part.strip()) for part in text.split(",") if text]
     except ValueError:
@@ -72,59 +77,62 @@ BY_CODE: Final = _regions_by("CODE", _parse_code)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ZoneConfig:
-    """The zone whose name servers the nodes are: each of its names leads to near, live nodes."""
+    """GeoDNS: the nodes act as authoritative name servers that return nearby healthy nodes."""
 
     name: str | None = option(
         ZONE,
-        "The zone that is delegated to the nodes; none: no node listens for questions",
+        "DNS zone that is delegated to the nodes. If unset, the nodes do not run a name server",
         flag="--zone",
     )
     ttl_ms: int = option(
         DURATION,
-        "How long resolvers keep an answer. A node that is stopped leaves the zone, and serves for "
-        "twice as long",
-        reason="a dead machine is forgotten within a minute",
+        "TTL of DNS records. A stopping node leaves DNS rotation and keeps serving for twice this "
+        "time",
+        reason="clients fail over from a dead node within a minute",
         default=30_000,
         minimum=1_000,
         maximum=60_000,
     )
     addresses: int = option(
         INTEGER,
-        "Addresses in an answer: those of the near region, then others. Resolvers shuffle them, so "
-        "with one machine a region only 1 sends everybody to the nearest",
-        reason="browsers try the second one when the first is silent",
+        "Number of addresses in a DNS response, nearest region first. Resolvers shuffle them, so "
+        "with one node per region only the value 1 sends every client to the nearest node",
+        reason="browsers try the second address if the first does not respond",
         default=2,
         minimum=1,
         maximum=8,
     )
     servers: int = option(
         INTEGER,
-        "How many nodes are named as the zone's name servers, those with the lowest ids",
-        reason="so many fit into an answer by UDP",
+        "Number of nodes that are published as the zone's name servers (NS records). The nodes "
+        "with the lowest IDs are used",
+        reason="this many fit in one UDP response",
         default=4,
         minimum=1,
         maximum=13,
     )
     networks: tuple[tuple[Network, str], ...] = option(
         _regions_by("NETWORK", NETWORK.parse),
-        "The `node.region` that is near a client's or a resolver's network, like "
-        "`203.0.113.0/24=eu`; the longest prefix counts",
-        reason="only you know your networks",
+        "Map from client or resolver networks to a `node.region`, for example "
+        "`203.0.113.0/24=eu`. The longest prefix wins",
+        reason="networks are specific to your deployment",
         default=(),
         default_text="none",
     )
     countries: tuple[tuple[str, str], ...] = option(
         BY_CODE,
-        "The same for other addresses, by their country in `dns.geo_file`, like `TR=eu`",
-        reason="regions are words of your own",
+        "Map from country codes to a `node.region`, for example `TR=eu`. It applies to addresses "
+        "that `zone.networks` does not match, and requires `dns.geo_file`",
+        reason="region names are specific to your deployment",
         default=(),
         default_text="none",
     )
     continents: tuple[tuple[str, str], ...] = option(
         BY_CODE,
-        "The same for other countries, like `EU=eu,NA=us`. Whoever is left gets the region of the "
-        "node that was asked",
-        reason="most resolvers ask the quickest name server",
+        "Map from continent codes to a `node.region`, for example `EU=eu,NA=us`. It applies to "
+        "countries that `zone.countries` does not match. Remaining clients get the region of the "
+        "node that received the query",
+        reason="most resolvers query the fastest name server",
         default=(),
         default_text="none",
     )
@@ -132,32 +140,34 @@ class ZoneConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DnsConfig:
-    """This machine in the zone, where there is one."""
+    """This node's name server, used if `zone.name` is set."""
 
     addresses: tuple[str, ...] = option(
         HOSTS,
-        "Addresses at which the world reaches this node, of IPv4 and IPv6",
-        reason="most rented machines have one address",
+        "Public IPv4 and IPv6 addresses of this node, as returned in DNS responses",
+        reason="most hosted servers have one address",
         default=(),
-        default_text="where other nodes reach it; of a node alone, that of `edge.bind`",
+        default_text="the address that other nodes use; for a single node, that of `edge.bind`",
     )
     bind: tuple[Address, ...] = option(
         ADDRESSES,
-        "Where it listens for questions, by UDP and TCP",
-        reason="`0.0.0.0:53` is in the way of a resolver on the machine",
+        "Listen addresses for DNS queries over UDP and TCP",
+        reason="`0.0.0.0:53` would conflict with a local resolver",
         default=(),
-        default_text="port 53 of `dns.addresses`; behind a router, of the address that leads there",
+        default_text="port 53 of `dns.addresses`; behind NAT, of the local address that routes to "
+        "them",
     )
     geo_file: Path | None = option(
         PATH,
-        "A MaxMind DB with countries and continents, such as `GeoLite2-Country.mmdb`; read again "
-        "when it changes",
+        "GeoIP database in MaxMind DB format with countries and continents, such as "
+        "`GeoLite2-Country.mmdb`. It is reloaded when it changes",
     )
     responses_per_s: int = option(
         INTEGER,
-        "Answers by UDP to one /24 or /56 in a second; beyond, every second question is sent to "
-        "TCP, and the others get nothing. 0: no limit",
-        reason="a resolver asks once for each name, subnet and `zone.ttl`",
+        "Response rate limit (RRL): UDP responses per second to one /24 (IPv4) or /56 (IPv6) "
+        "network. Above the limit, every second query is told to retry over TCP and the rest are "
+        "dropped. 0 disables the limit",
+        reason="a resolver sends one query per name, subnet and `zone.ttl`",
         default=200,
         minimum=0,
         maximum=1_000_000,

@@ -43,8 +43,8 @@ def _parse_source(text: str) -> Source:
     parts = [part.strip() for part in text.split(",")]
     if not all(parts) or "\0" in text or len(parts) > _PATHS_MAX:
         raise UnitError(
-            f"`{text}` is no source of certificates: write `auto`, `acme`, `off`, "
-            "`CERTIFICATE,KEY`, or a folder",
+            f"invalid certificate source `{text}`: expected `auto`, `acme`, `off`, "
+            "`CERTIFICATE,KEY` or a directory",
             text=text,
         )
     return tuple(Path(part) for part in parts)
@@ -60,11 +60,14 @@ def _parse_names(text: str) -> tuple[str, ...]:
     for name in names:
         if re.fullmatch(r"(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9-]{1,63}|[0-9a-f:]+", name) is None:
             raise UnitError(
-                f"`{name}` is no host name: write names like `example.org,www.example.org`",
+                f"invalid host name `{name}`: expected names like `example.org,www.example.org`",
                 text=text,
             )
     if len(names) > _NAMES_MAX:
-        raise UnitError(f"one certificate has at most {_NAMES_MAX} names", text=text)
+        raise UnitError(
+            f"too many names: found {len(names)}, but a certificate can have at most {_NAMES_MAX}",
+            text=text,
+        )
     return names
 
 
@@ -76,7 +79,9 @@ def _parse_exact_names(text: str) -> tuple[str, ...]:
 
 def _parse_email(text: str) -> str:
     if re.fullmatch(r"[!-?A-~]+@[A-Za-z0-9.-]+", text, re.ASCII) is None:
-        raise UnitError(f"`{text}` is no address: write `you@example.org`", text=text)
+        raise UnitError(
+            f"invalid email address `{text}`: expected one like `you@example.org`", text=text
+        )
     return text
 
 
@@ -88,16 +93,16 @@ def _parse_directory(text: str) -> str:
         is_good = False
     if not is_good or not text.isascii() or " " in text:
         raise UnitError(
-            f"`{text}` is no ACME directory: write its `https://` URL, like `{LETS_ENCRYPT}`",
+            f"invalid ACME directory `{text}`: expected an `https://` URL, like `{LETS_ENCRYPT}`",
             text=text,
         )
     return text
 
 
 CERTIFICATES: Final = Kind(
-    "source",
+    "`auto`, `acme`, `off` or paths",
     "`auto`, `acme`, `off`, or files like `CERTIFICATE,KEY`",
-    "auto|acme|off|CERTIFICATE,KEY|FOLDER",
+    "auto|acme|off|CERTIFICATE,KEY|DIR",
     _parse_source,
     _format_source,
     is_path=True,
@@ -107,82 +112,84 @@ HOST_NAMES: Final = Kind("names", "`NAME,...`", "NAME,...", _parse_names, ",".jo
 EXACT_HOST_NAMES: Final = Kind(
     "names", "`NAME,...`", "NAME,...", _parse_exact_names, ",".join, is_list=True
 )
-EMAIL: Final = Kind("address", "`you@example.org`", "EMAIL", _parse_email, str)
+EMAIL: Final = Kind("email address", "`you@example.org`", "EMAIL", _parse_email, str)
 DIRECTORY_URL: Final = Kind("URL", "an `https://` URL", "URL", _parse_directory, str)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HttpsConfig:
-    """Certificates for clients of the edge, whose port speaks TLS and clear HTTP alike."""
+    """TLS termination for clients. Every client port accepts both HTTPS and plain HTTP."""
 
     certificates: Source = option(
         CERTIFICATES,
-        "Where certificates come from: `auto`, from an authority of this node's own that clients "
-        "have to be told to trust; `acme`, from Let's Encrypt; files and folders with certificates "
-        "and keys, which find each other; or `off`",
-        reason="https works at once on this machine, and http is served as before",
+        "Source of the certificates that are served to clients. `acme` obtains them from Let's "
+        "Encrypt. `auto` issues them from the node's own CA, which clients must be configured to "
+        "trust. A list of files or directories loads your own certificates and keys, and pairs "
+        "them automatically. `off` disables HTTPS",
+        reason="HTTPS works locally without setup, and plain HTTP is still served",
         default=AUTO,
         flag="--tls",
         variable="NEUROCACHE_HTTPS",
     )
     names: tuple[str, ...] = option(
         HOST_NAMES,
-        "Host names that `acme` asks a certificate for, and `auto` puts into its own",
-        reason="whoever has a site has named them",
+        "Host names in the certificates that `acme` requests or `auto` issues",
+        reason="the sites already list their hosts",
         default=(),
-        default_text="the hosts of the sites; `auto` adds this machine's names and addresses",
+        default_text="the hosts of all sites; `auto` adds this host's names and addresses",
         flag="--tls-names",
     )
     email: str | None = option(
         EMAIL,
-        "Where the authority behind `acme` writes to when something is wrong",
+        "Contact address for the ACME account. The CA may use it to report problems",
         flag="--tls-email",
     )
     acme_directory: str = option(
         DIRECTORY_URL,
-        "Directory of the ACME server; who asks it for a certificate agrees to its terms. To try "
-        "things out: `https://acme-staging-v02.api.letsencrypt.org/directory`",
-        reason="free, and trusted by every client",
+        "Directory URL of the ACME server. Requesting a certificate accepts the server's terms of "
+        "service. For testing, use `https://acme-staging-v02.api.letsencrypt.org/directory`",
+        reason="Let's Encrypt is free and trusted by all common clients",
         default=LETS_ENCRYPT,
         flag="--acme-directory",
     )
     acme_ca_file: Path | None = option(
         PATH,
-        "Certificate authorities that vouch for the ACME server itself, for one of your own; none: "
-        "the system's",
+        "CA certificates for verifying a private ACME server. If unset, the system trust store is "
+        "used",
         flag="--acme-ca",
     )
     acme_eab_file: Path | None = option(
         PATH,
-        "File with the key id and the HMAC key by which the ACME server knows whose account it is "
-        "(external account binding); Let's Encrypt asks for none",
+        "File with the key ID and HMAC key for ACME external account binding (EAB). Let's Encrypt "
+        "does not require it",
         flag="--tls-eab",
     )
     client_certificates: str = option(
         choice(OFF, OPTIONAL, REQUIRED),
-        "Whether clients have to show a certificate: `required` refuses who has none, and sends "
-        "clients by http to https; `optional` refuses only who shows a false one",
-        reason="a public site is for everybody",
+        "Mutual TLS (mTLS) for clients. `required` rejects clients without a valid certificate "
+        "and redirects HTTP to HTTPS. `optional` rejects only clients that present an invalid "
+        "certificate",
+        reason="public sites do not authenticate clients",
         default=OFF,
         flag="--client-certificates",
     )
     client_ca_file: Path | None = option(
         PATH,
-        "Certificate authorities, in PEM, that vouch for clients",
+        "CA certificates (PEM) for verifying client certificates",
         flag="--client-ca",
     )
     redirect: bool = option(
         BOOLEAN,
-        "Send clients that come by http to https, with status 308",
-        reason="without a certificate that they trust they would be sent into an error",
+        "Redirect HTTP requests to HTTPS with status 308",
+        reason="without a trusted certificate, the redirect would end in a browser error",
         default=False,
         flag="--https-redirect",
     )
     hsts_ms: int = option(
         DURATION,
-        "Have browsers use nothing but https for so long (Strict-Transport-Security); 0: do not. "
-        "Cannot be taken back before: begin with `5m`",
-        reason="a promise that only the operator can give",
+        "`max-age` of the `Strict-Transport-Security` (HSTS) header; 0 omits the header. Browsers "
+        "use only HTTPS until it expires, so start with `5m`",
+        reason="it commits the site to HTTPS, which only you can decide",
         default=0,
         flag="--hsts",
         minimum=0,
@@ -205,16 +212,19 @@ def find_https_conflicts(values: Values, sites: Sequence[SiteConfig]) -> Iterato
     """Why clients could not show their certificates, or `acme` not get one."""
     asks = values["https.client_certificates"] != OFF
     if asks and values["https.certificates"] == OFF:
-        yield "clients show certificates by https alone, which is off: leave out `--tls off`"
+        yield "client certificates require HTTPS, which is disabled; remove `--tls off`"
     if asks and values["https.client_ca_file"] is None:
-        yield "whose certificates may clients show? Name the authority's file by `--client-ca FILE`"
+        yield "client certificates require a CA to verify them; set `--client-ca FILE`"
     if not asks and values["https.client_ca_file"] is not None:
-        yield "no client is asked for a certificate: add `--client-certificates required`"
+        yield (
+            "a client CA is set, but client certificates are off; add `--client-certificates "
+            "required`"
+        )
     if values["https.certificates"] != ACME:
         return
     names = find_names(values["https.names"], sites)
     if not names:
-        yield "`acme` needs the names of your sites: add `--tls-names example.org,www.example.org`"
+        yield "`acme` requires host names; add `--tls-names example.org,www.example.org`"
     # Which names another authority signs, only that one knows.
     is_public = (urlsplit(values["https.acme_directory"]).hostname or "").endswith(
         _LETS_ENCRYPT_HOSTS
@@ -222,11 +232,11 @@ def find_https_conflicts(values: Values, sites: Sequence[SiteConfig]) -> Iterato
     for name in names:
         if name.startswith("*.") and values["zone.name"] is None:
             yield (
-                f"`acme` cannot prove that `{name}` is yours without `--zone`: name the hosts one "
-                "by one with `--tls-names`, or get the certificate with another program"
+                f"the wildcard `{name}` requires the DNS-01 challenge, which needs `--zone`; list "
+                "each host with `--tls-names`, or obtain the certificate with another ACME client"
             )
         elif is_public and ("." not in name or name.endswith(_PRIVATE_ENDS)):
             yield (
-                f"`{name}` is not a name of the public internet: use `--tls auto` for it, or an "
-                "authority of your own with `--acme-directory URL`"
+                f"Let's Encrypt cannot issue a certificate for the private name `{name}`; use "
+                "`--tls auto`, or your own CA with `--acme-directory URL`"
             )

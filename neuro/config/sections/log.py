@@ -15,45 +15,48 @@ from neuro.config.option import option
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogConfig:
-    """What the node writes to stderr."""
+    """Node log (written to standard error) and access log."""
 
     level: str = option(
         choice("trace", "debug", "info", "warning", "error"),
-        "Least severe messages that are written",
-        reason="one line for each change of state, none for a request",
+        "Minimum severity of the messages that are logged",
+        reason="logs each state change, but no individual requests",
         default="info",
         flag="--log-level",
     )
     format: str = option(
         choice("auto", "console", "json"),
-        "Lines for people or for machines; `auto`: `console` on a terminal, else `json`",
-        reason="does the right thing under a supervisor",
+        "Log format. `auto` selects `console` on a terminal and `json` otherwise",
+        reason="suits both interactive use and a service manager",
         default="auto",
         flag="--log-format",
     )
     access: bool = option(
         BOOLEAN,
-        "Write a line for each finished request",
-        reason="costs more than the hit itself; `/metrics` counts them for free",
+        "Enable the access log, with one line per completed request",
+        reason="logging costs more CPU than serving a hit; `/metrics` counts requests without "
+        "that cost",
         default=False,
         flag="--access-log",
     )
     access_file: Path | None = option(
         PATH,
-        "File of the access log, opened anew at `SIGUSR1`; none: standard output",
+        "Access log file. `SIGUSR1` reopens it for log rotation. If unset, the log goes to "
+        "standard output",
         flag="--access-log-file",
     )
     access_format: str = option(
         choice("combined", "json"),
-        "Lines in Combined Log Format, with word, reason, seconds and host behind it, or in JSON",
-        reason="what every tool for logs reads",
+        "Access log format. `combined` is the Combined Log Format followed by cache status, "
+        "reason, duration in seconds and host",
+        reason="common log tools can read it",
         default="combined",
         flag="--access-log-format",
     )
     access_sample: int = option(
         INTEGER,
-        "One request of so many has a line; those that could not be read always have one",
-        reason="all of them",
+        "Log 1 in N requests. Malformed requests are always logged",
+        reason="every request is logged",
         default=1,
         flag="--access-log-sample",
         minimum=1,
@@ -61,8 +64,9 @@ class LogConfig:
     )
     access_clients: str = option(
         choice("full", "network", "none"),
-        "Addresses of clients in full, without their last bits (/24, /48), or not at all",
-        reason="what abuse is traced with; shorten it where the law or good manners ask for it",
+        "Client IP anonymization in the access log. `full` logs the address, `network` truncates "
+        "it to /24 (IPv4) or /48 (IPv6), and `none` omits it",
+        reason="needed to investigate abuse; truncate it if your privacy rules require that",
         default="full",
         flag="--access-log-clients",
     )
@@ -73,18 +77,18 @@ class LogConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TracesConfig:
-    """Where the time of a request went, for a collector of OpenTelemetry."""
+    """Distributed tracing with OpenTelemetry."""
 
     endpoint: str | None = option(
         ORIGIN_URL,
-        "A collector that takes OTLP over HTTP, such as `http://127.0.0.1:4318`; none: no request "
-        "is traced",
+        "URL of a collector that accepts OTLP over HTTP, such as `http://127.0.0.1:4318`. If "
+        "unset, tracing is disabled",
     )
     sample: int = option(
         INTEGER,
-        "One request of so many is traced, of those that no `traceparent` decides for; 0: none of "
-        "them. What is answered from the cache has no trace",
-        reason="enough to see where time goes; whoever calls can ask for more",
+        "Trace 1 in N of the requests that have no sampling decision in a `traceparent` header; 0 "
+        "traces none of them. Cache hits are never traced",
+        reason="enough to find slow steps; callers can request more with `traceparent`",
         default=100,
         minimum=0,
         maximum=1_000_000,

@@ -36,12 +36,13 @@ def find_data_home(environ: Mapping[str, str]) -> Path:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
-    """The process as a whole."""
+    """Node identity, data directory, cache size and graceful shutdown."""
 
     id: int = option(
         INTEGER,
-        "Number of this node; chooses the default ports and data directory",
-        reason="one node is a cluster of one",
+        "Node ID, unique within the cluster. It also determines the default ports and data "
+        "directory",
+        reason="a single node is a cluster of one",
         default=1,
         flag="--id",
         minimum=1,
@@ -49,26 +50,28 @@ class NodeConfig:
     )
     region: str | None = option(
         NAME,
-        "Where this machine stands, in a word of your choice; the zone sends it those who are near",
+        "Name of this node's region, for example `eu`. GeoDNS sends the clients that are mapped "
+        "to this region here",
         flag="--region",
     )
     data_dir: Path = option(
         PATH,
-        "Directory for what must survive a restart; created with mode 0700",
-        reason="the same wherever one stands when starting it",
-        default_text="`node-<id>` in `$STATE_DIRECTORY` (set by systemd), in "
-        "`$XDG_DATA_HOME/neurocache`, for root in `/var/lib/neurocache`, else in "
-        "`~/.local/share/neurocache`",
+        "Directory for the cache and all other persistent state. It is created with mode 0700",
+        reason="independent of the working directory",
+        default_text="`node-<id>` in `$STATE_DIRECTORY` (set by systemd), otherwise in "
+        "`$XDG_DATA_HOME/neurocache`, otherwise in `/var/lib/neurocache` for root or "
+        "`~/.local/share/neurocache` for other users",
         flag="--data",
         derive=lambda values: find_data_home(os.environ) / f"node-{values['node.id']}",
     )
     cache_size_bytes: int = option(
         SIZE,
-        "Size of the cache, a file in the data directory: all objects with their heads; full means "
-        "eviction, never growth. It may be far larger than memory. Another size empties it",
-        reason="by default it fits into memory, and no disk is filled unasked",
-        default_text="`--memory`; else the size of the cache that is there; else an eighth of the "
-        "machine's memory, `64MiB` to `2GiB`",
+        "Size of the cache file in the data directory, including object headers. It can be much "
+        "larger than memory. A full cache evicts objects and never grows. Changing the size "
+        "empties the cache",
+        reason="the default fits in memory and does not fill the disk",
+        default_text="`node.memory` if set, otherwise the size of the existing cache, otherwise "
+        "1/8 of the host's memory, from `64MiB` to `2GiB`",
         key="cache_size",
         flag="--cache-size",
         derive=lambda values: choose_size_bytes(values["node.data_dir"], values.get("node.memory")),
@@ -77,10 +80,11 @@ class NodeConfig:
     )
     memory_bytes: int | None = option(
         SIZE,
-        "How much of the cache is kept in memory; the rest is read from the disk. Never more than "
-        "the machine or the node's control group can spare. Alone, it is the cache's size too",
-        reason="the node and the system need the rest",
-        default_text="all of the cache, up to three quarters of the machine's memory",
+        "Amount of the cache that is kept in memory; the rest is read from disk. It is reduced to "
+        "what the host or cgroup can provide. If `node.cache_size` is not set, this is also the "
+        "cache size",
+        reason="the node and the operating system need the rest",
+        default_text="the whole cache, up to 75% of the host's memory",
         key="memory",
         flag="--memory",
         minimum=SIZE_BYTES_MIN,
@@ -88,16 +92,16 @@ class NodeConfig:
     )
     insecure: bool = option(
         BOOLEAN,
-        "Allow listening beyond loopback without TLS",
-        reason="reachable by others is a decision, not a default",
+        "Allow listening on non-loopback addresses without TLS",
+        reason="exposing a plaintext port must be an explicit decision",
         default=False,
         flag="--insecure",
     )
     drain_delay_ms: int = option(
         DURATION,
-        "How long a stopping node still serves everybody while `/readyz` says `draining`",
-        reason="nobody need wait for a node without a load balancer; with one, twice the time "
-        "between its probes",
+        "How long a stopping node keeps serving while `/readyz` reports `draining`. Behind a load "
+        "balancer, set it to twice the health check interval",
+        reason="no delay is needed without a load balancer",
         default=0,
         flag="--drain-delay",
         minimum=0,
@@ -105,8 +109,9 @@ class NodeConfig:
     )
     shutdown_timeout_ms: int = option(
         DURATION,
-        "How long a stopping node waits for requests in flight before it cuts them",
-        reason="below the 30 s after which common supervisors kill",
+        "Graceful shutdown timeout: how long a stopping node waits for in-flight requests before "
+        "it aborts them",
+        reason="common service managers kill the process after 30 s",
         default=25_000,
         flag="--shutdown-timeout",
         minimum=0,

@@ -45,64 +45,69 @@ _ORIGIN_COST = Kind(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PolicyConfig:
-    """What matters to you; the node sets its own knobs by it, see `neurocache ctl policy`."""
+    """Goals and budgets for automatic cache tuning; see `neurocache ctl policy`."""
 
     goal: str = option(
         choice("latency", "hits", "bytes"),
-        "What the cache is for: `latency` that visitors wait less, `hits` that fewer requests "
-        "reach the origin, `bytes` that its line carries less",
-        reason="somebody waits for each miss",
+        "What to optimize. `latency` minimizes client wait time, `hits` minimizes origin "
+        "requests, and `bytes` minimizes origin bandwidth",
+        reason="a client waits for every miss",
         default="latency",
     )
     origin_cost: str = option(
         _ORIGIN_COST,
-        "How dear a request to the origin is that no visitor waits for: `low`, `normal`, "
-        "`high`, or its price in waits of visitors (`0.25` is `normal`)",
-        reason="to spare one visitor the wait may cost the origin four requests",
+        "Cost of one background request (prefetch or refresh-ahead) to the origin, relative to "
+        "one client waiting for a miss. Higher values prefetch less. `low` is 0.1, `normal` 0.25 "
+        "and `high` 0.5; numbers from 0.01 to 10 are also accepted",
+        reason="avoiding one miss may cost the origin up to 4 requests",
         default="normal",
     )
     outdated_max: int = option(
         ONE_IN,
-        "How many answers may be outdated, like `1/1000`: within that, visitors get at once what "
-        "has expired and has hardly changed, while it is renewed; `neurocache ctl policy status` "
-        "says beforehand what it would bring",
-        reason="an origin's lifetimes hold until you say otherwise",
+        "Staleness budget: the maximum fraction of responses that may be outdated, for example "
+        "`1/1000`. Within the budget, expired objects that rarely change are served immediately "
+        "and revalidated in the background. `neurocache ctl policy status` estimates the benefit "
+        "before you enable it",
+        reason="the origin's TTLs are honored unless you opt in",
         default=0,
     )
     adaptive_ttl: bool = option(
         BOOLEAN,
-        "Where an origin states no lifetime, guess it for each object by how often it is asked for "
-        "and how long it has not changed, for an hour at most",
-        reason="fewer requests to the origin than a fixed share of its age, and no more old pages "
-        "where many would see them",
+        "For responses without an explicit TTL, compute the heuristic TTL from each object's "
+        "request rate and the time since it last changed, up to 1 hour",
+        reason="causes fewer origin requests than a fixed percentage of the age, without more "
+        "outdated responses for popular objects",
         default=True,
     )
     prefetch_requests_max: int | None = option(
         INTEGER,
-        "Requests a second that the node makes before anybody asks, whatever they seem to be worth",
-        reason="an origin that serves a busy site does not notice them",
+        "Maximum number of background requests (prefetch and refresh-ahead) per second, "
+        "regardless of their expected benefit",
+        reason="negligible for the origin of a busy site",
         default_text="100",
         minimum=0,
         maximum=100_000,
     )
     prefetch_bytes_max: int | None = option(
         SIZE,
-        "The same in bytes of bodies a minute",
-        reason="a tenth of a gigabit line",
+        "Maximum body bytes per minute for background requests (prefetch and refresh-ahead)",
+        reason="roughly 1/10 of a gigabit link",
         default_text="`1GiB`",
         minimum=0,
         maximum=1 << 40,
     )
     online_learning: bool = option(
         BOOLEAN,
-        "Where an `outdated_max` is set, PPO tries other risks and prices in a twelfth of the "
-        "requests, within your budgets, and learns from what came of it",
-        reason="what it learns decides only where it earns more than the rule",
+        "If a staleness budget (`outdated_max`) is set, let reinforcement learning (PPO) explore "
+        "other stale risks and prefetch thresholds on 1/12 of the requests, within your budgets, "
+        "and learn from the results",
+        reason="a learned policy is used only if it outperforms the baseline policy",
         default=True,
     )
     weights_file: Path | None = option(
         PATH,
-        "A file with an adviser of your own, beside the one that came with this version; it is "
-        "tried in turns with the rule, and a reload reads the file again",
-        default_text="`adviser.json` in `node.data_dir`, once `ctl policy train` has made it",
+        "File with the weights of your own learned policy, in addition to the built-in one. The "
+        "node compares it with the baseline policy in a switchback test. A reload reads the file "
+        "again",
+        default_text="the file that `ctl policy train` writes to `node.data_dir`, if it exists",
     )

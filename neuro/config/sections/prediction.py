@@ -13,28 +13,30 @@ from neuro.config.option import option
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PredictionConfig:
-    """Objects that will be asked for are renewed and fetched ahead, within two budgets."""
+    """Refresh-ahead and predictive prefetch, limited by a request and a byte budget."""
 
     enabled: bool = option(
         BOOLEAN,
-        "Renew popular objects before they expire, so that no visitor waits for them; a site can "
-        "say `prediction = false`",
-        reason="an origin that confirms with 304 hardly notices, and the budgets hold for all",
+        "Enable prediction, including refresh-ahead: revalidate popular objects before they "
+        "expire, so that clients do not wait for them. A site can opt out with `prediction = "
+        "false`",
+        reason="a 304 response is cheap for the origin, and the budgets limit all background "
+        "requests",
         default=True,
         flag="--prediction",
     )
     next_pages: bool = option(
         BOOLEAN,
-        "Learn where visitors go next, and fetch that too when it is not stored. "
-        "`patterns.cookies` and `patterns.exclude` hold here as well",
-        reason="learned in memory, from requests that name no person; up to 90 MB on a large site",
+        "Learn which URLs clients request next, and prefetch them if they are not cached. "
+        "`patterns.cookies` and `patterns.exclude` also apply to this",
+        reason="it learns in memory from anonymous requests, and uses up to 90 MB on a large site",
         default=True,
     )
     time_scale: int = option(
         INTEGER,
-        "How many times faster than life visitors are, for a log that is replayed; `neurocache "
-        "test replay` sets it",
-        reason="what belongs to one page is known by the seconds between requests",
+        "Speed-up factor of the traffic relative to real time, for replaying an access log. "
+        "`neurocache test replay` sets it",
+        reason="subresources are attributed to a page by the time between requests",
         default=1,
         minimum=1,
         maximum=1_000,
@@ -46,25 +48,26 @@ class PredictionConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PatternsConfig:
-    """What is kept of the order in which clients ask for public URLs, to predict the next one."""
+    """Access patterns: recorded sequences of public URLs, used to predict the next request."""
 
     enabled: bool = option(
         BOOLEAN,
-        "Keep which public URLs were asked for one after the other, in the replicated store",
-        reason="no address, nothing with a login, no URL that few clients know; "
-        "see docs/guides/cluster/manual-cluster-setup.md",
+        "Record in the replicated KV store which public URLs clients request in sequence",
+        reason="the records exclude client addresses, logged-in requests and URLs that only a few "
+        "clients request; see docs/guides/cluster/manual-cluster-setup.md",
         default=True,
         flag="--patterns",
     )
     cookies: bool = option(
         BOOLEAN,
-        "Also count requests with a cookie that may mean a login, whose answers came from the "
-        "cache like everybody's",
-        reason="cookies of analytics, and those of `site.key.ignored_cookies`, never matter",
+        "Also record requests with a session cookie, if they were served a public response from "
+        "the cache",
+        reason="analytics cookies and `site.key.ignored_cookies` never count as session cookies",
         default=False,
     )
     exclude: tuple[str, ...] | None = option(
         URL_PATTERNS,
-        "URLs that are never told, as `HOST/PATH?QUERY` with `*` and `?` for anything",
-        default_text="none: the rules above do",
+        "URLs that are never recorded, as `HOST/PATH?QUERY` patterns. `*` matches any characters "
+        "and `?` matches one character",
+        default_text="none",
     )

@@ -27,68 +27,87 @@ _PATHS = array(PATH_PATTERN, plural="path patterns")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OverloadConfig:
-    """While an origin has more to do than it can, requests for it stand in a line.
+    """Overload protection: adaptive concurrency limit, priority queue and waiting page.
 
-    Who would wait too long gets a page that comes back by itself, and then goes ahead. Nothing
-    happens on a quiet day, and never to what is cached. `exempt` of `[site.limits]` goes first.
+    While an origin is overloaded, requests for it are queued by priority. A client that would wait
+    too long gets a waiting page (load shedding) that retries automatically with a higher priority.
+    It has no effect under normal load and never affects cache hits. Clients in `site.limits.exempt`
+    are prioritized.
     """
 
     mode: str = setting(
         choice("auto", "dry-run", "off"),
-        "`dry-run` measures and counts whom it would send away, and lets everybody through",
+        "`auto` enables overload protection. `dry-run` measures the load and counts the requests "
+        "that would be shed, but admits all of them. `off` disables it",
         default="auto",
     )
     priority_paths: tuple[str, ...] = setting(
-        _PATHS, "Paths that are let in front and never get the page, like `/checkout*`", default=()
+        _PATHS,
+        "Paths that are prioritized in the queue and never get the waiting page, for example "
+        "`/checkout*`",
+        default=(),
     )
     session_cookies: tuple[str, ...] = setting(
         array(COOKIE_PATTERN, plural="cookies"),
-        "Cookies of a login, for which the same holds; `*` matches any characters",
+        "Cookies of logged-in users. Requests with one of them are prioritized and never get the "
+        "waiting page. `*` matches any characters",
         default=(),
-        default_text="any but the harmless ones",
+        default_text="every cookie that is not ignored (see `site.key.ignored_cookies`)",
     )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientRule:
-    """Clients by name, to refuse or to slow down. The first rule whose conditions all hold counts.
+    """Client rules: block or rate limit bots and other clients by `User-Agent` or network.
 
-    No rule is for reading `/robots.txt`. Anybody can send any `User-Agent`.
+    The first rule whose conditions all match applies. Rules never apply to `GET` or `HEAD` requests
+    for `/robots.txt`. Note that any client can forge its `User-Agent`.
     """
 
     user_agents: tuple[str, ...] = setting(
-        array(AGENT_PATTERN, plural="texts"),
-        "Requests whose `User-Agent` has one of these in it, in capitals or not; `*` matches "
-        "any characters",
+        array(AGENT_PATTERN, plural="strings"),
+        "Match requests whose `User-Agent` contains one of these strings, ignoring case. `*` "
+        "matches any characters",
         default=(),
     )
     networks: tuple[Network, ...] = setting(
-        array(NETWORK, plural="networks"), "Requests from one of these networks", default=()
+        array(NETWORK, plural="networks"),
+        "Match requests from one of these IP addresses or networks",
+        default=(),
     )
-    path: tuple[str, ...] = setting(_PATHS, "Paths it is for", default=("/*",))
+    path: tuple[str, ...] = setting(_PATHS, "Paths that the rule applies to", default=("/*",))
     action: str = setting(
         choice("deny", "throttle", "allow"),
-        "403; 429 beyond `rate`; or nothing, as an exception to the rules below",
+        "`deny` responds with 403. `throttle` responds with 429 above `rate`. `allow` exempts the "
+        "client from the rules that follow",
         default="deny",
     )
-    rate: Rate | None = setting(RATE, "For `throttle`: requests of all these clients together")
+    rate: Rate | None = setting(
+        RATE, "Rate limit for `throttle`, shared by all clients that match the rule"
+    )
     applies_to: str = setting(
         choice("all", "misses"),
-        "`all` requests, or only those that are not answered from the cache; `all` takes every "
-        "request for its paths off the native path",
+        "Whether the rule applies to `all` requests or only to cache `misses`. With `all`, every "
+        "request for the rule's paths takes the slow path, including hits",
         default="all",
     )
 
     def find_faults(self) -> Iterator[tuple[str, str]]:
         """A rule names somebody, and has a rate just where it slows down."""
         if not self.user_agents and not self.networks:
-            yield "user_agents", 'names nobody: write `user_agents = ["GPTBot"]`, or `networks`'
+            yield (
+                "user_agents",
+                'the rule has no client condition; set `user_agents = ["GPTBot"]` or `networks`',
+            )
         if "" in self.user_agents:
-            yield "user_agents", "an empty text is in every name: write a word of it"
+            yield (
+                "user_agents",
+                "an empty string would match every client; use a part of the `User-Agent`",
+            )
         if self.action == "throttle" and self.rate is None:
-            yield "action", '`throttle` needs a rate: write `rate = "1/s"`'
+            yield "action", '`throttle` requires a rate; add `rate = "1/s"`'
         if self.action != "throttle" and self.rate is not None:
-            yield "rate", 'counts only for who is slowed down: write `action = "throttle"`'
+            yield "rate", 'has no effect with this action; set `action = "throttle"`'
 
 
 def find_password_fault(file: Path) -> str | None:
@@ -102,7 +121,7 @@ def find_password_fault(file: Path) -> str | None:
         return f"`{file}` cannot be read: {error.strerror}"
     name, _, password = text.partition(":")
     if not name or not password:
-        return f"`{file}` must hold one line `NAME:PASSWORD`"
+        return f"`{file}` must contain one line `NAME:PASSWORD`"
     if mode & stat.S_IROTH:
-        return f"`{file}` can be read by everybody; run `chmod 600 {file}`"
+        return f"`{file}` is world-readable; run `chmod 600 {file}`"
     return None

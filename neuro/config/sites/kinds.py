@@ -72,7 +72,9 @@ class ArrayKind(Kind):
         if not isinstance(value, list):
             raise UnitError(f"expected {self.wants}, found {toml_name(value)}", text=str(value))
         if len(value) > ITEMS_MAX:
-            raise UnitError(f"more than {ITEMS_MAX} items", text="")
+            raise UnitError(
+                f"too many items: found {len(value)}, expected at most {ITEMS_MAX}", text=""
+            )
         item_kind: Any = self.item
         return tuple(item_kind.parse_toml(item) for item in value)
 
@@ -106,14 +108,18 @@ class OriginKind(Kind):
         unknown = [key for key in value if key not in ("url", "weight", "backup")]
         if unknown:
             raise UnitError(
-                f"an origin has `url`, `weight` and `backup`, not `{unknown[0]}`", text=""
+                f"unknown origin key `{unknown[0]}`: expected `url`, `weight` or `backup`", text=""
             )
         weight = value.get("weight", 1)
         if type(weight) is not int or not 0 <= weight <= _WEIGHT_MAX:
-            raise UnitError(f"a weight is a whole number from 0 to {_WEIGHT_MAX}", text="")
+            raise UnitError(
+                f"invalid weight `{weight}`: expected an integer from 0 to {_WEIGHT_MAX}", text=""
+            )
         backup = value.get("backup", False)
         if type(backup) is not bool:
-            raise UnitError("`backup` is true or false", text="")
+            raise UnitError(
+                f"invalid `backup` value `{backup}`: expected `true` or `false`", text=""
+            )
         return OriginEntry(ORIGIN_URL.parse_toml(value.get("url", "")), weight, backup)
 
 
@@ -161,8 +167,8 @@ def _parse_host(text: str) -> str:
             host = ""
     if len(host) > 253 or _HOST.fullmatch(host) is None:
         raise UnitError(
-            f"`{text}` is not a host: write `example.org`, `*.example.org`, or `*` for every host "
-            "that no other site names; a host has no port and no scheme",
+            f"invalid host `{text}`: expected `example.org`, `*.example.org` or `*` (all other "
+            "hosts), without a port or scheme",
             text=text,
         )
     return host
@@ -183,9 +189,8 @@ def _parse_pattern(text: str) -> str:
         or "#" in text
     ):
         raise UnitError(
-            f"`{text}` is not a path pattern: it begins with `/` or `*`, `*` stands for any "
-            f"characters (at most {PATTERN_STARS_MAX} times), and it has no query; "
-            "write `/static/*` or `*.css`",
+            f"invalid path pattern `{text}`: it must start with `/` or `*`, contain at most "
+            f"{PATTERN_STARS_MAX} `*` and have no query string, like `/static/*` or `*.css`",
             text=text,
         )
     if _DOT_SEGMENT.search(text):
@@ -199,7 +204,10 @@ def _parse_pattern(text: str) -> str:
 
 def _parse_status(text: str) -> StatusRange:
     if _STATUS.fullmatch(text) is None:
-        raise UnitError(f"`{text}` is not a status: write `404` or `4xx`", text=text)
+        raise UnitError(
+            f"invalid status `{text}`: expected a status like `404` or a class like `4xx`",
+            text=text,
+        )
     if text.endswith("xx"):
         low = int(text[0]) * 100
         return StatusRange(low, low + 99)
@@ -219,16 +227,18 @@ def _parse_network(text: str) -> Network:
         try:
             wider = ipaddress.ip_network(text, strict=False)
         except ValueError:
-            hint = "write an address or a network, like `192.0.2.7` or `10.0.0.0/8`"
+            hint = "expected an IP address or a CIDR network, like `192.0.2.7` or `10.0.0.0/8`"
         else:
-            hint = f"bits beyond the prefix are set: write `{wider}`"
-        raise UnitError(f"`{text}` is not a network: {hint}", text=text) from None
+            hint = f"host bits are set; write `{wider}`"
+        raise UnitError(f"invalid network `{text}`: {hint}", text=text) from None
 
 
 def _parse_rate(text: str) -> Rate:
     match = _RATE.fullmatch(text)
     if match is None:
-        raise UnitError(f"`{text}` is not a rate: write `10/s`, `300/m` or `1000/h`", text=text)
+        raise UnitError(
+            f"invalid rate `{text}`: expected a rate like `10/s`, `300/m` or `1000/h`", text=text
+        )
     return Rate(int(match[1]), _RATE_PERIOD_MS[match[2]])
 
 
@@ -280,30 +290,30 @@ NETWORKS = Kind(
 )
 RATE = Kind("rate", "a rate like `10/s`", "RATE", _parse_rate, str)
 FIELD_NAME = Kind(
-    "field name",
-    "a field name",
+    "header name",
+    "a header name",
     "NAME",
-    _by_pattern(_TOKEN, "a field name of letters, digits and `-`"),
+    _by_pattern(_TOKEN, "a header name of letters, digits and `-`"),
     str,
 )
 FIELD_VALUE = Kind(
-    "field value",
-    "a text of printable ASCII",
+    "header value",
+    "a string of printable ASCII",
     "TEXT",
-    _by_pattern(_FIELD_VALUE, "a text of printable ASCII without blanks at its ends"),
+    _by_pattern(_FIELD_VALUE, "printable ASCII without leading or trailing spaces"),
     str,
 )
 PARAMETER = Kind(
     "query parameter",
-    "a parameter name, `*` at its end for all that begin so",
+    "a parameter name, or a prefix followed by `*`",
     "NAME",
-    _by_pattern(_PARAMETER, "the name of a query parameter, as it stands in the URL"),
+    _by_pattern(_PARAMETER, "a query parameter name as it appears in the URL"),
     str,
 )
-COOKIE_NAME = Kind("cookie", "a cookie's name", "NAME", _by_pattern(_TOKEN, "a cookie's name"), str)
+COOKIE_NAME = Kind("cookie", "a cookie name", "NAME", _by_pattern(_TOKEN, "a cookie name"), str)
 TARGET = Kind(
-    "target",
-    "a path, or a URL, in which `$1` is what the first `*` stood for",
+    "path or URL",
+    "a path or URL, in which `$1` is what the first `*` matched",
     "TARGET",
     _by_pattern(_TARGET, "a path like `/new/$1` or a URL like `https://example.org/$1`"),
     str,

@@ -13,50 +13,55 @@ from neuro.config.sites.kinds import STATUS, TARGET, StatusRange, array
 from neuro.config.table import setting
 
 _HOUR_MS = 3_600_000
-_INHERITED = "that of `[origin]`"
+_INHERITED = "inherited from `[origin]`"
 _STATUSES = array(STATUS, plural="statuses")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BalanceConfig:
-    """Which of several origins a request goes to; those that are down or open are left out."""
+    """Load balancing across the origins of a site.
+
+    Origins that fail their health check or have an open circuit breaker are skipped.
+    """
 
     method: str = setting(
         choice("round-robin", "least-connections", "consistent-hash"),
-        "In turn, to the one with the fewest requests in flight, or each URL to one of them "
-        "always; all three heed the weights",
+        "`round-robin` uses the origins in rotation. `least-connections` selects the origin with "
+        "the fewest in-flight requests. `consistent-hash` always sends a URL to the same origin. "
+        "All methods respect the weights",
         default="round-robin",
     )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimeoutsConfig:
-    """How long an exchange with an origin of this site may take."""
+    """Timeouts for requests to the origins of a site."""
 
     connect_ms: int | None = setting(
         DURATION,
-        "Time to connect, TLS included",
+        "Time limit for connecting to an origin, including the TLS handshake",
         default_text=_INHERITED,
         minimum=10,
         maximum=_HOUR_MS,
     )
     first_byte_ms: int | None = setting(
         DURATION,
-        "Time from the end of the request to the head of the response",
+        "Time limit from the end of the request to the origin's response headers",
         default_text=_INHERITED,
         minimum=10,
         maximum=_HOUR_MS,
     )
     between_bytes_ms: int | None = setting(
         DURATION,
-        "Time without any byte of a response body",
+        "Maximum time without receiving any data of a response body",
         default_text=_INHERITED,
         minimum=10,
         maximum=_HOUR_MS,
     )
     total_ms: int | None = setting(
         DURATION,
-        "Time from the request to the last byte of its response; none: any",
+        "Time limit from the start of the request to the last byte of the response. If unset, "
+        "there is no limit",
         minimum=10,
         maximum=24 * _HOUR_MS,
     )
@@ -64,70 +69,99 @@ class TimeoutsConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryConfig:
-    """When a request is sent again, to another origin where there is one.
+    """Retries of failed origin requests, on another origin if there is one.
 
-    Only requests that may be sent twice are (idempotent and without a body), and those that never
-    left because no connection could be made.
+    A request is retried only if it is idempotent and has no body, or if it was never sent because
+    the connection attempt failed.
     """
 
     attempts_max: int = setting(
-        INTEGER, "Further attempts after a failure", default=2, minimum=0, maximum=10
+        INTEGER,
+        "Maximum number of retries after the first attempt; 0 disables retries",
+        default=2,
+        minimum=0,
+        maximum=10,
     )
     statuses: tuple[StatusRange, ...] = setting(
-        _STATUSES, "Answers that count as failures too, like 502 or `5xx`", default=()
+        _STATUSES,
+        "Response statuses that also count as failures, for example 502 or `5xx`",
+        default=(),
     )
 
     def find_faults(self) -> Iterator[tuple[str, str]]:
         """Only errors may count as failures."""
         if any(item.low < 400 for item in self.statuses):
-            yield "statuses", "only errors, 400 and above, can count as failures"
+            yield "statuses", "a status below 400 cannot count as a failure; list only 4xx and 5xx"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HealthConfig:
-    """Probes of every origin: three failures in a row take it out, two successes bring it back.
+    """Active health checks of the origins.
 
-    Where all are down, the probes are wrong and nobody is left out.
+    An origin is taken out of rotation after 3 consecutive failures, and returns after 2 successes.
+    If all origins are unhealthy, the results are ignored and all origins are used.
     """
 
-    path: str | None = setting(TARGET, "Path that is asked with GET; none: no probes")
+    path: str | None = setting(
+        TARGET,
+        "Path that the health check requests with `GET`. If unset, health checks are disabled",
+    )
     host: str | None = setting(
-        HOST_FIELD, "Host field of probes; none: the same as that of other requests"
+        HOST_FIELD,
+        "`Host` header of health checks. If unset, it is the same as for other origin requests",
     )
     interval_ms: int = setting(
-        DURATION, "Time between two probes", default=5_000, minimum=100, maximum=_HOUR_MS
+        DURATION, "Time between two health checks", default=5_000, minimum=100, maximum=_HOUR_MS
     )
     timeout_ms: int = setting(
-        DURATION, "Time for the whole answer", default=2_000, minimum=10, maximum=60_000
+        DURATION,
+        "Time limit for the complete health check response",
+        default=2_000,
+        minimum=10,
+        maximum=60_000,
     )
     statuses: tuple[StatusRange, ...] = setting(
         _STATUSES,
-        "Answers of an origin that is up",
+        "Response statuses that count as healthy",
         default=(StatusRange(200, 299), StatusRange(300, 399)),
     )
 
     def find_faults(self) -> Iterator[tuple[str, str]]:
         """A probe asks the origin itself, and somebody must be able to pass."""
         if self.path is not None and not self.path.startswith("/"):
-            yield "path", "is a path like `/healthz`: the servers are named in `origins`"
+            yield (
+                "path",
+                (
+                    f"expected a path like `/healthz`, found `{self.path}`; the servers come from "
+                    "`origins`"
+                ),
+            )
         if not self.statuses:
-            yield "statuses", "no answer would pass: name at least one status"
+            yield (
+                "statuses",
+                "the list is empty, so every health check would fail; add at least one status",
+            )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BreakerConfig:
-    """An origin that fails in a row is not asked for a while, then by one request as a trial."""
+    """Circuit breaker (passive health check) for the origins.
+
+    After consecutive failures the breaker opens, and the origin receives no requests for a while.
+    One trial request then decides whether the breaker closes.
+    """
 
     failures: int | None = setting(
         INTEGER,
-        "Failures in a row that open it; 0: never",
-        default_text="5 where there are several origins, else 0",
+        "Number of consecutive failures that open the circuit breaker; 0 disables it",
+        default_text="5 if the site has several origins, otherwise 0",
         minimum=0,
         maximum=10_000,
     )
     open_ms: int = setting(
         DURATION,
-        "How long it is not asked; each failed trial doubles it, up to eight times",
+        "How long the circuit breaker stays open. Each failed trial doubles the time, up to 8 "
+        "times this value",
         default=5_000,
         minimum=10,
         maximum=_HOUR_MS,

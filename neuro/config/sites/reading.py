@@ -133,13 +133,21 @@ def find_origin_conflicts(
     """Why `origin.url` and the sites do not go together: the option's path and the reason."""
     if _are_only_rules(sites):
         if values["origin.url"] is None:
-            yield "the file has rules and no site: give `--origin URL`, or write `[[site]]` first"
+            yield (
+                "the file has site rules but no site; set `--origin URL`, or add `[[site]]` above "
+                "the rules"
+            )
     elif values["origin.url"] is not None:
         for site in sites:
             if site.is_default:
-                yield f"site `{site.title}` answers for every host already: give one of the two"
+                yield (
+                    f"conflicts with site `{site.title}`, which already matches every host; "
+                    "remove one of them"
+                )
             elif site.title == _DEFAULT_TITLE:
-                yield "makes a site named `default`, and there is one: give that one another name"
+                yield (
+                    "creates a site named `default`, but that name is taken; rename the other site"
+                )
 
 
 _DEFAULT_TITLE = "default"
@@ -199,8 +207,8 @@ def _describe(table: Any, path: str) -> Iterator[tuple[str, str]]:
 def render_tables(table_type: type[Any], path: str, *, is_array: bool) -> Iterator[str]:
     """The reference of a table and of those inside it, in Markdown."""
     brackets = ("[[", "]]") if is_array else ("[", "]")
-    yield f"## `{brackets[0]}{path}{brackets[1]}`\n\n{_paragraphs(table_type)}\n"
-    rows = ["| key | sets | takes | default |", "|---|---|---|---|"]
+    yield f"### `{brackets[0]}{path}{brackets[1]}`\n\n{_paragraphs(table_type)}\n"
+    rows = ["| Key | Description | Type | Default |", "|---|---|---|---|"]
     for key in keys_of(table_type).values():
         takes = describe_values(key.kind, key.minimum, key.maximum)
         rows.append(f"| `{key.name}` | {key.help} | {takes} | {key.shown_default} |")
@@ -212,7 +220,7 @@ def render_tables(table_type: type[Any], path: str, *, is_array: bool) -> Iterat
 def describe_values(kind: Kind, minimum: Any, maximum: Any) -> str:
     """What an option takes, for a cell of a table."""
     if kind.choices:
-        return " ".join(f"`{name}`" for name in kind.choices)
+        return ", ".join(f"`{name}`" for name in kind.choices)
     if minimum is None or maximum is None:
         return kind.name
     return f"{kind.name}, `{kind.format(minimum)}` to `{kind.format(maximum)}`"

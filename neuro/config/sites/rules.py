@@ -47,55 +47,59 @@ DAY_MS = 86_400_000
 YEAR_MS = 365 * DAY_MS
 PAGE_BYTES_MAX = 1 << 20
 _PATHS = array(PATH_PATTERN, plural="path patterns")
-_FIELDS = array(HEADER_PATTERN, plural="field names")
-_CORS_NAMES = array(ALLOWED_HEADER_PATTERN, plural="field names")
+_FIELDS = array(HEADER_PATTERN, plural="header names")
+_CORS_NAMES = array(ALLOWED_HEADER_PATTERN, plural="header names")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TtlRule:
-    """How long responses stay fresh. The first rule whose path and status match is applied.
+    """TTL rules: how long responses stay fresh.
 
-    `default` speaks where the origin says nothing, `cap` shortens what it says, `override` replaces
-    it, `no-cache` included, and none of them stores what the origin marks `private` or `no-store`.
-    `force` does: whoever writes it says that every response it matches is the same for everybody.
-    Of what `default` and `override` keep, requests with a cookie that may mean a login get only
-    static files.
+    The first rule that matches both path and status applies. Mode `default` sets a TTL if the
+    origin does not send one, `cap` limits the origin's TTL, and `override` replaces it, including
+    `no-cache`. These three never cache a response marked `private` or `no-store`. Mode `force`
+    does, so use it only if every matching response is the same for all users. For requests with a
+    session cookie, `default` and `override` apply only to static files.
 
-    The two `stale_` times hold whoever gives the lifetime, also beside `s-maxage`; not where the
-    origin says `must-revalidate` or `proxy-revalidate`, nor under a `no-cache` that stands.
+    `stale_while_revalidate` and `stale_if_error` apply whether the rule or the origin sets the TTL,
+    also with `s-maxage`. They do not apply to responses with `must-revalidate` or
+    `proxy-revalidate`, or with a `no-cache` that the rule does not override.
     """
 
-    path: tuple[str, ...] = setting(_PATHS, "Paths it is for", default=("/*",))
+    path: tuple[str, ...] = setting(_PATHS, "Paths that the rule applies to", default=("/*",))
     status: tuple[StatusRange, ...] = setting(
         array(STATUS, plural="statuses"),
-        "Statuses it is for. If empty: 200, 203, 204, 206, 300, 301 and 308; the TTL of a 404, "
-        "405, 410, 414 or 501 is then only shortened",
+        "Response statuses that the rule applies to. If empty: 200, 203, 204, 206, 300, 301 and "
+        "308; the TTL of a 404, 405, 410, 414 or 501 is then only shortened",
         default=(),
     )
     ttl_ms: int = setting(
-        DURATION, "Lifetime; whole seconds", is_required=True, default=0, minimum=0, maximum=YEAR_MS
+        DURATION, "TTL, in whole seconds", is_required=True, default=0, minimum=0, maximum=YEAR_MS
     )
     mode: str = setting(
         choice("default", "cap", "override", "force"),
-        "What the lifetime does to the origin's own",
+        "How `ttl` is combined with the origin's TTL: as a fallback (`default`), an upper limit "
+        "(`cap`) or a replacement (`override`, `force`)",
         default="default",
     )
     stale_while_revalidate_ms: int | None = setting(
         DURATION,
-        "How long a stale answer is given while it is renewed; none: as the origin says",
+        "How long after expiry a stale response is served while it is revalidated in the "
+        "background. If unset, the origin's `stale-while-revalidate` applies",
         minimum=0,
         maximum=YEAR_MS,
     )
     stale_if_error_ms: int | None = setting(
         DURATION,
-        "How long a stale answer stands in for an origin that fails; none: as the origin says",
+        "How long after expiry a stale response is served if the origin fails. If unset, the "
+        "origin's `stale-if-error` applies",
         minimum=0,
         maximum=YEAR_MS,
     )
     check_content_type: bool = setting(
         BOOLEAN,
-        "Leave a response alone whose media type does not fit the extension of its path, like "
-        "HTML below `/account/x.css`",
+        "Skip the rule if the response's `Content-Type` does not match the file extension of the "
+        "path, such as HTML at `/account/x.css`. This protects against web cache deception",
         default=True,
     )
 
@@ -104,57 +108,70 @@ class TtlRule:
         for name in ("ttl", "stale_while_revalidate", "stale_if_error"):
             value = getattr(self, f"{name}_ms")
             if value is not None and value % 1_000:
-                yield name, "must be whole seconds"
+                yield name, f"expected whole seconds, found {value}ms"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StaleRule:
-    """A budget of outdated answers in the place of `policy.outdated_max`. The first rule whose path
-    matches is applied, and each has an account of its own."""
+    """Staleness budgets for specific paths, overriding `policy.outdated_max`.
 
-    path: tuple[str, ...] = setting(_PATHS, "Paths it is for", default=("/*",))
+    The first rule whose path matches applies. Each rule has a separate budget.
+    """
+
+    path: tuple[str, ...] = setting(_PATHS, "Paths that the rule applies to", default=("/*",))
     outdated_max: int = setting(
-        ONE_IN, "How many of their answers may be outdated", is_required=True, default=0
+        ONE_IN,
+        "Maximum fraction of the responses for these paths that may be outdated, for example "
+        "`1/1000`",
+        is_required=True,
+        default=0,
     )
 
     def find_faults(self) -> Iterator[Fault]:
         """Without paths it would have the account of the whole site."""
         if not self.path:
-            yield "path", "names no path: write one, or leave `path` out for all"
+            yield "path", "the list is empty; add a path, or omit `path` to match all paths"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BypassRule:
-    """Requests that neither read nor write the cache. All conditions of one rule must hold."""
+    """Cache bypass: requests that are neither served from the cache nor stored in it.
 
-    path: tuple[str, ...] = setting(_PATHS, "Paths it is for", default=("/*",))
+    A rule matches if all of its conditions match.
+    """
+
+    path: tuple[str, ...] = setting(_PATHS, "Paths that the rule applies to", default=("/*",))
     except_path: tuple[str, ...] = setting(
-        _PATHS, "Paths among them that it is not for", default=()
+        _PATHS, "Paths that are excluded from `path`", default=()
     )
     signed_in: bool = setting(
         BOOLEAN,
-        "Requests with a cookie that may mean a login: any but the well-known harmless ones and "
-        "those of `[site.key]`",
+        "Match requests with a session cookie: any cookie that is not on the built-in ignore list "
+        "or listed in `[site.key]`",
         default=False,
     )
     cookies: tuple[str, ...] = setting(
         array(COOKIE_PATTERN, plural="cookies"),
-        "Requests with one of these cookies; `*` matches any characters",
+        "Match requests with one of these cookies. `*` matches any characters",
         default=(),
     )
     headers: tuple[str, ...] = setting(
-        _FIELDS, "Requests with one of these headers; `*` matches any characters", default=()
+        _FIELDS, "Match requests with one of these headers. `*` matches any characters", default=()
     )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RewriteRule:
-    """The path that the origin is asked for. The first that matches is applied; the key stays."""
+    """URL rewrites: change the path that is sent to the origin.
 
-    path: str = setting(PATH_PATTERN, "Paths it is for", default="", is_required=True)
+    The first matching rule applies. The cache key still uses the client's path.
+    """
+
+    path: str = setting(PATH_PATTERN, "Path pattern to match", default="", is_required=True)
     to: str = setting(
         TARGET,
-        "The new path; `$1` is what the first `*` stood for; the query is kept",
+        "New path. `$1` to `$9` are replaced by what each `*` matched. The query string is "
+        "preserved",
         default="",
         is_required=True,
     )
@@ -162,27 +179,41 @@ class RewriteRule:
     def find_faults(self) -> Iterator[Fault]:
         """A rewrite stays on its origin and refers to stars that are there."""
         if not self.to.startswith("/"):
-            yield "to", "a rewrite gives a path; the server behind it is named in `origins`"
+            yield (
+                "to",
+                (
+                    f"expected a path, found `{self.to}`; a rewrite cannot change the server, "
+                    "which "
+                    "comes from `origins`"
+                ),
+            )
         yield from _find_reference_faults(self.path, self.to)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RedirectRule:
-    """Requests that are sent elsewhere without asking an origin. The first that matches counts."""
+    """Redirects that the node sends without contacting the origin.
 
-    path: str = setting(PATH_PATTERN, "Paths it is for", default="", is_required=True)
+    The first matching rule applies.
+    """
+
+    path: str = setting(PATH_PATTERN, "Path pattern to match", default="", is_required=True)
     to: str = setting(
         TARGET,
-        "Where to; `$1` is what the first `*` stood for; the query is kept",
+        "Target path or URL. `$1` to `$9` are replaced by what each `*` matched. The query string "
+        "is preserved",
         default="",
         is_required=True,
     )
-    status: int = setting(INTEGER, "301, 302, 303, 307 or 308", default=308)
+    status: int = setting(INTEGER, "Redirect status: 301, 302, 303, 307 or 308", default=308)
 
     def find_faults(self) -> Iterator[Fault]:
         """A redirect has a status that redirects."""
         if self.status not in (301, 302, 303, 307, 308):
-            yield "status", f"`{self.status}` does not redirect: write 301, 302, 303, 307 or 308"
+            yield (
+                "status",
+                f"invalid redirect status `{self.status}`: expected 301, 302, 303, 307 or 308",
+            )
         yield from _find_reference_faults(self.path, self.to)
 
 
@@ -199,18 +230,18 @@ def _find_reference_faults(pattern: str, target: str) -> Iterator[Fault]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HeaderEdit:
-    """Fields that are removed, then set, in requests to the origin or in its responses.
+    """Header rules: remove and then set headers in origin requests or in responses.
 
-    On errors, temporary redirects, personal responses and responses to methods other than GET and
-    HEAD, an edit of a caching header applies only if it does not extend caching.
+    On errors, temporary redirects, personalized responses and responses to methods other than GET
+    and HEAD, a change to a caching header applies only if it does not extend caching.
     """
 
-    path: tuple[str, ...] = setting(_PATHS, "Paths it is for", default=("/*",))
+    path: tuple[str, ...] = setting(_PATHS, "Paths that the rule applies to", default=("/*",))
     remove: tuple[str, ...] = setting(
         _FIELDS, "Headers to remove; `*` matches any characters", default=()
     )
     set: tuple[tuple[str, str], ...] = setting(
-        mapping(EXACT_HEADER, CONSTANT_VALUE, plural="fields"),
+        mapping(EXACT_HEADER, CONSTANT_VALUE, plural="headers"),
         "Headers to set, replacing those of the same name. Values are constants: no variables",
         default=(),
     )
@@ -220,7 +251,7 @@ class HeaderEdit:
         for key, names in (("remove", self.remove), ("set", tuple(name for name, _ in self.set))):
             for name in names:
                 if name.lower() in RESERVED_FIELDS:
-                    yield key, f"`{name}` belongs to the proxy itself"
+                    yield key, f"`{name}` is managed by the proxy and cannot be set or removed"
 
 
 RESERVED_FIELDS = frozenset(
@@ -234,16 +265,20 @@ RESERVED_FIELDS = frozenset(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CompressionConfig:
-    """Compression of what the origin sends plain; each coding is stored as a variant of its own."""
+    """Compression of uncompressed origin responses with gzip, Brotli or Zstandard.
+
+    Each encoding is cached as a separate variant.
+    """
 
     encodings: tuple[str, ...] = setting(
-        array(choice("zstd", "br", "gzip"), plural="codings"),
-        "Codings to use, the preferred one first; none: no compression",
+        array(choice("zstd", "br", "gzip"), plural="encodings"),
+        "Content encodings to use (`zstd`, `br`, `gzip`), in order of preference. If empty, "
+        "compression is disabled",
         default=(),
     )
     types: tuple[str, ...] = setting(
         array(MEDIA_TYPE, plural="media types"),
-        "Media types worth it",
+        "Media types to compress",
         default=(
             *("text/*", "application/json", "application/javascript", "application/xml"),
             *("application/wasm", "application/manifest+json", "application/ld+json"),
@@ -253,7 +288,8 @@ class CompressionConfig:
     )
     bytes_min: int = setting(
         INTEGER,
-        "Smallest body that is compressed, in bytes, where its length is told",
+        "Minimum body size to compress, in bytes. It applies only if the length is known in "
+        "advance",
         default=1_024,
         minimum=0,
         maximum=1 << 30,
@@ -262,12 +298,12 @@ class CompressionConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SigningKey:
-    """One secret that URLs may be signed with; several at once allow a change without a gap."""
+    """A key for signed URLs. List several keys to rotate them without downtime."""
 
-    id: str = setting(NAME, "Its name, which stands in the URL", default="", is_required=True)
+    id: str = setting(NAME, "Key ID, which appears in the signed URL", default="", is_required=True)
     file: Path = setting(
         PATH,
-        "File with the secret, 16 to 4096 characters",
+        "File with the secret, 16 to 4096 characters. It must not be world-readable",
         default=Path(),
         is_required=True,
     )
@@ -285,99 +321,122 @@ class SigningKey:
             if mode & stat.S_IROTH:
                 yield (
                     "file",
-                    f"`{self.file}` can be read by everybody; run `chmod 600 {self.file}`",
+                    f"`{self.file}` is world-readable; run `chmod 600 {self.file}`",
                 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SignedConfig:
-    """URLs that only work with a signature that has not expired; see `neurocache ctl sign-url`."""
+    """Signed URLs, which require an unexpired signature; see `neurocache ctl sign-url`."""
 
-    paths: tuple[str, ...] = setting(_PATHS, "Paths that need a signature", default=())
+    paths: tuple[str, ...] = setting(_PATHS, "Paths that require a signature", default=())
     key: tuple[SigningKey, ...] = tables(SigningKey)
 
     def find_faults(self) -> Iterator[Fault]:
         """Paths need keys, and keys differ."""
         if self.paths and not self.key:
-            yield "paths", "nothing can be signed: add a `[[site.signed.key]]` with `id` and `file`"
+            yield (
+                "paths",
+                "no signing key is configured; add a `[[site.signed.key]]` with `id` and `file`",
+            )
         names = [key.id for key in self.key]
         if len(set(names)) != len(names):
-            yield "key", "two keys have the same `id`"
+            yield "key", "two keys have the same `id`; give each key a unique one"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LimitsConfig:
-    """How much one client may ask. Beyond: 429 with Retry-After."""
+    """Rate limiting. Requests above a limit get a 429 with `Retry-After`."""
 
     client_rate: Rate | None = setting(
         RATE,
-        "Requests of one client: an IPv4 address, or an IPv6 /64; all of a /56 together have 4 "
-        "times as much, all of a /48 16 times",
+        "Rate limit per client, for example `10/s`. A client is one IPv4 address or one IPv6 /64. "
+        "An IPv6 /56 is also limited to 4 times this rate in total, and a /48 to 16 times. If "
+        "unset, there is no limit",
     )
     client_burst: int = setting(
         INTEGER,
-        "Requests that may come at once before the rate counts",
+        "Number of requests that one client may send in a burst before `client_rate` applies",
         default=20,
         minimum=1,
         maximum=1_000_000,
     )
     client_in_flight_max: int | None = setting(
         INTEGER,
-        "Requests of one client that wait for an answer, or on which an origin still works when "
-        "the client has taken them back",
+        "Maximum number of concurrent requests per client. A cancelled request counts until the "
+        "origin has finished it. If unset, there is no limit",
         minimum=1,
         maximum=1_000_000,
     )
-    site_rate: Rate | None = setting(RATE, "Requests of all clients of this site together")
+    site_rate: Rate | None = setting(
+        RATE, "Rate limit for all clients of the site together. If unset, there is no limit"
+    )
     site_burst: int = setting(
         INTEGER,
-        "Requests of all clients that may come at once before the rate counts",
+        "Number of requests that all clients together may send in a burst before `site_rate` "
+        "applies",
         default=200,
         minimum=1,
         maximum=10_000_000,
     )
     applies_to: str = setting(
         choice("all", "misses"),
-        "`all` requests, or only those that are not answered from the cache; `all` takes every "
-        "request of the site off the native path",
+        "Whether the limits apply to `all` requests or only to cache `misses`. With `all`, every "
+        "request for the site takes the slow path, including hits",
         default="all",
     )
     exempt: tuple[Network, ...] = setting(
-        array(NETWORK, plural="networks"), "Clients that are never limited", default=()
+        array(NETWORK, plural="networks"),
+        "IP addresses and networks that are exempt from these limits",
+        default=(),
     )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CorsConfig:
-    """Cross-origin access: preflights are answered here, the fields are added to responses."""
+    """CORS: the node responds to preflight requests and adds CORS headers to responses."""
 
     origins: tuple[str, ...] = setting(
         array(CORS_ORIGIN, plural="web origins"),
-        "Web origins whose pages may read responses; `*` is every one; none: no CORS fields",
+        "Web origins that may read responses; `*` allows all. If empty, the node does not add "
+        "CORS headers",
         default=(),
     )
     methods: tuple[str, ...] = setting(
-        _CORS_NAMES, "Methods that a preflight allows; `*` is any", default=("GET", "HEAD", "POST")
+        _CORS_NAMES,
+        "Methods allowed in a preflight response; `*` allows all",
+        default=("GET", "HEAD", "POST"),
     )
     headers: tuple[str, ...] = setting(
-        _CORS_NAMES, "Headers that a preflight allows; `*` matches any characters", default=()
+        _CORS_NAMES,
+        "Request headers allowed in a preflight response. `*` matches any characters",
+        default=(),
     )
     expose: tuple[str, ...] = setting(
         _CORS_NAMES,
-        "Headers that pages may read; `*` alone is all, but only without `credentials`",
+        "Response headers that scripts may read (`Access-Control-Expose-Headers`). A lone `*` "
+        "exposes all, but only without `credentials`",
         default=(),
     )
-    credentials: bool = setting(BOOLEAN, "Whether cookies may be sent along", default=False)
+    credentials: bool = setting(
+        BOOLEAN,
+        "Allow cross-origin requests with cookies (`Access-Control-Allow-Credentials`)",
+        default=False,
+    )
     max_age_ms: int = setting(
-        DURATION, "How long a browser keeps a preflight", default=600_000, minimum=0, maximum=DAY_MS
+        DURATION,
+        "How long browsers may cache a preflight response (`Access-Control-Max-Age`)",
+        default=600_000,
+        minimum=0,
+        maximum=DAY_MS,
     )
 
     def find_faults(self) -> Iterator[Fault]:
         """Every page in the world must not read with a user's cookies."""
         if self.credentials and "*" in self.origins:
-            yield "credentials", "not together with the origin `*`: name the origins"
+            yield "credentials", "cannot be combined with the origin `*`; list the allowed origins"
         if "*" in self.origins and len(self.origins) > 1:
-            yield "origins", "`*` stands alone"
+            yield "origins", "`*` cannot be combined with other origins; remove one or the other"
         for name in self.expose:
             if "*" in name and (name != "*" or self.credentials):
                 yield "expose", f"`{name}`: browsers expand only a lone `*`, without `credentials`"
@@ -385,27 +444,31 @@ class CorsConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ErrorPage:
-    """A page in the place of the short text that says what went wrong."""
+    """Custom error pages, which replace the node's built-in error responses."""
 
     status: tuple[StatusRange, ...] = setting(
-        array(STATUS, plural="statuses"), "Statuses it is for", default=(), is_required=True
+        array(STATUS, plural="statuses"),
+        "Statuses that the page is served for (4xx and 5xx)",
+        default=(),
+        is_required=True,
     )
     file: Path = setting(
         PATH,
-        "File with the page, up to 1 MiB; its extension says the media type",
+        "File with the page, up to 1 MiB. Its extension determines the `Content-Type`",
         default=Path(),
         is_required=True,
     )
     replace_origin: bool | None = setting(
         BOOLEAN,
-        "Also in the place of the origin's own page of that status",
-        default_text="for 502 and 504, by which a proxy says that its application is gone",
+        "Also replace the origin's own error response with this status",
+        default_text="`true` for 502 and 504, which a proxy returns when its application is down; "
+        "otherwise `false`",
     )
 
     def find_faults(self) -> Iterator[Fault]:
         """The page can be read now; errors are 4xx and 5xx."""
         if any(item.low < 400 for item in self.status):
-            yield "status", "an error page is for 4xx and 5xx"
+            yield "status", "a status below 400 cannot have an error page; list only 4xx and 5xx"
         try:
             with self.file.open("rb") as stream:
                 if len(stream.read(PAGE_BYTES_MAX + 1)) > PAGE_BYTES_MAX:
@@ -416,18 +479,24 @@ class ErrorPage:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AccessConfig:
-    """Which client networks may ask at all; others get 403. `deny` wins over `allow`."""
+    """Access control: IP allowlist, IP denylist and HTTP basic auth.
+
+    Clients from a network that is not allowed get a 403. `deny` takes precedence over `allow`.
+    """
 
     allow: tuple[Network, ...] = setting(
-        array(NETWORK, plural="networks"), "Networks that may; none: all", default=()
+        array(NETWORK, plural="networks"),
+        "IP addresses and networks that are allowed. If empty, all are allowed",
+        default=(),
     )
     deny: tuple[Network, ...] = setting(
-        array(NETWORK, plural="networks"), "Networks that may not", default=()
+        array(NETWORK, plural="networks"), "IP addresses and networks that are blocked", default=()
     )
     password_file: Path | None = setting(
         PATH,
-        "File with one line `NAME:PASSWORD`, which browsers ask for (401): for a site that is not "
-        "public yet. The origin gets no `Authorization` then",
+        "File with one line `NAME:PASSWORD` that enables basic auth, for example for a staging "
+        "site. Requests without these credentials get a 401. The `Authorization` header is not "
+        "forwarded to the origin",
     )
 
     def find_faults(self) -> Iterator[Fault]:

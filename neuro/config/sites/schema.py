@@ -58,7 +58,7 @@ from neuro.config.sites.rules import (
 from neuro.config.table import setting, table, tables
 
 DEFAULT_HOST = "*"
-_INHERITED = "that of `[cache]`"
+_INHERITED = "inherited from `[cache]`"
 SLICE_BYTES_MIN = 65_536
 TRACKING_PARAMETERS = (
     *("utm_*", "gclid", "gclsrc", "dclid", "gbraid", "wbraid", "gad_source", "_gl", "_ga"),
@@ -82,67 +82,75 @@ TRACKING_PARAMETERS = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyConfig:
-    """What two requests must have in common to get the same stored response.
+    """Cache key: the parts of a request that select a cached response.
 
-    The key is scheme, host, path and query. What is left out of the key is also left out of the
-    request to the origin, and what is sorted is sent sorted: one key is one request.
+    By default the key consists of scheme, host, path and query string. Query parameters that are
+    removed from the key are also removed from the origin request, and sorted parameters are sent
+    sorted. One key therefore always corresponds to one origin request.
     """
 
     scheme: bool = setting(
         BOOLEAN,
-        "Whether http and https have stored responses of their own. They must, where an "
-        "application sends its clients from one to the other, or writes its own address into pages",
+        "Cache HTTP and HTTPS responses separately. This is required if the application redirects "
+        "between the two, or writes its own absolute URL into pages",
         default=True,
     )
-    query: str = setting(choice("all", "none"), "Whether the query counts at all", default="all")
+    query: str = setting(
+        choice("all", "none"),
+        "Whether the query string is part of the cache key (`all`) or ignored (`none`)",
+        default="all",
+    )
     query_allow: tuple[str, ...] = setting(
         array(PARAMETER_PATTERN, plural="query parameters"),
-        "The only parameters that count; none: all",
+        "The only query parameters that are kept in the cache key. A trailing `*` matches a "
+        "prefix. If empty, all are kept",
         default=(),
     )
     query_deny: tuple[str, ...] = setting(
         array(PARAMETER_PATTERN, plural="query parameters"),
-        "Parameters that do not count",
+        "Query parameters that are removed from the cache key. A trailing `*` matches a prefix",
         default=(),
     )
     query_sort: bool = setting(
-        BOOLEAN, "Whether the order of differently named parameters does not count", default=False
+        BOOLEAN,
+        "Sort query parameters by name, so that their order does not affect the cache key",
+        default=False,
     )
     ignore_tracking_parameters: bool = setting(
         BOOLEAN,
-        "Whether `utm_*`, `gclid`, `fbclid` and their like do not count",
+        "Remove tracking parameters such as `utm_*`, `gclid` and `fbclid` from the cache key",
         default=False,
     )
     headers: tuple[str, ...] = setting(
-        array(EXACT_HEADER, plural="field names"),
-        "Request headers in the key, by exact name",
+        array(EXACT_HEADER, plural="header names"),
+        "Request headers to add to the cache key, by exact name",
         default=(),
     )
     ignored_headers: tuple[str, ...] = setting(
-        array(ALLOWED_HEADER_PATTERN, plural="field names"),
-        "Request headers that affect no response, in addition to the built-in list; `*` matches "
-        "any characters. The response to a request with any other unkeyed header is not stored. "
-        "`Accept`, `X-Requested-With`, `Content-Type` and `Sec-Purpose` are well-known, but what "
-        "scripts, programs and prefetches get by them is kept apart from the page, unless they "
-        "stand here",
+        array(ALLOWED_HEADER_PATTERN, plural="header names"),
+        "Request headers that do not affect the response, in addition to the built-in list. `*` "
+        "matches any characters. The response to a request with any other unkeyed header is not "
+        "cached. XHR, JSON and prefetch requests, detected by `Accept`, `X-Requested-With`, "
+        "`Content-Type` and `Sec-Purpose`, are cached separately (implicit Vary) unless those "
+        "headers are listed here",
         default=(),
     )
     cookies: tuple[str, ...] = setting(
         array(COOKIE_PATTERN, plural="cookies"),
-        "Cookies whose values are part of the key; `*` matches any characters",
+        "Cookies whose values are added to the cache key. `*` matches any characters",
         default=(),
     )
     ignored_cookies: tuple[str, ...] = setting(
         array(ALLOWED_COOKIE_PATTERN, plural="cookies"),
-        "Cookies that say nothing about a person, beside the well-known ones; `*` matches any "
-        "characters. Who sends another one gets no page that only a guess or "
-        "a rule has made cacheable",
+        "Cookies that do not affect the response, in addition to the built-in list. `*` matches "
+        "any characters. Any other cookie counts as a session cookie: such a request is not "
+        "served a page that is cacheable only through a heuristic, a default TTL or a TTL rule",
         default=(),
     )
     device: bool = setting(
         BOOLEAN,
-        "Whether the class of the device counts: `mobile`, `tablet` or `desktop`, which the "
-        "origin is told in `X-Device-Class`",
+        "Add the device class (`mobile`, `tablet` or `desktop`) to the cache key, and send it to "
+        "the origin in `X-Device-Class`",
         default=False,
     )
 
@@ -155,72 +163,90 @@ class KeyConfig:
     def find_faults(self) -> Iterator[Fault]:
         """Keys of the query that contradict each other."""
         if self.query == "none" and (self.query_allow or self.query_deny or self.query_sort):
-            yield "query", "`none` leaves nothing for the other keys of the query to choose from"
+            yield (
+                "query",
+                "`none` cannot be combined with `query_allow`, `query_deny` or `query_sort`",
+            )
         for name in ("query_allow", "query_deny"):
             for value in getattr(self, name):
                 if "*" in value[:-1] or any(char in value for char in "&=#"):
-                    yield name, f"`{value}`: a `*` stands at the end only, and no `&`, `=`, `#`"
+                    yield (
+                        name,
+                        (
+                            f"invalid parameter name `{value}`: `*` is allowed only at the end, "
+                            "and "
+                            "`&`, `=` and `#` are not allowed"
+                        ),
+                    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SiteCacheConfig:
-    """What may be stored where the origin leaves a choice."""
+    """Cache settings of one site. Most of them override `[cache]`."""
 
     default_ttl_ms: int | None = setting(
         DURATION,
-        "Freshness of responses that say nothing about it; whole seconds",
+        "TTL for responses without an explicit TTL from the origin, in whole seconds; 0 disables "
+        "it",
         default_text=_INHERITED,
         minimum=0,
         maximum=YEAR_MS,
     )
     negative_ttl_ms: int | None = setting(
         DURATION,
-        "The same for 404, 410 and other errors that may be stored; whole seconds",
+        "Negative caching: TTL for 404, 410 and other cacheable errors without an explicit TTL, "
+        "in whole seconds; 0 disables it",
         default_text=_INHERITED,
         minimum=0,
         maximum=DAY_MS,
     )
     profile: str | None = setting(
         choice("strict", "permissive"),
-        "How far the origins are believed",
+        "Strictness of the cacheability checks; see `cache.profile`",
         default_text=_INHERITED,
     )
     object_bytes_max: int | None = setting(
         SIZE,
-        "Largest body that is stored; larger ones stream through",
+        "Maximum size of a body that is cached as one object; it cannot exceed "
+        "`cache.object_bytes_max`. Larger responses are cached in slices if the origin supports "
+        "range requests, and are otherwise proxied without caching",
         default_text=_INHERITED,
         minimum=1,
     )
     slice_bytes: int = setting(
         SIZE,
-        "Size of the slices of what is larger or first asked for in ranges: a seek in a film costs "
-        "an origin two of them, and each is one request; 0: no slices",
+        "Slice size for responses that exceed `object_bytes_max` or are first requested with a "
+        "range request. Each slice is one origin request, and a seek in a video fetches two. The "
+        "minimum is `64KiB`; 0 disables slicing",
         default=1 << 20,
         minimum=0,
         maximum=64 << 20,
     )
     check_content_type: bool | None = setting(
         BOOLEAN,
-        "Do not store what its path and its `Content-Type` name differently",
+        "Protect against web cache deception: do not cache a response whose `Content-Type` does "
+        "not match the file extension of its path",
         default_text=_INHERITED,
     )
     set_cookie: str | None = setting(
         choice("no-store", "strip", "store"),
-        "Responses with Set-Cookie: `no-store` to store them, `strip` the header and store, or "
-        "`store` it and send it to every client. With `strip`, a response that is not shared "
-        "keeps its cookie",
-        default_text="as the profile says: `no-store` or, where it is `permissive`, `store`",
+        "Handling of responses with `Set-Cookie`. `no-store` does not cache them. `strip` removes "
+        "the header and caches the response; a response that is not shared keeps its cookie. "
+        "`store` caches the header and sends it to every client",
+        default_text="`no-store`, or `store` with the `permissive` profile",
     )
     stale_when_disconnected_ms: int | None = setting(
         DURATION,
-        "How long a stale answer stands in for an origin that gives none, unless it forbids that",
+        "How long after expiry a stale response is served while the origin is unreachable, in "
+        "whole seconds. It does not apply if the response forbids serving stale",
         default_text=_INHERITED,
         minimum=0,
         maximum=YEAR_MS,
     )
     variants_max: int = setting(
         INTEGER,
-        "Stored responses for one URL; fewer where what they are selected by is more than 48 KiB",
+        "Maximum number of cached variants (`Vary`) per URL. The limit is lower if the header "
+        "values that select them exceed 48 KiB in total",
         default=1_024,
         minimum=1,
         maximum=1_024,
@@ -230,72 +256,86 @@ class SiteCacheConfig:
         """Lifetimes count in whole seconds, and slices have a least size."""
         for name in ("default_ttl", "negative_ttl", "stale_when_disconnected"):
             if (getattr(self, f"{name}_ms") or 0) % 1_000:
-                yield name, "must be whole seconds"
+                yield name, f"expected whole seconds, found {getattr(self, name + '_ms')}ms"
         if 0 < self.slice_bytes < SLICE_BYTES_MIN:
-            yield "slice_bytes", "from `64KiB` on, or 0: each slice is a request to the origin"
+            yield (
+                "slice_bytes",
+                (
+                    f"{self.slice_bytes} bytes is too small, because each slice is one origin "
+                    "request; expected at least `64KiB`, or 0 to disable slicing"
+                ),
+            )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SiteConfig:
-    """One site. Hosts are looked up exact first, then the longest wildcard, then `*`."""
+    """A site (virtual host): host names, origins and rules.
+
+    A request's host is matched exactly first, then against the longest wildcard, then against `*`.
+    """
 
     hosts: tuple[str, ...] = setting(
         array(HOST_PATTERN, plural="hosts"),
-        "Host names: `example.org`, `*.example.org` for all names below it, or `*` for every host "
-        "that no other site names",
+        "Host names of the site: `example.org`, `*.example.org` for all its subdomains, or `*` "
+        "for every host that no other site matches",
         default=(),
         is_required=True,
     )
     origins: tuple[OriginEntry, ...] = setting(
         array(ORIGIN, plural="origins"),
-        "Servers that misses go to, in shares by their weight (0: not asked); a `backup` is asked "
-        "only while none of the others can be",
+        "Origin (upstream) servers, each a URL or `{ url = ..., weight = ..., backup = ... }`. "
+        "Requests are distributed by `weight`; 0 disables an origin. A `backup` origin is used "
+        "for failover, only while no other origin is available",
         default=(),
         is_required=True,
     )
     shield: tuple[OriginEntry, ...] = setting(
         array(ORIGIN, plural="nodes"),
-        "Other NeuroCache nodes that are asked before the origins, and with the client's own Host "
-        "field; while none of them can be, the origins are",
+        "Origin shield: other NeuroCache nodes that receive misses instead of the origins, with "
+        "the client's `Host` header. If no shield is available, the origins are used",
         default=(),
     )
-    name: str = setting(NAME, "Name in logs and figures", default="", default_text="the first host")
-    origin_host: str | None = setting(
-        HOST_FIELD, "Host field of requests to the origins, whatever clients ask for"
+    name: str = setting(
+        NAME, "Site name in logs and metrics", default="", default_text="the first host"
     )
+    origin_host: str | None = setting(HOST_FIELD, "Fixed `Host` header for origin requests")
     pass_host: bool | None = setting(
         BOOLEAN,
-        "Send the client's own Host field to the origins, or else the host of the origin's URL",
-        default_text="`true`, but `false` for an origin with a public name such as `example.org`",
+        "Forward the client's `Host` header to the origins. If `false`, the host of the origin's "
+        "URL is sent",
+        default_text="`false` for an origin with a public host name such as `example.org`, "
+        "otherwise `true`",
     )
     tls_ca_file: Path | None = setting(
-        PATH, "Certificate authorities that vouch for `https` origins; none: the system's"
+        PATH,
+        "CA certificates for verifying HTTPS origins. If unset, the system trust store is used",
     )
     tls_server_name: str | None = setting(
         SERVER_NAME,
-        "Name that `https` origins are called in the handshake, and must have a certificate for",
-        default_text="the host of the URL; `origin_host` where that is an address",
+        "Server name (SNI) sent to HTTPS origins and verified against their certificates",
+        default_text="the host of the origin's URL, or `origin_host` if that host is an IP address",
     )
     x_cache: bool = setting(
         BOOLEAN,
-        "Add `X-Cache: HIT`, `MISS`, ... to every response, beside Cache-Status",
+        "Add an `X-Cache` header (`HIT`, `MISS`, ...) to every response, in addition to "
+        "`Cache-Status`",
         default=False,
     )
     prediction: bool = setting(
         BOOLEAN,
-        "Whether objects may be renewed and fetched before clients ask; see `[prediction]`",
+        "Allow refresh-ahead and prefetch for this site; see `[prediction]`",
         default=True,
     )
     early_hints: bool = setting(
         BOOLEAN,
-        "Tell browsers which styles and scripts a page had last time: while they wait for it "
-        "(`103 Early Hints`) and in its own `Link` fields; needs prediction",
+        "Announce the stylesheets and scripts that a page loaded last time, in a `103 Early "
+        "Hints` response and in the page's `Link` headers. Requires prediction",
         default=False,
     )
     speculation_rules: bool = setting(
         BOOLEAN,
-        "Let browsers fetch the page that most visitors go to next as soon as somebody points at "
-        "its link (`Speculation-Rules`); needs prediction",
+        "Send `Speculation-Rules`, so that browsers prefetch the most likely next page when the "
+        "user hovers over its link. Requires prediction",
         default=False,
     )
     balance: BalanceConfig = table(BalanceConfig)
@@ -334,13 +374,13 @@ class SiteConfig:
     def find_faults(self) -> Iterator[Fault]:
         """Keys that do not go together."""
         if not self.hosts:
-            yield "hosts", "names no host: write one, or `*` for all"
+            yield "hosts", "the list is empty; add a host, or `*` for all hosts"
         if not self.origins:
-            yield "origins", "names no server"
+            yield "origins", "the list is empty; add at least one origin"
         elif not any(origin.weight for origin in self.origins):
-            yield "origins", "every weight is 0: nobody could be asked"
+            yield "origins", "every weight is 0; give at least one origin a positive weight"
         if self.pass_host and self.origin_host is not None:
-            yield "origin_host", "not together with `pass_host`"
+            yield "origin_host", "cannot be combined with `pass_host = true`; remove one of them"
         if self.tls_ca_file is not None and not self.tls_ca_file.is_file():
             yield "tls_ca_file", f"`{self.tls_ca_file}` is not a file"
 
@@ -352,8 +392,16 @@ def find_site_conflicts(sites: Iterable[SiteConfig]) -> Iterator[tuple[int, str,
     for index, site in enumerate(sites):
         for host in site.hosts:
             if host in hosts:
-                yield index, "hosts", f"`{host}` is a host of site[{hosts[host] + 1}] already"
+                yield (
+                    index,
+                    "hosts",
+                    f"duplicate host `{host}`: already used by site[{hosts[host] + 1}]",
+                )
             hosts.setdefault(host, index)
         if site.title in titles:
-            yield index, "name", f"`{site.title}` is the name of site[{titles[site.title] + 1}]"
+            yield (
+                index,
+                "name",
+                f"duplicate name `{site.title}`: already used by site[{titles[site.title] + 1}]",
+            )
         titles.setdefault(site.title, index)
