@@ -127,9 +127,10 @@ class Command(TyperCommand):
         warnings = {}
         for arg in rest:
             name, equals, value = arg.partition("=")
+            is_number = _NEGATIVE_NUMBER.fullmatch(arg) and arg not in takes_value  # Not `top -1`.
             if arg == "--":
                 arguments += rest
-            elif arg == "-" or not arg.startswith("-") or _NEGATIVE_NUMBER.fullmatch(arg):
+            elif arg == "-" or not arg.startswith("-") or is_number:
                 arguments.append(arg)
             else:
                 if name not in takes_value and renamed.get(name) in takes_value:

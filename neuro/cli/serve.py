@@ -82,7 +82,7 @@ def main(words: Sequence[str]) -> int:
 
 def read_flags(arranged: Sequence[str]) -> tuple[dict[str, str], Path | None, bool]:
     """What `arrange` gave, as texts by flag; the file that was named; whether only to check."""
-    flags, rest = dict[str, str](), list(arranged)
+    flags, rest = dict[str, str](), arrange(arranged)
     takes_value = {option.flag for option in OPTIONS if option.kind is not BOOLEAN}
     takes_value |= {"--config", *(extra.flag for extra in EXTRA_FLAGS if not extra.is_switch)}
     switches = {option.flag for option in OPTIONS if option.kind is BOOLEAN}

@@ -117,7 +117,7 @@ KNOBS: Final = {
         Knob("prefetch_bytes", "the same in bytes", *("B/min", 0, 1 << 40, 1 << 30)),
     )
 }
-_ALIASES: Final = {
+KNOB_ALIASES: Final = {
     "origin_price": "origin_cost",  # dialect: ok
     "refresh_caution": "refresh_threshold",  # dialect: ok
     "prefetch_caution": "prefetch_threshold",  # dialect: ok
@@ -251,7 +251,7 @@ def find_knob(name: object) -> Knob:
         KnobInvalid: there is none; it says which there are.
     """
     if isinstance(name, str):
-        name = _ALIASES.get(name, name)
+        name = KNOB_ALIASES.get(name, name)
     if not isinstance(name, str) or name not in KNOBS:
         known = ", ".join(f"`{known}`" for known in KNOBS)
         raise KnobInvalid(f"there is no knob `{name}`; there are {known}")

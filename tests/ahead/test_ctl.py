@@ -27,9 +27,9 @@ def test_a_node_that_does_not_predict_says_how_to_begin() -> None:
 
 def test_what_has_not_happened_is_not_told() -> None:
     text = "\n".join(describe(state()))
-    assert "renewed" not in text
-    assert "extra requests to origins: 50 % left" in text
-    assert "bytes fetched for nobody: 0 % left" in text
+    assert "refresh-ahead" not in text
+    assert "extra origin requests: 50% left" in text
+    assert "wasted bytes: 0% left" in text
 
 
 def test_fetches_experts_and_pauses_are_told() -> None:
@@ -48,6 +48,6 @@ def test_fetches_experts_and_pauses_are_told() -> None:
             )
         )
     )
-    assert "fetched: 7 (0 B), 5 of them confirmed without a body" in text
-    assert "markov: 40 % at first guess, 70 % among ten" in text
-    assert "http://origin: 1 at a time, paused for 50 s" in text
+    assert "fetched: 7 (0 B), 5 of them not modified (304)" in text
+    assert "markov: top-1 40%, top-10 70%" in text
+    assert "http://origin: concurrency limit 1, paused for 50 s" in text

@@ -42,7 +42,7 @@ async def test_cookies_of_analytics_are_learned_from_and_the_rest_is_accounted_f
     left_out = dict.fromkeys(("cookie", "bot", "ineligible", "not_stored", "private_url"), 1)
     assert state["requests"] == {"learned": 2, "too_many": 0, **left_out}
     text = "\n".join(describe({"enabled": True, **state}))
-    assert "next pages are learned from 2 of 7 requests\n  1 had a cookie" in text
+    assert "access patterns learned from 2 of 7 requests\n  1 had a session cookie" in text
 
 
 @pytest.mark.parametrize("coding", ["gzip", "br", "zstd"])

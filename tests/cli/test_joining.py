@@ -104,9 +104,11 @@ def test_a_cdn_begins_with_two_machines_and_a_witness_and_outlives_the_first(
         assert "node 2 is a voter" in said
         assert "--witness" in said
         assert "used by another machine, as node 2" in spare.run("join", for_second, code=1)
-        assert "node 2 of a group already" in second.run("join", unused, code=1)
-        assert "runs already" in second.run("join", for_second)
-        assert "stays at" in second.run("join", for_second, "--address", "10.0.0.2", code=1)
+        assert "already node 2 of a cluster" in second.run("join", unused, code=1)
+        assert "already running" in second.run("join", for_second)
+        assert "cannot be changed" in second.run(
+            "join", for_second, "--address", "10.0.0.2", code=1
+        )
         second.get("/page")
         assert "; hit" in second.get("/before")
 
@@ -121,7 +123,7 @@ def test_a_cdn_begins_with_two_machines_and_a_witness_and_outlives_the_first(
         assert origin.count(b"/before") == 2
 
         (token,) = find_tokens(second.run("ctl", "members", "replace", "1"))
-        assert "node 1 is removed" in spare.run("join", token)
+        assert "node 1 was removed" in spare.run("join", token)
         assert spare.list_kinds() == {2: "voter", 3: "witness", 4: "voter"}
         assert "; hit" in spare.get("/before")
         assert origin.count(b"/before") == 2
@@ -144,7 +146,7 @@ def test_nothing_that_can_be_found_out_spends_an_invitation(
     assert "this machine's clock is 2d behind the group's" in ran.stderr
     with socket.create_server(("127.0.0.1", second.port + 2)):
         assert "--port" in second.run("join", token, code=1)
-    assert "the same on all machines" in second.run("join", token, "--tls", "off", code=2)
+    assert "part of the cluster configuration" in second.run("join", token, "--tls", "off", code=2)
     exposed = rent()
     exposed.words[exposed.words.index("--admin") + 1] = f"0.0.0.0:{exposed.admin.port}"
     assert "`--insecure`" in exposed.run("join", token, code=2)
@@ -165,7 +167,7 @@ def test_up_writes_nothing_where_it_is_wrong_and_nothing_over_another_node(
     machine = rent()
     words = ("up", "--address", "127.0.0.1", "--site")
     assert "the private name" in machine.run(*words, "shop.internal=http://10.0.0.9", code=2)
-    assert "chosen for you" in machine.run(*words, f"{HOST}=http://a", "--id", "2", code=2)
+    assert "sets it automatically" in machine.run(*words, f"{HOST}=http://a", "--id", "2", code=2)
     machine.words[machine.words.index("--edge") + 1] = f"0.0.0.0:{machine.edge.port}"
     for source in ("auto", "off"):
         said = machine.run(*words, f"{HOST}=http://a", "--tls", source, code=2)

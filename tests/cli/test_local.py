@@ -17,7 +17,7 @@ from neuro.cli import exit_codes
 from neuro.cli.local import findings
 from neuro.cli.local.config import render_file
 from neuro.cli.local.doctor import Redactor
-from neuro.cli.local.findings import look_at_certificates, look_at_https
+from neuro.cli.local.findings import check_certificates, check_https
 from neuro.cli.local.recipes import RECIPES
 from neuro.cli.main import main
 from neuro.config import OPTIONS, load_config
@@ -68,7 +68,7 @@ def test_doctor_asks_nobody_to_close_a_folder_that_others_share(tmp_path: Path) 
     for mode, fix in ((0o1777, f"--data {tmp_path}/neurocache"), (0o755, f"chmod 700 {tmp_path}")):
         tmp_path.chmod(mode)
         config = load_config({"--data": str(tmp_path)}, {}, directory=tmp_path).config
-        (found,) = (row for row in findings.look_at_data(config) if row.level == "warn")
+        (found,) = (row for row in findings.check_data(config) if row.level == "warn")
         assert fix in found.fix
 
 
@@ -90,7 +90,7 @@ def test_doctor_counts_open_files_as_the_node_does(
     monkeypatch.setattr("resource.getrlimit", lambda _: (23_000, 23_000))
     words = ["doctor", "--data", str(tmp_path), *free_ports()]
     assert "LimitNOFILE=26624" in run(capsys, *words, "--edge-tunnels-max", "4096")[1]
-    assert "enough for all connections" in run(capsys, *words, "--edge-tunnels-max", "100")[1]
+    assert "sufficient for all connections" in run(capsys, *words, "--edge-tunnels-max", "100")[1]
 
 
 def test_doctor_lists_each_fault_of_the_configuration(
@@ -112,9 +112,9 @@ def test_doctor_looks_at_the_certificates_that_clients_get(tmp_path: Path) -> No
     for at, each in enumerate((good, late, over)):
         write(tmp_path / f"{at}.pem", each.pem, each.key_pem())
     config = load_config({"--tls": str(tmp_path)}, {}).config
-    assert [finding.level for finding in look_at_https(config)] == ["ok", "warn", "fail"]
+    assert [finding.level for finding in check_https(config)] == ["ok", "warn", "fail"]
     write(tmp_path / "3.pem", b"nothing")
-    assert [finding.level for finding in look_at_https(config)] == ["fail"]
+    assert [finding.level for finding in check_https(config)] == ["fail"]
 
 
 def test_doctor_looks_at_the_certificates_of_members(tmp_path: Path) -> None:
@@ -134,7 +134,7 @@ def test_doctor_looks_at_the_certificates_of_members(tmp_path: Path) -> None:
         (b"nothing", ["fail", "ok"]),
     ):
         write(tmp_path / "own.pem", text)
-        assert [finding.level for finding in look_at_certificates(config)] == levels
+        assert [finding.level for finding in check_certificates(config)] == levels
 
 
 def test_doctor_tells_what_the_acme_server_said(
@@ -145,7 +145,7 @@ def test_doctor_tells_what_the_acme_server_said(
     document = json.dumps({"https": {"acme": rows}}).encode()
     monkeypatch.setattr(findings, "fetch", lambda *_, **__: (200, document))
     config = load_config({"--tls": "acme", "--tls-names": "a.example.org"}, {}).config
-    (finding,) = look_at_https(config)
+    (finding,) = check_https(config)
     assert finding.level == "fail"
     assert "no such name" in finding.text
 
@@ -171,7 +171,7 @@ def test_doctor_names_members_that_are_silent_or_run_an_older_build(
     ]
     document = json.dumps({"store": {"members": members}}).encode()
     monkeypatch.setattr(findings, "fetch", lambda *_, **__: (200, document))
-    found = list(findings.look_at_members(load_config({}, {}).config))
+    found = list(findings.check_members(load_config({}, {}).config))
     assert [finding.level for finding in found] == levels
     assert all("node 2" in finding.text for finding in found if finding.level == "warn")
 
@@ -227,7 +227,7 @@ def test_info_shows_where_everything_is(capsys: pytest.CaptureFixture[str], tmp_
     assert code == exit_codes.OK
     assert places["configuration"] == str(tmp_path / "neurocache.toml")
     assert places["cached objects"] == str(tmp_path / "here" / "arena")
-    assert "(not there)" in run(capsys, "info")[1]
+    assert "(missing)" in run(capsys, "info")[1]
 
 
 def test_the_file_of_init_is_valid_with_and_without_its_signs(tmp_path: Path) -> None:

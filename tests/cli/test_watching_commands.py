@@ -76,7 +76,9 @@ def test_a_running_node_is_watched(tmp_path: Path) -> None:
         wait_until(lambda: file.exists() and "GET" in file.read_text(), "the first line")
         with asking(node):
             watchers = {
-                "hits": start_ctl(node, "log", "--word", "HIT", "--limit", "3", "-o", "jsonl"),
+                "hits": start_ctl(
+                    node, "log", "--cache-status", "HIT", "--limit", "3", "-o", "jsonl"
+                ),
                 "others": start_ctl(node, "log", "--path", "/other", "--limit", "1"),
                 "top": start_ctl(node, "top", "--once", "--interval", "2s", "-o", "json"),
                 "stat": start_ctl(node, "stat", "http_requests*", "--once", "-o", "json"),

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from neuro.cli.ctl.command import _print_remarks
-from neuro.cli.local.findings import Finding, look_at_cache
+from neuro.cli.local.findings import CheckResult, check_cache
 from neuro.cli.main import main
 from neuro.config import load_config, sizes
 from neuro.server.reports.attention import find_attention
@@ -34,10 +34,10 @@ def in_memory() -> Iterator[Path]:
         yield Path(name)
 
 
-def examine(folder: Path, **flags: str) -> list[Finding]:
+def examine(folder: Path, **flags: str) -> list[CheckResult]:
     given = {"--data": str(folder / "data"), "--admin": f"127.0.0.1:{reserve_port()}"}
     given |= {f"--{name.replace('_', '-')}": value for name, value in flags.items()}
-    return [*look_at_cache(load_config(given, {}, directory=folder).config)]
+    return [*check_cache(load_config(given, {}, directory=folder).config)]
 
 
 def test_doctor_says_what_is_memory_and_what_is_disk(folder: Path) -> None:

@@ -9,7 +9,7 @@ import threading
 import pytest
 
 from neuro.cli.local.delegation import find_changes
-from neuro.cli.local.findings import describe_silence
+from neuro.cli.local.findings import report_unresponsive_server
 from neuro.dns import messages as m
 from tests.dns.asking import ZONE
 
@@ -80,7 +80,7 @@ def test_a_name_server_outside_the_zone_is_judged_by_where_it_leads() -> None:
     assert advise(nodes, {"a.example": [ONE]}) == [
         (False, f"{THERE} add the name server {NS2} at {TWO}")
     ]
-    with pytest.raises(OSError, match=f"{BROKEN} is not found"):
+    with pytest.raises(OSError, match=f"cannot resolve name server {BROKEN}"):
         advise(nodes, {BROKEN: [ONE]})
 
 
@@ -97,6 +97,8 @@ def test_a_private_network_may_have_a_zone() -> None:
 
 
 def test_silence_at_the_own_routers_address_does_not_mean_a_closed_port() -> None:
-    assert describe_silence(NS1, ONE, [ONE]).fix.startswith("ask from elsewhere")
-    assert describe_silence(NS2, TWO, [ONE]).fix.startswith("open port 53")
-    assert describe_silence(NS1, "127.0.0.1", ["127.0.0.1"]).fix.startswith("open port 53")
+    assert report_unresponsive_server(NS1, ONE, [ONE]).fix.startswith("test from another network")
+    assert report_unresponsive_server(NS2, TWO, [ONE]).fix.startswith("open port 53")
+    assert report_unresponsive_server(NS1, "127.0.0.1", ["127.0.0.1"]).fix.startswith(
+        "open port 53"
+    )

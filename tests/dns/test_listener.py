@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.cli.local.delegation import is_answering
+from neuro.cli.local.delegation import is_authoritative
 from neuro.cli.machine.home import Home, check
 from neuro.errors import ConfigError
 from neuro.server.dns.listener import STREAMS_MAX, NameServer
@@ -95,9 +95,9 @@ async def test_an_answer_comes_from_the_address_that_was_asked() -> None:
 
 async def test_doctor_knows_a_name_server_of_the_zone_from_others_and_from_none() -> None:
     with listening() as (_, address):
-        assert await asyncio.to_thread(is_answering, address, ZONE)
-        assert not await asyncio.to_thread(is_answering, address, "other.test")
-    assert not is_answering(address, ZONE)
+        assert await asyncio.to_thread(is_authoritative, address, ZONE)
+        assert not await asyncio.to_thread(is_authoritative, address, "other.test")
+    assert not is_authoritative(address, ZONE)
 
 
 async def test_the_world_is_not_sent_to_what_the_hosts_file_calls_this_machine() -> None:
@@ -110,6 +110,6 @@ def test_no_address_is_named_at_which_the_edge_cannot_be() -> None:
     with pytest.raises(ConfigError) as refused:
         check(both)
     assert "2001:db8::7" in refused.value.faults[0]
-    home = Home.find(["--dns-addresses", both["dns.addresses"]], "7001")
+    home = Home.find(["--dns-addresses", both["dns.addresses"]], 7001)
     also = check(home.make_settings("192.0.2.7") | AS_JOINED).edge.extra_binds
     assert sorted(map(str, also)) == ["0.0.0.0:80", "[::]:443", "[::]:80"]

@@ -248,7 +248,7 @@ async def test_without_a_budget_all_wait_and_the_operator_is_told_what_one_would
         assert (edge.count("fetched_alone") > 150) == bool(check_every), "who has asked"
         state = Policy(Said(), 0).describe() | {"stale": edge.service.lending.describe()}
     text = "\n".join(describe(state))
-    assert "site default: with 1 outdated answer in 1,000, " in text
+    assert "site default: with a budget of 1/1000, " in text
     assert '\n    [policy]\n    outdated_max = "1/1000"\n' in text
 
 

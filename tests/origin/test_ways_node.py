@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cli.local.findings import look_at_origins
+from neuro.cli.local.findings import check_origins
 from neuro.config import load_config
 from neuro.errors import ConfigError
 from tests.certificate_files import issue, write
@@ -77,9 +77,9 @@ def test_a_unix_socket_is_an_origin(tmp_path: Path) -> None:
         config = load_config({"--origin": url}, {}, directory=tmp_path).config
         with served(tmp_path, *words) as node:
             assert request(node.edge, "GET", "/", headers={"Host": "kept.test"})[0] == 502
-            assert [each.level for each in look_at_origins(config)] == ["fail"]
+            assert [each.level for each in check_origins(config)] == ["fail"]
             with running(socketserver.UnixStreamServer(f"{folder}/App.sock", SaysHost)):
-                assert [each.level for each in look_at_origins(config)] == ["ok"]
+                assert [each.level for each in check_origins(config)] == ["ok"]
                 for host, seen in (("kept.test", b"kept.test"), ("own.test", b"localhost")):
                     status, fields, body = request(node.edge, "GET", "/", headers={"Host": host})
                     assert (status, body) == (200, seen)

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from neuro.cli import exit_codes
-from neuro.cli.ctl import command, policy
+from neuro.cli import admin_client, exit_codes
+from neuro.cli.ctl import policy
 from neuro.cli.ctl.policy import describe
+from neuro.cli.main import main
 from neuro.errors import AdminUnreachable
 from neuro.policy.adviser import Rule
 from neuro.policy.policy import Policy, Said
@@ -20,12 +21,15 @@ def test_who_has_set_what_and_why_is_told() -> None:
     policy = Policy(Said("hits", "high", {"eviction_goal": 40}), 0, [Rule()])
     policy.knobs.change({"refresh_threshold": "off"}, [], 60)
     lines = list(describe(policy.describe()))
-    assert lines[:2] == ["what matters: hits", "origin work: high (price 0.5, now 0.5)"]
-    assert "  eviction_goal: 40 %, by the operator: stands in the configuration" in lines
-    assert "  extra_requests: 5 %, by the rule: policy.origin_cost is high" in lines
-    assert "  prefetch_bytes: 1 GiB/min, by the rule: where every node begins" in lines
-    assert "adviser rule: waits for its turn, 0 of 50 windows; would have changed nothing" in lines
-    told = "1970-01-01T00:01:00Z refresh_threshold: 1 -> off, by the operator: set with"
+    assert lines[:2] == ["goal: hits", "origin cost: high (configured 0.5, current 0.5)"]
+    assert "  eviction_goal: 40 %, set by operator: stands in the configuration" in lines
+    assert "  extra_requests: 5 %, set by baseline: policy.origin_cost is high" in lines
+    assert "  prefetch_bytes: 1 GiB/min, set by baseline: where every node begins" in lines
+    assert (
+        "learned policy rule: waiting for a switchback test, 0 of 50 windows; "
+        "same decisions as the baseline so far"
+    ) in lines
+    told = "1970-01-01T00:01:00Z refresh_threshold: 1 -> off, set by operator: set with"
     assert any(told in line for line in lines)
 
 
@@ -41,7 +45,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[bytes | None]:
         found.append(body)
         return {"name": "so far"}
 
-    monkeypatch.setattr(policy, "ask", ask)
+    monkeypatch.setattr(admin_client, "ask", ask)
     return found
 
 
@@ -49,20 +53,20 @@ def train(monkeypatch: pytest.MonkeyPatch, last: dict[str, Any], *words: str) ->
     """The exit code, and the adviser that the training began with."""
     start = ""
 
-    def run_training(_what: str, given: list[str], *_: Any) -> dict[str, Any]:
+    def run_training(_what: str, given: list[str], *_: Any, **__: Any) -> dict[str, Any]:
         nonlocal start
         if "--start" in given:
             start = Path(given[given.index("--start") + 1]).read_text()
         return last
 
     monkeypatch.setattr(policy, "run_training", run_training)
-    return command.main(["policy", "train", "access.log", *words]), start
+    return main(["ctl", "policy", "train", "access.log", *words]), start
 
 
 def test_a_node_gets_what_is_no_worse(
     monkeypatch: pytest.MonkeyPatch, sent: list[bytes | None], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for is_kept, said in ((True, "it is tried from now on"), (False, "nothing was changed")):
+    for is_kept, said in ((True, "uploaded for testing"), (False, "nothing was changed")):
         last = {"file": "taught", "report": {**REPORT, "is_kept": is_kept}, "status": 0}
         assert train(monkeypatch, last) == (0, '{"name": "so far"}')
         assert sent == [None, *([b"taught"] if is_kept else [])]
@@ -78,13 +82,13 @@ def test_what_a_node_does_not_take_is_not_lost(
             raise AdminUnreachable("it has gone", url="")
         return {}
 
-    monkeypatch.setattr(policy, "ask", ask)
+    monkeypatch.setattr(admin_client, "ask", ask)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     last = {"file": "taught", "report": {**REPORT, "is_kept": True}, "status": 0}
     assert train(monkeypatch, last)[0] == exit_codes.UNREACHABLE
     (file,) = tmp_path.iterdir()
     assert file.read_text() == "taught"
-    assert f"what was learned is in `{file}`" in capsys.readouterr().err
+    assert f"saved the weights to `{file}`" in capsys.readouterr().err
 
 
 def test_a_training_that_dies_changes_nothing(
@@ -92,7 +96,7 @@ def test_a_training_that_dies_changes_nothing(
 ) -> None:
     assert train(monkeypatch, {"step": "learn", "share": 0.5, "status": -9})[0] == 1
     assert sent == [None]
-    assert "training ended with code -9" in capsys.readouterr().err
+    assert "training exited with code -9" in capsys.readouterr().err
     missing = {"error": "a package is missing: torch", "code": "missing", "status": 1}
     assert train(monkeypatch, missing)[0] == 1
     assert "docs/guides/prefetch/training-models.md" in capsys.readouterr().err
@@ -113,17 +117,16 @@ def test_a_file_is_gone_on_from_and_replaced_without_a_node(
 def test_what_would_fail_after_the_training_fails_before(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(policy, "run_training", lambda *_: pytest.fail("it was trained"))
+    monkeypatch.setattr(policy, "run_training", lambda *_, **__: pytest.fail("it was trained"))
     file = tmp_path / "missing" / "own.json"
-    assert command.main(["policy", "train", "access.log", "--file", str(file)]) == 1
-    assert f"`{file}.new` can not be used: No such file" in capsys.readouterr().err
-    with pytest.raises(SystemExit):
-        command.main(["policy", "train", "access.log", "--seed", "-1"])
+    assert main(["ctl", "policy", "train", "access.log", "--file", str(file)]) == 1
+    assert f"cannot access `{file}.new`: No such file" in capsys.readouterr().err
+    assert main(["ctl", "policy", "train", "access.log", "--seed", "-1"]) == exit_codes.USAGE
 
 
 @pytest.mark.parametrize(
     ("code", "said"),
-    [("too_little", "name more access logs"), ("weights_invalid", "that is not there yet")],
+    [("too_little", "pass more access logs"), ("weights_invalid", "that does not exist yet")],
 )
 def test_a_training_that_can_not_begin_names_the_way_out(
     code: str,

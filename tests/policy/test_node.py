@@ -85,9 +85,9 @@ def test_an_adviser_is_asked_and_waits_for_its_turn(node: ServedNode) -> None:
     adviser = find_own(node)
     assert (adviser["state"], adviser["differs"]) == ("waiting", 1)
     text = ctl(node, "policy", "status")
-    assert "\nin force: rule\n" in text
-    assert "\n  refresh_threshold: 1 x, by the rule: " in text
-    assert "\nadviser saboteur: waits for its turn, " in text
+    assert "\nactive policy: baseline\n" in text
+    assert "\n  refresh_threshold: 1 x, set by baseline: " in text
+    assert "\nlearned policy saboteur: waiting for a switchback test, " in text
 
 
 def test_a_file_that_a_trainer_has_left_half_written_changes_nothing(node: ServedNode) -> None:
@@ -130,7 +130,7 @@ def test_a_reload_sets_a_budget_of_outdated_answers_and_names_what_is_none(tmp_p
     file = tmp_path / "neurocache.toml"
     file.write_text("")
     with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:
-        assert "\n  none are allowed; " in ctl(node, "policy", "status")
+        assert "\n  disabled; almost none " in ctl(node, "policy", "status")
         rule = '[[site.stale]]\npath = ["/fresh"]\noutdated_max = "1/100"\n'
         file.write_text('[policy]\noutdated_max = "1/1000"\n' + rule)
         ctl(node, "config", "reload")

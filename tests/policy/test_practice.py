@@ -276,7 +276,7 @@ async def test_a_node_with_a_budget_learns_on_and_no_other(
         await run(budget, 1)
         state = await run('[[site.stale]]\noutdated_max = "1/100"\n', 2)
         assert [each["name"] for each in state["advisers"]] == ["ppo", "learned"]
-        assert "\nPPO learns on: 2 updates, " in "\n".join(describe(state))
+        assert "\nonline learning (PPO): 2 updates, " in "\n".join(describe(state))
         for text in ("", budget + "online_learning = false\n"):
             state = await run(text, None)
             assert (state["learning"]["is_on"], len(state["advisers"])) == (False, 1)

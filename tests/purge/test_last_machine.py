@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.cli.ctl.command import main as run_ctl
-from neuro.cli.local.doctor import main as run_doctor
+from neuro.cli.main import main
 from tests.nodes.etcd_server import EtcdServer
 from tests.nodes.serving import ServedNode, request, wait_until
 from tests.peer.test_sharing import SharingGroup, found_group, purge_everywhere
@@ -62,7 +61,7 @@ def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_a
         group.kill(3)
         start(group, 2)
         serves_without(group.nodes[2], "store_no_leader")
-        run_doctor(["--json", "--admin", str(group.nodes[2].admin)])
+        main(["doctor", "--json", "--admin", str(group.nodes[2].admin)])
         node = next(row for row in json.loads(capsys.readouterr().out) if row["subject"] == "node")
         assert (node["level"], "start the members" in node["fix"]) == ("warn", True), node
         assert group.shared(2)["purge_catchup"]
@@ -87,8 +86,8 @@ def test_a_rescued_member_serves_nothing_that_only_lost_ones_may_have_heard_purg
         group.spawn(1).wait_until_ready()
         assert {group.get(1, "/a") for _ in "12"} == {"/a 1"}
         group.kill(1)
-        run_ctl([*words, "--cluster-id", "other"])
-        run_ctl([*words, "--cluster-id", "rescued"])
+        main(["ctl", *words, "--cluster-id", "other"])
+        main(["ctl", *words, "--cluster-id", "rescued"])
         group.spawn(1).wait_until_ready()
         assert group.get(1, "/a") == "/a 2"
     finally:

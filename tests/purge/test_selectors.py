@@ -8,7 +8,7 @@ from neuro.cache.key import primary_of, variant_key, variant_suffix
 from neuro.cache.purging.purge import PurgeInvalid, Selector, parse_selector
 from neuro.cache.purging.request import parse_document, parse_method
 from neuro.cache.purging.window import PurgeWindow
-from neuro.cli.ctl.purge import _print_answer
+from neuro.cli.ctl.purge import _print_result
 from neuro.http.caching.surrogate import parse_tags
 from neuro.http.fields import Fields
 
@@ -113,7 +113,7 @@ def test_documents_that_say_nothing_clear_are_refused(document: object) -> None:
         ({"applied": [1], "pending": [], "down": []}, "purge 7: 0 objects purged\n"),
         (
             {"applied": [1, 2], "pending": [], "down": [3]},
-            "purge 7: 0 objects purged here; in force on 2 of 3 nodes, not on 3 (down)\n",
+            "purge 7: 0 objects purged on this node; applied on 2 of 3 nodes, not on 3 (down)\n",
         ),
     ],
 )
@@ -121,7 +121,7 @@ def test_a_purge_in_a_group_is_not_taken_for_nothing(
     nodes: object, told: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Others may have held what the node that was asked had not."""
-    _print_answer("plain", ANSWER | {"nodes": nodes})
+    _print_result("plain", ANSWER | {"nodes": nodes})
     assert capsys.readouterr().out == told
 
 

@@ -78,7 +78,10 @@ def test_doctor_and_info_know_how_the_running_node_was_started(tmp_path: Path) -
             ).stdout
             for verb in ("doctor", "info")
         ]
-    assert "fix: start it, or look for a firewall: curl -I http://127.0.0.1:9\n" in told[0]
+    assert (
+        "fix: start the origin or check the firewall, then test with: curl -I http://127.0.0.1:9\n"
+        in told[0]
+    )
     assert f"{tmp_path / 'data' / 'arena'}\n" in told[1]
 
 

@@ -216,7 +216,7 @@ def test_a_reload_keeps_what_was_set_while_the_node_ran(node: ServedNode, file: 
         goal: int = node.get_json("/api/v1/status")[1]["slab"]["policy"]["goal_permille"]
         return goal
 
-    assert policy("set", "eviction_goal", "20").startswith("eviction_goal: 20 %, by the operator")
+    assert policy("set", "eviction_goal", "20").startswith("eviction_goal: 20 %, set by operator")
     file.write_text('[policy]\ngoal = "bytes"\norigin_cost = 0.5\n' + file.read_text())
     assert ctl(node, "reload").stdout.endswith("reloaded\n")
     state = json.loads(policy("status", "-o", "json"))
@@ -224,7 +224,7 @@ def test_a_reload_keeps_what_was_set_while_the_node_ran(node: ServedNode, file: 
     assert (state["goal"], knobs["eviction_goal"], knobs["extra_requests"]) == ("bytes", 20, 5)
     assert find_goal() == 200
     assert policy("reset", "eviction_goal") == (
-        "eviction_goal: 0 %, by the rule: policy.goal is bytes\n"
+        "eviction_goal: 0 %, set by baseline: policy.goal is bytes\n"
     )
     assert find_goal() == 0
 

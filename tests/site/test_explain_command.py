@@ -62,7 +62,7 @@ def test_the_life_of_a_url_is_told(tmp_path: Path) -> None:
         assert told["purge"]["is_soft_purged"]
         assert [purge["soft"] for purge in told["purge"]["recent"]] == [True]
         text = run_ctl(node, "explain", url, "-H", "Accept: */*").stdout
-        assert "soft-purged: stale until it is renewed" in text
+        assert "soft-purged: stale until it is revalidated" in text
         assert "RFC 9111 section" in text
         found = run_ctl(node, "objects", "/fre", "-o", "table")
         assert found.stdout.split()[-1] == url

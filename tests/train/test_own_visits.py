@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from argparse import Namespace
 from typing import TYPE_CHECKING, Any
 
+from neuro.cli import admin_client
 from neuro.cli.ctl import training
 from neuro.predict.access_log import AccessLogReader
+from neuro.units import Address
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -34,9 +35,9 @@ def test_all_sessions_are_read_once_while_new_ones_come(
         kept.append(make_session(len(kept)))
         return {"sessions": answer}
 
-    monkeypatch.setattr(training, "ask", ask)
+    monkeypatch.setattr(admin_client, "ask", ask)
     log = tmp_path / "visits"
-    training.write_own_visits(Namespace(admin=None, timeout=1, token_file=None), log)
+    training.write_sessions(admin_client.AdminClient(Address("127.0.0.1", 1), 1), log)
     with log.open("rb") as stream:
         reader = AccessLogReader(stream)
         records = list(reader)

@@ -47,7 +47,7 @@ def test_a_log_becomes_a_model_that_is_judged_and_can_be_used(tmp_path: Path) ->
     models = ("--models", tmp_path / "models")
     trained = run("train", tmp_path / "access.log.1.gz", *models, "-o", "json")
     assert trained.returncode == 0, trained.stderr
-    assert trained.stderr.split("\n")[:3] == ["1/3 reading", "2/3 learning", "3/3 competing"]
+    assert trained.stderr.split("\n")[:3] == ["1/3 reading", "2/3 training", "3/3 evaluating"]
     report = json.loads(trained.stdout)
     assert (report["visits"], report["requests"]) == (VISITS, VISITS * 4)
     assert report["active"] is False, "with a directory of its own no node is told"

@@ -19,7 +19,7 @@ _PANELS: Final = {
         "top": "ctl.top",
         "log": "ctl.log",
         "stat": "ctl.stat",
-        "overload": "ctl.line",
+        "overload": "ctl.overload",
         "dashboard": "ctl.node",
         "sign-url": "ctl.config",
     },

@@ -1,105 +1,123 @@
-"""`neurocache ctl explain`: what a node knows about one URL, and what a request would get.
+"""`neurocache ctl explain`: how a node would handle a request for a URL, and why."""
 
-Owns its words and the text for people; every statement is the node's.
-"""
-
-from __future__ import annotations
-
-import argparse
-import json
+from collections.abc import Iterator
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Annotated, Any, Final
 
-from neuro.cli import exit_codes
-from neuro.cli.ctl.asking import add_looking_options, ask_node
-from neuro.cli.rows import escape
+import typer
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from neuro.cli.ctl.words import Verbs
+from neuro.cli.admin_client import AdminClient
+from neuro.cli.app import App
+from neuro.cli.ctl.options import Node, Output
+from neuro.cli.rows import escape, print_json
 
 PATH: Final = "/api/v1/explain"
-_WHERE_TO_ADD: Final = (
-    "to the configuration, before other rules of its site; then `neurocache ctl config reload`",
-    "`neurocache info` names the file; where there is none, `neurocache config init` writes one",
+_PLACEMENT: Final = "Put these lines before the site's other rules."
+_APPLY_LOCAL: Final = (
+    "Then run `neurocache ctl config reload`. `neurocache info` shows the configuration file;",
+    "if there is none, create it with `neurocache config init`.",
+)
+_APPLY_CLUSTER: Final = (
+    "This node uses the cluster configuration: save it with `neurocache ctl config get > FILE`,",
+    "edit the file, then run `neurocache ctl config push FILE`.",
 )
 _INDENT: Final = "  "
 _MS: Final = 1_000
-_MOMENTS: Final = ("expires", "born", "date")
+_TIMESTAMPS: Final = ("expires", "born", "date")
+
+app = App()
 
 
-def add_verbs(verbs: Verbs) -> None:
-    """Adds the verb to the command line."""
-    verb = verbs.add(
-        "explain",
-        run_explain,
-        "how a URL is cached, what a request for it would get, and why",
-        is_local=True,
-        epilog="Nothing is fetched and no limit is counted. The request accepts the codings of a\n"
-        "browser; with -H 'Accept-Encoding:' none, like that of curl.",
-    )
-    verb.add_argument("url", metavar="URL", help="http://HOST/PATH?QUERY as a client asks for it")
-    verb.add_argument(
-        *("-H", "--header"),
-        action="append",
-        default=[],
-        type=_parse_field,
-        metavar="'NAME: VALUE'",
-        help="a field of the request; may be given several times",
-    )
-    verb.add_argument("-X", "--method", default="GET", metavar="METHOD")
-    verb.add_argument("--client", metavar="ADDRESS", help="as if asked from there")
-    add_looking_options(verb)
-
-
-def _parse_field(text: str) -> list[str]:
+def _parse_header(text: str) -> tuple[str, str]:
     name, colon, value = text.partition(":")
     if not colon:
-        raise argparse.ArgumentTypeError(f"`{text}` is no field: write 'Name: value'")
-    return [name.strip(), value.strip()]
+        raise typer.BadParameter(f"expected 'Name: value', got `{text}`", param_hint="'--header'")
+    return name.strip(), value.strip()
 
 
-def run_explain(options: argparse.Namespace) -> int:
-    """Explains; exit code 2 where the node cannot read the question."""
-    question = {"url": options.url, "method": options.method, "headers": options.header}
-    if options.client:
-        question["client"] = options.client
-    answer = ask_node(options, PATH, question)
-    if options.output in ("json", "jsonl"):
-        print(json.dumps(answer, indent=2 if options.output == "json" else None))
-    else:
-        print("\n".join(describe(options.url, answer)))
-    return exit_codes.OK
+@app.command(
+    "explain",
+    examples=[
+        "ctl explain http://example.org/logo.png",
+        "ctl explain 'http://example.org/?a=1' -H 'Accept-Language: de' -o json",
+    ],
+)
+def explain(
+    *,
+    url: Annotated[
+        str,
+        typer.Argument(metavar="URL", help="URL as a client requests it: http://HOST/PATH?QUERY."),
+    ],
+    headers: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--header", "-H", metavar="'NAME: VALUE'", help="Request header. Can be repeated."
+        ),
+    ] = None,
+    method: Annotated[
+        str, typer.Option("--method", "-X", metavar="METHOD", help="Request method.")
+    ] = "GET",
+    client: Annotated[
+        str | None, typer.Option(metavar="ADDRESS", help="Client IP address to assume.")
+    ] = None,
+    node: Node,
+    output: Output,
+) -> None:
+    """Explain how a URL is cached, and why a request for it would be a hit or a miss.
+
+    The request is simulated: nothing is fetched, and it does not count toward rate limits. It has a
+    browser's Accept-Encoding header; pass -H 'Accept-Encoding:' to omit it, as curl does.
+    """
+    request = {"url": url, "method": method, "headers": [*map(_parse_header, headers or ())]}
+    if client:
+        request["client"] = client
+    response = node.post(PATH, request)
+    if output in ("json", "jsonl"):
+        print_json(output, response)
+        return
+    has_cluster_config = bool(response.get("advice")) and uses_cluster_config(node)
+    print("\n".join(describe(url, response, has_cluster_config=has_cluster_config)))
 
 
-def describe(url: str, answer: dict[str, Any]) -> Iterator[str]:
-    """The document as lines for people; what came from outside is escaped."""
-    yield f"{_show(url)} on node {answer['node']}"
-    verdict = answer["decision"]
-    status = f" (status {verdict['status']})" if verdict.get("status") else ""
+def uses_cluster_config(node: AdminClient) -> bool:
+    """Whether the node's sites are changed with `config push` instead of `config reload`."""
+    return node.get("/api/v1/status").get("revision") is not None
+
+
+def describe(
+    url: str, response: dict[str, Any], *, has_cluster_config: bool = False
+) -> Iterator[str]:
+    """Format an explanation as lines of text. Values from clients and origins are escaped."""
+    yield f"{_escape(url)} on node {response['node']}"
+    decision = response["decision"]
+    status = f" (status {decision['status']})" if decision.get("status") else ""
     yield from _section(
         "decision",
         [
-            f"{verdict['cache_status']}{status}: {verdict['reason']}",
-            f"{verdict['explanation']} [{verdict['source']}]",
-            *([verdict["then"]] if verdict.get("then") else []),
+            f"{decision['cache_status']}{status}: {decision['reason']}",
+            f"{decision['explanation']} [{decision['source']}]",
+            *([decision["then"]] if decision.get("then") else []),
         ],
     )
-    yield from _section("line", [answer["overload"]] if answer.get("overload") else [])
-    if advice := answer.get("advice"):
+    yield from _section(
+        "overload protection", [response["overload"]] if response.get("overload") else []
+    )
+    if advice := response.get("advice"):
         lines = [_INDENT + line for line in advice["lines"]]
-        yield from _section("advice", [f"{advice['text']}, add:", *lines, *_WHERE_TO_ADD])
-    asked = [f"{_show(name)}: {_show(value)}" for name, value in answer.get("request_headers", ())]
-    yield from _section("asked with", asked)
-    yield from _section("site", _describe_site(answer.get("site")))
-    yield from _section("key", _describe_key(answer.get("key") or {}))
-    yield from _section("stored", _describe_stored(answer))
-    yield from _section("freshness", _describe_freshness(answer.get("freshness")))
-    if "events" in answer:
-        yield from _section("state", _describe_state(answer))
-        events = [_describe_event(event) for event in answer["events"]]
-        yield from _section("events", events or ["none remembered"])
+        steps = _APPLY_CLUSTER if has_cluster_config else _APPLY_LOCAL
+        yield from _section("advice", [f"{advice['text']}, add:", *lines, _PLACEMENT, *steps])
+    headers = [
+        f"{_escape(name)}: {_escape(value)}" for name, value in response.get("request_headers", ())
+    ]
+    yield from _section("request headers", headers)
+    yield from _section("site", _describe_site(response.get("site")))
+    yield from _section("cache key", _describe_key(response.get("key") or {}))
+    yield from _section("stored", _describe_stored(response))
+    yield from _section("freshness", _describe_freshness(response.get("freshness")))
+    if "events" in response:
+        yield from _section("state", _describe_state(response))
+        events = [_describe_event(event) for event in response["events"]]
+        yield from _section("events", events or ["none recorded"])
 
 
 def _section(name: str, lines: list[str]) -> Iterator[str]:
@@ -108,11 +126,11 @@ def _section(name: str, lines: list[str]) -> Iterator[str]:
         yield from (_INDENT + line for line in lines)
 
 
-def _show(value: object) -> str:
+def _escape(value: object) -> str:
     return escape(str(value).encode("latin-1", "backslashreplace"))
 
 
-def _moment(seconds: int) -> str:
+def _format_time(seconds: int) -> str:
     try:
         return datetime.fromtimestamp(seconds, UTC).isoformat().replace("+00:00", "Z")
     except (ValueError, OverflowError, OSError):
@@ -122,48 +140,48 @@ def _moment(seconds: int) -> str:
 def _describe_site(site: dict[str, Any] | None) -> list[str]:
     if site is None:
         return []
-    rules = ", ".join(site["rules"]) or "no rule is for this path"
+    rules = ", ".join(site["rules"]) or "no rule matches this path"
     return [
         f"hosts   {' '.join(site['hosts'])}",
-        f"rules   {_show(rules)}",
-        f"origin  is asked for {_show(site['origin_target'])}",
+        f"rules   {_escape(rules)}",
+        f"origin  receives a request for {_escape(site['origin_target'])}",
     ]
 
 
 def _describe_key(key: dict[str, Any]) -> list[str]:
-    lines = [f"primary  {_show(key['primary'])}"] if key else []
+    lines = [f"primary  {_escape(key['primary'])}"] if key else []
     if key.get("has_implicit_vary"):
-        lines.append("asks     as programs do: what it gets is kept apart from the page")
-    for name, label in (("parameters_kept", "counts"), ("parameters_dropped", "dropped")):
+        lines.append("implicit Vary: an XHR, JSON or prefetch request, cached separately")
+    for name, label in (("parameters_kept", "params"), ("parameters_dropped", "ignored")):
         if key.get(name):
-            lines.append(f"{label:<8} {_show(' '.join(key[name]))}")
+            lines.append(f"{label:<8} {_escape(' '.join(key[name]))}")
     for item in key.get("selected_by", ()):
-        value = "(absent)" if item["value"] is None else _show(item["value"])
-        lines.append(f"variant  {_show(item['name'])} = {value}, by {item['because']}")
+        value = "(absent)" if item["value"] is None else _escape(item["value"])
+        lines.append(f"variant  {_escape(item['name'])} = {value}, selected by {item['because']}")
     if key.get("unkeyed"):
-        names = _show(", ".join(key["unkeyed"]))
-        lines.append(f"unkeyed  {names}: the answer is not kept for others, unless it varies by it")
+        names = _escape(", ".join(key["unkeyed"]))
+        lines.append(f"unkeyed  {names}: the response is shared only if its Vary header lists them")
     if key.get("variants_known"):
         lines.append(f"variants {key['variants_known']} known")
     return lines
 
 
-def _describe_stored(answer: dict[str, Any]) -> list[str]:
-    stored = answer.get("stored")
+def _describe_stored(response: dict[str, Any]) -> list[str]:
+    stored = response.get("stored")
     if stored is None:
-        return ["nothing"] if "stored" in answer else []
-    size = "length unknown yet" if stored["bytes"] is None else f"{stored['bytes']} bytes"
-    origin = answer.get("filled_from") or "an origin that is not remembered"
+        return ["nothing"] if "stored" in response else []
+    size = "length not yet known" if stored["bytes"] is None else f"{stored['bytes']} bytes"
+    origin = response.get("filled_from") or "an unknown origin"
     lines = [
         f"status {stored['status']}, {size}, {stored['age_s']} s old"
-        + (", a part" if stored["part_of"] else "")
-        + (", still arriving" if stored["is_filling"] else ""),
-        f"filled {_moment(stored['filled_at'])} from {origin}",
+        + (", partial response" if stored["part_of"] else "")
+        + (", fill in progress" if stored["is_filling"] else ""),
+        f"filled {_format_time(stored['filled_at'])} from {origin}",
     ]
     texts = {**stored["validators"], **stored["cache_control"]}
     texts["tags"] = " ".join(stored["tags"])
     texts["hash"] = stored["content_hash"]
-    lines += [f"{name}: {_show(value)}" for name, value in texts.items() if value]
+    lines += [f"{name}: {_escape(value)}" for name, value in texts.items() if value]
     lines += stored["flags"]
     return lines
 
@@ -174,46 +192,47 @@ def _describe_freshness(freshness: dict[str, Any] | None) -> list[str]:
     lines = ["fresh" if freshness["is_fresh"] else "not fresh"]
     for line in freshness["lines"]:
         value = line["value_s"]
-        is_moment = line["name"] in _MOMENTS or line["name"].endswith("_until")
-        shown = "-" if value is None else _moment(value) if is_moment else f"{value} s"
+        is_timestamp = line["name"] in _TIMESTAMPS or line["name"].endswith("_until")
+        shown = "-" if value is None else _format_time(value) if is_timestamp else f"{value} s"
         lines.append(f"{line['name']:<30} {shown:<22} {line['how']}")
     return lines
 
 
-def _describe_state(answer: dict[str, Any]) -> list[str]:
-    flight, purge, holders = answer["fetch"], answer["purge"], answer["holders"]
-    judged = answer["storability"]
+def _describe_state(response: dict[str, Any]) -> list[str]:
+    fetch, purge, holders = response["fetch"], response["purge"], response["holders"]
+    storability = response["storability"]
     lines = []
-    if judged is not None:
+    if storability is not None:
         lines.append(
-            f"last response: {judged['cache_status']}: {judged['reason']}, {judged['explanation']} "
-            f"[{judged['source']}]"
+            f"last response: {storability['cache_status']}: {storability['reason']}, "
+            f"{storability['explanation']} [{storability['source']}]"
         )
-    if flight["is_fetching"] or flight["filling"]:
+    if fetch["is_fetching"] or fetch["filling"]:
         lines.append(
-            f"being fetched: {flight['waiting']} wait, {flight['filling']} fills can be joined"
+            f"fetch in progress: {fetch['waiting']} requests waiting, "
+            f"{fetch['filling']} cache fills readable"
         )
-    if answer["uncacheable_for_s"]:
+    if response["uncacheable_for_s"]:
         lines.append(
-            f"remembered as uncacheable for {answer['uncacheable_for_s']:.0f} s: "
-            "each request asks the origin for itself"
+            f"hit-for-miss for another {response['uncacheable_for_s']:.0f} s: "
+            "requests go to the origin without collapsing"
         )
     if purge["is_soft_purged"]:
-        lines.append("soft-purged: stale until it is renewed")
+        lines.append("soft-purged: stale until it is revalidated")
     for item in purge["recent"]:
         kind = "soft" if item["soft"] else "hard"
-        lines.append(f"{kind} purge at {_moment(item['at'])} by {_show(item['by'])}")
+        lines.append(f"{kind} purge at {_format_time(item['at'])} by {_escape(item['by'])}")
     peers = holders["peers"]
-    others = "not known" if peers is None else ", ".join(peers) or "none"
-    lines.append(f"held by this node: {'yes' if holders['this_node'] else 'no'}; peers: {others}")
+    others = "unknown" if peers is None else ", ".join(peers) or "none"
+    lines.append(f"stored on this node: {'yes' if holders['this_node'] else 'no'}; peers: {others}")
     return lines
 
 
 def _describe_event(event: dict[str, Any]) -> str:
     origin = f" from {event['origin']}" if event["origin"] else ""
     status = f" {event['status']}" if event["status"] else ""
-    moment = datetime.fromtimestamp(event["at_ms"] / _MS, UTC)
+    time = datetime.fromtimestamp(event["at_ms"] / _MS, UTC)
     return (
-        f"{moment:%Y-%m-%dT%H:%M:%S}.{event['at_ms'] % _MS:03d}Z  "
+        f"{time:%Y-%m-%dT%H:%M:%S}.{event['at_ms'] % _MS:03d}Z  "
         f"{event['cache_status']}{status}{origin}: {event['reason']}"
     )

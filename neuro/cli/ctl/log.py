@@ -1,117 +1,121 @@
-"""`neurocache ctl log`: follows the access log of a node.
-
-Owns its words, the reading of server-sent events, and the form of a line for people.
-"""
-
-from __future__ import annotations
+"""`neurocache ctl log`: follow a node's access log, which it streams as server-sent events."""
 
 import json
-import time
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterator, Mapping
+from typing import Annotated, Any, Final
 from urllib.parse import urlencode
 
-from neuro.cli import exit_codes
-from neuro.cli.admin_client import follow
-from neuro.cli.ctl.asking import add_looking_options, look_at_node
-from neuro.cli.ctl.words import whole_number
+import typer
+
+from neuro.cli.admin_client import AdminClient
+from neuro.cli.app import App, Shared
+from neuro.cli.ctl.options import Node, Output
 from neuro.cli.messages import print_error
-from neuro.cli.own_token import read_token
+from neuro.cli.parsers import whole_number
 from neuro.cli.rows import escape
 
-if TYPE_CHECKING:
-    import argparse
-    from collections.abc import Iterator
-
-    from neuro.cli.ctl.words import Verbs
-
 PATH: Final = "/api/v1/log"
-FILTERS: Final = ("site", "host", "status", "cache_status", "path")
+RENAMED_FILTERS: Final = {"--word": "--cache-status"}
+
+app = App()
 
 
-def add_verbs(verbs: Verbs) -> None:
-    """Adds the verb to the command line."""
-    verb = verbs.add(
-        "log",
-        run_log,
-        "follow the access log of a node",
-        is_local=True,
-        epilog="Also where the node writes none: then it notes requests while somebody follows.\n"
-        "A follower that is too slow loses lines, and is told how many.",
-    )
-    add_filter_options(verb)
-    verb.add_argument("--limit", type=whole_number, metavar="N", help="end after so many lines")
-    add_looking_options(verb)
+def _filter_option(name: str, metavar: str, text: str) -> Any:
+    return typer.Option(name, metavar=metavar, help=text, rich_help_panel="Filters")
 
 
-def add_filter_options(verb: argparse.ArgumentParser) -> None:
-    """Which lines are wanted."""
-    verb.add_argument("--site", default="", metavar="NAME", help="with all its hosts")
-    verb.add_argument("--host", default="", help="of the request, as in the log")
-    verb.add_argument("--status", default="", help="404, or a class: 4xx")
-    verb.add_argument(
-        "--word", dest="cache_status", default="", help="HIT, MISS, STALE, BYPASS, ..."
-    )
-    verb.add_argument("--path", default="", metavar="PATTERN", help="path and query, `*` and `?`")
+def _collect_filters(
+    *,
+    site: Annotated[
+        str | None, _filter_option("--site", "NAME", "Site name. Matches all hosts of the site.")
+    ] = None,
+    host: Annotated[
+        str | None, _filter_option("--host", "HOST", "Request host, as it appears in the log.")
+    ] = None,
+    status: Annotated[
+        str | None, _filter_option("--status", "CODE", "Status code (404) or class (4xx).")
+    ] = None,
+    cache_status: Annotated[
+        str | None,
+        _filter_option("--cache-status", "STATUS", "Cache status: HIT, MISS, STALE, BYPASS, ..."),
+    ] = None,
+    path: Annotated[
+        str | None,
+        _filter_option("--path", "PATTERN", "Path and query, with `*` and `?` as wildcards."),
+    ] = None,
+) -> dict[str, str]:
+    values = {
+        "site": site,
+        "host": host,
+        "status": status,
+        "cache_status": cache_status,
+        "path": path,
+    }
+    return {name: value for name, value in values.items() if value}
 
 
-def run_log(options: argparse.Namespace) -> int:
-    """Prints lines until there are enough, or for ever."""
-    left = options.limit
-    for line in read_lines(options):
-        if options.output in ("json", "jsonl"):
-            print(json.dumps(line), flush=True)
-        else:
-            print(show_line(line), flush=True)
-        if left is not None:
-            left -= 1
-            if left <= 0:
-                break
-    return exit_codes.OK
+Filters = Annotated[dict[str, str], Shared(_collect_filters)]
+"""The filter options that were given, as query parameters of the log endpoint."""
 
 
-def check_site(options: argparse.Namespace) -> None:
-    """A name with a slip would look like a site to which nobody comes.
+@app.command(
+    "log",
+    examples=[
+        "ctl log",
+        "ctl log --cache-status MISS --path '/api/*' --limit 100 -o jsonl",
+        "ctl log --status 5xx",
+    ],
+    renamed=RENAMED_FILTERS,
+)
+def log(
+    *,
+    limit: Annotated[
+        int | None, typer.Option(metavar="N", parser=whole_number, help="Exit after N entries.")
+    ] = None,
+    filters: Filters,
+    node: Node,
+    output: Output,
+) -> None:
+    """Follow the access log of a node.
 
-    Raises:
-        AdminError: `--site` names none.
+    This also works if the access log is disabled: the node then records requests only while this
+    command runs. If the reader is too slow, entries are dropped and their number is reported.
     """
-    if options.site:
-        look_at_node(options, f"/api/v1/site?{urlencode({'name': options.site})}")
+    for count, entry in enumerate(follow_log(node, filters), 1):
+        print(json.dumps(entry) if output in ("json", "jsonl") else format_entry(entry), flush=True)
+        if limit is not None and count >= limit:
+            break
 
 
-def read_lines(
-    options: argparse.Namespace, *, deadline_s: float | None = None
+def check_site(node: AdminClient, site: str | None) -> None:
+    """Raise `AdminError` for an unknown site, so that a typo does not look like an idle site."""
+    if site:
+        node.get(f"/api/v1/site?{urlencode({'name': site})}")
+
+
+def follow_log(
+    node: AdminClient, filters: Mapping[str, str], *, deadline_s: float | None = None
 ) -> Iterator[dict[str, Any]]:
-    """The lines of the log, until a monotonic deadline if there is one; what is lost is told."""
-    check_site(options)
-    wanted = {name: getattr(options, name) for name in FILTERS if getattr(options, name)}
-    path = f"{PATH}?{urlencode(wanted)}" if wanted else PATH
-    token = read_token(options.token_file)
+    """Yield log entries, until a monotonic deadline if one is given. Report drops on stderr."""
+    check_site(node, filters.get("site"))
     is_lost = False
-    for text in follow(
-        options.admin, path, timeout_ms=options.timeout, token=token, deadline_s=deadline_s
-    ):
-        name, _, value = text.partition(": ")
+    for line in node.follow(f"{PATH}?{urlencode(filters)}" if filters else PATH, deadline_s):
+        name, _, value = line.partition(": ")
         if name == "event":
             is_lost = value == "lost"
         elif name == "data":
             document = json.loads(value)
             if is_lost:
-                print_error(f"{document['lost']} lines were lost: this follower is too slow")
+                print_error(f"{document['lost']} log entries dropped: the reader is too slow")
             else:
                 yield document
             is_lost = False
 
 
-def show_line(line: dict[str, Any]) -> str:
-    """One line for people, in the order in which it is read."""
-    cells = (line["ts"], line["cache"], line["reason"], line["status"], line["method"])
-    url = f"{line['host']}{line['target']}"
-    sizes = f"{line['bytes']} {line['duration_s'] * 1_000:.1f}ms {line['client'] or '-'}"
+def format_entry(entry: dict[str, Any]) -> str:
+    """Format a log entry as one line of text, with control characters escaped."""
+    cells = (entry["ts"], entry["cache"], entry["reason"], entry["status"], entry["method"])
+    url = f"{entry['host']}{entry['target']}"
+    sizes = f"{entry['bytes']} {entry['duration_s'] * 1_000:.1f}ms {entry['client'] or '-'}"
     text = " ".join([*(str(cell) for cell in cells), url, sizes])
     return escape(text.encode("utf-8", "surrogateescape"))
-
-
-def monotonic_deadline_s(duration_ms: int) -> float:
-    """When a duration from now on is over."""
-    return time.monotonic() + duration_ms / 1_000

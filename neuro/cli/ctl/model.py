@@ -1,209 +1,271 @@
-"""`neurocache ctl model`: trains a GPT-2 on old access logs, and says which model a group uses.
+"""`neurocache ctl model`: train GPT-2 prediction models and manage those of a cluster.
 
-Owns words and output. Training runs in a process of its own (neuro.train.gpt.job), for it needs
-torch and takes minutes; everything else is asked of a node, which speaks for its group.
+Training runs locally, in a child process (neuro.train.gpt.job). The other subcommands call the
+admin API of one node, and apply to its whole cluster.
 """
 
-from __future__ import annotations
-
-import argparse
 import json
 import os
 from datetime import UTC, datetime
+from http import HTTPStatus
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Annotated, Any, Final
+
+import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.admin_client import ask, fetch
+from neuro.cli.admin_client import AdminClient
+from neuro.cli.app import App, fail
 from neuro.cli.ctl import predict
-from neuro.cli.ctl.asking import add_looking_options, ask_node
-from neuro.cli.ctl.training import add_nice_option, print_failure, run_training
-from neuro.cli.ctl.words import whole_number
-from neuro.cli.messages import print_detail, print_error
-from neuro.cli.own_token import read_token
+from neuro.cli.ctl.options import Node, Output
+from neuro.cli.ctl.training import (
+    NICE_DEFAULT,
+    LogsArgument,
+    NiceOption,
+    SeedOption,
+    fail_training,
+    run_training,
+)
+from neuro.cli.messages import print_detail
 from neuro.cli.rows import print_one, print_rows
 from neuro.errors import AdminError
 from neuro.units import format_size_rounded
 
-if TYPE_CHECKING:
-    from neuro.cli.ctl.words import Verbs
-
 PATH: Final = "/api/v1/models"
-_COLUMNS: Final = ("model", "active", "made", "size", "urls", "node", "with_model", "nodes")
-_STEPS: Final = {"read": "1/3 reading", "learn": "2/3 learning", "compete": "3/3 competing"}
-_OK: Final = 200
-_SHORT: Final = 12
-"""Letters of a name that are shown; more than enough to tell models apart."""
+_COLUMNS: Final = (
+    "model",
+    "active",
+    "created",
+    "size",
+    "urls",
+    "without_model",
+    "with_model",
+    "nodes",
+)
+_STEPS: Final = {"read": "1/3 reading", "learn": "2/3 training", "compete": "3/3 evaluating"}
+_SCORE_LABELS: Final = {"node": "built-in", "both": "combined"}
+_SHORT_ID_LENGTH: Final = 12
+
+app = App()
+model = app.group("model", "Train and manage the GPT-2 models that predict requests.")
 
 
-def add_verbs(verbs: Verbs) -> None:
-    """Adds the verbs to the command line."""
-    model = verbs.add_group("model", "a network that predicts requests, trained on access logs")
-    train = model.add(
-        "train",
-        run_train,
-        "learn from access logs; the group uses the model if a node predicts better with it",
-        epilog="Logs of nginx, Apache, Caddy and NeuroCache, also compressed; without any: from "
-        "what\nthe nodes have seen, see `neurocache ctl patterns`. Takes minutes.\n"
-        "Needs torch: docs/guides/prefetch/training-models.md says how to install it.",
-        is_local=True,
-    )
-    train.add_argument("logs", nargs="*", type=Path, metavar="ACCESS_LOG")
-    train.add_argument("--epochs", type=int, default=0, help="how often to go through them (8)")
-    train.add_argument("--seed", type=whole_number, default=0, help="of everything that is drawn")
-    add_nice_option(train)
-    train.add_argument(
-        "--models",
-        type=Path,
-        metavar="DIR",
-        help="only write the model there, and give it to no node",
-    )
-    add = model.add(
-        "add", run_add, "give a group a model that was trained elsewhere", is_local=True
-    )
-    add.add_argument("file", type=Path, metavar="FILE", help="what `train --models DIR` wrote")
-    add.add_argument("--activate", action="store_true", help="put it in use at once")
-    listed = model.add("list", run_list, "all models of the group, the latest first", is_local=True)
-    show = model.add("show", run_show, "where a model comes from, and its worth", is_local=True)
-    show.add_argument("model", nargs="?", default="", help="its name's start; else the active")
-    activate = model.add("activate", run_activate, "put a model in use, or `none`", is_local=True)
-    activate.add_argument("model", help="its name's start, or `none`")
-    back = model.add("rollback", run_rollback, "back to what was in use before", is_local=True)
-    predict.add_forget(model)
-    for verb in (train, add, listed, show, activate, back):
-        add_looking_options(verb)
+@model.command("train", examples=["ctl model train /var/log/nginx/access.log*", "ctl model train"])
+def train(
+    *,
+    logs: LogsArgument = None,
+    epochs: Annotated[
+        int,
+        typer.Option(metavar="N", help="Number of passes over the logs. 0 uses the default, 8."),
+    ] = 0,
+    seed: SeedOption = 0,
+    nice: NiceOption = NICE_DEFAULT,
+    models: Annotated[
+        Path | None,
+        typer.Option(metavar="DIR", help="Write the model to this directory and do not upload it."),
+    ] = None,
+    node: Node,
+    output: Output,
+) -> None:
+    """Train a model on access logs, and activate it if it improves the hit ratio.
 
-
-def run_train(options: argparse.Namespace) -> int:
-    """`model train [ACCESS_LOG...]`; exit code 1 when no model came out."""
-    directory = options.models or _find_directory()
-    words = ["--models", str(directory)]
-    words += ["--epochs", str(options.epochs), "--seed", str(options.seed)]
-    last = run_training("gpt", words, _STEPS, options)
+    Takes several minutes and requires PyTorch; see docs/guides/prefetch/training-models.md. Exits
+    with 1 if no model was produced.
+    """
+    directory = models or _find_directory()
+    args = ["--models", str(directory), "--epochs", str(epochs), "--seed", str(seed)]
+    last = run_training("gpt", args, _STEPS, logs=logs, nice=nice, node=node)
     if "name" not in last:
-        return print_failure(last)
+        fail_training(last)
     name, report = last["name"], last["report"]
     file = directory / f"{name}.onnx"
-    is_given = not options.models and _give_trained(options, file, is_for_use=report["is_won"])
-    if options.output in ("json", "jsonl"):
-        is_active = is_given and report["is_won"]
+    is_uploaded = not models and _try_upload(node, file, activate=report["is_won"])
+    if output in ("json", "jsonl"):
+        is_active = is_uploaded and report["is_won"]
         print(json.dumps({"model": name, "file": str(file), "active": is_active, **report}))
     else:
-        _print_report({"model": name[:_SHORT], "report": report})
+        _print_report({"model": name[:_SHORT_ID_LENGTH], "report": report})
         print(f"file        {file}")
-    return exit_codes.OK
 
 
-def run_add(options: argparse.Namespace) -> int:
-    """`model add FILE`."""
+@model.command("add", examples=["ctl model add models/3fa9.onnx --activate"])
+def add(
+    *,
+    file: Annotated[
+        Path,
+        typer.Argument(
+            metavar="FILE", readable=False, help="ONNX file written by `model train --models DIR`."
+        ),
+    ],
+    activate: Annotated[bool, typer.Option("--activate", help="Also activate the model.")] = False,
+    node: Node,
+    output: Output,
+) -> None:
+    """Upload a model that was trained elsewhere to the cluster."""
     try:
-        data = options.file.read_bytes()
+        data = file.read_bytes()
     except OSError as error:
-        print_error(f"`{options.file}` can not be read: {error.strerror}")
-        return exit_codes.FAILED
-    row = _make_row(_send(options, f"?activate={int(options.activate)}", data))
-    print_one(options.output, _COLUMNS, row)
-    return exit_codes.OK
+        fail(f"cannot read `{file}`: {error.strerror}", code=exit_codes.FAILED)
+    print_one(output, _COLUMNS, _make_row(_upload(node, data, activate=activate)))
 
 
-def run_list(options: argparse.Namespace) -> int:
-    """`model list`."""
-    status, body = fetch(options.admin, PATH, timeout_ms=options.timeout)
-    answer = json.loads(body) if status == _OK else {}
-    if "models" not in answer:
-        raise AdminError(f"`{options.admin}` knows no models: does it predict?", url=PATH)
-    print_rows(options.output, _COLUMNS, map(_make_row, answer["models"]))
-    if answer["error"]:
-        print_detail(f"this node goes on without the model in use: {answer['error']}")
-    return exit_codes.OK
+@model.command("list", examples=["ctl model list -o table"])
+def list_models(*, node: Node, output: Output) -> None:
+    """List the cluster's models, newest first.
+
+    The columns `without_model` and `with_model` show top-1/top-10 accuracy.
+    """
+    status, body = node.fetch(PATH)
+    response = json.loads(body) if status == HTTPStatus.OK else {}
+    if "models" not in response:
+        message = f"`{node.address}` returned no model list (HTTP {status})"
+        raise AdminError(f"{message}; check that prediction is enabled", url=PATH)
+    print_rows(output, _COLUMNS, map(_make_row, response["models"]))
+    if response["error"]:
+        print_detail(f"this node is running without the active model: {response['error']}")
 
 
-def run_show(options: argparse.Namespace) -> int:
-    """`model show [MODEL]`."""
-    answer = _ask(options, "/show", {"model": options.model})
-    if options.output in ("json", "jsonl"):
-        print(json.dumps(answer))
+@model.command("show", examples=["ctl model show", "ctl model show 3fa9 -o json"])
+def show(
+    *,
+    prefix: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[MODEL]", help="Model ID or its prefix. Default: the active model."
+        ),
+    ] = None,
+    node: Node,
+    output: Output,
+) -> None:
+    """Show a model's training data and evaluation results."""
+    response = node.post(f"{PATH}/show", {"model": prefix or ""})
+    if output in ("json", "jsonl"):
+        print(json.dumps(response))
     else:
-        _print_report(answer)
-        print(f"nodes       {', '.join(answer['nodes'])}")
-    return exit_codes.OK
+        _print_report(response)
+        print(f"nodes       {', '.join(response['nodes'])}")
 
 
-def run_activate(options: argparse.Namespace) -> int:
-    """`model activate MODEL`."""
-    start = "" if options.model == "none" else options.model
-    return _print_active(options, _ask(options, "/activate", {"model": start}))
+@model.command("activate", examples=["ctl model activate 3fa9", "ctl model activate none"])
+def activate_model(
+    *,
+    prefix: Annotated[
+        str, typer.Argument(metavar="MODEL", help="Model ID or its prefix, or `none`.")
+    ],
+    node: Node,
+    output: Output,
+) -> None:
+    """Activate a model on all nodes, or deactivate the current one."""
+    request = {"model": "" if prefix == "none" else prefix}
+    _print_active(output, node.post(f"{PATH}/activate", request))
 
 
-def run_rollback(options: argparse.Namespace) -> int:
-    """`model rollback`."""
-    return _print_active(options, _ask(options, "/rollback", {}))
+@model.command("rollback", examples=["ctl model rollback"])
+def rollback(*, node: Node, output: Output) -> None:
+    """Roll back to the previously active model."""
+    _print_active(output, node.post(f"{PATH}/rollback", {}))
 
 
-def _give_trained(options: argparse.Namespace, file: Path, *, is_for_use: bool) -> bool:
-    """Gives the group what was just trained; it is worth minutes, and lost by no failure."""
+@model.command(
+    "forget",
+    examples=[
+        "ctl model forget --url-prefix http://example.org/private/",
+        "ctl model forget --client 203.0.113.7",
+    ],
+)
+def forget(
+    *,
+    url_prefix: Annotated[
+        str | None,
+        typer.Option(
+            metavar="URL", help="Delete URLs with this prefix (http://HOST/...) on all nodes."
+        ),
+    ] = None,
+    client: Annotated[
+        str | None,
+        typer.Option(metavar="ADDRESS", help="Delete this client's request history on this node."),
+    ] = None,
+    node: Node,
+    output: Output,
+) -> None:
+    """Delete the access patterns learned about URLs or from a client."""
+    if (url_prefix is None) == (client is None):
+        fail("expected either `--url-prefix` or `--client`", "neurocache ctl model forget --help")
+    request = {"client": client} if client else {"url_prefix": url_prefix}
+    response = node.post(f"{predict.PATH}/forget", request)
+    if output in ("json", "jsonl"):
+        print(json.dumps(response))
+    elif client:
+        print(
+            "deleted the client's history" if response["forgotten"] else "no data for this client"
+        )
+    else:
+        print(f"deleted the access patterns of {response['forgotten']} URLs")
+    if not client and not response.get("is_replicated", True):
+        print_detail("the deletion did not reach the other nodes; run the command again")
+
+
+def _upload(node: AdminClient, data: bytes, *, activate: bool) -> dict[str, Any]:
+    return node.request(f"{PATH}?activate={int(activate)}", data)
+
+
+def _try_upload(node: AdminClient, file: Path, *, activate: bool) -> bool:
+    """Upload a new model. On failure, print how to retry without training it again."""
     try:
-        _send(options, f"?activate={int(is_for_use)}", file.read_bytes())
+        _upload(node, file.read_bytes(), activate=activate)
     except AdminError as error:
-        print_detail(f"no node has the model yet: {error.message}")
-        print_detail(f"`neurocache ctl model add {file}` gives it to one")
+        print_detail(f"cannot upload the model: {error.message}")
+        print_detail(f"upload it later with `neurocache ctl model add {file}`")
         return False
     return True
 
 
 def _find_directory() -> Path:
-    from neuro.config.sections.node import find_data_home  # noqa: PLC0415 (loads the schema of options)
+    from neuro.config.sections.node import find_data_home  # noqa: PLC0415 (slow import)
 
     return find_data_home(os.environ) / "models"
 
 
-def _ask(options: argparse.Namespace, path: str, question: dict[str, str]) -> dict[str, Any]:
-    return ask_node(options, PATH + path, question)
-
-
-def _send(options: argparse.Namespace, path: str, body: bytes) -> dict[str, Any]:
-    token = read_token(options.token_file)
-    return ask(options.admin, PATH + path, timeout_ms=options.timeout, body=body, token=token)
-
-
-def _print_active(options: argparse.Namespace, answer: dict[str, Any]) -> int:
-    print_one(options.output, ("active",), {"active": answer["active"] or "none"})
-    return exit_codes.OK
+def _print_active(output: str, response: dict[str, Any]) -> None:
+    print_one(output, ("active",), {"active": response["active"] or "none"})
 
 
 def _make_row(model: dict[str, Any]) -> dict[str, Any]:
     return {
         "model": model["model"],
         "active": model["active"],
-        "made": datetime.fromtimestamp(model["made_s"], UTC).isoformat(timespec="seconds"),
+        "created": datetime.fromtimestamp(model["made_s"], UTC).isoformat(timespec="seconds"),
         "size": format_size_rounded(model["size_bytes"]),
         "urls": model["url_count"],
-        "node": _show_score(model["scores"].get("node")),
-        "with_model": _show_score(model["scores"].get("both")),
+        "without_model": _format_score(model["scores"].get("node")),
+        "with_model": _format_score(model["scores"].get("both")),
         "nodes": ",".join(model["nodes"]),
     }
 
 
-def _show_score(score: dict[str, float] | None) -> str:
-    """Hits at the first guess and among ten, in percent."""
+def _format_score(score: dict[str, float] | None) -> str:
+    """Format top-1 and top-10 accuracy as percentages."""
     if not score:
         return "-"
     return f"{100 * score['hit_at_1']:.1f}/{100 * score['hit_at_10']:.1f}%"
 
 
 def _print_report(model: dict[str, Any]) -> None:
-    """What was learned from, and how it did, in sentences."""
+    """Print a model's training data and evaluation results."""
     report = model["report"]
     print(f"model       {model['model']}, {report.get('made', '')}")
-    print(f"learned     {report['requests']:,} requests in {report['visits']:,} visits")
-    print(f"judged      {report['judged']:,} requests after those it learned from")
-    print("next URL    first guess / among ten")
-    for who, score in report["scores"].items():
-        print(f"  {who:9} {_show_score(score)}")
+    print(f"trained on  {report['requests']:,} requests in {report['visits']:,} sessions")
+    print(f"evaluated   on {report['judged']:,} later, held-out requests")
+    print("accuracy    top-1/top-10")
+    for predictor, score in report["scores"].items():
+        print(f"  {_SCORE_LABELS.get(predictor, predictor):9} {_format_score(score)}")
     if hits := report.get("hits"):
-        print(f"no wait     {hits['node']:.1%} without it, {hits['both']:.1%} with it, same budget")
-        print(f"  gain      {100 * hits['lower']:+.1f} to {100 * hits['upper']:+.1f} points")
+        print(f"hit ratio   {hits['node']:.1%} without, {hits['both']:.1%} with the model")
+        gain = f"{100 * hits['lower']:+.1f} to {100 * hits['upper']:+.1f}"
+        print(f"  gain      {gain} percentage points (95% CI), at the same prefetch budget")
     if report["is_won"]:
-        print("verdict     fewer visitors wait with it")
+        print("result      the model improves the hit ratio")
     else:
-        print("verdict     no fewer wait with it on this site, but by chance: leave it out")
+        print(
+            "result      no statistically significant improvement on this site; do not activate it"
+        )

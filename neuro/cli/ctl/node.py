@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 from neuro.cli import exit_codes
+from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.asking import add_looking_options, ask_node, look_at_node
 from neuro.cli.ctl.log import check_site
 from neuro.cli.messages import print_detail
@@ -67,7 +68,7 @@ def add_verbs(verbs: Verbs) -> None:
 
 def run_objects(options: argparse.Namespace) -> int:
     """Rows on standard output, how many there are beside it."""
-    check_site(options)
+    check_site(AdminClient(options.admin, options.timeout, options.token_file), options.site)
     query = urlencode({"contains": options.contains, "site": options.site})
     found = look_at_node(options, f"/api/v1/objects?{query}")
     rows = found["rows"]

@@ -76,28 +76,28 @@ def purge(
         "soft": soft,
         "dry_run": dry_run,
     }
-    _print_answer(output, node.post(PATH, request))
+    _print_result(output, node.post(PATH, request))
 
 
-def _print_answer(output: str, answer: dict[str, Any]) -> None:
+def _print_result(output: str, response: dict[str, Any]) -> None:
     if output in ("json", "jsonl"):
-        print_json(output, answer)
+        print_json(output, response)
         return
-    count = answer["objects"]
+    count = response["objects"]
     what = "an unknown number of objects" if count is None else f"{count} objects"
-    verb = "made stale" if answer["soft"] else "purged"
-    if answer["dry_run"]:
+    verb = "marked stale" if response["soft"] else "purged"
+    if response["dry_run"]:
         print(f"dry run: {what} would be {verb}")
-        for key in answer["sample"]:
+        for key in response["sample"]:
             print(f"  {key}")
     elif count is None:
-        print(f"purge {answer['sequence']}: in force, the sweep goes on")
+        print(f"purge {response['sequence']}: in effect; the sweep continues in the background")
     else:
-        print(f"purge {answer['sequence']}: {what} {verb}{_tell_nodes(answer['nodes'])}")
+        print(f"purge {response['sequence']}: {what} {verb}{_describe_nodes(response['nodes'])}")
 
 
-def _tell_nodes(nodes: dict[str, list[int]] | None) -> str:
-    """In a group the objects are those of the node that was asked; the purge holds on all."""
+def _describe_nodes(nodes: dict[str, list[int]] | None) -> str:
+    """Describe which nodes have applied the purge. The object count is only this node's."""
     count = 0 if nodes is None else sum(map(len, nodes.values()))
     if nodes is None or count < 2:
         return ""
@@ -106,5 +106,5 @@ def _tell_nodes(nodes: dict[str, list[int]] | None) -> str:
         for state in ("pending", "down")
         if nodes.get(state)
     ]
-    told = ", ".join([f"in force on {len(nodes['applied'])} of {count} nodes", *others])
-    return f" here; {told}"
+    summary = ", ".join([f"applied on {len(nodes['applied'])} of {count} nodes", *others])
+    return f" on this node; {summary}"

@@ -1,43 +1,34 @@
-"""`neurocache ctl stat`: a node's counters, and how fast they grow.
-
-Owns the reading of the text exposition format as far as a node writes it, and the rates. Every
-figure is one of `/metrics`; the node does nothing for this that a scrape would not.
-"""
-
-from __future__ import annotations
+"""`neurocache ctl stat`: a node's metrics and their rates, computed by scraping `/metrics`."""
 
 import fnmatch
 import shutil
 import sys
 import time
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
-from neuro.cli import exit_codes
-from neuro.cli.admin_client import fetch
-from neuro.cli.ctl.asking import add_looking_options
-from neuro.cli.ctl.words import duration_ms
+import typer
+
+from neuro.cli.admin_client import AdminClient
+from neuro.cli.app import App
+from neuro.cli.ctl.options import Node, Output
 from neuro.cli.messages import unescaped
+from neuro.cli.parsers import duration, duration_ms
 from neuro.cli.rows import print_rows
 from neuro.errors import AdminError
-
-if TYPE_CHECKING:
-    import argparse
-
-    from neuro.cli.ctl.words import Verbs
 
 PATH: Final = "/metrics"
 _PREFIX: Final = "neurocache_"
 _COLUMNS: Final = ("name", "value", "per_s")
-_GROWING: Final = ("counter", "histogram", "summary")
+_COUNTER_TYPES: Final = ("counter", "histogram", "summary")
 _OK: Final = 200
 _MS_PER_S: Final = 1_000
 _CLEAR: Final = "\033[H\033[J"
-_FIGURES_WIDTH: Final = 24
-"""Room for value and rate beside a name."""
+_VALUES_WIDTH: Final = 24
+"""Terminal columns reserved for the value and the rate."""
 _MAIN: Final = (
     "http_requests_total",
-    *(f'requests_total{{cache="{word}"}}' for word in ("hit", "miss", "stale", "revalidated")),
-    *(f'requests_total{{cache="{word}"}}' for word in ("bypass", "error")),
+    *(f'requests_total{{cache="{status}"}}' for status in ("hit", "miss", "stale", "revalidated")),
+    *(f'requests_total{{cache="{status}"}}' for status in ("bypass", "error")),
     *(f'responses_total{{status_class="{digit}xx"}}' for digit in "45"),
     "sent_bytes_total",
     "requests_in_flight",
@@ -48,73 +39,83 @@ _MAIN: Final = (
     "process_resident_memory_bytes",
     "origin_requests_total*",
 )
-"""What is looked at first, on one screen."""
+"""The metrics shown by default, which fit on one screen."""
+_DEFAULT_INTERVAL_MS: Final = duration("1s")
+
+app = App()
 
 
 class Sample(NamedTuple):
-    """One figure; `grows` where a rate means something."""
+    """One metric sample. `is_counter` is true if its rate is meaningful."""
 
     name: str
     value: float
-    grows: bool
+    is_counter: bool
 
 
-def add_verbs(verbs: Verbs) -> None:
-    """Adds the verb to the command line."""
-    verb = verbs.add(
-        "stat",
-        run_stat,
-        "counters of a node, and how fast they grow",
-        is_local=True,
-        epilog="Without `--once` again and again until Ctrl-C. NAMES are patterns such as\n"
-        "`http_requests*` or `responses*4xx*`, without the prefix of the metrics; without any the\n"
-        "main ones are shown, with `--all` all.",
-    )
-    verb.add_argument("names", nargs="*", metavar="NAME", help="patterns with `*` and `?`")
-    verb.add_argument("--all", action="store_true", help="every counter, not the main ones")
-    verb.add_argument("-1", "--once", action="store_true", help="one interval, then end")
-    verb.add_argument(
-        "--interval", type=duration_ms, default="1s", metavar="DURATION", help="default: 1s"
-    )
-    add_looking_options(verb)
+@app.command(
+    "stat",
+    examples=["ctl stat --once", "ctl stat 'http_requests*' '*outcome=*' --interval 5s -o table"],
+)
+def stat(
+    *,
+    patterns: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[NAME]...",
+            help="Metric names without the `neurocache_` prefix, with `*` and `?` as wildcards, "
+            "such as `responses*4xx*`. Default: the main metrics.",
+        ),
+    ] = None,
+    everything: Annotated[bool, typer.Option("--all", help="Show all metrics.")] = False,
+    once: Annotated[bool, typer.Option("--once", "-1", help="Exit after one interval.")] = False,
+    interval_ms: Annotated[
+        int,
+        typer.Option(
+            "--interval", metavar="DURATION", parser=duration_ms, help="Refresh interval."
+        ),
+    ] = _DEFAULT_INTERVAL_MS,
+    node: Node,
+    output: Output,
+) -> None:
+    """Show a node's metrics and their rates per second.
 
-
-def run_stat(options: argparse.Namespace) -> int:
-    """Prints figures with their rates."""
-    names = ["*"] if options.all else options.names or list(_MAIN)
-    is_screen = options.output == "table" and not (options.all or options.names)
-    before, started_s = _read(options), time.monotonic()
+    Runs until Ctrl-C unless `--once` is given.
+    """
+    names = ["*"] if everything else patterns or list(_MAIN)
+    is_screen = output == "table" and not (everything or patterns)
+    before, started_s = _scrape(node), time.monotonic()
     while True:
-        time.sleep(options.interval / _MS_PER_S)
-        after, now_s = _read(options), time.monotonic()
+        time.sleep(interval_ms / _MS_PER_S)
+        after, now_s = _scrape(node), time.monotonic()
         rows = make_rows(before, after, now_s - started_s, names)
-        if options.output == "table" and not options.once:
+        if output == "table" and not once:
             unescaped(sys.stdout).write(_CLEAR)
-        print_rows(options.output, _COLUMNS, fit(rows) if is_screen else rows)
-        if options.once:
-            return exit_codes.OK
+        print_rows(output, _COLUMNS, fit(rows) if is_screen else rows)
+        if once:
+            return
         before, started_s = after, now_s
 
 
 def fit(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """As much of the rows as the terminal has room for, below a line of titles."""
+    """Truncate the rows to the terminal's size, leaving space for the header."""
     size = shutil.get_terminal_size()
-    width = max(_FIGURES_WIDTH, size.columns - _FIGURES_WIDTH)
+    width = max(_VALUES_WIDTH, size.columns - _VALUES_WIDTH)
     return [
         row if len(row["name"]) <= width else {**row, "name": row["name"][: width - 1] + "…"}
         for row in rows[: max(1, size.lines - 2)]
     ]
 
 
-def _read(options: argparse.Namespace) -> dict[str, Sample]:
-    status, body = fetch(options.admin, PATH, timeout_ms=options.timeout)
+def _scrape(node: AdminClient) -> dict[str, Sample]:
+    status, body = node.fetch(PATH)
     if status != _OK:
-        raise AdminError(f"`{options.admin}` gives no metrics (status {status})", url=PATH)
+        raise AdminError(f"cannot read metrics from `{node.address}`: status {status}", url=PATH)
     return parse_metrics(body.decode("utf-8", "replace"))
 
 
 def parse_metrics(text: str) -> dict[str, Sample]:
-    """The samples of a scrape by name and labels; buckets of histograms are left out.
+    """Parse a scrape into samples by name and labels, omitting histogram buckets.
 
     Source: Prometheus text exposition format 0.0.4.
     """
@@ -130,9 +131,9 @@ def parse_metrics(text: str) -> dict[str, Sample]:
             continue
         family = name.partition("{")[0]
         stem = family.removesuffix("_count").removesuffix("_sum")
-        grows = kinds.get(family, kinds.get(stem, "")) in _GROWING
+        is_counter = kinds.get(family, kinds.get(stem, "")) in _COUNTER_TYPES
         try:
-            samples[name] = Sample(name.removeprefix(_PREFIX), float(value), grows)
+            samples[name] = Sample(name.removeprefix(_PREFIX), float(value), is_counter)
         except ValueError:
             continue
     return samples
@@ -141,15 +142,15 @@ def parse_metrics(text: str) -> dict[str, Sample]:
 def make_rows(
     before: dict[str, Sample], after: dict[str, Sample], elapsed_s: float, names: list[str]
 ) -> list[dict[str, Any]]:
-    """What is to be shown: the figures that are meant, with the growth of those that grow."""
+    """Return a row for each sample that matches `names`, with a rate for counters."""
     rows = []
     for key, sample in after.items():
         if names and not any(fnmatch.fnmatchcase(sample.name, name) for name in names):
             continue
         value = int(sample.value) if sample.value.is_integer() else sample.value
         row: dict[str, Any] = {"name": sample.name, "value": value}
-        if sample.grows and key in before:
-            grown = max(0.0, sample.value - before[key].value)
-            row["per_s"] = round(grown / elapsed_s, 1)
+        if sample.is_counter and key in before:
+            increase = max(0.0, sample.value - before[key].value)
+            row["per_s"] = round(increase / elapsed_s, 1)
         rows.append(row)
     return rows

@@ -1,49 +1,46 @@
-"""`neurocache ctl top`: what a node is asked for most, how fast it answers, and why it misses.
+"""`neurocache ctl top`: a live view of a node's top URLs, response times and miss reasons.
 
-Owns the figures of a window and the screen. It watches the access log as `ctl log` does: it costs
-the node what one follower costs, and a hit nothing. Every count is bounded: heavy hitters by
-Space-Saving, durations by a reservoir. With `--all` it prints what the whole group has counted.
+The command follows the access log like `ctl log` and aggregates it locally, so it costs the node no
+more than one log reader. Memory is bounded: the top lists use the Space-Saving algorithm, and the
+percentiles use reservoir sampling. `--all` prints the cluster's stored totals instead.
 """
 
-from __future__ import annotations
-
-import json
 import random
 import shutil
 import sys
 import time
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterator, Mapping
+from typing import Annotated, Any, Final, Literal
 from urllib.parse import urlencode
 
-from neuro.cli import exit_codes
-from neuro.cli.ctl.asking import add_looking_options, look_at_node
-from neuro.cli.ctl.log import add_filter_options, monotonic_deadline_s, read_lines
-from neuro.cli.ctl.words import duration_ms, whole_number
+import typer
+
+from neuro.cli.admin_client import AdminClient
+from neuro.cli.app import App, fail
+from neuro.cli.ctl.log import RENAMED_FILTERS, Filters, follow_log
+from neuro.cli.ctl.options import Node, Output
 from neuro.cli.messages import unescaped
-from neuro.cli.rows import escape, print_rows
-from neuro.cli.words import refuse_words
+from neuro.cli.parsers import duration, duration_ms, whole_number
+from neuro.cli.rows import escape, print_json, print_rows
 from neuro.telemetry.ranking import HeavyHitters
 from neuro.units import format_size_rounded
 
-if TYPE_CHECKING:
-    import argparse
-    from collections.abc import Iterator
-
-    from neuro.cli.ctl.words import Verbs
-
 DURATIONS_MAX: Final = 10_000
-"""Durations kept for the percentiles: enough for p99 to within a few of a hundred."""
+"""Size of the reservoir, enough to estimate p99 to within a few percent."""
 _PERCENTILES: Final = (50, 90, 99)
 _CLEAR: Final = "\033[H\033[J"
 _MS_PER_S: Final = 1_000
 _LISTS: Final = ("urls", "hosts", "statuses", "misses")
 _HITS: Final = ("HIT", "STALE", "PREFETCHED")
 _LOOKUPS: Final = (*_HITS, "MISS", "REVALIDATED", "COLLAPSED")
-"""As in the node's own hit ratio: neuro.server.reports.status."""
+"""The denominator of the hit ratio, as in neuro.server.reports.status."""
+_DEFAULT_INTERVAL_MS: Final = duration("2s")
+
+app = App()
 
 
 class Window:
-    """The figures of one stretch of time."""
+    """The statistics of one refresh interval."""
 
     def __init__(self) -> None:
         self.lists = {name: HeavyHitters() for name in _LISTS}
@@ -53,22 +50,22 @@ class Window:
         self.body_bytes = 0
         self._durations_s: list[float] = []
 
-    def add(self, line: dict[str, Any]) -> None:
-        """Counts a line of the log."""
-        word = line["cache"]
+    def add(self, entry: dict[str, Any]) -> None:
+        """Count one access log entry."""
+        cache_status = entry["cache"]
         self.requests += 1
-        self.hits += word in _HITS
-        self.lookups += word in _LOOKUPS
-        self.body_bytes += line["bytes"]
-        self.lists["urls"].add(f"{line['host']}{line['target']}")
-        self.lists["hosts"].add(line["host"])
-        self.lists["statuses"].add(str(line["status"]))
-        if word not in _HITS:
-            self.lists["misses"].add(f"{word} {line['reason']}")
-        self._keep(line["duration_s"])
+        self.hits += cache_status in _HITS
+        self.lookups += cache_status in _LOOKUPS
+        self.body_bytes += entry["bytes"]
+        self.lists["urls"].add(f"{entry['host']}{entry['target']}")
+        self.lists["hosts"].add(entry["host"])
+        self.lists["statuses"].add(str(entry["status"]))
+        if cache_status not in _HITS:
+            self.lists["misses"].add(f"{cache_status} {entry['reason']}")
+        self._sample(entry["duration_s"])
 
     def describe(self, elapsed_s: float, count: int) -> dict[str, Any]:
-        """For JSON; `elapsed_s` is the length of the window."""
+        """Return the statistics as a JSON document, with at most `count` rows in each list."""
         ordered = sorted(self._durations_s)
         return {
             "seconds": round(elapsed_s, 3),
@@ -87,8 +84,8 @@ class Window:
             },
         }
 
-    def _keep(self, duration_s: float) -> None:
-        """Each of all durations is kept with the same chance."""
+    def _sample(self, duration_s: float) -> None:
+        """Add a duration to the reservoir, in which every duration is equally likely to be."""
         if len(self._durations_s) < DURATIONS_MAX:
             self._durations_s.append(duration_s)
             return
@@ -97,99 +94,112 @@ class Window:
             self._durations_s[at] = duration_s
 
 
-def add_verbs(verbs: Verbs) -> None:
-    """Adds the verb to the command line."""
-    verb = verbs.add(
-        "top",
-        run_top,
-        "what a node is asked for most, how fast it answers, why it misses",
-        is_local=True,
-        epilog="Made of what `ctl log` shows; with `--access-log-sample` the rates are those of\n"
-        "the sample. Without `--once` until Ctrl-C.",
-    )
-    add_filter_options(verb)
-    verb.add_argument("-1", "--once", action="store_true", help="one window, then end")
-    verb.add_argument(
-        "--interval", type=duration_ms, default="2s", metavar="DURATION", help="default: 2s"
-    )
-    verb.add_argument(
-        "--count",
-        type=whole_number,
-        metavar="N",
-        help="rows of a list (default: what fits the terminal, else 10)",
-    )
-    verb.add_argument("--all", action="store_true", help="instead: sums of all sites and nodes")
-    spans = ("hour", "day", "month", "year")
-    verb.add_argument("--span", choices=spans, help="with `--all`: of the last; default: hour")
-    add_looking_options(verb)
+@app.command(
+    "top",
+    examples=[
+        "ctl top",
+        "ctl top --once --interval 10s -o json",
+        "ctl top --host example.org --cache-status MISS",
+        "ctl top --all --span month",
+    ],
+    renamed=RENAMED_FILTERS,
+)
+def top(
+    *,
+    once: Annotated[bool, typer.Option("--once", "-1", help="Exit after one interval.")] = False,
+    interval_ms: Annotated[
+        int,
+        typer.Option(
+            "--interval", metavar="DURATION", parser=duration_ms, help="Refresh interval."
+        ),
+    ] = _DEFAULT_INTERVAL_MS,
+    count: Annotated[
+        int | None,
+        typer.Option(
+            metavar="N",
+            parser=whole_number,
+            help="Rows in each list. Default: as many as fit the terminal, otherwise 10.",
+        ),
+    ] = None,
+    totals: Annotated[
+        bool, typer.Option("--all", help="Show the totals of all sites and nodes instead.")
+    ] = False,
+    span: Annotated[
+        Literal["hour", "day", "month", "year"] | None,
+        typer.Option(help="Period that `--all` covers, up to now. Default: hour."),
+    ] = None,
+    filters: Filters,
+    node: Node,
+    output: Output,
+) -> None:
+    """Show a node's most requested URLs, response times and miss reasons.
 
-
-def run_top(options: argparse.Namespace) -> int:
-    """Shows one window after another."""
-    if options.all:
-        return _run_all(options)
-    if options.span:
-        refuse_words("`--span` is of sums", "neurocache ctl top --all --span day")
+    Runs until Ctrl-C unless `--once` is given. The statistics are computed from the entries that
+    `ctl log` shows, so with `--access-log-sample` the rates are those of the sample.
+    """
+    if totals:
+        _print_totals(node, output, filters, span or "hour", count)
+        return
+    if span:
+        fail("`--span` requires `--all`", f"neurocache ctl top --all --span {span}")
     while True:
         started_s, window = time.monotonic(), Window()
-        for line in read_lines(options, deadline_s=monotonic_deadline_s(options.interval)):
-            window.add(line)
+        for entry in follow_log(node, filters, deadline_s=started_s + interval_ms / _MS_PER_S):
+            window.add(entry)
         size = shutil.get_terminal_size()
-        is_screen = options.output == "table"
+        is_screen = output == "table"
         fitting = max(1, (size.lines - 2 - len(_LISTS)) // len(_LISTS)) if is_screen else 10
-        document = window.describe(time.monotonic() - started_s, options.count or fitting)
-        if options.output in ("json", "jsonl"):
-            indent = 2 if options.output == "json" else None
-            print(json.dumps(document, indent=indent), flush=True)
+        document = window.describe(time.monotonic() - started_s, count or fitting)
+        if output in ("json", "jsonl"):
+            print_json(output, document)
         else:
-            if options.output == "table" and not options.once:
+            if is_screen and not once:
                 unescaped(sys.stdout).write(_CLEAR)
             width = size.columns if is_screen else None
-            print("\n".join(line[:width] for line in show(document)), flush=True)
-        if options.once:
-            return exit_codes.OK
+            print("\n".join(line[:width] for line in format_window(document)))
+        sys.stdout.flush()
+        if once:
+            return
 
 
-def _run_all(options: argparse.Namespace) -> int:
-    if options.host or options.status or options.cache_status or options.path:
-        refuse_words("sums are kept by site alone", "neurocache ctl top --all --site NAME")
-    query = urlencode({"span": options.span or "hour", "site": options.site})
-    found = look_at_node(options, f"/api/v1/analytics?{query}")
-    is_known = options.site in ("", *(site["name"] for site in found["sites"]))
+def _print_totals(
+    node: AdminClient, output: str, filters: Mapping[str, str], span: str, count: int | None
+) -> None:
+    if filters.keys() - {"site"}:
+        fail("`--all` can only be filtered by `--site`", "neurocache ctl top --all --site NAME")
+    site_name = filters.get("site", "")
+    found = node.get(f"/api/v1/analytics?{urlencode({'span': span, 'site': site_name})}")
+    is_known = site_name in ("", *(site["name"] for site in found["sites"]))
     if not is_known and not found["total"]["requests"]:
-        text = f"no site is called `{options.site}`, or it had no request"
-        refuse_words(text, "neurocache ctl top --all")
-    if options.output in ("json", "jsonl"):
-        print(json.dumps(found, indent=2 if options.output == "json" else None))
-        return exit_codes.OK
-    sites = [] if options.site else found["sites"][: options.count]
-    named = [(options.site or "all", found["total"])]
+        fail(f"site `{site_name}` does not exist or had no requests", "neurocache ctl top --all")
+    if output in ("json", "jsonl"):
+        print_json(output, found)
+        return
+    sites = [] if site_name else found["sites"][:count]
+    named = [(site_name or "all", found["total"])]
     named += [(f"site {site['name'] or '(other)'}", site) for site in sites]
-    named += [(f"node {node['node']}", node) for node in found["nodes"]]
+    named += [(f"node {each['node']}", each) for each in found["nodes"]]
     rows = [
         {
-            "of": name,
+            "scope": name,
             "requests": row["requests"],
             "hit%": f"{100 * row['hits'] / row['lookups']:.1f}" if row["lookups"] else "-",
-            "sent": format_size_rounded(row["bytes"])
-            if options.output == "table"
-            else row["bytes"],
+            "sent": format_size_rounded(row["bytes"]) if output == "table" else row["bytes"],
             **{kind: row[f"status_{kind}"] for kind in ("2xx", "3xx", "4xx", "5xx")},
             "mean_ms": "-" if row["mean_s"] is None else f"{row['mean_s'] * _MS_PER_S:.1f}",
         }
         for name, row in named
     ]
-    print_rows(options.output, tuple(rows[0]), rows)
-    return exit_codes.OK
+    print_rows(output, tuple(rows[0]), rows)
 
 
-def show(document: dict[str, Any]) -> Iterator[str]:
-    """The document for people."""
+def format_window(document: dict[str, Any]) -> Iterator[str]:
+    """Format the statistics of a window as lines of text."""
     ratio = document["hit_ratio"]
     shown = "-" if ratio is None else f"{100 * ratio:.1f}%"
     times = " ".join(f"{name} {value:.1f}ms" for name, value in document["duration_ms"].items())
     yield (
-        f"{document['requests_per_s']} requests/s  hits {shown}  "
+        f"{document['requests_per_s']} requests/s  hit ratio {shown}  "
         f"{document['bytes_per_s']} bytes/s  {times}"
     )
     for name in _LISTS:
@@ -197,5 +207,5 @@ def show(document: dict[str, Any]) -> Iterator[str]:
             yield name
         for hitter in document[name]:
             text = escape(hitter["key"].encode("utf-8", "surrogateescape"))
-            doubt = f" (to {hitter['error']} less)" if hitter["error"] else ""
-            yield f"  {hitter['times']:>8}  {text}{doubt}"
+            error = f" (overcounted by up to {hitter['error']})" if hitter["error"] else ""
+            yield f"  {hitter['times']:>8}  {text}{error}"

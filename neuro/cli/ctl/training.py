@@ -1,6 +1,7 @@
-"""Trainings that `neurocache ctl` starts, each in a process of its own: it needs torch, and time.
+"""Running the training jobs of `ctl model train` and `ctl policy train`.
 
-Owns how they are started, what they learn from, and how far they are. Never what they learn.
+Training needs PyTorch and takes minutes, so it runs in a child process (see neuro.train) that
+reports its progress as JSON lines.
 """
 
 from __future__ import annotations
@@ -12,77 +13,96 @@ import sys
 import tempfile
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
+
+import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.admin_client import ask
-from neuro.cli.ctl.words import whole_number
-from neuro.cli.messages import print_detail, print_error, unescaped
-from neuro.cli.own_token import read_token
+from neuro.cli.app import fail
+from neuro.cli.messages import print_detail, unescaped
+from neuro.cli.parsers import whole_number
 
 if TYPE_CHECKING:
-    import argparse
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
+    from neuro.cli.admin_client import AdminClient
+
 _HINTS: Final = {
-    "weights_invalid": "name a `--file` that is not there yet, to begin with this version's",
-    "missing": "docs/guides/prefetch/training-models.md says which program has it, or how to install it",
-    "too_little": "name more access logs, or wait until the node has seen more visitors",
+    "weights_invalid": "pass a `--file` that does not exist yet, to start from the bundled weights",
+    "missing": "install the training dependencies, see docs/guides/prefetch/training-models.md",
+    "too_little": "pass more access logs, or wait until the node has recorded more sessions",
 }
 SESSIONS_AT_ONCE: Final = 200
-"""An answer stays below the 4 MiB that are read of one."""
-_NICE_DEFAULT: Final = 15
+"""Page size, which keeps a response below 4 MiB."""
+NICE_DEFAULT: Final = 15
 _NICE_MAX: Final = 19
 
-
-def add_nice_option(train: argparse.ArgumentParser) -> None:
-    """Add `--nice`, which `run_training` reads, to a training command."""
-    train.add_argument(
+LogsArgument = Annotated[
+    list[Path] | None,
+    typer.Argument(
+        metavar="[ACCESS_LOG]...",
+        readable=False,
+        help="Access logs of nginx, Apache, Caddy or NeuroCache, optionally compressed. Default: "
+        "the sessions that the nodes have recorded (see `neurocache ctl patterns`).",
+    ),
+]
+SeedOption = Annotated[
+    int, typer.Option("--seed", metavar="N", parser=whole_number, help="Random seed.")
+]
+NiceOption = Annotated[
+    int,
+    typer.Option(
         "--nice",
         metavar="N",
-        type=whole_number,
-        default=_NICE_DEFAULT,
-        help="lower the CPU priority of training by N, as nice(1) does; 0 keeps the priority "
-        f"(default: {_NICE_DEFAULT}, which leaves training little CPU time on a busy host)",
-    )
+        parser=whole_number,
+        help="Lower the CPU priority of training by N, as nice(1) does; 0 keeps the priority. "
+        "The default leaves training little CPU time on a busy host.",
+    ),
+]
 
 
 def run_training(
-    what: str, words: Sequence[str], steps: Mapping[str, str], options: argparse.Namespace
+    job: str,
+    args: Sequence[str],
+    steps: Mapping[str, str],
+    *,
+    logs: Sequence[Path] | None,
+    nice: int,
+    node: AdminClient,
 ) -> dict[str, Any]:
-    """The last thing that the process said: its result, or `error`; and its exit `status`.
+    """Run a training job on access logs, or on the node's sessions if there are no logs.
 
     Args:
-        what: `gpt` or `policy`, of neuro.train.
-        words: for its command line, before the logs.
-        steps: what people read for each step that it names.
+        job: `gpt` or `policy`, a package of neuro.train.
+        args: Command line options of the job.
+        steps: The label to display for each step that the job reports.
+
+    Returns:
+        The job's last message, which has its result or an `error`, with its exit code as `status`.
 
     Raises:
-        AdminError: without logs, and the node can not be asked what it has seen.
+        AdminError: The sessions cannot be read from the node.
     """
-    if options.logs:
-        return _run_job(what, [*words, "--", *map(str, options.logs)], steps, options.nice)
-    with tempfile.TemporaryDirectory(prefix="neurocache-visits-") as folder:
-        log = Path(folder) / "visits"
-        write_own_visits(options, log)
-        return _run_job(what, [*words, "--", str(log)], steps, options.nice)
+    if logs:
+        return _run_job(job, [*args, "--", *map(str, logs)], steps, nice)
+    with tempfile.TemporaryDirectory(prefix="neurocache-sessions-") as directory:
+        log = Path(directory) / "sessions"
+        write_sessions(node, log)
+        return _run_job(job, [*args, "--", str(log)], steps, nice)
 
 
-def print_failure(last: Mapping[str, Any]) -> int:
-    """Says why a training has no result; the exit code."""
-    hint = _HINTS.get(last.get("code", ""), "")
-    print_error(last.get("error") or f"training ended with code {last['status']}", hint)
-    return exit_codes.FAILED
+def fail_training(last: Mapping[str, Any]) -> NoReturn:
+    """Report why a training job produced no result, and exit."""
+    message = last.get("error") or f"training exited with code {last['status']}"
+    fail(message, _HINTS.get(last.get("code", ""), ""), exit_codes.FAILED)
 
 
-def _run_job(
-    what: str, words: Sequence[str], steps: Mapping[str, str], nice: int
-) -> dict[str, Any]:
-    import subprocess  # noqa: PLC0415 (`ctl` stays light)
+def _run_job(job: str, args: Sequence[str], steps: Mapping[str, str], nice: int) -> dict[str, Any]:
+    import subprocess  # noqa: PLC0415 (keeps the start of `ctl` fast)
 
     is_frozen = getattr(sys, "frozen", False)
-    job = ["test", "role", "trainer", what] if is_frozen else ["-m", f"neuro.train.{what}.job"]
-    command = [sys.executable, *job, *words]
+    entry = ["test", "role", "trainer", job] if is_frozen else ["-m", f"neuro.train.{job}.job"]
+    command = [sys.executable, *entry, *args]
     last: dict[str, Any] = {}
     with (
         subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child,  # noqa: S603
@@ -100,18 +120,18 @@ def _run_job(
 
 @contextlib.contextmanager
 def _showing_progress(steps: Mapping[str, str]) -> Iterator[Callable[[dict[str, Any]], None]]:
-    """A bar on a terminal; elsewhere a line when a step begins."""
+    """Show a progress bar on a terminal, or else print a line when each step begins."""
     if not sys.stderr.isatty():
         begun: set[str] = set()
 
-        def name_step(told: dict[str, Any]) -> None:
-            if told["step"] not in begun:
-                begun.add(told["step"])
-                print(steps[told["step"]], file=sys.stderr)
+        def print_step(progress: dict[str, Any]) -> None:
+            if progress["step"] not in begun:
+                begun.add(progress["step"])
+                print(steps[progress["step"]], file=sys.stderr)
 
-        yield name_step
+        yield print_step
         return
-    from rich.console import Console  # noqa: PLC0415 (for a terminal only)
+    from rich.console import Console  # noqa: PLC0415 (only needed on a terminal)
     from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn  # noqa: PLC0415
 
     columns = (
@@ -123,26 +143,23 @@ def _showing_progress(steps: Mapping[str, str]) -> Iterator[Callable[[dict[str, 
     with Progress(*columns, console=Console(file=unescaped(sys.stderr)), transient=True) as bar:
         tasks: dict[str, Any] = {}
 
-        def show(told: dict[str, Any]) -> None:
-            step = told["step"]
+        def show(progress: dict[str, Any]) -> None:
+            step = progress["step"]
             if step not in tasks:
                 tasks[step] = bar.add_task(steps[step], total=1.0, note="")
-            bar.update(tasks[step], completed=told["share"], note=told["note"])
+            bar.update(tasks[step], completed=progress["share"], note=progress["note"])
 
         yield show
 
 
-# -- What the nodes of a group have seen of their visitors, as an access log to learn from.
-
-
-def write_own_visits(options: argparse.Namespace, file: Path) -> None:
-    """Writes all sessions that the node at `--admin` knows, a request a line.
+def write_sessions(node: AdminClient, file: Path) -> None:
+    """Write the sessions that the cluster has recorded as a JSON access log.
 
     Raises:
-        AdminError: it cannot be asked, or keeps none.
+        AdminError: The node is unreachable or does not record access patterns.
     """
     with file.open("w", encoding="ascii") as log:
-        for session in _read_sessions(options):
+        for session in _read_sessions(node):
             started_s = datetime.fromisoformat(session["started_at"]).timestamp()
             for step in session["steps"]:
                 line = {
@@ -155,23 +172,17 @@ def write_own_visits(options: argparse.Namespace, file: Path) -> None:
                 log.write(json.dumps(line) + "\n")
 
 
-def _read_sessions(options: argparse.Namespace) -> Iterator[dict[str, Any]]:
-    """Each once, although new ones move the others on while they are read."""
+def _read_sessions(node: AdminClient) -> Iterator[dict[str, Any]]:
+    """Yield each session once, although new sessions shift the pages while they are read."""
     seen: set[tuple[str, str]] = set()
     skip = 0
     while True:
-        answer = ask(
-            options.admin,
-            f"/api/v1/patterns?count={SESSIONS_AT_ONCE}&skip={skip}",
-            timeout_ms=options.timeout,
-            body=b"",
-            token=read_token(options.token_file),
-        )
-        for session in answer["sessions"]:
+        response = node.request(f"/api/v1/patterns?count={SESSIONS_AT_ONCE}&skip={skip}", b"")
+        for session in response["sessions"]:
             name = session["client"], session["started_at"]
             if name not in seen:
                 seen.add(name)
                 yield session
-        if len(answer["sessions"]) < SESSIONS_AT_ONCE:
+        if len(response["sessions"]) < SESSIONS_AT_ONCE:
             return
         skip += SESSIONS_AT_ONCE

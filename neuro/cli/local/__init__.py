@@ -1,1 +1,1 @@
-"""Commands that ask this machine, and no node: what is in place, what is wrong, what counts."""
+"""Commands that inspect the local host and its configuration: `doctor`, `info` and `config`."""

@@ -1,7 +1,8 @@
-"""What the parent zone says of ours, beside what the group would have it say.
+"""Comparison of the DNS zone's actual delegation with the one that the cluster needs.
 
-Owns the questions, to this machine's resolver and then to a server of the parent: a resolver would
-give the zone's own word, and it is the registrar's that lasts for days.
+The host's resolver is used only to find the parent zone's servers, which are then queried directly.
+A resolver would return the zone's own NS records, but it is the parent's records that stay cached
+for days.
 """
 
 from __future__ import annotations
@@ -22,14 +23,14 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 PORT: Final = 53
-ANSWER_S: Final = 3.0
+TIMEOUT_S: Final = 3.0
 SERVERS_MAX: Final = 3
-"""Of the resolvers, and of the parent's, that are tried."""
+"""Maximum number of resolvers, and of parent zone servers, to try."""
 _RESOLVERS_FILE: Final = Path("/etc/resolv.conf")
 
 
 def list_records(dns: Mapping[str, Any]) -> list[str]:
-    """The lines that the parent zone should have, by the part `dns` of a node's status."""
+    """Return the records that the parent zone needs, given `dns` from a node's status."""
     lines = []
     for name, addresses in _find_wanted(dns).items():
         lines.append(f"{dns['zone']}. NS {name}.")
@@ -38,26 +39,26 @@ def list_records(dns: Mapping[str, Any]) -> list[str]:
 
 
 def read_resolvers() -> list[str]:
-    """Those of this machine.
+    """Return the addresses of this host's resolvers.
 
     Raises:
-        OSError: their file cannot be read.
+        OSError: /etc/resolv.conf cannot be read.
     """
     lines = map(str.split, _RESOLVERS_FILE.read_text(errors="replace").splitlines())
-    return [words[1] for words in lines if words[1:] and words[0] == "nameserver"]
+    return [parts[1] for parts in lines if parts[1:] and parts[0] == "nameserver"]
 
 
 def find_changes(
     dns: Mapping[str, Any], resolvers: Sequence[str], port: int = PORT
 ) -> list[Change]:
-    """See `compare_glue`.
+    """Return the changes that the parent zone needs; see `compare_glue`.
 
     Raises:
-        OSError: no server of the parent answers, or no resolver.
+        OSError: No resolver or no server of the parent zone responds.
     """
     zone = dns["zone"]
     parents = _find_parent_servers(zone, resolvers, port)
-    glue = _ask_first(parents, port, zone, NS, recurses=False)
+    glue = _query(parents, port, zone, NS, recurses=False)
     found = {}
     for name in _list_servers(glue, zone):
         # Only names in the zone need glue; the others are looked up like any name.
@@ -67,19 +68,19 @@ def find_changes(
     return compare_glue(zone, _find_wanted(dns), members, found)
 
 
-def is_answering(server: tuple[str, int], zone: str) -> bool:
-    """Whether it answers for the zone by UDP, which is what firewalls are not opened for."""
-    question = messages.pack_question(secrets.randbits(16), zone, messages.SOA, recurses=False)
+def is_authoritative(server: tuple[str, int], zone: str) -> bool:
+    """Whether the server is authoritative for the zone over UDP, which firewalls often block."""
+    query = messages.pack_question(secrets.randbits(16), zone, messages.SOA, recurses=False)
     family = socket.AF_INET6 if ":" in server[0] else socket.AF_INET
-    for _ in range(2):  # one may get lost
+    for _ in range(2):  # Retry once, because a datagram may be lost.
         with (
             contextlib.suppress(OSError, struct.error),
-            socket.socket(family, socket.SOCK_DGRAM) as asker,
+            socket.socket(family, socket.SOCK_DGRAM) as client,
         ):
-            asker.settimeout(ANSWER_S)
-            asker.connect(server)
-            asker.send(question)
-            flags = messages.HEAD.unpack_from(asker.recv(messages.PLAIN_BYTES_MAX))[1]
+            client.settimeout(TIMEOUT_S)
+            client.connect(server)
+            client.send(query)
+            flags = messages.HEAD.unpack_from(client.recv(messages.PLAIN_BYTES_MAX))[1]
             return bool(flags & messages.AUTHORITATIVE)
     return False
 
@@ -90,9 +91,9 @@ def _find_wanted(dns: Mapping[str, Any]) -> dict[str, list[str]]:
 
 def _find_parent_servers(zone: str, resolvers: Sequence[str], port: int) -> list[str]:
     while zone := zone.partition(".")[2]:
-        if servers := _list_servers(_ask_first(resolvers, port, zone, NS, recurses=True), zone):
+        if servers := _list_servers(_query(resolvers, port, zone, NS, recurses=True), zone):
             return servers
-    raise OSError("no zone above it has name servers")
+    raise OSError("no parent zone has name servers")
 
 
 def _list_servers(records: Sequence[Record], zone: str) -> list[str]:
@@ -100,31 +101,31 @@ def _list_servers(records: Sequence[Record], zone: str) -> list[str]:
 
 
 def _resolve(name: str, resolvers: Sequence[str], port: int) -> list[Record]:
-    """As the world does: /etc/hosts may have this machine's name at loopback."""
+    """Resolve a name through DNS only, because /etc/hosts may map it to a loopback address."""
     try:
-        answers = [_ask_first(resolvers, port, name, kind, recurses=True) for kind in (A, AAAA)]
+        responses = [_query(resolvers, port, name, kind, recurses=True) for kind in (A, AAAA)]
     except OSError as error:
-        raise OSError(f"the address of its name server {name} is not found: {error}") from error
-    return [record for records in answers for record in records]
+        raise OSError(f"cannot resolve name server {name}: {error}") from error
+    return [record for records in responses for record in records]
 
 
-def _ask_first(
+def _query(
     servers: Sequence[str], port: int, name: str, kind: int, *, recurses: bool
 ) -> list[Record]:
-    """By TCP, where no glue is left out for want of room."""
-    failure = "none is named"
-    question = messages.pack_question(secrets.randbits(16), name, kind, recurses=recurses)
+    """Query the servers in order until one responds. TCP is used so that no glue is truncated."""
+    failure = "no DNS server is configured"
+    query = messages.pack_question(secrets.randbits(16), name, kind, recurses=recurses)
     for server in servers[:SERVERS_MAX]:
         try:
-            with socket.create_connection((server, port), ANSWER_S) as stream:
-                stream.sendall(len(question).to_bytes(2) + question)
+            with socket.create_connection((server, port), TIMEOUT_S) as stream:
+                stream.sendall(len(query).to_bytes(2) + query)
                 with stream.makefile("rb") as reader:
-                    answer = reader.read(int.from_bytes(reader.read(2)))
-            records = messages.read_records(answer)
+                    response = reader.read(int.from_bytes(reader.read(2)))
+            records = messages.read_records(response)
         except (OSError, ValueError) as error:
             failure = f"{server}: {error}"
         else:
-            if answer[3] & 15 not in (messages.SERVFAIL, messages.REFUSED):
+            if response[3] & 15 not in (messages.SERVFAIL, messages.REFUSED):
                 return records
-            failure = f"{server} gives no answer"
+            failure = f"{server} returned SERVFAIL or REFUSED"
     raise OSError(failure)

@@ -1,7 +1,6 @@
-"""`neurocache doctor`: each line ok, warn or fail, with what mends it.
+"""`neurocache doctor`: print the results of the checks, and write a redacted diagnostic bundle.
 
-Owns the output and its exit code, and what a bug report may hold. What is looked at stands in
-`findings`.
+The checks themselves are in findings.py.
 """
 
 from __future__ import annotations
@@ -15,14 +14,17 @@ import sys
 import tarfile
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
 
 import neuro
 from neuro.cli import exit_codes
 from neuro.cli.admin_client import fetch
-from neuro.cli.local.findings import Finding, examine
-from neuro.cli.local.words import JSON, OwnOption, Usage, load_running
-from neuro.cli.messages import print_error, unescaped
+from neuro.cli.app import App, fail
+from neuro.cli.local.findings import CheckResult, run_checks
+from neuro.cli.local.loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load_running
+from neuro.cli.messages import unescaped
 from neuro.config import OPTIONS
 from neuro.config.sites.reading import SITES_KEY, hide_credentials
 from neuro.errors import AdminError, ConfigError
@@ -32,109 +34,123 @@ if TYPE_CHECKING:
 
     from neuro.config import LoadedConfig
 
-USAGE: Final = Usage(
-    "doctor",
-    "Look for what keeps a node from working well; exit code 1 when something fails",
-    (
-        JSON,
-        OwnOption("--bundle", "write an archive for a bug report, without names", "FILE"),
-    ),
-    (
-        "neurocache doctor",
-        "neurocache doctor --config /etc/neurocache/config.toml",
-        "neurocache doctor --bundle report.tar.gz",
-    ),
-)
-_COLOURS: Final = {"ok": "32", "warn": "33", "fail": "31"}
+_COLORS: Final = {"ok": "32", "warn": "33", "fail": "31"}
 _TIMEOUT_MS: Final = 5_000
-_NODE_PAGES: Final = {"status.json": "/api/v1/status", "metrics.txt": "/metrics"}
+_ADMIN_PATHS: Final = {"status.json": "/api/v1/status", "metrics.txt": "/metrics"}
 _SYSTEM_FILES: Final = ("/etc/os-release", "/proc/meminfo", "/proc/self/limits", "/proc/loadavg")
 _TEXT_BYTES_MAX: Final = 1 << 20
 
 _LOGIN: Final = re.compile(r"://[^/@\s]+@")
 _BEARER: Final = re.compile(r"(?i)\b(bearer|basic) +[A-Za-z0-9._~+/=-]+")
 _QUERY: Final = re.compile(r"\?[^\s\"'<>]+")
-_NAMED: Final = re.compile(
+_HOST: Final = re.compile(
     r"(?<![\w.])(?:"
     r"\d{1,3}(?:\.\d{1,3}){3}"  # IPv4
     r"|[0-9a-f]{1,4}(?::[0-9a-f]{1,4})*::(?:[0-9a-f]{1,4}(?::[0-9a-f]{1,4})*)?"  # IPv6, shortened
     r"|(?:[0-9a-f]{1,4}:){2,7}[0-9a-f]{0,4}"  # IPv6
     r"|(?:[a-z0-9_-]+\.)+[a-z]{2,24}(?![\w(])"  # host names
-    r"|(?<=://)[a-z0-9_-]+(?![\w.@-])"  # those without a dot, as containers have
+    r"|(?<=://)[a-z0-9_-]+(?![\w.@-])"  # host names without a dot, as in containers
     r")",
     re.IGNORECASE,
 )
-_HARMLESS: Final = re.compile(
+_NOT_SENSITIVE: Final = re.compile(
     r"127\..*|localhost|0\.0\.0\.0|\d+(\.\d+)?\.\d+"  # loopback, versions
     r"|[^.]+\.(toml|json|txt|pem|key|log|service|conf|md5|xz)|cluster\.md"
     rf"|{SITES_KEY}\.\d+\..*"
 )
 _OPTIONS: Final = frozenset(option.path for option in OPTIONS)
 
+app = App()
 
-def main(words: Sequence[str]) -> int:
-    """Prints the findings; the exit code."""
-    given, others = USAGE.take(words)
-    findings, loaded = _examine(others)
-    if "--json" in given:
-        print(json.dumps([finding._asdict() for finding in findings], indent=2))
+
+@app.command(
+    "doctor",
+    context_settings=ACCEPT_SERVE_OPTIONS,
+    examples=[
+        "doctor",
+        "doctor --config /etc/neurocache/config.toml",
+        "doctor --bundle report.tar.gz",
+    ],
+)
+def doctor(
+    ctx: typer.Context,
+    *,
+    as_json: JsonFlag = False,
+    bundle: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            readable=False,
+            help="Write a diagnostic archive for a bug report, with host names, addresses and "
+            "credentials redacted.",
+        ),
+    ] = None,
+) -> None:
+    """Check this host and its node for problems, and suggest fixes.
+
+    Checks the configuration, ports, disk, memory, open file limit, origins, certificates, cluster
+    members and DNS delegation. Exits with 1 if a check fails. Accepts every option of
+    `neurocache serve`, such as `--config FILE` or `--id N`.
+    """
+    results, loaded = _load_and_check(ctx.args)
+    if as_json:
+        print(json.dumps([result._asdict() for result in results], indent=2))
     else:
-        _print(findings)
-    if "--bundle" in given:
-        file = Path(given["--bundle"])
+        _print(results)
+    if bundle is not None:
         try:
-            write_bundle(file, findings, loaded)
+            write_bundle(bundle, results, loaded)
         except OSError as error:
-            print_error(f"`{file}` can not be written: {error.strerror}")
-            return exit_codes.FAILED
-        print(f"wrote {file}; read it before you send it", file=sys.stderr)
-    has_failed = any(finding.level == "fail" for finding in findings)
-    return exit_codes.FAILED if has_failed else exit_codes.OK
+            fail(f"cannot write `{bundle}`: {error.strerror}", code=exit_codes.FAILED)
+        print(f"wrote {bundle}; review its contents before you share it", file=sys.stderr)
+    if any(result.level == "fail" for result in results):
+        raise typer.Exit(exit_codes.FAILED)
 
 
-def _examine(words: Sequence[str]) -> tuple[list[Finding], LoadedConfig | None]:
+def _load_and_check(args: Sequence[str]) -> tuple[list[CheckResult], LoadedConfig | None]:
     try:
-        loaded, source = load_running(words)
+        loaded, source = load_running(args)
     except ConfigError as error:
-        fix = "mend that line; `neurocache config validate FILE` checks it"
-        return [Finding("fail", "configuration", str(fault), fix) for fault in error.faults], None
-    return [Finding("ok", "configuration", source), *examine(loaded.config)], loaded
+        fix = "correct the setting, then run `neurocache config validate FILE`"
+        return [
+            CheckResult("fail", "configuration", str(fault), fix) for fault in error.faults
+        ], None
+    return [CheckResult("ok", "configuration", source), *run_checks(loaded.config)], loaded
 
 
-def _print(findings: Sequence[Finding]) -> None:
-    width = max(len(finding.subject) for finding in findings)
-    for finding in findings:
-        level = f"{finding.level:<4}"
+def _print(results: Sequence[CheckResult]) -> None:
+    width = max(len(result.subject) for result in results)
+    for result in results:
+        level = f"{result.level:<4}"
         if sys.stdout.isatty():
-            level = f"\033[{_COLOURS[finding.level]}m{level}\033[0m"
+            level = f"\033[{_COLORS[result.level]}m{level}\033[0m"
         unescaped(sys.stdout).write(level)
-        print(f"  {finding.subject:<{width}}  {finding.text}")
-        if finding.fix:
-            print(f"      {'':<{width}}  fix: {finding.fix}")
+        print(f"  {result.subject:<{width}}  {result.text}")
+        if result.fix:
+            print(f"      {'':<{width}}  fix: {result.fix}")
 
 
-# -- The archive of `neurocache doctor --bundle`: what helps to understand a fault, and names
-# nobody. Secrets stand in files of their own, never read here.
+# The diagnostic bundle. Tokens and keys are stored in separate files, which it never reads.
 
 
 class Redactor:
-    """Takes names out of texts; the same one becomes the same number."""
+    """Removes identifying data from text. Each host is always replaced by the same `host-N`."""
 
     def __init__(self) -> None:
         self._numbers: dict[str, int] = {}
 
     def clean(self, text: str) -> str:
-        """The text without logins, tokens, queries, hosts, addresses and home directories."""
+        """Redact credentials, query strings, host names, addresses and the home directory."""
         text = text.replace(str(Path.home()), "~") if Path.home() != Path("/") else text
-        host = f'"{socket.gethostname().lower()}"'  # as the node's own certificate has it
+        host = f'"{socket.gethostname().lower()}"'  # As in the node's own certificate.
         if host in text and host != '"localhost"':
             text = text.replace(host, f'"{self._number(host)}"')
         text = _BEARER.sub(r"\1 REMOVED", _LOGIN.sub("://REMOVED@", text))
-        return _NAMED.sub(self._replace, _QUERY.sub("?REMOVED", text))
+        return _HOST.sub(self._replace, _QUERY.sub("?REMOVED", text))
 
     def _replace(self, match: re.Match[str]) -> str:
         name = match[0].lower()
-        if name in _OPTIONS or _HARMLESS.fullmatch(name):
+        if name in _OPTIONS or _NOT_SENSITIVE.fullmatch(name):
             return match[0]
         return self._number(name)
 
@@ -142,23 +158,25 @@ class Redactor:
         return f"host-{self._numbers.setdefault(name, len(self._numbers) + 1)}"
 
 
-def write_bundle(file: Path, findings: Sequence[Finding], loaded: LoadedConfig | None) -> None:
-    """Writes the archive, readable by its owner.
+def write_bundle(file: Path, results: Sequence[CheckResult], loaded: LoadedConfig | None) -> None:
+    """Write the diagnostic bundle, readable only by its owner.
 
     Raises:
-        OSError: the file cannot be written.
+        OSError: The file cannot be written.
     """
     redactor = Redactor()
     file.touch(mode=0o600)
     with tarfile.open(file, "w:gz") as archive:
-        for name, text in _gather(findings, loaded):
+        for name, text in _gather(results, loaded):
             data = redactor.clean(text).encode()[:_TEXT_BYTES_MAX]
-            facts = tarfile.TarInfo(f"neurocache-report/{name}")
-            facts.size, facts.mtime, facts.mode = len(data), int(time.time()), 0o600
-            archive.addfile(facts, io.BytesIO(data))
+            entry = tarfile.TarInfo(f"neurocache-report/{name}")
+            entry.size, entry.mtime, entry.mode = len(data), int(time.time()), 0o600
+            archive.addfile(entry, io.BytesIO(data))
 
 
-def _gather(findings: Sequence[Finding], loaded: LoadedConfig | None) -> Iterator[tuple[str, str]]:
+def _gather(
+    results: Sequence[CheckResult], loaded: LoadedConfig | None
+) -> Iterator[tuple[str, str]]:
     system = f"neurocache {neuro.__version__}\n{platform.platform()}\n{platform.libc_ver()}\n"
     for path in _SYSTEM_FILES:
         try:
@@ -166,20 +184,20 @@ def _gather(findings: Sequence[Finding], loaded: LoadedConfig | None) -> Iterato
         except OSError as error:
             system += f"\n{path}: {error.strerror}\n"
     yield "system.txt", system
-    yield "doctor.json", json.dumps([finding._asdict() for finding in findings], indent=2)
+    yield "doctor.json", json.dumps([result._asdict() for result in results], indent=2)
     if loaded is None:
         return
     yield "configuration.txt", "".join(_describe(loaded))
-    for name, page in _NODE_PAGES.items():
+    for name, admin_path in _ADMIN_PATHS.items():
         try:
-            _, body = fetch(loaded.config.admin.bind, page, timeout_ms=_TIMEOUT_MS)
+            _, body = fetch(loaded.config.admin.bind, admin_path, timeout_ms=_TIMEOUT_MS)
         except AdminError as error:
             body = error.message.encode()
         yield name, body.decode(errors="replace")
 
 
 def _describe(loaded: LoadedConfig) -> Iterator[str]:
-    """The configuration in lines, each site by its number: its name is that of a host."""
+    """Yield the settings as lines. Sites are numbered, because their names are host names."""
     titles = [f"{SITES_KEY}.{site.title}." for site in loaded.config.sites]
     for path, value in loaded.describe().items():
         shown = path

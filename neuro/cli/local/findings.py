@@ -1,7 +1,7 @@
-"""What `neurocache doctor` looks at on this machine: a function for each subject.
+"""The checks of `neurocache doctor`, one function per subject.
 
-Owns the questions and, for each answer that is not fine, the way out. Never changes anything: the
-file that measures the disk is the only one that is written, and goes at once.
+Every problem is reported with a suggested fix. The checks change nothing on the host; the only file
+that they write is a temporary one for measuring disk latency.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from urllib.parse import urlsplit
 
 from neuro.cli.admin_client import fetch
-from neuro.cli.local.delegation import PORT, find_changes, is_answering, read_resolvers
-from neuro.cli.local.words import ANSWER_MS
+from neuro.cli.local.delegation import PORT, find_changes, is_authoritative, read_resolvers
+from neuro.cli.local.loading import TIMEOUT_MS
 from neuro.config import sizes
 from neuro.errors import AdminError, ConfigError, StartError
 from neuro.open_files import BESIDE_CLIENTS
@@ -36,31 +36,34 @@ Level = Literal["ok", "warn", "fail"]
 
 SYNC_COUNT: Final = 5
 SYNC_MS_MAX: Final = 50
-"""A member's heartbeat waits for the disk: slower ones cost elections under load."""
-SILENT_S_MAX: Final = 10
-"""As on the dashboard."""
+"""Raft heartbeats wait for the disk, so a slower disk causes elections under load."""
+UNRESPONSIVE_S_MAX: Final = 10
+"""The dashboard uses the same threshold."""
 _MS_PER_S: Final = 1_000
-_REMEDIES: Final = {
-    "store_no_leader": "start the members that are missing, or see in the log why they do not "
-    "reach each other; where a majority is lost for good: docs/guides/cluster/cluster-operations.md",
-    "store_starting": "wait: it gets from the leader what it has missed",
-    "config_missing": "wait for the group; `neurocache ctl config history` says what is wrong",
-    "config_behind": "mend what `neurocache ctl config history` names, then reload or push",
-    "purges_replaying": "wait: it carries out what was purged while it was down",
-    "warming": "wait: it copies from the other nodes what is asked for most",
-    "etcd_unreachable": "start etcd; `neurocache ctl status` names what is wrong with it",
-    "store_corrupt": "docs/guides/cluster/cluster-operations.md, `A member is damaged`",
+_OPERATIONS_GUIDE: Final = "docs/guides/cluster/cluster-operations.md"
+_FIXES: Final = {
+    "store_no_leader": "start the members that are down, or check the log for connection errors; "
+    f"if quorum is permanently lost, see {_OPERATIONS_GUIDE}",
+    "store_starting": "wait until the node has caught up with the leader",
+    "config_missing": "wait for the cluster configuration; `neurocache ctl config history` shows "
+    "any errors",
+    "config_behind": "fix the error that `neurocache ctl config history` shows, then reload or "
+    "push the configuration",
+    "purges_replaying": "wait until the node has applied the purges that it missed while down",
+    "warming": "wait until the node has copied the most popular objects from its peers",
+    "etcd_unreachable": "start etcd; `neurocache ctl status` shows the connection error",
+    "store_corrupt": f"repair or replace the corrupt member, see {_OPERATIONS_GUIDE}",
     "store_ended": "the Raft member has failed, so this node misses purges: find `raft member "
     "failed` in the log, fix the cause, and restart the node",
-    "store_removed": "stop it; it may join again with `--join`, an empty data directory and an id "
-    "that was never used",
-    "draining": "wait: it is being stopped",
-    "purges_failing": "make room on the disk of the data directory",
+    "store_removed": "stop the node; to rejoin, start it with `--join`, an empty data directory "
+    "and an ID that has never been used",
+    "draining": "none needed: the node is draining before it stops",
+    "purges_refused": "free up space on the disk that holds the data directory",
 }
 
 
-class Finding(NamedTuple):
-    """One line: how it is, of what, in which words; and what mends it."""
+class CheckResult(NamedTuple):
+    """The result of one check, with a suggested fix if there is a problem."""
 
     level: Level
     subject: str
@@ -68,54 +71,54 @@ class Finding(NamedTuple):
     fix: str = ""
 
 
-def examine(config: Config) -> Iterator[Finding]:
-    """All subjects in turn. One that fails in a way nobody foresaw is a finding as well."""
-    state = find_node(config)
-    yield state
-    looks: list[Callable[[Config], Iterator[Finding]]] = [
-        *(look_at_data, look_at_cache, look_at_files, look_at_disk, look_at_origins),
-        *(look_at_certificates, look_at_https, look_at_members, look_at_zone),
+def run_checks(config: Config) -> Iterator[CheckResult]:
+    """Run all checks. A check that raises `OSError` is reported as failed."""
+    node = check_node(config)
+    yield node or CheckResult("ok", "node", f"not running at {config.admin.bind}")
+    checks: list[Callable[[Config], Iterator[CheckResult]]] = [
+        *(check_data, check_cache, check_files, check_disk, check_origins),
+        *(check_certificates, check_https, check_members, check_zone),
     ]
-    if state.text.startswith("none"):
-        looks.insert(0, look_at_ports)
-    for look in looks:
+    if node is None:
+        checks.insert(0, check_ports)
+    for check in checks:
         try:
-            yield from look(config)
+            yield from check(config)
         except OSError as error:
-            subject = look.__name__.removeprefix("look_at_")
-            yield Finding("fail", subject, f"{error.filename or ''} {error.strerror}".strip())
+            subject = check.__name__.removeprefix("check_")
+            yield CheckResult("fail", subject, f"{error.filename or ''} {error.strerror}".strip())
 
 
-def find_node(config: Config) -> Finding:
-    """Whether the node runs, and says that it is ready."""
+def check_node(config: Config) -> CheckResult | None:
+    """Check the readiness of the node. Return None if nothing responds at its admin address."""
     address = config.admin.bind
     try:
-        _, body = fetch(address, "/readyz", timeout_ms=ANSWER_MS)
+        _, body = fetch(address, "/readyz", timeout_ms=TIMEOUT_MS)
         document = json.loads(body)
         reasons = [str(reason) for reason in document["reasons"]]
         warnings = [str(warning) for warning in document.get("warnings", ())]
     except AdminError:
-        return Finding("ok", "node", f"none answers at {address}")
+        return None
     except (ValueError, KeyError, TypeError):
-        return Finding(
+        return CheckResult(
             "fail",
             "node",
-            f"another program answers at {address}",
-            "stop it, or choose another address with `--admin HOST:PORT`",
+            f"another program is listening on {address}",
+            "stop that program, or choose another address with `--admin HOST:PORT`",
         )
     if not reasons and not warnings:
-        return Finding("ok", "node", f"ready at {address}")
-    fix = "; ".join(_REMEDIES[word] for word in reasons or warnings if word in _REMEDIES)
+        return CheckResult("ok", "node", f"ready at {address}")
+    fix = "; ".join(_FIXES[code] for code in reasons or warnings if code in _FIXES)
     if reasons:
-        return Finding("fail", "node", f"not ready: {', '.join(reasons)}", fix)
-    text = f"ready at {address}, but {', '.join(warnings)}"
+        return CheckResult("fail", "node", f"not ready: {', '.join(reasons)}", fix)
+    text = f"ready at {address}, with warnings: {', '.join(warnings)}"
     # A failed Raft member does not recover without an operator.
-    return Finding("fail" if "store_ended" in warnings else "warn", "node", text, fix)
+    return CheckResult("fail" if "store_ended" in warnings else "warn", "node", text, fix)
 
 
-def look_at_ports(config: Config) -> Iterator[Finding]:
-    """Whether the node could listen where it is to."""
-    from neuro.server.resources import probe_address  # noqa: PLC0415  (loads the server's part)
+def check_ports(config: Config) -> Iterator[CheckResult]:
+    """Check that the node could bind its listening addresses."""
+    from neuro.server.resources import probe_address  # noqa: PLC0415  (slow import)
 
     cluster = config.cluster
     for address, option in (
@@ -127,80 +130,85 @@ def look_at_ports(config: Config) -> Iterator[Finding]:
         try:
             probe_address(address, option)
         except StartError as error:
-            yield Finding("fail", f"port {address.port}", error.message, error.hint)
+            yield CheckResult("fail", f"port {address.port}", error.message, error.hint)
         else:
-            yield Finding("ok", f"port {address.port}", f"free, for `{option}`")
+            yield CheckResult("ok", f"port {address.port}", f"available for `{option}`")
 
 
-def look_at_data(config: Config) -> Iterator[Finding]:
-    """Owner, mode and room of the data directory."""
+def check_data(config: Config) -> Iterator[CheckResult]:
+    """Check the owner, permissions and free space of the data directory."""
     data = config.node.data_dir
     existing = next(path for path in (data, *data.parents) if path.exists())
     if not os.access(existing, os.W_OK | os.X_OK):
-        fix = "run this as the user that runs the node, or name another one with `--data`"
-        yield Finding("fail", "data", f"{existing} is not writable for this user", fix)
+        fix = "run this command as the node's user, or choose another directory with `--data`"
+        yield CheckResult("fail", "data", f"{existing} is not writable by this user", fix)
         return
     if data.exists() and data.stat().st_mode & 0o077:
-        text = f"{data} can be read by other users"
+        text = f"{data} is accessible to other users"
         is_shared = data.stat().st_uid != os.geteuid() or data.stat().st_mode & stat.S_ISVTX
-        own = f"give the node a folder of its own: `--data {data / 'neurocache'}`"
-        yield Finding("warn", "data", text, own if is_shared else f"chmod 700 {data}")
-    free, wanted = _measure_room(config)
+        own = f"use a dedicated directory: `--data {data / 'neurocache'}`"
+        yield CheckResult("warn", "data", text, own if is_shared else f"chmod 700 {data}")
+    free, wanted = _measure_space(config)
     shown = f"{format_size_rounded(free)} free at {existing}"
     if free < wanted:
-        fix = "make room, or take less with `--cache-size`"
-        text = f"{shown}, the cache takes another {format_size_rounded(wanted)}"
-        yield Finding("fail", "data", text, fix)
+        fix = "free up disk space, or lower `--cache-size`"
+        text = f"{shown}, but the cache needs another {format_size_rounded(wanted)}"
+        yield CheckResult("fail", "data", text, fix)
     else:
-        yield Finding("ok", "data", shown)
+        yield CheckResult("ok", "data", shown)
 
 
-def _measure_room(config: Config) -> tuple[int, int]:
-    """What is free on the disk, and how much of that the cache is yet to take."""
+def _measure_space(config: Config) -> tuple[int, int]:
+    """Return the free bytes on the disk and the bytes that the cache has yet to allocate."""
     arena = config.node.data_dir.absolute() / sizes.ARENA_FILE_NAME
     held = arena.stat().st_blocks * 512 if arena.exists() else 0
     free = shutil.disk_usage(next(path for path in arena.parents if path.exists())).free
     return free, max(0, config.node.cache_size_bytes - held)
 
 
-def look_at_cache(config: Config) -> Iterator[Finding]:
-    """What is memory and what is disk, and whether they do. A node that runs is asked: it has read
-    from the disk, and its control group may be another than ours."""
+def check_cache(config: Config) -> Iterator[CheckResult]:
+    """Check the disk and memory sizes of the cache.
+
+    A running node is the better source: it has measured disk reads, and it may be in another cgroup
+    than this process.
+    """
     try:
-        _, body = fetch(config.admin.bind, "/api/v1/status", timeout_ms=ANSWER_MS)
+        _, body = fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)
         slab = json.loads(body)["slab"]
         text = sizes.describe_sizes(slab["arena_bytes"], slab["memory_bytes_max"])
         if slab["disk_read_mean_s"] is not None:
-            text += f"; a read takes {slab['disk_read_mean_s'] * _MS_PER_S:.1f} ms"
-        troubles = [sizes.Trouble(one["code"], one["text"], one["fix"]) for one in slab["warnings"]]
+            text += f"; mean disk read latency {slab['disk_read_mean_s'] * _MS_PER_S:.1f} ms"
+        warnings = [sizes.Trouble(one["code"], one["text"], one["fix"]) for one in slab["warnings"]]
     except (AdminError, ValueError, KeyError, TypeError):
-        size, asked = config.node.cache_size_bytes, config.node.memory_bytes
-        memory = sizes.choose_memory_bytes(size, asked, sizes.find_machine_bytes())
+        size, requested = config.node.cache_size_bytes, config.node.memory_bytes
+        memory = sizes.choose_memory_bytes(size, requested, sizes.find_machine_bytes())
         text = sizes.describe_sizes(size, memory)
-        troubles = [*sizes.judge_sizes(config.node.data_dir, size, asked, memory)]
-        free, wanted = _measure_room(config)
-        if free >= wanted:  # else `look_at_data` has said it
-            troubles += sizes.judge_room(free - wanted)
-    yield Finding("ok", "cache", text)
-    for trouble in troubles:
-        yield Finding("warn", trouble.word.partition("_")[0], trouble.text, trouble.fix)
+        warnings = [*sizes.judge_sizes(config.node.data_dir, size, requested, memory)]
+        free, wanted = _measure_space(config)
+        if free >= wanted:  # Otherwise `check_data` has reported it.
+            warnings += sizes.judge_room(free - wanted)
+    yield CheckResult("ok", "cache", text)
+    for warning in warnings:
+        yield CheckResult("warn", warning.word.partition("_")[0], warning.text, warning.fix)
 
 
-def look_at_files(config: Config) -> Iterator[Finding]:
-    """Whether as many connections may be open as are configured."""
+def check_files(config: Config) -> Iterator[CheckResult]:
+    """Check that the open file limit allows the configured number of connections."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     edge = config.edge
     wanted = edge.connections_max + edge.tunnels_max + BESIDE_CLIENTS
     if resource.RLIM_INFINITY != hard < wanted:
-        text = f"{hard} may be open, {edge.connections_max} connections want {wanted}"
-        fix = f"`LimitNOFILE={wanted}` in the unit, or `ulimit -Hn {wanted}` as root"
-        yield Finding("warn", "open files", text, fix)
+        text = f"the limit is {hard}, but {edge.connections_max} connections need {wanted}"
+        fix = (
+            f"set `LimitNOFILE={wanted}` in the systemd unit, or run `ulimit -Hn {wanted}` as root"
+        )
+        yield CheckResult("warn", "open files", text, fix)
     else:
-        yield Finding("ok", "open files", "enough for all connections")
+        yield CheckResult("ok", "open files", "the limit is sufficient for all connections")
 
 
-def look_at_disk(config: Config) -> Iterator[Finding]:
-    """How long the disk takes to make a write of the store durable."""
+def check_disk(config: Config) -> Iterator[CheckResult]:
+    """Measure the fsync latency of the disk that holds the data directory."""
     data = config.node.data_dir
     existing = next(path for path in (data, *data.parents) if path.exists())
     if not os.access(existing, os.W_OK):
@@ -213,169 +221,201 @@ def look_at_disk(config: Config) -> Iterator[Finding]:
             os.fdatasync(file.fileno())
             times_ms.append((time.perf_counter() - started_s) * _MS_PER_S)
     median_ms = sorted(times_ms)[SYNC_COUNT // 2]
-    text = f"a durable write takes {median_ms:.1f} ms"
+    text = f"median fsync latency {median_ms:.1f} ms"
     if median_ms > SYNC_MS_MAX:
-        yield Finding("warn", "disk", text, "put `--data` on a faster disk, an SSD of its own")
+        yield CheckResult(
+            "warn", "disk", text, "move `--data` to a faster disk, such as a dedicated SSD"
+        )
     else:
-        yield Finding("ok", "disk", text)
+        yield CheckResult("ok", "disk", text)
 
 
-def look_at_origins(config: Config) -> Iterator[Finding]:
-    """Whether each origin takes connections."""
+def check_origins(config: Config) -> Iterator[CheckResult]:
+    """Check that each origin accepts connections."""
     urls = dict.fromkeys(entry.url for site in config.sites for entry in site.origins)
     if not urls:
-        fix = "--origin http://127.0.0.1:9000"
-        yield Finding("warn", "origin", "none is set: only the object API answers", fix)
+        fix = "set an origin, for example `--origin http://127.0.0.1:9000`"
+        yield CheckResult(
+            "warn", "origin", "no origin is configured, so only the object API is served", fix
+        )
     for url in urls:
         path = url.removeprefix("unix:")
-        fix = f"start it, or look for a firewall: curl -I {url}"
+        fix = f"start the origin or check the firewall, then test with: curl -I {url}"
         try:
             if path == url:
                 parts = urlsplit(url)
                 port = parts.port or (443 if parts.scheme == "https" else 80)
-                socket.create_connection((parts.hostname, port), ANSWER_MS / _MS_PER_S).close()
+                socket.create_connection((parts.hostname, port), TIMEOUT_MS / _MS_PER_S).close()
             else:
-                fix = f"start it, and let the node's user write to its socket: ls -l {path}"
+                fix = f"start the origin and let the node's user write to its socket: ls -l {path}"
                 with socket.socket(socket.AF_UNIX) as local:
-                    local.settimeout(ANSWER_MS / _MS_PER_S)
+                    local.settimeout(TIMEOUT_MS / _MS_PER_S)
                     local.connect(path)
         except OSError as error:
-            yield Finding("fail", "origin", f"{url}: {error.strerror or error}", fix)
+            yield CheckResult("fail", "origin", f"{url}: {error.strerror or error}", fix)
         else:
-            yield Finding("ok", "origin", f"{url} takes connections")
+            yield CheckResult("ok", "origin", f"{url} accepts connections")
 
 
-def look_at_certificates(config: Config) -> Iterator[Finding]:
-    """How long the certificates of members are valid."""
-    own, authority = config.cluster.tls_certificate_file, config.cluster.tls_ca_file
-    if own is None or authority is None:
+def check_certificates(config: Config) -> Iterator[CheckResult]:
+    """Check the expiry of the node's cluster certificate and of the cluster CA."""
+    own, ca_file = config.cluster.tls_certificate_file, config.cluster.tls_ca_file
+    if own is None or ca_file is None:
         return
-    from neuro.cluster.trust.renewal import find_lives, is_ending  # noqa: PLC0415  (only groups need it)
+    from neuro.cluster.trust.renewal import find_lives, is_ending  # noqa: PLC0415  (slow import)
 
-    lives, now = find_lives([own, authority]), datetime.now(UTC)
-    if own not in lives:
-        yield Finding("fail", "certificate", f"{own} holds none", "neurocache ctl ca issue")
-    for file, (begin, end) in lives.items():
-        text = f"{file} is valid for {(end - now).days} more days"
+    validity, now = find_lives([own, ca_file]), datetime.now(UTC)
+    if own not in validity:
+        yield CheckResult(
+            "fail",
+            "certificate",
+            f"{own} contains no certificate",
+            "issue one with `neurocache ctl ca issue`",
+        )
+    for file, (begin, end) in validity.items():
+        text = f"{file} expires in {(end - now).days} days"
         if not is_ending(begin, end, now):
-            yield Finding("ok", "certificate", text)
+            yield CheckResult("ok", "certificate", text)
             continue
-        fix = "neurocache ctl ca renew ./ca, then copy the file here"
+        fix = "run `neurocache ctl ca renew ./ca`, then copy the new certificate to this host"
         if end < now:
-            yield Finding("fail", "certificate", f"{file} has expired", fix)
+            yield CheckResult("fail", "certificate", f"{file} has expired", fix)
         else:
-            yield Finding("warn", "certificate", text, fix)
+            yield CheckResult("warn", "certificate", text, fix)
 
 
-def look_at_members(config: Config) -> Iterator[Finding]:
-    """Whether the members of the group are there, and can all use the same; nothing while no node
-    runs here. The leader alone knows who is silent."""
+def check_members(config: Config) -> Iterator[CheckResult]:
+    """Check that all members respond and support the same features.
+
+    This requires a running node. Only the leader knows which members are unresponsive.
+    """
     try:
-        _, body = fetch(config.admin.bind, "/api/v1/status", timeout_ms=ANSWER_MS)
+        _, body = fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)
         members = json.loads(body)["store"]["members"]
         versions = {int(member["node"]): int(member["version"]) for member in members}
         silent = {int(member["node"]): float(member["silent_s"] or 0) for member in members}
     except (AdminError, ValueError, KeyError, TypeError):
         return
     for node, silent_s in silent.items():
-        if silent_s > SILENT_S_MAX:
-            text = f"node {node} has been silent for {silent_s:.0f} s"
-            yield Finding("warn", "members", text, "start it, or `neurocache ctl members remove`")
+        if silent_s > UNRESPONSIVE_S_MAX:
+            text = f"node {node} has not responded for {silent_s:.0f} s"
+            yield CheckResult(
+                "warn",
+                "members",
+                text,
+                "start the node, or remove it with `neurocache ctl members remove`",
+            )
     old = [str(node) for node, version in versions.items() if 0 < version < max(versions.values())]
     if old:
-        text = f"node {', '.join(old)} runs an older build, so the group does without what is new"
-        yield Finding("warn", "builds", text, "install there what the other nodes have")
+        text = f"node {', '.join(old)} runs an older build; newer cluster features are disabled"
+        yield CheckResult(
+            "warn", "builds", text, "upgrade it to the build that the other nodes run"
+        )
     elif len(versions) > 1:
-        yield Finding("ok", "builds", "all members can use the same")
+        yield CheckResult("ok", "builds", "all members support the same features")
 
 
-def look_at_zone(config: Config) -> Iterator[Finding]:
-    """Whether the node answers for the zone, and the parent zone leads to the group alone."""
+def check_zone(config: Config) -> Iterator[CheckResult]:
+    """Check that the nodes serve the DNS zone and that it is delegated to them only."""
     try:
-        dns = json.loads(fetch(config.admin.bind, "/api/v1/status", timeout_ms=ANSWER_MS)[1])["dns"]
+        dns = json.loads(fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)[1])[
+            "dns"
+        ]
         zone, nodes = dns["zone"], dns["nodes"]
     except (AdminError, ValueError, KeyError, TypeError):
         return
     if dns["error"]:
-        yield Finding("fail", "zone", dns["error"])
+        yield CheckResult("fail", "zone", dns["error"])
     own = [node["addresses"][0] for node in nodes if node["node"] == config.node.id]
     for node in nodes:
         if node["state"] == "unreached":
             text = f"other nodes cannot connect to node {node['node']} at {node['addresses'][0]}"
-            fix = "open its port for clients, or give it the right address in `dns.addresses`"
-            yield Finding("fail", "zone", text, fix)
+            fix = "open the node's edge port in the firewall, or correct its `dns.addresses`"
+            yield CheckResult("fail", "zone", text, fix)
         host = node["addresses"][0]
-        if node["is_server"] and node["state"] != "silent" and not is_answering((host, PORT), zone):
-            yield describe_silence(node["name"], host, own)
+        if (
+            node["is_server"]
+            and node["state"] != "silent"
+            and not is_authoritative((host, PORT), zone)
+        ):
+            yield report_unresponsive_server(node["name"], host, own)
     regions = {node["region"] or "none" for node in nodes}
     tables = (*config.zone.networks, *config.zone.countries, *config.zone.continents)
     for region in sorted({region for _, region in tables} - regions):
-        fix = f"those of the nodes are {', '.join(sorted(regions))}"
-        yield Finding(
-            "warn", "zone", f"`[zone]` names the region `{region}`, where no node is", fix
+        fix = f"use one of the nodes' regions: {', '.join(sorted(regions))}"
+        yield CheckResult(
+            "warn", "zone", f"`[zone]` refers to region `{region}`, which has no nodes", fix
         )
     try:
         changes = find_changes(dns, read_resolvers()) if nodes else None
     except OSError as error:
-        text = f"the delegation of {zone} cannot be checked: {error}"
-        yield Finding("warn", "zone", text, f"dig +trace NS {zone}")
+        text = f"cannot check the delegation of {zone}: {error}"
+        yield CheckResult("warn", "zone", text, f"check it manually with `dig +trace NS {zone}`")
         return
     for is_danger, text, fix in changes or ():
-        yield Finding("fail" if is_danger else "warn", "zone", text, fix)
+        yield CheckResult("fail" if is_danger else "warn", "zone", text, fix)
     if changes == []:
-        yield Finding("ok", "zone", f"{zone} is delegated to the nodes of the group")
+        yield CheckResult("ok", "zone", f"{zone} is delegated to the nodes of the cluster")
 
 
-def describe_silence(name: str, host: str, own: Sequence[str]) -> Finding:
-    """Of a name server that does not answer; `own` is where the world finds this machine."""
-    text, fix = f"{name} does not answer this machine at {host}", f"port {PORT}, UDP and TCP"
-    if host not in own or ":" in host or is_own(host):  # IPv6 is not translated
-        return Finding("warn", "zone", text, f"open {fix}, there")
-    text += ": that is its router's address, and many routers lead nothing back inside"
-    fix = f"ask from elsewhere, `dig @{host} {name}`; only if that fails, forward {fix}"
-    return Finding("warn", "zone", text, fix)
+def report_unresponsive_server(name: str, host: str, own: Sequence[str]) -> CheckResult:
+    """Report a name server that does not respond. `own` lists this host's public addresses."""
+    text = f"name server {name} at {host} does not respond to queries from this host"
+    ports = f"port {PORT} (UDP and TCP)"
+    if host not in own or ":" in host or is_own(host):  # IPv6 does not use NAT.
+        return CheckResult("warn", "zone", text, f"open {ports} on that server")
+    text += "; the address belongs to this host's router, which may not support hairpin NAT"
+    fix = f"test from another network with `dig @{host} {name}`; if that fails, forward {ports}"
+    return CheckResult("warn", "zone", text, fix)
 
 
-def look_at_https(config: Config) -> Iterator[Finding]:
-    """Whether clients get a certificate that they accept."""
+def check_https(config: Config) -> Iterator[CheckResult]:
+    """Check the certificates that clients receive."""
     source = config.https.certificates
     if source == "acme":
-        yield from _ask_for_certificates(config)
+        yield from _check_acme(config)
     if isinstance(source, str):
         return
-    from neuro.cluster.trust.renewal import is_ending  # noqa: PLC0415  (as above)
-    from neuro.server.https.pem import read_certificates  # noqa: PLC0415  (as above)
+    from neuro.cluster.trust.renewal import is_ending  # noqa: PLC0415  (slow import)
+    from neuro.server.https.pem import read_certificates  # noqa: PLC0415  (slow import)
 
     try:
         certificates = read_certificates(source)
     except ConfigError as error:
         for fault in error.faults:
-            yield Finding("fail", "https", fault)
+            yield CheckResult("fail", "https", fault)
         return
     now = datetime.now(UTC)
     for certificate in certificates:
         days = int(certificate.days_left(now) // 1)
-        text = f"the certificate of {certificate.title} is valid for {days} more days"
+        text = f"the certificate for {certificate.title} expires in {days} days"
         for remark in certificate.remarks:
-            yield Finding("fail" if days < 0 else "warn", "https", remark)
+            yield CheckResult("fail" if days < 0 else "warn", "https", remark)
         if not is_ending(certificate.not_before, certificate.not_after, now):
-            yield Finding("ok", "https", text)
+            yield CheckResult("ok", "https", text)
         elif days >= 0:
-            yield Finding("warn", "https", text, "renew it: the node sees the new file by itself")
+            yield CheckResult(
+                "warn", "https", text, "renew it; the node reloads the file automatically"
+            )
 
 
-def _ask_for_certificates(config: Config) -> Iterator[Finding]:
-    """What the ACME server said, as the running node knows it."""
+def _check_acme(config: Config) -> Iterator[CheckResult]:
+    """Report the state of the running node's ACME orders."""
     try:
-        _, body = fetch(config.admin.bind, "/api/v1/status", timeout_ms=ANSWER_MS)
+        _, body = fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)
         names = json.loads(body)["https"]["acme"] or ()
     except (AdminError, ValueError, KeyError, TypeError):
         return
     for name in names:
         if name["has_certificate"] and not name["failures"]:
-            yield Finding("ok", "https", f"{name['name']} has its certificate")
+            yield CheckResult("ok", "https", f"{name['name']} has a certificate")
         else:
             level: Level = "warn" if name["has_certificate"] else "fail"
-            reason = name["reason"] or "the first answer is awaited"
+            reason = name["reason"] or "waiting for the ACME server"
             text = f"no new certificate for {name['name']}: {reason}"
-            yield Finding(level, "https", text, f"next try: {name['next_try_at'] or 'now'}")
+            yield CheckResult(
+                level,
+                "https",
+                text,
+                f"the node retries automatically; next attempt: {name['next_try_at'] or 'now'}",
+            )

@@ -1,7 +1,7 @@
-"""The lines that `neurocache config init --for NAME` writes: a site for a known application.
+"""Site configurations for known applications, written by `neurocache config init --for NAME`.
 
-Owns them: docs/recipes shows these very lines, and tests/applications runs them in front of the
-real thing. Never: reading or writing a file.
+docs/recipes shows exactly this text, and tests/applications runs it in front of the real
+applications.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class Recipe:
-    """The tables below a `[[site]]`, and whether the application sends PURGE by itself."""
+    """The tables that follow `[[site]]`, and whether the application sends PURGE requests."""
 
     rules: str
     purges: bool = False
 
 
 _SIGNED_IN: Final = """\
-# Whoever has a cookie that may mean a login is answered by the application.
+# Requests with a session cookie bypass the cache.
 [[site.bypass]]
 signed_in = true
 """
@@ -31,7 +31,7 @@ encodings = ["zstd", "br", "gzip"]
 _WORDPRESS: Final = f"""\
 [site.key]
 ignore_tracking_parameters = true
-# They stay after a logout.
+# These cookies remain after logout, so they do not indicate a session.
 ignored_cookies = ["wp_lang", "wp-settings-*"]
 
 {_SIGNED_IN}\
@@ -54,10 +54,10 @@ stale_if_error = "1d"
 _DJANGO: Final = f"""\
 [site.key]
 ignore_tracking_parameters = true
-# Django says `Vary: Cookie`, which would give each visitor a copy of his own: only this one counts.
-# Never without `signed_in` below, which then keeps sessions apart.
+# Django sends `Vary: Cookie`, which would store one copy per user. Vary on this cookie only.
+# This is safe only together with the `signed_in` rule below, which keeps sessions out of the cache.
 cookies = ["django_language"]
-# A page that holds the token sets this cookie anew, and so is never stored.
+# A page that contains the CSRF token also sets this cookie, so it is never stored.
 ignored_cookies = ["csrftoken"]
 
 {_SIGNED_IN}\
@@ -84,13 +84,13 @@ ignore_tracking_parameters = true
 {_SIGNED_IN}\
 except_path = ["/_next/static/*"]
 
-# Their names change with their content.
+# These file names contain a content hash.
 [[site.ttl]]
 path = ["/_next/static/*"]
 status = [200]
 ttl = "365d"
 
-# Next.js gives its pages a year; a purge that was forgotten shall not cost that.
+# Next.js marks pages as cacheable for a year. Cap the TTL in case a purge is missed.
 [[site.ttl]]
 ttl = "10m"
 mode = "cap"
@@ -111,41 +111,41 @@ stale_if_error = "1d"
 {_COMPRESSION}"""
 
 _WEBDAV: Final = """\
-# What took a password or a cookie is never stored.
+# Responses to requests with credentials or a session cookie are never stored.
 [[site.bypass]]
 headers = ["Authorization"]
 
 [[site.bypass]]
 signed_in = true
 
-# Files change at any time: the server is asked each time, and sends only what is new.
+# Files can change at any time. Always revalidate; the origin sends only files that changed.
 [[site.ttl]]
 ttl = "0s"
 mode = "override"
 """
 
 _MIRROR: Final = """\
-# One copy for http and https.
+# Share one cached copy between HTTP and HTTPS.
 [site.key]
 scheme = false
 
 [site.cache]
 stale_when_disconnected = "7d"
 
-# What never changes under its name.
+# These files are immutable.
 [[site.ttl]]
 path = ["*/pool/*", "*/by-hash/*", "/packages/*"]
 status = [200]
 ttl = "30d"
 mode = "override"
 
-# Indexes must fit each other: the mirror is asked each time, and sends only what is new.
+# Indexes must be consistent with each other. Always revalidate; only changed files are sent.
 [[site.ttl]]
 status = [200]
 ttl = "0s"
 mode = "override"
 
-# Kept for when the mirror is down: apt tries names that are not there, and gives up at a 502.
+# Store 404s to serve them while the origin is down: apt probes missing files and aborts on a 502.
 [[site.ttl]]
 status = [404]
 ttl = "1s"
@@ -155,7 +155,7 @@ _VIDEO: Final = """\
 [site.key]
 ignore_tracking_parameters = true
 
-# All viewers share these, signed in or not: so the server shall not choose by a cookie.
+# All viewers share these files, signed in or not, so the origin must not vary them by cookie.
 [[site.request_headers]]
 path = ["*.m3u8", "*.mpd", "*.ts", "*.m4s", "*.mp4", "*.webm", "*.aac", "*.vtt"]
 remove = ["Cookie"]
@@ -166,12 +166,12 @@ path = ["*.m3u8", "*.mpd"]
 ttl = "1s"
 mode = "override"
 
-# Not 404: a player may ask for a segment just before it is there.
+# Exclude 404s: a player may request a segment just before it exists.
 [[site.ttl]]
 path = ["*.ts", "*.m4s", "*.mp4", "*.webm", "*.aac", "*.vtt"]
 status = [200]
 ttl = "7d"
-# Debian's Apache takes `.ts` for a translation.
+# Apache on Debian serves `.ts` with the content type of a Qt translation file.
 check_content_type = false
 """
 

@@ -1,1 +1,1 @@
-"""`neurocache up` and `join`: this machine as a node of a CDN, from one command and for good."""
+"""`neurocache up` and `join`: set up this host as a permanent cluster node with one command."""

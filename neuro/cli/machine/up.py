@@ -1,7 +1,7 @@
-"""`neurocache up`: this machine as the first of a CDN, and a line for each of the next two.
+"""`neurocache up`: bootstrap a cluster on this host and print join commands for two more nodes.
 
-Owns the group's beginning: its authority, and its first configuration. Given again with the same
-words, it starts the node if that does not run, and prints new lines.
+The command creates the cluster's CA and initial configuration. It is idempotent: run again with the
+same arguments, it starts the node if necessary and prints new join commands.
 """
 
 from __future__ import annotations
@@ -9,17 +9,26 @@ from __future__ import annotations
 import ipaddress
 import shutil
 import socket
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
-from neuro.cli import exit_codes
+import typer
+
+from neuro.cli.app import App, fail
 from neuro.cli.ctl.inviting import describe_end, invite
-from neuro.cli.local.words import OwnOption, Usage
+from neuro.cli.local.loading import ACCEPT_SERVE_OPTIONS
 from neuro.cli.machine import home as homes
-from neuro.cli.machine.home import PLACE_OPTIONS, PORT, PORT_COUNT, Home, Settings, quote
+from neuro.cli.machine.home import (
+    PORT,
+    PORT_COUNT,
+    AddressOption,
+    Home,
+    PortOption,
+    Settings,
+    quote,
+)
 from neuro.cli.machine.service import Service, stop_idle_node
 from neuro.cli.messages import print_warnings
 from neuro.cli.store_link import StoreLink
-from neuro.cli.words import refuse_words
 from neuro.cluster.enrolment.doorkeeper import MEMBER_DAYS
 from neuro.cluster.log.membership_record import MembershipRecord
 from neuro.cluster.trust import ca
@@ -28,89 +37,109 @@ from neuro.errors import StartError
 from neuro.units import format_address
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from pathlib import Path
 
-USAGE: Final = Usage(
-    "up",
-    "Make this machine the first of a CDN: https for your sites, and lines for the next machines",
-    (
-        OwnOption(
-            "--site", "a host, or several with commas, and its origin; repeatable", "HOST=URL"
-        ),
-        *PLACE_OPTIONS,
-    ),
-    (
-        "neurocache up --region eu --site www.example.org=https://origin.example.org",
-        "neurocache up --zone cdn.example.org --site www.example.org=https://origin.example.org",
-        "neurocache up --site example.org,www.example.org=http://10.0.0.9 --cache-size 50GiB",
-    ),
+_EXAMPLES: Final = (
+    "up --region eu --site www.example.org=https://origin.example.org",
+    "up --zone cdn.example.org --site www.example.org=https://origin.example.org",
+    "up --site example.org,www.example.org=http://10.0.0.9 --cache-size 50GiB",
 )
 START_S: Final = 300.0
-"""The first start reserves the cache's room on the disk."""
+"""The first start preallocates the cache file, which can be slow."""
 _MEMBERS_WANTED: Final = 3
 _LINK_MS: Final = 20_000
-_FIRST_NAME: Final = "first.toml"
-_FIRST_HEAD: Final = """\
-# The configuration for all machines. A change counts after `neurocache ctl config push FILE`
+_INITIAL_FILE_NAME: Final = "first.toml"
+_INITIAL_HEADER: Final = """\
+# Initial cluster configuration. To apply a change, run `neurocache ctl config push FILE`.
 """
-_FAR_AWAY: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
+_REMOTE_ADDRESSES: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
+
+app = App()
 
 
-def main(words: Sequence[str]) -> int:
-    """Runs the command; the exit code."""
-    sites, others = _take_sites(words)
-    given, others = USAGE.take(others)
+@app.command("up", context_settings=ACCEPT_SERVE_OPTIONS, examples=_EXAMPLES)
+def up(
+    ctx: typer.Context,
+    *,
+    sites: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--site",
+            metavar="HOST=URL",
+            help="Host name, or a comma-separated list of them, and the URL of its origin. "
+            "Required; repeat it for more sites.",
+        ),
+    ] = None,
+    address: AddressOption = None,
+    port: PortOption = PORT,
+) -> None:
+    """Create a cluster on this host, enable HTTPS, install the service and print join commands.
+
+    Run as root on a host with systemd, this installs a unit that starts at boot. Otherwise the node
+    runs as a background process. Also accepts the options of `neurocache serve`, such as `--region`
+    or `--cache-size`, except for the node ID and cluster settings that it chooses itself.
+    """
     if not sites:
-        refuse_words("which site is to be served?", USAGE.examples[0])
-    home = Home.find(others, given.get("--port", str(PORT)))
-    host = homes.read_host(given["--address"]) if "--address" in given else ""
-    return homes.tell_failures(lambda: _bring_up(home, host, sites))
+        fail("missing option `--site HOST=URL`", f"neurocache {_EXAMPLES[0]}")
+    tables = "".join(map(_render_site, sites))
+    home = Home.find(ctx.args, port)
+    host = "" if address is None else homes.read_host(address)
+    with homes.reporting_errors():
+        _bring_up(home, host, tables)
 
 
-def _bring_up(home: Home, host: str, sites: str) -> int:
+def _bring_up(home: Home, host: str, sites: str) -> None:
     shared = {path: text for path, text in home.given.items() if is_shared(path)}
     if shared.setdefault("https.certificates", "acme") == "acme":
         shared.setdefault("https.redirect", "true")
-    first = _FIRST_HEAD + homes.render(shared) + sites
+    first = _INITIAL_HEADER + homes.render(shared) + sites
     if (values := home.read_member()) is None:
-        _found(home, host or _find_own_host(), shared, sites, first)
-    elif (file := values["cluster.initial_config"]) is None or file.read_text("utf-8") != first:
-        raise home.refuse_anew(values, "change its sites with `neurocache ctl config push FILE`")
+        _bootstrap(home, host or _find_own_host(), shared, sites, first)
+    elif (file := values["cluster.initial_config"]) is None or not _has_same_settings(file, first):
+        raise home.make_member_error(
+            values, "change its sites with `neurocache ctl config push FILE`"
+        )
     else:
-        home.go_on(values, host)
+        home.resume(values, host)
     service = Service(home.file)
     service.start()
     status = service.wait_for(lambda status: status["ready"], START_S)
     if status is None:
-        raise StartError("the node does not get ready", hint=service.log_hint)
-    service.tell_of_zone()
-    service.tell_of_https(homes.find_own_address(service.values).host)
-    _print_lines(service, _MEMBERS_WANTED - len(status["store"]["members"]))
-    return exit_codes.OK
+        raise StartError(
+            f"the node did not become ready within {START_S:.0f} s", hint=service.log_hint
+        )
+    service.print_delegation()
+    service.print_certificates(homes.find_own_address(service.values).host)
+    _print_join_commands(service, _MEMBERS_WANTED - len(status["store"]["members"]))
 
 
-def _found(home: Home, host: str, shared: Settings, sites: str, first: str) -> None:
-    """Writes all that node 1 needs."""
+def _has_same_settings(file: Path, text: str) -> bool:
+    """Whether the file has this text, ignoring the header comment, which varies by version."""
+    return file.read_text("utf-8").partition("\n")[2] == text.partition("\n")[2]
+
+
+def _bootstrap(home: Home, host: str, shared: Settings, sites: str, first: str) -> None:
+    """Write the CA, the certificate and the configuration of node 1."""
     settings = {path: text for path, text in home.make_settings(host).items() if path not in shared}
     config = homes.check(settings | shared, sites)
     stop_idle_node(home.file)
     homes.probe(config)
     home.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    place = home.tls.ca.parent
-    shutil.rmtree(place, ignore_errors=True)  # of a try that has made no node
-    ca.init_authority(place)
-    files = ca.issue_node(place, 1, hosts=(host,), days=MEMBER_DAYS)
+    tls_dir = home.tls.ca.parent
+    shutil.rmtree(tls_dir, ignore_errors=True)  # Left over from a failed attempt.
+    ca.init_authority(tls_dir)
+    files = ca.issue_node(tls_dir, 1, hosts=(host,), days=MEMBER_DAYS)
     files.certificate.replace(home.tls.certificate)
     files.key.replace(home.tls.key)
-    first_file = home.file.with_name(_FIRST_NAME)
-    homes.write_file(first_file, first.encode(), 0o600)  # secrets may be written into it
-    settings |= {"cluster.shared_config": "true", "cluster.initial_config": str(first_file)}
+    initial_file = home.file.with_name(_INITIAL_FILE_NAME)
+    homes.write_file(initial_file, first.encode(), 0o600)  # It may contain secrets.
+    settings |= {"cluster.shared_config": "true", "cluster.initial_config": str(initial_file)}
     # A record without peers permits the first start to bootstrap the cluster.
     MembershipRecord(config.cluster.name, 1).save(home.data_dir)
     home.write("up", settings, 1, f"1={format_address(host, home.port)}/{home.port + 1}")
 
 
-def _print_lines(service: Service, count: int) -> None:
+def _print_join_commands(service: Service, count: int) -> None:
     values = service.values
     if count < 1:
         return
@@ -120,43 +149,38 @@ def _print_lines(service: Service, count: int) -> None:
     tokens = [invite(link) for _ in range(count)]
     own = homes.find_own_address(values)
     print(
-        f"\nother machines reach this one at {own.host}: open TCP ports {own.port} to "
-        f"{own.port + PORT_COUNT - 1} between all of them.\nEach line lets one machine in, once, "
-        f"until {describe_end(tokens[0])}; keep them as secret as a password:\n"
+        f"\nOther nodes reach this host at {own.host}. Open TCP ports {own.port} to "
+        f"{own.port + PORT_COUNT - 1} between all nodes.\n"
+        "Run one of these commands on each new host. Each join token admits one node and expires\n"
+        f"at {describe_end(tokens[0])}. Treat it like a password.\n"
+        "To create more tokens, run `neurocache ctl join-token create`.\n"
     )
-    # What this machine needed to be let to listen, the others need too.
+    # If this node needed `--insecure` to listen, the others need it too.
     flag = " --insecure" if values["node.insecure"] else ""
     for token in tokens:
         print(f"neurocache join {token.to_text()}{flag}")
 
 
-def _take_sites(words: Sequence[str]) -> tuple[str, list[str]]:
-    """Each `--site` as TOML, and the other words."""
-    sites, others, rest = "", list[str](), list(words)
-    while rest:
-        name, equals, value = (word := rest.pop(0)).partition("=")
-        if name != "--site" or not (equals or rest):
-            others.append(word)
-            continue
-        hosts, _, origin = (value if equals else rest.pop(0)).partition("=")
-        if not hosts or not origin:
-            refuse_words("`--site` takes a host and its origin", USAGE.examples[0])
-        names = ", ".join(map(quote, hosts.split(",")))
-        sites += f"\n[[site]]\nhosts = [{names}]\norigins = [{quote(origin)}]\n"
-    return sites, others
+def _render_site(text: str) -> str:
+    """Render one `--site` value as a `[[site]]` table."""
+    hosts, _, origin = text.partition("=")
+    if not hosts or not origin:
+        fail(f"invalid `--site` value `{text}`: expected HOST=URL", f"neurocache {_EXAMPLES[0]}")
+    names = ", ".join(map(quote, hosts.split(",")))
+    return f"\n[[site]]\nhosts = [{names}]\norigins = [{quote(origin)}]\n"
 
 
 def _find_own_host() -> str:
-    """The address from which this machine speaks to the world; no packet is sent for that."""
-    for family, far in _FAR_AWAY:
+    """Return the source address of this host's default route, without sending a packet."""
+    for family, remote in _REMOTE_ADDRESSES:
         try:
             with socket.socket(family, socket.SOCK_DGRAM) as probe:
-                probe.connect((far, 9))
+                probe.connect((remote, 9))
                 host: str = probe.getsockname()[0]
         except OSError:
             continue
         if not ipaddress.ip_address(host).is_global:
-            text = "if other machines are outside its network, begin anew with `--address HOST`"
-            print_warnings([f"{host} is a private address: {text}"])
+            text = "if other nodes are outside this network, start over with `--address HOST`"
+            print_warnings([f"{host} is a private address; {text}"])
         return host
-    raise StartError("this machine has no route to the world", hint="--address HOST")
+    raise StartError("cannot detect this host's address: no default route", hint="--address HOST")

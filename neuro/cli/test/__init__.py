@@ -1,1 +1,1 @@
-"""`neurocache test`: a module for each group of verbs; command.py has them all."""
+"""`neurocache test`: commands for local test clusters. command.py registers them."""

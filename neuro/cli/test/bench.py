@@ -1,7 +1,4 @@
-"""`neurocache test bench`: a load on the cluster, its figures, and a verdict.
-
-Owns the table, the progress bar (on a terminal only, on stderr) and the exit code.
-"""
+"""`neurocache test bench`: generate load on a test cluster and check it against targets."""
 
 from __future__ import annotations
 
@@ -10,18 +7,20 @@ import json
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
+
+import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.messages import print_error
+from neuro.cli.app import App, fail
 from neuro.cli.rows import print_rows
+from neuro.cli.test.options import NameOption, ReportFormat
 from neuro.testbed.bench import Bench, Verdict, parse_target
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.state import choose_place
 from neuro.units import format_size_rounded
 
 if TYPE_CHECKING:
-    import argparse
     from collections.abc import Callable, Iterator
 
     from neuro.testbed.loading.load import LoadReport
@@ -30,60 +29,106 @@ _COLUMNS: Final = (
     "node", "requests", "rate/s", "hits", "bytes/s", "errors", "p50 ms", "p90 ms", "p99 ms",
     "p99.9 ms", "max ms",
 )  # fmt: skip
-_NAMES: Final = ("hits", "mixed", "kv", "zipf", "trace")
+_EXAMPLES: Final = (
+    "test bench --duration 60 --workload hits",
+    "test bench --workload kv --rate 2000 --target 'p99<20ms' --target 'errors=0'",
+    "test bench --workload trace access.log -o json",
+)
+_Workload = Annotated[
+    Literal["hits", "mixed", "kv", "zipf", "trace"],
+    typer.Option(metavar="NAME", help="Workload: `hits`, `mixed`, `kv`, `zipf` or `trace FILE`."),
+]
+_TraceFile = Annotated[
+    str | None, typer.Argument(metavar="[FILE]", help="Access log for `--workload trace`.")
+]
+_Rate = Annotated[
+    float,
+    typer.Option(
+        metavar="N",
+        min=0,
+        help="Requests per second (open loop). With 0, each connection sends its next request as "
+        "soon as it has a response (closed loop).",
+    ),
+]
+_Connections = Annotated[
+    int, typer.Option(metavar="N", help="Total number of connections. 0 means 32 per node.")
+]
+_Targets = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--target",
+        metavar="RULE",
+        help="Condition to meet, such as 'p99<5ms', 'rate>10000', 'errors=0' or 'hit_ratio>0.9'. "
+        "Can be repeated.",
+    ),
+]
+
+app = App()
 
 
-def run_bench(options: argparse.Namespace) -> int:
-    """`bench`; exit code 1 when a target is missed, or nothing was answered."""
-    name, *files = options.workload
-    if name not in _NAMES or (name == "trace") != (len(files) == 1):
-        print_error(
-            f"there is no workload `{' '.join(options.workload)}`",
-            "--workload hits, mixed, kv, zipf, or trace FILE",
-        )
-        return exit_codes.USAGE
-    if options.duration <= 0 or options.workers < 1 or options.rate < 0:
-        print_error("`--duration`, `--workers` and `--rate` must be positive")
-        return exit_codes.USAGE
-    targets = [parse_target(text) for text in options.target]
-    cluster = LocalCluster.open(choose_place(options.name))
-    bench = Bench(cluster, name, Path(files[0]) if files else None, seed=options.seed)
-    with showing_progress(options.duration + options.warmup) as on_progress:
+@app.command("bench", examples=_EXAMPLES)
+def run_bench(
+    *,
+    file: _TraceFile = None,
+    workload: _Workload = "hits",
+    duration: Annotated[float, typer.Option(metavar="SECONDS", help="Measurement time.")] = 60.0,
+    warmup: Annotated[float, typer.Option(metavar="SECONDS", help="Warm-up time.")] = 1.0,
+    rate: _Rate = 0.0,
+    connections: _Connections = 0,
+    workers: Annotated[int, typer.Option(metavar="N", min=1, help="Load generator processes.")] = 1,
+    rules: _Targets = None,
+    seed: Annotated[int, typer.Option(metavar="N", help="Random seed for the workload.")] = 1,
+    name: NameOption = None,
+    output: ReportFormat,
+) -> None:
+    """Measure the cluster's throughput and latency.
+
+    Exits with 1 if a target is missed or no request gets a response.
+    """
+    if workload == "trace" and file is None:
+        fail("`--workload trace` requires a file", "--workload trace access.log")
+    if workload != "trace" and file is not None:
+        fail(f"unexpected argument `{file}`", f"--workload trace {file}")
+    if duration <= 0:
+        fail(f"invalid `--duration` {duration:g}: expected a positive number of seconds")
+    targets = [parse_target(rule) for rule in rules or ()]
+    cluster = LocalCluster.open(choose_place(name))
+    bench = Bench(cluster, workload, Path(file) if file else None, seed=seed)
+    with showing_progress(duration + warmup) as on_progress:
         report = bench.run(
-            duration_s=options.duration,
-            warm_s=options.warmup,
-            rate_per_s=options.rate,
-            connections=options.connections,
-            workers=options.workers,
+            duration_s=duration,
+            warm_s=warmup,
+            rate_per_s=rate,
+            connections=connections,
+            workers=workers,
             on_progress=on_progress,
         )
     document = report.to_document()
     verdicts = [target.judge(document["total"]) for target in targets]
-    has_answers = document["total"]["requests"] > 0
-    passed = has_answers and all(verdict.passed for verdict in verdicts)
-    if options.output == "json":
+    has_responses = document["total"]["requests"] > 0
+    passed = has_responses and all(verdict.passed for verdict in verdicts)
+    if output == "json":
         document["targets"] = [vars(verdict) for verdict in verdicts]
         document["passed"] = passed
         print(json.dumps(document, indent=2))
     else:
         print_report(report)
         print_verdicts(verdicts)
-        if targets or not has_answers:
+        if targets or not has_responses:
             print("PASS" if passed else "FAIL")
-    return exit_codes.OK if passed else exit_codes.FAILED
+    if not passed:
+        raise typer.Exit(exit_codes.FAILED)
 
 
 def print_report(report: LoadReport) -> None:
-    """The table and what it means."""
+    """Print the run's parameters and the results of each node."""
     document = report.to_document()
     print(f"workload     {report.workload}: {report.told}")
-    print(f"asked        {_describe_schedule(report)}")
+    print(f"load         {_describe_schedule(report)}")
     rate = document["total"]["rate"]
     if report.ceiling_per_s:
-        share = f"; this run used {100 * rate / report.ceiling_per_s:.0f} % of it"
-        print(
-            f"generator    {report.ceiling_per_s:,.0f}/s beside a server that does nothing{share}"
-        )
+        share = f"; this run used {100 * rate / report.ceiling_per_s:.0f}% of that"
+        print(f"generator    at most {report.ceiling_per_s:,.0f}/s against a no-op server{share}")
     rows = document["nodes"]
     if len(rows) > 1:
         rows = [*rows, document["total"]]
@@ -93,11 +138,11 @@ def print_report(report: LoadReport) -> None:
 
 
 _FAILURES: Final = {
-    "status": "answers with a status below 200 or from 400 on",
-    "answer": "answers that were not whole or not right",
-    "broken": "connections that broke before the answer",
-    "timeout": "requests without an answer in time",
-    "unsent": "requests that were due and never found a free connection",
+    "status": "responses with a status below 200 or above 399",
+    "answer": "incomplete or incorrect responses",
+    "broken": "connections lost before the response",
+    "timeout": "requests that timed out",
+    "unsent": "requests not sent because no connection was free",
 }
 
 
@@ -105,8 +150,8 @@ def _describe_schedule(report: LoadReport) -> str:
     processes = "1 process" if report.workers == 1 else f"{report.workers} processes"
     base = f"{report.connections} connections, {processes}, {report.elapsed_s:.1f} s"
     if report.rate_wanted:
-        return f"{report.rate_wanted:,.0f}/s due; latency from when each was due; {base}"
-    return f"as fast as answers come; latency from when each was sent; {base}"
+        return f"open loop at {report.rate_wanted:,.0f}/s, latency from scheduled time; {base}"
+    return f"closed loop, latency from send time; {base}"
 
 
 def _make_row(row: dict[str, Any]) -> dict[str, str]:
@@ -125,38 +170,38 @@ def _make_row(row: dict[str, Any]) -> dict[str, str]:
 
 
 def print_verdicts(verdicts: list[Verdict]) -> None:
-    """One line for each target."""
+    """Print whether each target was met."""
     for verdict in verdicts:
-        word = "ok  " if verdict.passed else "MISS"
-        print(f"{word}         {verdict.rule}: {verdict.found}")
+        label = "ok  " if verdict.passed else "MISS"
+        print(f"{label}         {verdict.rule}: {verdict.found}")
 
 
 @contextlib.contextmanager
-def showing_progress(seconds: float, what: str = "bench") -> Iterator[Callable[..., None]]:
-    """A bar on a terminal; nothing elsewhere, where it would only be noise."""
+def showing_progress(seconds: float, title: str = "bench") -> Iterator[Callable[..., None]]:
+    """Show a progress bar if stderr is a terminal. Yields the callback that updates it."""
     if not sys.stderr.isatty():
         yield lambda *_: None
         return
-    from rich.console import Console  # noqa: PLC0415 (for a terminal only)
+    from rich.console import Console  # noqa: PLC0415 (only needed on a terminal)
     from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn  # noqa: PLC0415
 
     columns = (
         TextColumn("{task.description}"),
         BarColumn(),
         TimeRemainingColumn(),
-        TextColumn("{task.fields[told]}"),
+        TextColumn("{task.fields[note]}"),
     )
     started_s = time.monotonic()
     with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
-        task = bar.add_task(what, total=seconds, told="")
+        task = bar.add_task(title, total=seconds, note="")
         last = [started_s, 0]
 
-        def show(answered: int, failed: int) -> None:
+        def show(completed: int, failed: int) -> None:
             now_s = time.monotonic()
-            rate = (answered - last[1]) / max(now_s - last[0], 1e-6)
+            rate = (completed - last[1]) / max(now_s - last[0], 1e-6)
             if now_s - last[0] >= 1.0:
-                last[:] = [now_s, answered]
-            told = f"{answered:,} answered, {rate:,.0f}/s, {failed:,} failed"
-            bar.update(task, completed=min(seconds, now_s - started_s), told=told)
+                last[:] = [now_s, completed]
+            note = f"{completed:,} responses, {rate:,.0f}/s, {failed:,} failed"
+            bar.update(task, completed=min(seconds, now_s - started_s), note=note)
 
         yield show

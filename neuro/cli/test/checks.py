@@ -1,35 +1,47 @@
-"""`neurocache test test`: a line for each check, and PASS or FAIL at the end.
-
-Owns the output and the exit code.
-"""
+"""`neurocache test test`: run the correctness checks and print one line for each."""
 
 from __future__ import annotations
 
 import json
 import random
 import time
-from typing import TYPE_CHECKING
+from typing import Annotated
+
+import typer
 
 from neuro.cli import exit_codes
+from neuro.cli.app import App
 from neuro.cli.test.cluster import say
+from neuro.cli.test.options import NameOption, ReportFormat, SeedOption
 from neuro.testbed.checking import edge, faults, store
 from neuro.testbed.checking.checks import FAIL, PASS, SKIP, Outcome, Run, run_checks
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.state import choose_place
 
-if TYPE_CHECKING:
-    import argparse
+app = App()
 
 
-def run_test(options: argparse.Namespace) -> int:
-    """`test`; exit code 1 when a check fails."""
-    place = choose_place(options.name)
+@app.command("test", examples=["test test", "test test --quick --seed 7 -o json"])
+def check_cluster(
+    *,
+    name: NameOption = None,
+    seed: SeedOption = 0,
+    quick: Annotated[
+        bool, typer.Option("--quick", help="Skip the fault injection checks.")
+    ] = False,
+    output: ReportFormat,
+) -> None:
+    """Run correctness checks against the cluster, including fault injection.
+
+    Prints PASS or FAIL for each check, and exits with 1 if any check fails.
+    """
+    place = choose_place(name)
     with place.locked():
         cluster = LocalCluster.open(place)
-        run = make_run(cluster, options.seed)
-        breaking = () if options.quick else faults.CHECKS
-        checks = (*store.CHECKS, *edge.CHECKS, *breaking, store.CLEAN)
-        is_json = options.output == "json"
+        run = make_run(cluster, seed)
+        fault_checks = () if quick else faults.CHECKS
+        checks = (*store.CHECKS, *edge.CHECKS, *fault_checks, store.CLEAN)
+        is_json = output == "json"
         outcomes = run_checks(run, checks, (lambda _: None) if is_json else print_outcome)
     failed = [outcome for outcome in outcomes if outcome.verdict == FAIL]
     passed = sum(outcome.verdict == PASS for outcome in outcomes)
@@ -47,16 +59,17 @@ def run_test(options: argparse.Namespace) -> int:
             f"{FAIL if failed else PASS}: {passed} passed, {len(failed)} failed, {skipped} skipped"
         )
         if failed:
-            say(f"the same choices again: neurocache test test --seed {run.seed}")
-    return exit_codes.FAILED if failed else exit_codes.OK
+            say(f"repeat with the same seed: neurocache test test --seed {run.seed}")
+    if failed:
+        raise typer.Exit(exit_codes.FAILED)
 
 
 def make_run(cluster: LocalCluster, seed: int) -> Run:
-    """A run with names of its own."""
+    """Create a run with a unique key prefix. Seed 0 chooses a random seed."""
     seed = seed or random.SystemRandom().randrange(1, 1 << 31)
     return Run(cluster, seed, f"check-{time.time_ns() // 1_000_000:x}")
 
 
 def print_outcome(outcome: Outcome) -> None:
-    """One line."""
+    """Print the result of one check."""
     print(f"{outcome.verdict}  {outcome.name} ({outcome.took_s:.1f} s): {outcome.told}", flush=True)

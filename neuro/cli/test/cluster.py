@@ -1,17 +1,21 @@
-"""`neurocache test start|status|fault|logs|stop`: local clusters from the command line.
+"""`neurocache test start | status | fault | logs | stop`: manage local test clusters.
 
-Owns what is printed: data on stdout, progress and errors on stderr.
+Data goes to stdout; progress and errors go to stderr.
 """
 
 from __future__ import annotations
 
 import sys
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
+
+import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.messages import print_error
+from neuro.cli.app import App, fail
+from neuro.cli.ctl.options import Output
 from neuro.cli.rows import print_rows
+from neuro.cli.test.options import MemoryOption, NameOption
 from neuro.testbed.cluster import LocalCluster, show_command
 from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.monitoring.monitor import COLUMNS, describe_nodes
@@ -19,31 +23,64 @@ from neuro.testbed.state import DEFAULT_NAME, Place, choose_place, find_places
 from neuro.units import format_size_rounded
 
 if TYPE_CHECKING:
-    import argparse
     from pathlib import Path
 
 _FOLLOW_POLL_S: Final = 0.2
 _US_PER_MS: Final = 1_000
 
+app = App()
+
 
 def say(text: str) -> None:
-    """Progress, at once."""
+    """Print a progress message on stderr."""
     print(text, file=sys.stderr, flush=True)
 
 
-def run_start(options: argparse.Namespace) -> int:
-    """`start`."""
-    place = Place(options.name or DEFAULT_NAME)
+@app.command(
+    "start", examples=["test start -n 3", "test start -n 3 --name other --auto-ports --faults"]
+)
+def start(
+    *,
+    name: NameOption = None,
+    nodes: Annotated[
+        int, typer.Option("--nodes", "-n", metavar="N", help="Number of nodes, 1 to 9.")
+    ] = 3,
+    auto_ports: Annotated[
+        bool, typer.Option("--auto-ports", help="Use free ports instead of the default ones.")
+    ] = False,
+    transport: Annotated[
+        Literal["tcp", "quic"], typer.Option(help="Transport protocol between members.")
+    ] = "tcp",
+    origin: Annotated[
+        str | None, typer.Option(metavar="URL", help="Origin to use instead of the demo origin.")
+    ] = None,
+    demo_origin: Annotated[
+        bool, typer.Option("--demo-origin", help="Start the demo origin. This is the default.")
+    ] = False,
+    memory: MemoryOption = "64MiB",
+    faults: Annotated[
+        bool,
+        typer.Option(
+            "--faults",
+            help="Enable the `partition` and `slow-disk` faults. Members "
+            "then connect through relays.",
+        ),
+    ] = False,
+) -> None:
+    """Start a cluster of real nodes, and print the command that runs each node."""
+    if origin and demo_origin:
+        fail("`--origin` cannot be combined with `--demo-origin`", "omit one of them")
+    place = Place(name or DEFAULT_NAME)
     with place.locked():
         clear_remains(place)
         cluster = plan_or_remove(
             place,
-            count=options.nodes,
-            has_auto_ports=options.auto_ports,
-            transport=options.transport,
-            origin_url=options.origin,
-            memory=options.memory,
-            has_faults=options.faults,
+            count=nodes,
+            has_auto_ports=auto_ports,
+            transport=transport,
+            origin_url=origin or "",
+            memory=memory,
+            has_faults=faults,
         )
         for node in cluster.state.nodes:
             print(show_command(node))
@@ -53,7 +90,6 @@ def run_start(options: argparse.Namespace) -> int:
     say(f"\ntry: curl -i 'http://127.0.0.1:{cluster.state.nodes[0].edge}/any/path?bytes=1000'")
     say(f"     neurocache test test{_name_option(place)}")
     say(f"     neurocache test stop{_name_option(place)}")
-    return exit_codes.OK
 
 
 def _name_option(place: Place) -> str:
@@ -61,26 +97,26 @@ def _name_option(place: Place) -> str:
 
 
 def clear_remains(place: Place) -> None:
-    """A cluster that crashed, or whose machine did, makes room; one that lives does not.
+    """Remove what a crashed cluster of this name left behind.
 
     Raises:
-        LocalClusterError: it is running.
+        LocalClusterError: The cluster is still running.
     """
     if not place.exists():
         return
     old = LocalCluster.open(place)
     if old.state.is_running:
         raise LocalClusterError(
-            f"cluster `{place.name}` is running",
+            f"cluster `{place.name}` is already running",
             hint=f"neurocache test stop{_name_option(place)}, or choose another `--name`",
         )
-    say(f"cleaning up after a cluster `{place.name}` that is not running any more")
+    say(f"cleaning up cluster `{place.name}`, which is no longer running")
     old.stop()
     place.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
 
 
 def plan_or_remove(place: Place, **wanted: Any) -> LocalCluster:
-    """Plans a cluster; leaves nothing behind when that fails."""
+    """Plan a cluster, and remove its directory if that fails."""
     try:
         return LocalCluster.plan(place, **wanted)
     except BaseException:
@@ -89,7 +125,7 @@ def plan_or_remove(place: Place, **wanted: Any) -> LocalCluster:
 
 
 def start_or_remove(cluster: LocalCluster) -> None:
-    """Starts a planned cluster; whatever happens meanwhile, nothing of half a start is left."""
+    """Start a planned cluster, and stop it again if the start fails or is interrupted."""
     try:
         cluster.start(say)
     except BaseException:
@@ -97,16 +133,19 @@ def start_or_remove(cluster: LocalCluster) -> None:
         raise
 
 
-def run_status(options: argparse.Namespace) -> int:
-    """`status`; exit code 5 when a node is not well."""
-    cluster = LocalCluster.open(choose_place(options.name))
-    rows = print_status(cluster, options.output or ("table" if sys.stdout.isatty() else "plain"))
-    is_well = all(row["health"] == "ok" for row in rows)
-    return exit_codes.OK if is_well else exit_codes.UNHEALTHY
+@app.command("status", examples=["test status", "test status -o json"])
+def status(*, name: NameOption = None, output: Output) -> None:
+    """Show the role and health of each node.
+
+    Exits with 5 if a node is unhealthy.
+    """
+    rows = print_status(LocalCluster.open(choose_place(name)), output)
+    if any(row["health"] != "ok" for row in rows):
+        raise typer.Exit(exit_codes.UNHEALTHY)
 
 
 def print_status(cluster: LocalCluster, output: str) -> list[dict[str, Any]]:
-    """The rows, printed; JSON has everything, the others the columns."""
+    """Print and return one row per node. The JSON formats include additional fields."""
     rows = describe_nodes(cluster)
     if output in ("json", "jsonl"):
         print_rows(output, COLUMNS, rows)
@@ -123,94 +162,135 @@ def print_status(cluster: LocalCluster, output: str) -> list[dict[str, Any]]:
     return rows
 
 
-def run_fault(options: argparse.Namespace) -> int:
-    """`fault`."""
-    place = choose_place(options.name)
+@app.command(
+    "fault",
+    examples=["test fault kill leader", "test fault slow-disk 1 --delay 200", "test fault heal"],
+)
+def fault(
+    *,
+    kind: Annotated[
+        Literal["kill", "pause", "partition", "slow-disk", "heal"],
+        typer.Argument(metavar="KIND", help="Fault to inject, or `heal` to undo all faults."),
+    ],
+    target: Annotated[
+        str, typer.Argument(metavar="[NODE]", help="Node ID, or `leader`.")
+    ] = "leader",
+    delay_ms: Annotated[
+        int, typer.Option("--delay", metavar="MS", help="Disk delay for `slow-disk`.")
+    ] = 200,
+    name: NameOption = None,
+) -> None:
+    """Inject a fault into a node, or undo all faults.
+
+    `kill` sends SIGKILL and `pause` sends SIGSTOP. `partition` cuts the node off from the other
+    members, and `slow-disk` delays its disk writes; both need a cluster started with `--faults`.
+    """
+    place = choose_place(name)
     with place.locked():
         cluster = LocalCluster.open(place)
-        if options.kind == "heal":
+        if kind == "heal":
             for line in cluster.heal() or ["nothing to heal"]:
                 say(line)
-            return exit_codes.OK
-        node = find_node(cluster, options.node)
-        if options.kind == "kill":
+            return
+        node = find_node(cluster, target)
+        if kind == "kill":
             cluster.kill(node)
-        elif options.kind == "pause":
+        elif kind == "pause":
             cluster.pause(node)
-        elif options.kind == "partition":
+        elif kind == "partition":
             cluster.partition(node)
         else:
-            cluster.slow_disk(node, _US_PER_MS * options.delay)
-    say(f"node {node}: {', '.join(cluster.find_faults(node)) or 'as before'}")
+            cluster.slow_disk(node, _US_PER_MS * delay_ms)
+    say(f"node {node}: {', '.join(cluster.find_faults(node)) or 'no faults'}")
     say("undo: neurocache test fault heal")
-    return exit_codes.OK
 
 
 def find_node(cluster: LocalCluster, text: str) -> int:
-    """The node that a word means.
+    """Resolve a node ID or `leader`.
 
     Raises:
-        LocalClusterError: none.
+        LocalClusterError: There is no such node.
     """
     if text == "leader":
         leader = cluster.find_leader()
         if not leader:
-            raise LocalClusterError("nobody leads now", hint="neurocache test status")
+            raise LocalClusterError("the cluster has no leader", hint="neurocache test status")
         return leader
     if not text.isdecimal():
-        raise LocalClusterError(f"`{text}` is no node", hint="write its id, or `leader`")
+        raise LocalClusterError(f"invalid node `{text}`", hint="pass a node ID, or `leader`")
     return cluster.state.find_node(int(text)).id
 
 
-def run_logs(options: argparse.Namespace) -> int:
-    """`logs`."""
-    place = choose_place(options.name)
+@app.command("logs", examples=["test logs", "test logs 2 -f"])
+def logs(
+    *,
+    process: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[PROCESS]",
+            help="Node ID, `origin`, `relays` or `monitor`. Default: all nodes.",
+        ),
+    ] = None,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Keep printing new lines.")
+    ] = False,
+    lines: Annotated[
+        int, typer.Option("--lines", "-n", metavar="N", help="Number of lines from each log.")
+    ] = 20,
+    name: NameOption = None,
+) -> None:
+    """Print the logs of the cluster's processes."""
+    place = choose_place(name)
     state = place.load()
     parts = [f"node-{node.id}" for node in state.nodes]
-    if options.part:
-        parts = [f"node-{options.part}" if options.part.isdecimal() else options.part]
+    if process:
+        parts = [f"node-{process}" if process.isdecimal() else process]
     files = {part: place.log_of(part) for part in parts}
     missing = [part for part, file in files.items() if not file.exists()]
     if missing:
-        print_error(f"there is no log of `{missing[0]}`", "neurocache test logs 1")
-        return exit_codes.NOT_FOUND
-    positions = {part: _print_tail(part, files, options.lines) for part in parts}
-    while options.follow:
+        fail(f"no log found for `{missing[0]}`", "neurocache test logs 1", exit_codes.NOT_FOUND)
+    positions = {part: _print_tail(part, files, lines) for part in parts}
+    while follow:
         time.sleep(_FOLLOW_POLL_S)
         for part in parts:
             positions[part] = _print_from(part, files, positions[part])
-    return exit_codes.OK
 
 
 def _print_tail(part: str, files: dict[str, Path], line_count: int) -> int:
     data = files[part].read_bytes()
     lines = data.splitlines(keepends=True)
-    start = len(data) - sum(len(line) for line in lines[len(lines) - line_count :])
-    return _print_from(part, files, max(0, start) if line_count > 0 else len(data))
+    offset = len(data) - sum(len(line) for line in lines[len(lines) - line_count :])
+    return _print_from(part, files, max(0, offset) if line_count > 0 else len(data))
 
 
 def _print_from(part: str, files: dict[str, Path], position: int) -> int:
-    """Prints whole lines from a place on; where the next begins."""
+    """Print the complete lines from a byte offset on, and return the next offset."""
     with files[part].open("rb") as file:
         file.seek(position)
         data = file.read()
-    whole = data[: data.rfind(b"\n") + 1]
-    head = f"{part}: " if len(files) > 1 else ""
-    for line in whole.decode("utf-8", errors="replace").splitlines():
-        print(head + line, flush=True)
-    return position + len(whole)
+    complete = data[: data.rfind(b"\n") + 1]
+    prefix = f"{part}: " if len(files) > 1 else ""
+    for line in complete.decode("utf-8", errors="replace").splitlines():
+        print(prefix + line, flush=True)
+    return position + len(complete)
 
 
-def run_stop(options: argparse.Namespace) -> int:
-    """`stop`."""
-    places = find_places() if options.all else [choose_place(options.name)]
+@app.command("stop", examples=["test stop", "test stop --all"])
+def stop(
+    *,
+    name: NameOption = None,
+    everything: Annotated[
+        bool, typer.Option("--all", help="Stop all test clusters of the current user.")
+    ] = False,
+) -> None:
+    """Stop a cluster and delete its data."""
+    places = find_places() if everything else [choose_place(name)]
     for place in places:
-        if not options.all:
+        if not everything:
             place.load()
         with place.locked():
             for line in LocalCluster.open(place).stop():
                 say(f"had to kill {line}")
-        say(f"cluster `{place.name}` is stopped")
+        say(f"cluster `{place.name}` stopped")
     if not places:
-        say("no cluster is there")
-    return exit_codes.OK
+        say("no test clusters found")

@@ -1,56 +1,83 @@
-"""`neurocache test monitor start|stop`: what a cluster does while nobody looks.
-
-Owns the output.
-"""
+"""`neurocache test monitor start | stop`: sample a cluster in the background and summarize it."""
 
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Final
+from typing import Annotated, Any, Final, Literal
 
-from neuro.cli import exit_codes
-from neuro.cli.messages import print_error
+import typer
+
+from neuro.cli.app import App
 from neuro.cli.rows import print_rows
 from neuro.cli.test.cluster import say
+from neuro.cli.test.options import NameOption, ReportFormat
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.monitoring.monitor import find_samples, start_monitor, stop_monitor
 from neuro.testbed.state import choose_place
 from neuro.units import format_size_rounded
 
-if TYPE_CHECKING:
-    import argparse
-
-_COLUMNS: Final = ("id", "ok", "no answer", "led", "lag max", "memory max", "objects", "hit ratio")
+_COLUMNS: Final = (
+    "id",
+    "healthy",
+    "unreachable",
+    "leader",
+    "max lag",
+    "max memory",
+    "objects",
+    "hit ratio",
+)
 INTERVAL_S_MIN: Final = 0.1
 
+app = App()
 
-def run_verb(options: argparse.Namespace) -> int:
-    """`monitor`."""
-    if options.interval < INTERVAL_S_MIN:
-        print_error(f"`--interval` is {INTERVAL_S_MIN:g} seconds or more")
-        return exit_codes.USAGE
-    place = choose_place(options.name)
+
+@app.command("monitor", examples=["test monitor start --interval 1", "test monitor stop"])
+def monitor(
+    *,
+    action: Annotated[
+        Literal["start", "stop"],
+        typer.Argument(metavar="ACTION", help="Start monitoring, or stop it and print a summary."),
+    ],
+    interval_s: Annotated[
+        float,
+        typer.Option(
+            "--interval", metavar="SECONDS", min=INTERVAL_S_MIN, help="Sampling interval."
+        ),
+    ] = 1.0,
+    name: NameOption = None,
+    output: ReportFormat,
+) -> None:
+    """Monitor the cluster in the background.
+
+    Samples every node and serves the dashboard. Also starts Prometheus and Grafana if they are
+    installed.
+    """
+    place = choose_place(name)
     place.load()
     with place.locked():
         cluster = LocalCluster.open(place)
-        if options.action == "start":
-            port, outside = start_monitor(cluster, options.interval)
+        if action == "start":
+            port, outside = start_monitor(cluster, interval_s)
             say(f"dashboard: http://localhost:{port}")
             if outside.prometheus:
                 say(f"Prometheus: http://localhost:{outside.prometheus}/alerts")
             if outside.grafana:
                 say(f"Grafana: http://localhost:{outside.grafana}/dashboards")
-            say(f"a look every {options.interval:g} s, each a line of {find_samples(place)}")
-            say("neurocache test monitor stop says what was seen")
-            return exit_codes.OK
+            say(f"writing a sample every {interval_s:g} s to {find_samples(place)}")
+            say("for a summary, run `neurocache test monitor stop`")
+            return
         document = stop_monitor(cluster)
-    if options.output == "json":
+    if output == "json":
         print(json.dumps(document, indent=2))
-        return exit_codes.OK
+    else:
+        _print_summary(document)
+
+
+def _print_summary(document: dict[str, Any]) -> None:
     count = document["samples"]
     print(
-        f"{count} looks since {document['since']}: {document['leader_changes']} changes of the "
-        f"leader, {document['without_leader']} looks without one"
+        f"{count} samples since {document['since']}: {document['leader_changes']} leader changes, "
+        f"{document['without_leader']} samples without a leader"
     )
     rows = []
     for node in document["nodes"]:
@@ -58,14 +85,13 @@ def run_verb(options: argparse.Namespace) -> int:
         rows.append(
             {
                 "id": node["id"],
-                "ok": f"{node['ok']}/{count}",
-                "no answer": node["no_answer"],
-                "led": f"{node['led']}/{count}",
-                "lag max": node["lag_max"],
-                "memory max": format_size_rounded(node["rss_max"]),
+                "healthy": f"{node['ok']}/{count}",
+                "unreachable": node["no_answer"],
+                "leader": f"{node['led']}/{count}",
+                "max lag": node["lag_max"],
+                "max memory": format_size_rounded(node["rss_max"]),
                 "objects": "-" if node["objects"] is None else node["objects"],
                 "hit ratio": "-" if ratio is None else f"{100 * ratio:.1f}%",
             }
         )
     print_rows("table", _COLUMNS, rows)
-    return exit_codes.OK
