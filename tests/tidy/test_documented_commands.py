@@ -46,7 +46,7 @@ INPUTS = {
 }
 SETTINGS = """
 [[site]]
-hosts = ["example.org"]
+hosts = ["example.org", "localhost"]
 origins = ["http://127.0.0.1:9000"]
 """
 SCRIPT = """
@@ -93,6 +93,7 @@ def test_what_the_documents_show_works(tmp_path: Path) -> None:
     if os.geteuid() != 0:
         pytest.skip("only root can make a network")
     (tmp_path / "neurocache.toml").write_text(SETTINGS)
+    (tmp_path / "signing.key").write_text("a-secret-for-ctl-sign-url\n")
     script = SCRIPT.format(python=sys.executable)
     ran = subprocess.run(
         ["unshare", "--net", "--pid", "--fork", "--kill-child", "bash", "-c", script],
