@@ -30,25 +30,25 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-disk bench-line bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-parts soak-clients soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
 
-program: freeze ## dist/neurocache: the whole program as one file; what `make` alone does
+program: freeze ## build the single binary dist/neurocache (default target)
 	@$(PYTHON) packaging/one_file.py
 
-full: freeze test-torch ## dist/neurocache-full: the same with torch and onnxruntime, to train and run models
+full: freeze test-torch ## build dist/neurocache-full, which adds torch and onnxruntime to train and run models
 	@$(PYTHON) packaging/one_file.py --full
 
-deb: freeze ## dist/neurocache_VERSION_ARCH.deb: program, systemd unit, configuration
+deb: freeze ## build dist/neurocache_VERSION_ARCH.deb with the binary, systemd unit and configuration
 	@$(PYTHON) packaging/debian/build.py
 
-image: freeze ## dist/neurocache-image_VERSION_ARCH.tar.gz, for `docker load`; its Debian is made by debootstrap, as root
+image: freeze ## build dist/neurocache-image_VERSION_ARCH.tar.gz for `docker load`; runs debootstrap, needs root
 	@$(PYTHON) packaging/container/image.py
 
-release: program deb image ## dist/release: all of these with checksums, their contents (CycloneDX), notes and the script that installs
+release: program deb image ## build dist/release: binary, package, image, checksums, SBOM (CycloneDX), release notes and install script
 	@$(PYTHON) packaging/release/make.py
 
-help: ## list these verbs
+help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "make %-17s %s\n", $$1, $$2 }' Makefile
 
-setup: tools ## build everything into .venv, with the tools for tests and releases; .venv/bin/neurocache is the program
+setup: tools ## build everything into .venv, including test and release tools; the command is .venv/bin/neurocache
 
 $(SETUP_STAMP): $(SETUP_INPUTS)
 	$(eval IS_BUILT := 1)
@@ -60,11 +60,11 @@ $(NODE_STAMP): $(SETUP_STAMP)
 	@touch $@
 
 $(TOOLS_STAMP): $(NODE_STAMP)
-	@echo "setup: packages for tests and releases"
+	@echo "setup: installing packages for tests and releases"
 	@$(PYTHON) -m pip install --quiet --requirement constraints.txt
 	@touch $@
 
-build: native dashboard ## compile what changed (Zig, Cython, the dashboard) in place
+build: native dashboard ## recompile changed Zig, Cython and dashboard sources in place
 
 native: $(SETUP_STAMP)
 	@$(if $(IS_BUILT),:,$(PYTHON) setup.py -q build_ext --inplace)
@@ -75,20 +75,20 @@ dashboard: $(NODE_STAMP)
 tools: $(TOOLS_STAMP) build
 
 # The first page does not wait for a dashboard that was never built: the demo has it built afterwards.
-serve: $(if $(wildcard neuro/admin/static/sources.txt),dashboard) ## run a node in front of the bundled demo site; Ctrl-C ends both
+serve: $(if $(wildcard neuro/admin/static/sources.txt),dashboard) ## run a node in front of the bundled demo site; stop with Ctrl-C
 	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory native
 	@exec $(PYTHON) packaging/demo/serve.py $(SERVE_ARGS)
 
 test: ## build, then run the unit tests, the Zig tests and an end-to-end test of every feature
 	@$(RUN_TESTS) default
 
-test-extended: ## only what test-all adds: thread sanitizer, packaging, browser, mutants, benchmark smoke tests, long drills
+test-extended: ## run only the tests that test-all adds: thread sanitizer, packaging, browser, mutants, benchmark smoke tests, long failure scenarios
 	@$(RUN_TESTS) extended
 
-test-all: ## test and test-extended, with one summary
+test-all: ## run test and test-extended with one summary
 	@$(RUN_TESTS) all
 
-test-applications: tools test-programs $(APPLICATIONS_STAMP) ## each recipe of docs/recipes in front of the real thing; fetches 1.2 GB into build/out
+test-applications: tools test-programs $(APPLICATIONS_STAMP) ## test each recipe in docs/recipes against the real application; downloads 1.2 GB into build/out
 	@NEUROCACHE_REQUIRE_ALL=1 $(PYTHON) -m pytest tests/applications/test_*.py $(PYTEST_ARGS)
 
 $(APPLICATIONS_STAMP): tests/applications/install.sh tests/applications/nextjs/package-lock.json | $(NODE_STAMP)
@@ -117,7 +117,7 @@ test-python: tools
 test-python-slow: tools
 	@$(PYTEST) -m slow $(PYTEST_ARGS)
 
-check: tools ## linters, formatters, types, layers, C ABI, the dashboard's logic
+check: tools ## run linters, formatters, type checks, import layer checks, the C ABI check and dashboard unit tests
 	@$(BIN)/ruff check --quiet
 	@$(BIN)/ruff format --check --quiet
 	@$(BIN)/mypy
@@ -127,10 +127,10 @@ check: tools ## linters, formatters, types, layers, C ABI, the dashboard's logic
 	@$(PYTHON) build/dashboard.py check
 	@echo "check: all green"
 
-check-pythons: $(TOOLS_STAMP) ## cheap checks for the other versions of Python that Debian brings
+check-pythons: $(TOOLS_STAMP) ## run quick compatibility checks with the other Python versions that Debian ships
 	@packaging/other_python.sh
 
-bench: tools ## pytest-benchmark suites; bench-macro compares with other servers
+bench: tools ## run the pytest-benchmark suites; bench-macro compares with other servers
 	@$(PYTHON) -m pytest bench --benchmark-enable --benchmark-only $(PYTEST_ARGS)
 
 bench-macro: tools ## NeuroCache beside nginx, Varnish, Traffic Server and the ceiling (15 minutes)
@@ -148,41 +148,41 @@ bench-line: tools ## people, browsers and programs while crawlers flood a weak o
 bench-control: freeze ## the replicated store beside etcd, three processes each (15 minutes)
 	@$(PYTHON) -m bench.control.run --program build/out/freeze/neurocache/neurocache --require-all --judge $(BENCH_ARGS)
 
-sim: tools ## simulate the replicated store under faults; SIM_ARGS="--seed 7 --trace" repeats one
+sim: tools ## simulate the KV store with injected faults; SIM_ARGS="--seed 7 --trace" replays one seed
 	@$(PYTHON) -m tests.sim $(or $(SIM_ARGS),--count 200)
 
-soak-sim: tools ## simulate thousands of seeds
+soak-sim: tools ## run the simulation with thousands of seeds
 	@$(PYTHON) -m tests.sim $(or $(SIM_ARGS),--count 5000)
 
-soak-seeds: tools ## every random test with new seeds; the suite repeats the same ones
+soak-seeds: tools ## run every randomized test with new seeds; the test suite uses fixed seeds
 	@NEUROCACHE_NEW_SEEDS=1 $(PYTHON) -m pytest -o faulthandler_timeout=0 -q -n 2 -m hypothesis tests
 	@NEUROCACHE_NEW_SEEDS=1 $(PYTHON) -m pytest -o faulthandler_timeout=0 -q -n 0 tests/bench/test_restart.py
 
-soak: tools ## a real cluster under random faults for SOAK_MINUTES (60), every history checked
+soak: tools ## run a real cluster with random faults for SOAK_MINUTES (60) and check every history for linearizability
 	@$(PYTHON) -m tests.soak --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
 
-soak-cache: tools ## a node before an origin that errs, stalls, truncates and lies, every byte checked
+soak-cache: tools ## run a node in front of a faulty origin (errors, stalls, truncated and invalid responses) and verify every byte
 	@$(PYTHON) -m tests.soak.cache --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
 
-soak-misses: tools ## four threads before an origin that speaks in every way and lies, with HTTP/2 and purges, for SOAK_MINUTES (60)
+soak-misses: tools ## run 4 engine threads against an origin with varied and invalid responses, with HTTP/2 and purges, for SOAK_MINUTES (60)
 	@$(PYTHON) -m bench.misses.run --scenario soak --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
 
-soak-disk: tools ## 20 GiB of cache in 2 GiB of memory, mixed traffic and kills for SOAK_MINUTES (60), every byte checked; needs root
+soak-disk: tools ## run a 20 GiB cache in 2 GiB of memory with mixed traffic and kills for SOAK_MINUTES (60), and verify every byte; needs root
 	@$(PYTHON) -m tests.soak.disk --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
 
-soak-parts: tools ## files asked for in parts, in every order, behind servers that disagree, for SOAK_MINUTES (10)
+soak-parts: tools ## send range requests in random order against origins with inconsistent content for SOAK_MINUTES (10)
 	@$(PYTHON) -m tests.soak.parts --minutes $(or $(SOAK_MINUTES),10) $(SOAK_ARGS)
 
-soak-clients: tools ## HTTP/2 and HTTP/3 clients that send random frames, streams and TLS messages, HOSTILE_CONNECTIONS (10000) of each kind, for about an hour
+soak-clients: tools ## fuzz HTTP/2 and HTTP/3 with random frames, streams and TLS messages, HOSTILE_CONNECTIONS (10000) of each kind (about 1 hour)
 	@NEUROCACHE_HOSTILE_CONNECTIONS=$(or $(HOSTILE_CONNECTIONS),10000) $(PYTHON) -m pytest -q -s -n 0 -o faulthandler_timeout=0 -k random tests/engine/protocols/test_http2_hostile.py tests/engine/protocols/test_http3_hostile.py tests/engine/protocols/test_http3_handshake.py
 
-soak-sharing: tools ## five nodes in network namespaces that fail, for SOAK_MINUTES (10); needs root
+soak-sharing: tools ## test cache sharing among 5 failing nodes in network namespaces for SOAK_MINUTES (10); needs root
 	@$(PYTHON) -m tests.soak.sharing --minutes $(or $(SOAK_MINUTES),10) $(SOAK_ARGS)
 
-soak-join: tools ## `up` and `join` as the guide prints them, on machines that are network namespaces: https on all three within a minute, then the drills; needs root
+soak-join: tools ## run the guide's `up` and `join` commands in network namespaces, expect HTTPS on all 3 nodes within 1 minute, then inject failures; needs root
 	@$(PYTHON) -m tests.soak.joining
 
-soak-dns: tools ## `up --zone` below a root of its own, judged by Zonemaster, unbound, BIND, gdnsd and PowerDNS; a machine is silenced under load (3 minutes); needs root
+soak-dns: tools ## test `up --zone` under a private DNS root with Zonemaster, unbound, BIND, gdnsd and PowerDNS, and fail a node under load (3 minutes); needs root
 	@PATH=$$PATH:/usr/sbin $(PYTHON) -m tests.soak.zone
 
 soak-upgrade: tools ## a rolling upgrade under load, from the version before to this one and back; OLD=its/neurocache names another build
@@ -191,12 +191,12 @@ soak-upgrade: tools ## a rolling upgrade under load, from the version before to 
 	test -x "$$old" || { echo "soak-upgrade: $$old is no program"; exit 2; }; \
 	NEUROCACHE_OLD_PROGRAM=$$old $(PYTHON) -m pytest -q -n 0 tests/cluster/test_upgrade.py
 
-freeze: tools ## one-directory program in build/out/freeze/neurocache
+freeze: tools ## build the unpacked (one-directory) program in build/out/freeze/neurocache
 	@$(PYTHON) packaging/freeze.py
 
 docs: $(TOOLS_STAMP) ## build the documentation site in build/out/docs/site; a broken link is an error
 	@$(PYTHON) build/docs_site.py
 
-clean: ## remove everything that was built, but not .venv
+clean: ## remove all build output except .venv
 	rm -rf build/out dist neurocache.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis
 	find _core -name '*.so' -delete

@@ -13,15 +13,15 @@ expect() { # EXPECTED COMMAND...
     shift
     words="$*"
     words=${words##*"${root:-none} "}
-    found=$("$@") || fail "\`$words\` ended with $?: $found"
-    [[ $found == *"$wanted"* ]] || fail "\`$words\` said \`$found\` instead of \`$wanted\`"
+    found=$("$@") || fail "\`$words\` exited with status $?: $found"
+    [[ $found == *"$wanted"* ]] || fail "\`$words\` printed \`$found\`, expected \`$wanted\`"
     printf 'ok: %s\n' "$words"
 }
 
 # Starts the script anew in namespaces of its own, once the system is there: whatever happens, nothing of it is left.
 enter_clean_root() { # SUITE
     local mirror=${DEBIAN_MIRROR:-http://deb.debian.org/debian} clean=$PWD/build/out/roots/$1
-    [[ $(id -u) == 0 ]] || fail "a root of its own needs root"
+    [[ $(id -u) == 0 ]] || fail "creating a chroot requires root"
     if [[ ${TRY_INSIDE:-} != 1 ]]; then
         if [[ ! -e $clean/usr/bin/apt-get ]]; then
             say "debootstrap $1"
@@ -41,6 +41,6 @@ enter_clean_root() { # SUITE
     # Words rather than a function: what starts in the background is then the program itself, and gets our signals.
     inside=(env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_ALL=C.UTF-8 DEBIAN_FRONTEND=noninteractive chroot "$root")
     if "${inside[@]}" sh -c 'command -v python3'; then
-        fail "this root has a Python"
+        fail "the chroot must not contain Python"
     fi
 }

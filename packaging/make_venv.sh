@@ -23,8 +23,8 @@ PY
         fi
     done
     cat >&2 <<'TEXT'
-setup: no Python 3.11 or later with its headers and venv was found
-On Debian: `apt-get install python3 python3-dev python3-venv`; else name one in `NEUROCACHE_PYTHON`
+setup: cannot find Python 3.11 or later with its development headers and venv module
+On Debian, run `apt-get install python3 python3-dev python3-venv`; or set `NEUROCACHE_PYTHON` to an interpreter
 TEXT
     return 1
 }
@@ -34,10 +34,10 @@ if [[ ${1:-} == --find ]]; then
     exit
 fi
 
-say "about a minute on a quiet machine of two processors, several on a busy one"
+say "this takes about 1 minute on an idle 2-core host, and several minutes on a busy one"
 if ! "$venv/bin/python" -m pip --version >/dev/null 2>&1; then
     python=$(find_python)
-    say "virtual environment in $venv from $python"
+    say "creating a virtual environment in $venv with $python"
     "$python" -m venv --without-pip "$venv"
     # What `ensurepip` does, without compiling all of pip twice.
     "$venv/bin/python" - <<'PY'
@@ -52,7 +52,7 @@ pip=("$venv/bin/python" -m pip install --quiet --no-compile --constraint constra
 mapfile -t needed < <("$venv/bin/python" -c 'import tomllib
 print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"], sep="\n")')
 
-say "packages and native code, side by side"
+say "installing packages and building native code in parallel"
 set -m # Each job is a group of processes, which ends with this script however that ends.
 jobs=()
 trap 'for job in "${jobs[@]}"; do kill -- "-$job" 2>/dev/null || true; done' EXIT

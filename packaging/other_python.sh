@@ -17,7 +17,7 @@ for other in 3.11 3.13; do
     PYENV_VERSION=$(pyenv versions --bare 2>/dev/null | grep "^$other\." | tail -1) || true
     export PYENV_VERSION
     if ! "$program" -c '' 2>/dev/null; then
-        echo "$program: not on this machine, the rest is left out"
+        echo "$program: not installed, skipping its checks"
         continue
     fi
     "$program" -c 'import ast, pathlib, sys
@@ -27,7 +27,7 @@ for file in (*pathlib.Path("neuro").rglob("*.py"), *pathlib.Path("build").glob("
     code=0
     said=$("$program" -B -W error -m neuro.cli.main ctl --endpoints 127.0.0.1:1 --timeout 1s put -- k -x 2>&1) || code=$?
     if [[ $code != 4 ]]; then
-        echo "$program: ctl ended with $code: $said" >&2
+        echo "$program: ctl exited with status $code: $said" >&2
         exit 1
     fi
     "$program" -B -W error -m neuro.cli.main ctl help members add >/dev/null

@@ -72,6 +72,6 @@ for row in ${rows[@]+"${rows[@]}"}; do
     printf 'test: `%s` is missing (Debian package %s); not tested: %s\n' "$program" "$package" "$effect" >&2
 done
 if ((${#rows[@]})) && [[ ${NEUROCACHE_REQUIRE_ALL:-} == 1 ]]; then
-    echo 'test: NEUROCACHE_REQUIRE_ALL=1 forbids to go on without them' >&2
+    echo 'test: stopping, because NEUROCACHE_REQUIRE_ALL=1 requires these programs' >&2
     exit 1
 fi

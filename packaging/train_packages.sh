@@ -19,7 +19,7 @@ if [[ ${NEUROCACHE_SKIP_TORCH:-} != 1 ]]; then
     echo 'test: installing torch for the GPT-2 and PPO tests'
     # Only PyTorch's own package index has the CPU build. The build on PyPI depends on CUDA.
     install_torch 'torch==2.13.0+cpu' 2>/dev/null && exit
-    echo 'test: pip finds no CPU build of torch (200 MB), so it installs the default build (about 3 GB).'
+    echo 'test: pip found no CPU build of torch (200 MB), so it is installing the default build (about 3 GB).'
     echo 'test: docs/guides/prefetch/training-models.md shows how to get the CPU build; NEUROCACHE_SKIP_TORCH=1 skips these tests.'
     install_torch 'torch==2.13.0' && exit
 fi

@@ -11,13 +11,13 @@ source packaging/clean_root.sh
 read -ra podman <<<"${PODMAN:-podman}"
 read -ra options <<<"${PODMAN_RUN:-}"
 
-say "load"
+say "load the image"
 gunzip --stdout dist/neurocache-image_*.tar.gz | "${podman[@]}" load --quiet # Debian 12's cannot unpack it
 name=neurocache-try-$$
 trap '"${podman[@]}" rm --force --time 0 --volumes "$name" >/dev/null' EXIT
 program=("${podman[@]}" exec "$name" neurocache)
 
-say "run, with nothing to write to but its volume"
+say "run with a read-only root file system"
 "${podman[@]}" run --detach --name "$name" --read-only --network none "${options[@]}" neurocache:latest serve --cache-size 64MiB --origin http://127.0.0.1:9000
 for _ in {1..600}; do
     "${program[@]}" ctl health >/dev/null 2>&1 && break
@@ -25,7 +25,7 @@ for _ in {1..600}; do
 done
 expect ready "${program[@]}" ctl health || "${podman[@]}" logs "$name"
 expect 65532 "${podman[@]}" exec "$name" id -u
-if "${podman[@]}" exec "$name" touch /usr/lib/neurocache/file 2>/dev/null; then fail "the root can be written to"; fi
+if "${podman[@]}" exec "$name" touch /usr/lib/neurocache/file 2>/dev/null; then fail "the root file system is writable"; fi
 expect "" "${program[@]}" ctl put k v
 expect v "${program[@]}" ctl get k
 
@@ -41,7 +41,7 @@ for _ in {1..600}; do
 done
 expect "; hit" ask
 
-say "stop, and start again with what it had"
+say "restart with the existing data"
 "${podman[@]}" stop --time 60 "$name"
 expect 0 "${podman[@]}" inspect --format '{{.State.ExitCode}}' "$name"
 "${podman[@]}" start "$name"
@@ -51,4 +51,4 @@ for _ in {1..600}; do
 done
 expect v "${program[@]}" ctl get k
 expect "; hit" ask
-say "all of it works"
+say "all checks passed"

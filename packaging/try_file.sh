@@ -9,7 +9,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source packaging/clean_root.sh
 file=${FILE:-dist/neurocache}
-[[ -x $file ]] || fail "$file is not there: run \`make\`, or \`make full\`"
+[[ -x $file ]] || fail "$file not found: run \`make\` or \`make full\`"
 
 if (($#)); then
     enter_clean_root "$1"
@@ -22,10 +22,10 @@ else
 fi
 cp "$file" "$folder/neurocache"
 
-say "first start, which unpacks"
+say "first start (unpacks the binary)"
 time expect neurocache "${program[@]}" --version
 
-say "a node and its store"
+say "single node and KV store"
 "${program[@]}" serve --id 1 --cache-size 64MiB --origin http://127.0.0.1:9000 2>"$folder/log" &
 node=$!
 for _ in {1..600}; do
@@ -37,19 +37,19 @@ done
 expect "" "${program[@]}" ctl put k v
 expect v "${program[@]}" ctl get k
 kill -TERM "$node"
-wait "$node" || fail "the node ended with $?"
+wait "$node" || fail "the node exited with status $?"
 
-say "a group on this machine"
+say "local cluster"
 expect "" "${program[@]}" test start
 expect "" "${program[@]}" test demo
 expect "" "${program[@]}" test stop
 
 if [[ $(stat --format=%s "$file") -gt 100000000 ]]; then
-    say "a model from an access log"
+    say "train a model from an access log"
     awk 'BEGIN { srand(1); for (visit = 0; visit < 500; visit++) for (at = 0; at < 4; at++)
         printf "10.0.%d.%d - - [14/Nov/2023:%02d:%02d:%02d +0000] \"GET /%d/%d HTTP/1.1\" 200 99 \"-\" \"Mozilla/5.0\"\n",
             visit / 250, visit % 250, visit / 60, visit % 60, at * 5, at, rand() * (at % 3 ? 15 : 5) }' >"$folder/access.log"
     [[ -n ${root:-} ]] && log=/srv/try/access.log || log=$folder/access.log
     expect "verdict" "${program[@]}" ctl model train "$log"
 fi
-say "all of it works"
+say "all checks passed"

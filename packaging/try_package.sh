@@ -9,7 +9,7 @@ source packaging/clean_root.sh
 
 shopt -s nullglob
 packages=(dist/neurocache_*.deb)
-((${#packages[@]} == 1)) || fail "there is not one package in dist: run \`make deb\`"
+((${#packages[@]} == 1)) || fail "expected exactly one package in dist, found ${#packages[@]}: run \`make deb\`"
 enter_clean_root "${1:-trixie}"
 cp "${packages[0]}" "$root/srv/try/neurocache.deb"
 as_node=("${inside[@]}" setpriv --reuid=neurocache --regid=neurocache --clear-groups)
@@ -33,7 +33,7 @@ start_node() {
 
 stop_node() {
     kill -TERM "$node"
-    wait "$node" || fail "the node ended with $?"
+    wait "$node" || fail "the node exited with status $?"
 }
 
 say "install"
@@ -51,7 +51,7 @@ start_node
 expect blue "${as_node[@]}" neurocache ctl get colour
 expect "ready at" "${inside[@]}" neurocache doctor --config /etc/neurocache/config.toml
 
-say "upgrade, with a configuration that was edited"
+say "upgrade with an edited configuration"
 sed -i 's/256MiB/128MiB/' "$root/etc/neurocache/config.toml"
 "${inside[@]}" dpkg --install /srv/try/neurocache.deb
 stop_node
@@ -62,9 +62,9 @@ stop_node
 
 say "remove, then purge"
 "${inside[@]}" dpkg --remove neurocache
-[[ ! -e $root/usr/bin/neurocache && ! -e $root/usr/lib/neurocache ]] || fail "the program is still there"
-[[ -e $root/var/lib/neurocache/node-1 && -e $root/etc/neurocache/config.toml ]] || fail "removing took the data"
+[[ ! -e $root/usr/bin/neurocache && ! -e $root/usr/lib/neurocache ]] || fail "remove left the binary installed"
+[[ -e $root/var/lib/neurocache/node-1 && -e $root/etc/neurocache/config.toml ]] || fail "remove deleted the data or the configuration"
 "${inside[@]}" dpkg --purge neurocache
-[[ ! -e $root/var/lib/neurocache && ! -e $root/etc/neurocache ]] || fail "purging left something"
-printf 'ok: the data went with the purge, not before\n'
-say "all of it works on ${1:-trixie}"
+[[ ! -e $root/var/lib/neurocache && ! -e $root/etc/neurocache ]] || fail "purge left data or configuration behind"
+printf 'ok: remove kept the data, and purge deleted it\n'
+say "all checks passed on ${1:-trixie}"

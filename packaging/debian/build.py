@@ -41,8 +41,9 @@ Depends: libc6 (>= {glibc}), adduser, procps
 Section: web
 Priority: optional
 Description: self-hosted caching CDN
- A caching reverse proxy that answers hits from shared memory, and a replicated
- store by which several nodes share what they hold and ask an origin once.
+ NeuroCache is a caching reverse proxy that serves cache hits from shared memory.
+ Several nodes can form a cluster that shares cached objects, so that each
+ object is fetched from the origin only once.
 """
 
 

@@ -105,7 +105,7 @@ class Handler(BaseHTTPRequestHandler):
     def _answer_file(self, path: str) -> None:
         file = self._find_file(path)
         if file is None:
-            text = f"<!doctype html><title>404</title><p>No page {html.escape(path)}\n"
+            text = f"<!doctype html><title>404</title><p>Not found: {html.escape(path)}\n"
             fields = {"Content-Type": "text/html; charset=utf-8", "Cache-Control": "max-age=5"}
             self._answer(HTTPStatus.NOT_FOUND, fields, text.encode())
             return
@@ -173,13 +173,15 @@ class Handler(BaseHTTPRequestHandler):
 def main() -> None:
     """Serves until standard input closes."""
     parser = argparse.ArgumentParser(description="The demo's origin server")
-    parser.add_argument("--port", type=int, default=0, help="0: any free port")
+    parser.add_argument("--port", type=int, default=0, help="port to listen on; 0 picks a free one")
     parser.add_argument("--directory", type=Path, required=True)
     options = parser.parse_args()
     try:
         server = Origin(options.port, options.directory)
     except OSError as error:
-        raise SystemExit(f"origin: port {options.port}: {error.strerror}") from None
+        raise SystemExit(
+            f"origin: cannot listen on port {options.port}: {error.strerror}"
+        ) from None
     threading.Thread(target=server.serve_forever, daemon=True).start()
     print(f"ready {server.server_address[1]}", flush=True)
     with contextlib.suppress(KeyboardInterrupt):

@@ -72,7 +72,7 @@ def building_dashboard() -> Iterator[None]:
     if (site_files.ROOT / "neuro/admin/static/sources.txt").exists():
         yield
         return
-    print("The dashboard is being built: a quarter of a minute", flush=True)
+    print("Building the dashboard, which takes about 15 s", flush=True)
     command = ["make", "--no-print-directory", "-C", str(site_files.ROOT), "dashboard"]
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL, process_group=0)
     try:
@@ -92,12 +92,12 @@ def wait_until_answers(process: subprocess.Popen[bytes], port: int, path: str) -
     deadline = time.monotonic() + READY_DEADLINE_S
     while time.monotonic() < deadline:
         if process.poll() is not None:
-            raise DemoError(f"the node ended with status {process.returncode}")
+            raise DemoError(f"the node exited with status {process.returncode}")
         with contextlib.suppress(OSError, http.client.HTTPException):
             if fetch(port, path).status == 200:
                 return
         time.sleep(POLL_INTERVAL_S)
-    raise DemoError(f"the node did not answer {path} within {READY_DEADLINE_S:.0f} s")
+    raise DemoError(f"the node did not return 200 for {path} within {READY_DEADLINE_S:.0f} s")
 
 
 class Fetched:

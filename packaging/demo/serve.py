@@ -25,19 +25,20 @@ DATA = site_files.ROOT / "build" / "out" / "node"
 """Of the demo's node, so that nothing outside the repository is changed."""
 
 TRY = """
-NeuroCache runs in front of the demo site. Open it: http://localhost:{edge}/
+NeuroCache is running in front of the demo site: http://localhost:{edge}/
 
-Try in another terminal
+Try these in another terminal:
   a miss, then a hit:    curl -sD- -o /dev/null http://localhost:{edge}/images/dusk-1m.png
-  one origin request:    seq 8 | xargs -P8 -I_ curl -s http://localhost:{edge}/api/slow
-  never stored:          curl -i http://localhost:{edge}/api/time
-  a range:               curl -ir 0-99 http://localhost:{edge}/js/demo.js
-  put an object:         curl -X PUT http://localhost:{edge}/cache/my.txt --data-binary hello
-  get it back:           curl -i http://localhost:{edge}/cache/my.txt
-  the dashboard:         http://localhost:{admin}/   figures: curl http://localhost:{admin}/metrics
-Without the cache: http://localhost:{origin}/
-Each line below that starts with `origin:` is a request that reached the origin
-Ctrl-C ends both
+  request collapsing:    seq 8 | xargs -P8 -I_ curl -s http://localhost:{edge}/api/slow
+  not cacheable:         curl -i http://localhost:{edge}/api/time
+  a range request:       curl -ir 0-99 http://localhost:{edge}/js/demo.js
+  store an object:       curl -X PUT http://localhost:{edge}/cache/my.txt --data-binary hello
+  read the object:       curl -i http://localhost:{edge}/cache/my.txt
+  metrics:               curl http://localhost:{admin}/metrics
+Dashboard: http://localhost:{admin}/
+Origin, without the cache: http://localhost:{origin}/
+Log lines that start with `origin:` are requests that reached the origin.
+Press Ctrl-C to stop NeuroCache and the origin.
 """
 
 
@@ -70,7 +71,9 @@ def run_demo(arguments: list[str]) -> int:
         return 0
     if status < 0:
         name = signal.Signals(-status).name
-        raise processes.DemoError(f"{name} has ended the node; start it again, its data is kept")
+        raise processes.DemoError(
+            f"the node was killed by {name}; start it again, its data is kept"
+        )
     return status
 
 

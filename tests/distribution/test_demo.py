@@ -49,12 +49,12 @@ def test_demo_says_what_to_try_and_one_signal_ends_both_processes(tmp_path: Path
     assert demo.stdout is not None
     try:
         said = ""
-        while "Ctrl-C ends both" not in said:
+        while "Press Ctrl-C to stop" not in said:
             line = demo.stdout.readline()
             assert line, f"the demo ended early with status {demo.wait()}: {said}"
             said += line
         assert f"http://localhost:{edge}/" in said
-        assert b"Harbour Post" in processes.fetch(edge, "/").body
+        assert b"Harbor Post" in processes.fetch(edge, "/").body
         before = int(processes.fetch(edge, "/api/count").body.split(b":")[1].strip(b" }\n"))
         processes.fetch(edge, "/")
         after = int(processes.fetch(edge, "/api/count").body.split(b":")[1].strip(b" }\n"))

@@ -89,7 +89,7 @@ def test_one_line_installs_the_program(tmp_path: Path, releases: tuple[Path, str
 @pytest.mark.needs("curl")
 @pytest.mark.parametrize(
     ("fault", "reason"),
-    [("changed", "checksum differs"), ("missing", "could not be fetched"), ("unnamed", "not name")],
+    [("changed", "checksum mismatch"), ("missing", "cannot download"), ("unnamed", "has no entry")],
 )
 def test_what_is_not_as_it_was_released_replaces_nothing(
     tmp_path: Path, releases: tuple[Path, str], fault: str, reason: str
