@@ -101,11 +101,13 @@ class Bench:
             return [(node.id, node.edge) for node in nodes if node.process.is_running()]
         leader = self._cluster.find_leader()
         if not leader:
-            raise LocalClusterError("nobody leads, so nobody takes writes", hint="test status")
+            raise LocalClusterError(
+                "cannot benchmark writes: the cluster has no leader", hint="neurocache test status"
+            )
         if self._cluster.state.transport == "quic":
             raise LocalClusterError(
-                "the generator speaks no TLS, and this cluster's client ports ask for it",
-                hint="measure the store of a cluster with `--transport tcp`",
+                "the load generator does not support TLS, which this cluster's KV ports require",
+                hint="to benchmark the KV store, start a cluster with `--transport tcp`",
             )
         return [(leader, self._cluster.state.find_node(leader).client)]
 
@@ -123,7 +125,7 @@ class Bench:
                     answer = f"{head}\r\n\r\n".encode("latin-1") + found.body
         except (OSError, http.client.HTTPException) as error:
             raise LocalClusterError(
-                f"a node at {HOST} does not answer within {TIMEOUT_S:.0f} s: {error}",
+                f"a node at {HOST} did not respond within {TIMEOUT_S:.0f} s: {error}",
                 hint="neurocache test status",
             ) from error
         return answer
@@ -155,7 +157,7 @@ class Target:
         is_latency = self.name in _LATENCIES
         value = total["latency_ms"][self.name] if is_latency else total[self.name]
         if value is None or (is_latency and not total["requests"]):
-            return Verdict(self.text, "nothing was answered", passed=False)
+            return Verdict(self.text, "no responses received", passed=False)
         found = f"{value:g} ms" if is_latency else f"{value:g}"
         return Verdict(self.text, found, _COMPARE[self.sign](float(value), self.wanted))
 
@@ -170,13 +172,16 @@ def parse_target(text: str) -> Target:
     names = ", ".join((*_LATENCIES, *_OTHERS))
     if match is None or match[1] not in (*_LATENCIES, *_OTHERS):
         raise UnitError(
-            f"`{text}` is not a target: write a name ({names}), one of < <= > >= =, and a value, "
-            "like `p99<5ms` or `rate>10000`",
+            f"invalid target `{text}`: expected a name ({names}), one of < <= > >= =, and a "
+            "value, such as `p99<5ms` or `rate>10000`",
             text=text,
         )
     name, sign, number, unit = match.groups()
     if (name in _LATENCIES) != (unit in _MS) or (unit == "%" and name != "hit_ratio"):
-        need = "a time needs `us`, `ms` or `s`, and nothing else has one"
-        raise UnitError(f"`{text}` is not a target: {need}", text=text)
+        need = (
+            "a latency requires the unit `us`, `ms` or `s`; of the others, only `hit_ratio` "
+            "takes a unit (`%`)"
+        )
+        raise UnitError(f"invalid target `{text}`: {need}", text=text)
     wanted = float(number) * _MS.get(unit or "", 1.0) / (100 if unit == "%" else 1)
     return Target(text, name, sign, wanted)

@@ -84,7 +84,7 @@ class LocalCluster:
             LocalClusterError: so many nodes are not possible.
         """
         if not 1 <= count <= count_max:
-            raise LocalClusterError(f"a local cluster has 1 to {count_max} nodes, not {count}")
+            raise LocalClusterError(f"invalid node count {count}: expected 1 to {count_max}")
         nodes = ports.plan_free(count) if has_auto_ports else ports.plan_default(count)
         origin_port = 0
         if not origin_url:
@@ -141,7 +141,7 @@ class LocalCluster:
         for mark in ("serve", ROLE_WORD):
             for stray in find_strays(self.place.directory, mark):
                 stray.kill()
-                stubborn.append(f"process {stray.pid}, of a command that did not finish")
+                stubborn.append(f"process {stray.pid}, left by an interrupted command")
         self.place.remove()
         return stubborn
 
@@ -172,11 +172,11 @@ class LocalCluster:
         """
         node = self.state.find_node(node_id)
         until_s = time.monotonic() + READY_DEADLINE_S
-        reasons = "it does not answer"
+        reasons = "no response"
         while time.monotonic() < until_s:
             if not node.process.is_running():
                 raise NotReady(
-                    f"node {node_id} ended: {self._tail(node_id)}",
+                    f"node {node_id} exited: {self._tail(node_id)}",
                     hint=f"neurocache test logs {node_id}",
                 )
             document = ask_document(node.admin, "/readyz")
@@ -197,7 +197,7 @@ class LocalCluster:
             while not knows_all(self.status(node.id), len(self.state.nodes)):
                 if time.monotonic() > until_s:
                     hint = f"neurocache test logs {node.id}"
-                    raise NotReady(f"node {node.id} does not know of all others", hint=hint)
+                    raise NotReady(f"node {node.id} has not discovered all other nodes", hint=hint)
                 time.sleep(_POLL_S)
 
     def is_running(self, node_id: int) -> bool:
@@ -244,7 +244,8 @@ class LocalCluster:
         self.state.find_node(node_id)
         if not self.state.has_faults:
             raise LocalClusterError(
-                f"the nodes of cluster `{self.state.name}` can not be slowed down",
+                f"cannot slow down a disk: cluster `{self.state.name}` has fault injection "
+                "disabled",
                 hint="start it with `neurocache test start --faults`",
             )
         self._delay_file(node_id).write_text(str(delay_us), encoding="ascii")
@@ -255,18 +256,18 @@ class LocalCluster:
         if self.state.has_faults:
             if read_order(self.place)[1]:
                 give_order(self.place, self.state, ())
-                done.append("mended the partition")
+                done.append("healed the network partition")
             for node in self.state.nodes:
                 if self._read_delay(node.id):
                     self._delay_file(node.id).unlink(missing_ok=True)
-                    done.append(f"disk of node {node.id} is fast again")
+                    done.append(f"removed the disk delay of node {node.id}")
         for node in self.state.nodes:
             if node.is_paused and node.process.is_running():
                 self.resume(node.id)
                 done.append(f"resumed node {node.id}")
             if not node.process.is_running():
                 self.spawn_node(node.id)
-                done.append(f"started node {node.id} again")
+                done.append(f"restarted node {node.id}")
         for node in self.state.nodes:
             self.wait_until_ready(node.id)
         return done
@@ -279,7 +280,7 @@ class LocalCluster:
         if node.is_paused:
             found.append("paused")
         if isolate(self.state, node_id) <= read_order(self.place)[1]:
-            found.append("parted")
+            found.append("partitioned")
         if delay_us := self._read_delay(node_id):
             found.append(f"slow disk ({delay_us // 1_000} ms)")
         return found
@@ -393,7 +394,7 @@ class LocalCluster:
                 encoding="utf-8", errors="replace"
             )
             return "\n  ".join(text.splitlines()[-_LOG_TAIL_LINES:])
-        return "it has no log"
+        return "no log file"
 
 
 def show_command(node: NodeState) -> str:

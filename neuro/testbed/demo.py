@@ -71,17 +71,17 @@ def replay_trace(run: Run, file: Path, on_progress: Progress) -> list[Row]:
         Row(
             f"replay of {file.name}",
             f"{total.answered:,} requests in {report.elapsed_s:.0f} s, {total.errors} failed",
-            "none fails",
+            "no failures",
             total.errors == 0 and total.answered > 0,
         ),
         Row(
-            "asked of the origin",
-            f"{asked:,} for {distinct:,} different URLs",
-            "each URL once, whichever node was asked",
+            "origin requests",
+            f"{asked:,} for {distinct:,} distinct URLs",
+            "at most one per URL across all nodes",
             asked <= distinct,
         ),
-        Row("kept from the origin", f"{1 - asked / max(1, total.answered):.0%} of all requests"),
-        Row("answered by the asked node itself", f"{total.hits / max(1, total.answered):.0%}"),
+        Row("origin offload", f"{1 - asked / max(1, total.answered):.0%} of all requests"),
+        Row("local hit ratio", f"{total.hits / max(1, total.answered):.0%}"),
         Row(
             "latency, hits and misses", f"p50 {latency['p50']:.1f} ms, p99 {latency['p99']:.1f} ms"
         ),
@@ -117,8 +117,10 @@ def time_purges(run: Run) -> Row:
             break
     is_everywhere = median_ms < math.inf
     return Row(
-        "a purge in force on all nodes",
-        f"after {median_ms:.0f} ms (median of {PURGES})" if is_everywhere else "not on all of them",
+        "purge applied on all nodes",
+        f"after {median_ms:.0f} ms (median of {PURGES})"
+        if is_everywhere
+        else "not applied on all nodes",
         f"within {PURGE_MS_MAX:.0f} ms",
         median_ms < PURGE_MS_MAX,
     )
@@ -131,14 +133,16 @@ def run_demo(run: Run, file: Path, say: Callable[[str], None], on_progress: Prog
         LocalClusterError: the trace can not be read, or the cluster is not there any more.
         CheckFailed: a node refused a purge.
     """
-    say(f"a real trace through three nodes: {file.name}")
+    say(f"replaying a real trace through three nodes: {file.name}")
     rows = replay_trace(run, file, on_progress)
-    say("a page purged by its tag")
+    say("purging a URL by tag")
     purge = Check("purge", edge.purge)
-    rows.append(check_claim(run, purge, "a purge by tag", "gone everywhere, the rest stays"))
+    rows.append(
+        check_claim(run, purge, "purge by tag", "purged on all nodes, other objects stay cached")
+    )
     rows.append(time_purges(run))
-    say("kill -9 of the leader, while clients read, write and browse")
+    say("killing the leader (kill -9) under KV and HTTP load")
     kill = Check("kill", faults.kill_leader, is_fault=True)
-    claim = "no acknowledged write lost, no request of a living node fails"
-    rows.append(check_claim(run, kill, "the leader killed", claim))
+    claim = "no acknowledged write lost, no failed request on a surviving node"
+    rows.append(check_claim(run, kill, "leader failover", claim))
     return rows

@@ -61,7 +61,7 @@ def reserve_port(following: int = 0) -> int:
         row = range(port, port + following + 1)
         if all(each in ports and each not in _held and _try_reserve(each) for each in row):
             return port
-    raise LocalClusterError(f"{ATTEMPT_COUNT_MAX} ports of {ports} are taken")
+    raise LocalClusterError(f"no free port found in {ports} after {ATTEMPT_COUNT_MAX} attempts")
 
 
 def reserve_ports(count: int) -> list[int]:

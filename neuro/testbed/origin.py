@@ -119,7 +119,9 @@ class _Connection(asyncio.Protocol):
             self._data = rest
             words = head.split(b"\r\n", 1)[0].split(b" ")
             if len(words) != 3 or words[0] not in (b"GET", b"HEAD"):
-                self._transport.write(b"HTTP/1.1 405 No\r\nContent-Length: 0\r\n\r\n")
+                self._transport.write(
+                    b"HTTP/1.1 405 Method Not Allowed\r\nContent-Length: 0\r\n\r\n"
+                )
                 continue
             known = _IF_NONE_MATCH.search(head)
             self._answer(

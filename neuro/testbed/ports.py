@@ -62,8 +62,8 @@ def check_free(nodes: list[NodeState], *, origin_port: int, has_relays: bool) ->
     taken = [_describe(port, what) for port, what in wanted if not _is_free(port)]
     if taken:
         raise PortsTaken(
-            "ports are taken: " + "; ".join(taken),
-            hint="stop the other program, or let the kernel choose with `--auto-ports`",
+            "ports already in use: " + "; ".join(taken),
+            hint="stop the other process, or use `--auto-ports` to pick free ports",
         )
 
 

@@ -102,7 +102,7 @@ def spawn(
                 start_new_session=True,
             )
         except OSError as error:
-            raise LocalClusterError(f"`{words[0]}` can not be started: {error}") from error
+            raise LocalClusterError(f"cannot start `{words[0]}`: {error}") from error
     _children.append(process)
     return ProcessId(process.pid, _find_started_ticks(process.pid) or 0)
 

@@ -93,7 +93,7 @@ def give_order(place: Place, state: ClusterState, pairs: Iterable[Pair]) -> None
     """
     if not state.has_faults:
         raise LocalClusterError(
-            f"cluster `{state.name}` has no relays between its members",
+            f"cannot partition the network: cluster `{state.name}` has fault injection disabled",
             hint="start it with `neurocache test start --faults`",
         )
     sequence = read_order(place)[0] + 1
@@ -107,7 +107,7 @@ def give_order(place: Place, state: ClusterState, pairs: Iterable[Pair]) -> None
             if int((place.directory / _DONE_NAME).read_text(encoding="ascii")) == sequence:
                 return
         time.sleep(_POLL_S / 2)
-    raise NotReady("the relays do not react", hint="neurocache test logs relays")
+    raise NotReady("the fault injection relays did not respond", hint="neurocache test logs relays")
 
 
 def isolate(state: ClusterState, node: int) -> set[Pair]:

@@ -127,10 +127,10 @@ def plan_replay(file: Path, options: ReplayOptions) -> list[Planned]:
                 and record.url.startswith("/")
             ]
     except OSError as error:
-        raise LocalClusterError(f"`{file}` can not be read: {error.strerror}") from error
+        raise LocalClusterError(f"cannot read `{file}`: {error.strerror}") from error
     if not found:
         raise LocalClusterError(
-            f"no request was found in `{file}`", hint="give a Common, Combined or JSON log"
+            f"no requests found in `{file}`", hint="use a Common, Combined or JSON access log"
         )
     found.sort(key=lambda record: record.time_s)
     found = found[: min(options.limit, REQUESTS_MAX)]

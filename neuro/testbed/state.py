@@ -79,7 +79,7 @@ class ClusterState:
                 return each
         known = ", ".join(str(each.id) for each in self.nodes)
         raise LocalClusterError(
-            f"cluster `{self.name}` has no node {node}", hint=f"name one of {known}"
+            f"cluster `{self.name}` has no node {node}", hint=f"use one of {known}"
         )
 
     def processes(self) -> list[ProcessId]:
@@ -108,9 +108,9 @@ class ClusterState:
             version = document.pop("schema_version")
             if version != SCHEMA_VERSION:
                 raise LocalClusterError(
-                    f"the cluster was started by another version of this program (its file has "
-                    f"form {version}, this one knows {SCHEMA_VERSION})",
-                    hint="stop it with the program that started it",
+                    "the cluster was started by a different NeuroCache version (state file "
+                    f"version {version}, expected {SCHEMA_VERSION})",
+                    hint="stop it with the version that started it",
                 )
             for name in ("origin", "relays", "monitor"):
                 document[name] = ProcessId(**document[name])
@@ -120,7 +120,7 @@ class ClusterState:
             ]
             return cls(**document)
         except (ValueError, KeyError, TypeError) as error:
-            raise LocalClusterError(f"`{_FILE_NAME}` can not be read: {error}") from error
+            raise LocalClusterError(f"cannot read `{_FILE_NAME}`: {error}") from error
 
 
 def clusters_root() -> Path:
@@ -140,8 +140,8 @@ class Place:
         """
         if not _NAME.fullmatch(name):
             raise LocalClusterError(
-                f"`{name}` can not name a cluster",
-                hint="use small letters, digits and `-`, 32 at most",
+                f"invalid cluster name `{name}`",
+                hint="use at most 32 lowercase letters, digits and `-`",
             )
         self.name = name
         self.directory = (root or clusters_root()) / name
@@ -165,16 +165,16 @@ class Place:
             )
         except OSError as error:
             raise LocalClusterError(
-                f"`{self.directory}` can not be used: {error.strerror}",
-                hint="choose another place with XDG_STATE_HOME=DIR",
+                f"cannot use directory `{self.directory}`: {error.strerror}",
+                hint="choose a different directory with XDG_STATE_HOME=DIR",
             ) from error
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             yield
         except BlockingIOError as error:
             raise LocalClusterError(
-                f"another command is working on cluster `{self.name}`",
-                hint="wait for it, or choose another `--name`",
+                f"cluster `{self.name}` is locked by another command",
+                hint="wait for that command to finish, or use a different `--name`",
             ) from error
         finally:
             os.close(lock)
@@ -189,7 +189,7 @@ class Place:
             text = (self.directory / _FILE_NAME).read_text(encoding="utf-8")
         except OSError as error:
             raise NoSuchCluster(
-                f"there is no cluster `{self.name}`", hint="neurocache test start -n 3"
+                f"cluster `{self.name}` does not exist", hint="neurocache test start -n 3"
             ) from error
         return ClusterState.from_json(text)
 
@@ -232,4 +232,4 @@ def choose_place(name: str | None) -> Place:
     if len(found) == 1:
         return found[0]
     names = ", ".join(f"`{place.name}`" for place in found)
-    raise NoSuchCluster(f"which cluster? There are {names}", hint="choose with `--name NAME`")
+    raise NoSuchCluster(f"several clusters exist: {names}", hint="select one with `--name NAME`")

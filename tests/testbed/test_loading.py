@@ -83,7 +83,7 @@ def test_a_trace_keeps_its_order_and_sizes() -> None:
         b"/b?n=1",
         b"/c?bytes=4194304",
     ]
-    assert "1 bodies cut" in demo.told
+    assert "1 bodies truncated" in demo.told
     assert not demo.is_looping
     own = make_trace(asked, "log", has_demo_origin=False)
     assert [request.split()[1] for request in own.requests] == [b"/a", b"/b?x=1", b"/c"]

@@ -117,12 +117,12 @@ def test_a_broken_cluster_fails_the_checks_and_can_be_healed(shell: Shell) -> No
     shell.run("fault", "slow-disk", "2")
     shell.run("fault", "pause", "3")
     health = [row["health"] for row in json.loads(shell.run("status", "-o", "json", code=5))]
-    assert "parted" in health[0]
+    assert "partitioned" in health[0]
     assert "slow disk (200 ms)" in health[1]
     assert health[2] == "paused"
     out = shell.run("test", "--quick", code=1)
     assert "FAIL  one leader" in out
-    assert "SKIP  edge: objects (0.0 s): `one leader` failed" in out
+    assert "SKIP  edge: object API (0.0 s): `one leader` failed" in out
     shell.run("fault", "kill", "2")
     shell.run("fault", "heal")
     shell.wait_until_well()
@@ -195,7 +195,7 @@ def test_a_monitor_tells_afterwards_what_it_saw(shell: Shell) -> None:
     wait_until(lambda: _find_status(int(port)) == 200, "the dashboard is there")
     if (found := re.search(r"Prometheus: http://localhost:(\d+)", said)) is not None:
         wait_until(lambda: _count_scraped(int(found[1])) == 3, "Prometheus has scraped all nodes")
-    assert "is being monitored" in shell.run("monitor", "start", code=1)
+    assert "is already being monitored" in shell.run("monitor", "start", code=1)
     shell.run("fault", "kill", "2")
     shell.run("status", code=5)
     file = shell.place / "default" / "monitor.jsonl"
@@ -222,8 +222,8 @@ def test_the_demo_shows_what_it_claims_and_leaves_nothing(shell: Shell) -> None:
     document = json.loads(shell.run("demo", "--trace", str(trace), "-o", "json"))
     assert document["passed"]
     told = {row["what"]: row["found"] for row in document["rows"]}
-    assert told["asked of the origin"] == "50 for 50 different URLs"
-    assert "none failed" in told["the leader killed"]
+    assert told["origin requests"] == "50 for 50 distinct URLs"
+    assert "without a failure" in told["leader failover"]
     assert not (shell.place / "demo").exists()
-    assert "can not be read" in shell.run("demo", "--trace", str(trace) + "-gone", code=1)
+    assert "cannot read trace" in shell.run("demo", "--trace", str(trace) + "-gone", code=1)
     assert not (shell.place / "demo").exists()

@@ -48,7 +48,7 @@ def test_a_file_of_another_version_is_refused_by_name(tmp_path: Path) -> None:
     text = ClusterState("x").to_json()
     assert ClusterState.from_json(text).name == "x"
     text = text.replace(f'"schema_version": {SCHEMA_VERSION}', '"schema_version": 999')
-    with pytest.raises(LocalClusterError, match="another version"):
+    with pytest.raises(LocalClusterError, match="different NeuroCache version"):
         ClusterState.from_json(text)
     for broken in ("", "[]", "{}", '{"schema_version": 1}'):
         with pytest.raises(LocalClusterError):
@@ -82,7 +82,7 @@ def test_the_only_cluster_needs_no_name(tmp_path: Path, monkeypatch: pytest.Monk
             place.save(ClusterState(name))
         if name == "one":
             assert choose_place(None).name == "one"
-    with pytest.raises(NoSuchCluster, match="which"):
+    with pytest.raises(NoSuchCluster, match="several clusters"):
         choose_place(None)
 
 
@@ -174,5 +174,5 @@ def test_the_schedule_has_the_logs_clients_sizes_and_pauses(tmp_path: Path) -> N
 def test_a_file_without_requests_is_refused(tmp_path: Path) -> None:
     with pytest.raises(LocalClusterError, match="no request"):
         plan_replay(write(tmp_path / "empty.log"), ReplayOptions())
-    with pytest.raises(LocalClusterError, match="can not be read"):
+    with pytest.raises(LocalClusterError, match="cannot read"):
         plan_replay(tmp_path / "none.log", ReplayOptions())

@@ -88,17 +88,19 @@ class Run:
     def need_demo_origin(self) -> None:
         """Raises Unsupported where the bodies are not known."""
         if not self.cluster.state.origin_port:
-            raise Unsupported("needs the demo origin, whose bodies are known")
+            raise Unsupported("requires the demo origin, whose response bodies are known")
 
     def need_faults(self) -> None:
         """Raises Unsupported where members are not joined by relays."""
         if not self.cluster.state.has_faults:
-            raise Unsupported("needs a cluster started with `--faults`")
+            raise Unsupported("requires a cluster started with `--faults`")
 
     def need_group(self) -> None:
         """Raises Unsupported where the loss of one node is the loss of the majority."""
         if len(self.node_ids) < 3:
-            raise Unsupported("needs three nodes: less have no majority without one of them")
+            raise Unsupported(
+                "requires 3 nodes: a smaller cluster loses quorum when one node fails"
+            )
 
 
 def run_checks(
@@ -131,7 +133,7 @@ async def _run(check: Check, run: Run) -> tuple[str, str]:
     except Unsupported as error:
         return SKIP, error.message
     except TimeoutError:
-        return FAIL, f"no end within {CHECK_DEADLINE_S:.0f} s"
+        return FAIL, f"timed out after {CHECK_DEADLINE_S:.0f} s"
     except NeuroCacheError as error:
         return FAIL, error.message
     except (OSError, http.client.HTTPException) as error:
@@ -142,5 +144,5 @@ def _heal(run: Run, verdict: str, told: str) -> tuple[str, str]:
     try:
         run.cluster.heal()
     except NeuroCacheError as error:
-        return FAIL, f"{told}; and it did not heal: {error.message}"
+        return FAIL, f"{told}; the cluster did not recover afterward: {error.message}"
     return verdict, told

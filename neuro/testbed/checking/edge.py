@@ -42,7 +42,7 @@ async def get_hit(run: Run, node: int, path: str) -> Answer:
     """
     answer = await asyncio.to_thread(ask_for_hit, run.edge(node), path, fields=HOST)
     said = answer.fields.get("cache-status")
-    require(answer.is_hit, f"node {node} has not kept {path}: {said}")
+    require(answer.is_hit, f"node {node} did not cache {path}: {said}")
     return answer
 
 
@@ -54,7 +54,11 @@ async def count_origin(run: Run) -> int:
 def _check_body(answer: Answer, path: str, told: str) -> None:
     body = make_body(path.partition("?")[0], BODY_BYTES)
     is_right = answer.status == _HTTP_OK and answer.body == body
-    require(is_right, f"{told}: status {answer.status}, {len(answer.body)} bytes, not the origin's")
+    require(
+        is_right,
+        f"{told}: response differs from the origin's (status {answer.status}, {len(answer.body)} "
+        "bytes)",
+    )
 
 
 async def miss_then_hit(run: Run) -> str:
@@ -63,10 +67,10 @@ async def miss_then_hit(run: Run) -> str:
     for node in run.node_ids:
         path = f"/{run.tag}/first/{node}?bytes={BODY_BYTES}"
         first = await get(run, node, path)
-        _check_body(first, path, f"node {node}, first answer")
-        require(not first.is_hit, f"node {node}: a first request was a hit")
-        _check_body(await get_hit(run, node, path), path, f"node {node}, a hit")
-    return f"on {len(run.node_ids)} nodes, every byte as the origin has it"
+        _check_body(first, path, f"node {node}, first response")
+        require(not first.is_hit, f"node {node}: the first request was a hit, expected a miss")
+        _check_body(await get_hit(run, node, path), path, f"node {node}, cache hit")
+    return f"bodies match the origin's on {len(run.node_ids)} nodes"
 
 
 async def collapse(run: Run) -> str:
@@ -79,16 +83,22 @@ async def collapse(run: Run) -> str:
         for answer in answers:
             _check_body(answer, path, f"node {node}")
         asked = await count_origin(run) - before
-        require(asked <= 1, f"{CROWD} clients of node {node}: {asked} requests at the origin")
+        require(
+            asked <= 1,
+            f"node {node}: {CROWD} concurrent clients caused {asked} origin requests, expected 1",
+        )
         before += asked
-    return f"{CROWD} clients at once, one request at the origin, on {len(run.node_ids)} nodes"
+    return (
+        f"{CROWD} concurrent clients caused one origin request, on each of {len(run.node_ids)} "
+        "nodes"
+    )
 
 
 async def share(run: Run) -> str:
     """What one node has, the others get from it and not from the origin."""
     run.need_demo_origin()
     if not await shares_content(run):
-        raise Unsupported("the nodes of this version do not share what they cache")
+        raise Unsupported("this version does not share cached objects between nodes")
     path = f"/{run.tag}/shared?bytes={BODY_BYTES}"
     before = await count_origin(run)
     _check_body(await get(run, run.node_ids[0], path), path, "the first node")
@@ -96,8 +106,10 @@ async def share(run: Run) -> str:
     for node in run.node_ids[1:]:
         _check_body(await get(run, node, path), path, f"node {node}")
     asked = await count_origin(run) - before
-    require(asked == 1, f"the origin was asked {asked} times for what all nodes were asked for")
-    return f"{len(run.node_ids)} nodes, one request at the origin"
+    require(
+        asked == 1, f"requesting one URL from every node caused {asked} origin requests, expected 1"
+    )
+    return f"{len(run.node_ids)} nodes, one origin request"
 
 
 async def shares_content(run: Run) -> bool:
@@ -115,13 +127,15 @@ async def objects(run: Run) -> str:
         port, path = run.edge(node), f"/cache/{run.tag}-{node}"
         body = make_body(path, BODY_BYTES)
         put = await asyncio.to_thread(ask, port, path, method="PUT", body=body)
-        require(put.status in _CREATED, f"node {node}: PUT answered {put.status}")
+        require(put.status in _CREATED, f"node {node}: PUT returned {put.status}")
         got = await asyncio.to_thread(ask, port, path)
-        require(got.body == body, f"node {node}: GET answered {got.status}, other bytes")
+        require(got.body == body, f"node {node}: GET returned {got.status} with the wrong body")
         gone = await asyncio.to_thread(ask, port, path, method="DELETE")
-        require(gone.status in _CREATED, f"node {node}: DELETE answered {gone.status}")
+        require(gone.status in _CREATED, f"node {node}: DELETE returned {gone.status}")
         after = await asyncio.to_thread(ask, port, path)
-        require(after.status == 404, f"node {node}: a deleted object answered {after.status}")
+        require(
+            after.status == 404, f"node {node}: GET of a deleted object returned {after.status}"
+        )
     return f"on {len(run.node_ids)} nodes"
 
 
@@ -140,17 +154,20 @@ async def purge(run: Run) -> str:
     started_s = time.monotonic()
     await send_purge(run, taker, {"tags": [tag]})
     is_hit = (await get(run, taker, paths[taker])).is_hit
-    require(not is_hit, "a purged page was a hit where it was purged")
+    require(not is_hit, "a purged URL was still a hit on the node that received the purge")
     took_ms = 0.0
     for node in others:
         if not is_shared:
             await send_purge(run, node, {"tags": [tag]})
         took_ms = await _wait_for_miss(run, node, paths[node], started_s)
     for node in run.node_ids:
-        require((await get(run, node, kept)).is_hit, f"node {node} lost what was not purged")
+        require(
+            (await get(run, node, kept)).is_hit,
+            f"node {node} dropped an object that was not purged",
+        )
     if is_shared:
-        return f"one command, gone from {len(run.node_ids)} nodes after {took_ms:.0f} ms"
-    return f"gone from {len(run.node_ids)} nodes, each told by itself: here purges are per node"
+        return f"one request purged {len(run.node_ids)} nodes in {took_ms:.0f} ms"
+    return f"purged {len(run.node_ids)} nodes separately: this cluster does not replicate purges"
 
 
 async def purges_are_shared(run: Run) -> bool:
@@ -163,7 +180,7 @@ async def _wait_for_miss(run: Run, node: int, path: str, started_s: float) -> fl
     """Milliseconds until the page is no hit; a fetch for it may make it one again after that."""
     until_s = time.monotonic() + _SPREAD_DEADLINE_S
     while (await get(run, node, path)).is_hit:
-        require(time.monotonic() < until_s, f"a purged page is still a hit on node {node}")
+        require(time.monotonic() < until_s, f"a purged URL is still a hit on node {node}")
         await asyncio.sleep(_POLL_S)
     return 1_000 * (time.monotonic() - started_s)
 
@@ -182,15 +199,15 @@ async def send_purge(run: Run, node: int, document: Mapping[str, Any]) -> dict[s
         fields=fields,
     )
     told = answer.body.decode(errors="replace")[:200]
-    require(answer.status == _HTTP_OK, f"node {node} answered a purge with {answer.status}: {told}")
+    require(answer.status == _HTTP_OK, f"purge on node {node} returned {answer.status}: {told}")
     found: dict[str, Any] = answer.json()
     return found
 
 
 CHECKS: Final = (
     Check("edge: miss, then hit", miss_then_hit),
-    Check("edge: one origin request for a crowd", collapse),
-    Check("edge: nodes share what they have", share),
-    Check("edge: objects", objects),
+    Check("edge: request collapsing", collapse),
+    Check("edge: cache sharing between nodes", share),
+    Check("edge: object API", objects),
     Check("edge: purge by tag", purge),
 )

@@ -96,10 +96,10 @@ async def _judge(run: Run, prefix: str, traffic: Traffic) -> None:
     traffic.history.note_final(found)
     await asyncio.to_thread(traffic.history.check)
     missing = [n for n in traffic.acknowledged if f"{prefix}count/{n:06d}" not in found]
-    require(not missing, f"acknowledged and lost: {missing[:10]}")
-    require(traffic.acknowledged, "nothing was acknowledged in the whole check")
+    require(not missing, f"acknowledged writes were lost: {missing[:10]}")
+    require(traffic.acknowledged, "no write was acknowledged during the check")
     failures = traffic.edge_failures
-    require(not failures, f"{len(failures)} requests failed at an edge: {failures[:3]}")
+    require(not failures, f"{len(failures)} HTTP requests failed: {failures[:3]}")
 
 
 def tell(traffic: Traffic, seen: str) -> str:
@@ -107,9 +107,9 @@ def tell(traffic: Traffic, seen: str) -> str:
     done = sum(op.end != UNKNOWN_END for op in traffic.history.operations)
     gaps = [b - a for a, b in itertools.pairwise(traffic.ack_times_s)]
     return (
-        f"{seen}; {done} calls linearizable, {len(traffic.acknowledged)} acknowledged writes "
-        f"there, longest wait for a write {max(gaps, default=0.0):.1f} s, "
-        f"{traffic.edge_count} edge requests and none failed"
+        f"{seen}; {done} operations linearizable, all {len(traffic.acknowledged)} acknowledged "
+        f"writes present, longest write stall {max(gaps, default=0.0):.1f} s, "
+        f"{traffic.edge_count} HTTP requests without a failure"
     )
 
 
@@ -126,10 +126,14 @@ async def wait_until_level(run: Run) -> None:
         is_level = len({row["applied_index"] for row in rows}) == 1
         if len(rows) == len(run.node_ids) and is_level:
             hashes = {row["state_hash"] for row in rows}
-            require(len(hashes) == 1, f"the members' states differ: {hashes}")
+            require(len(hashes) == 1, f"the members' state hashes differ: {hashes}")
             return
         await asyncio.sleep(_POLL_S)
-    require(rows == [], f"not level after {SETTLE_S:.0f} s: {[r['applied_index'] for r in rows]}")
+    require(
+        rows == [],
+        f"members not caught up after {SETTLE_S:.0f} s; applied indexes: "
+        f"{[r['applied_index'] for r in rows]}",
+    )
 
 
 async def _count(run: Run, prefix: str, traffic: Traffic, stop: asyncio.Event) -> None:
@@ -188,7 +192,7 @@ async def wait_for_leader(run: Run, *, other_than: int = 0) -> tuple[int, float]
         if leader and leader != other_than:
             return leader, time.monotonic() - started_s
         await asyncio.sleep(_POLL_S)
-    require(other_than < 0, f"nobody else leads after {SETTLE_S:.0f} s")
+    require(other_than < 0, f"no new leader was elected within {SETTLE_S:.0f} s")
     return 0, SETTLE_S
 
 
@@ -200,7 +204,7 @@ async def _take_down(run: Run, traffic: Traffic, how: str) -> str:
     await asyncio.to_thread(getattr(run.cluster, how), leader)
     following, took_s = await wait_for_leader(run, other_than=leader)
     await asyncio.sleep(CALM_S)
-    return f"node {leader} down, node {following} led after {took_s:.1f} s"
+    return f"node {leader} down, node {following} elected after {took_s:.1f} s"
 
 
 async def kill_leader(run: Run) -> str:
@@ -230,7 +234,7 @@ async def slow_disk(run: Run) -> str:
         leader, _ = await wait_for_leader(run)
         await asyncio.to_thread(run.cluster.slow_disk, leader, DISK_DELAY_US)
         await asyncio.sleep(3 * CALM_S)
-        return f"syncs of node {leader} took {DISK_DELAY_US // 1_000} ms longer"
+        return f"fsync on node {leader} delayed by {DISK_DELAY_US // 1_000} ms"
 
     return tell(*await under_traffic(run, "disk", break_it))
 
@@ -246,7 +250,7 @@ async def restart_each(run: Run) -> str:
             await asyncio.to_thread(run.cluster.spawn_node, node)
             await asyncio.to_thread(run.cluster.wait_until_ready, node)
             traffic.dead.discard(node)
-        return f"{len(run.node_ids)} nodes, one after another"
+        return f"{len(run.node_ids)} nodes restarted one at a time"
 
     return tell(*await under_traffic(run, "restart", break_it))
 
@@ -255,8 +259,8 @@ CHECKS: Final = (
     Check("fault: kill -9 of the leader", kill_leader, is_fault=True),
     Check("fault: pause of the leader", pause_leader, is_fault=True),
     Check("fault: partition of the leader", partition_leader, is_fault=True),
-    Check("fault: slow disk of the leader", slow_disk, is_fault=True),
-    Check("restart of every node", restart_each, is_fault=True),
+    Check("fault: slow disk on the leader", slow_disk, is_fault=True),
+    Check("rolling restart", restart_each, is_fault=True),
 )
 
 
@@ -348,5 +352,5 @@ class History:
         if key is not None:
             told = [op for op in self.operations if op.key == key]
             raise HistoryImpossible(
-                f"seed {self._seed}: the history of `{key}` is impossible: {told}", key=key
+                f"seed {self._seed}: the history of `{key}` is not linearizable: {told}", key=key
             )

@@ -22,12 +22,15 @@ async def one_leader(run: Run) -> str:
     """All members agree on who leads."""
     documents = {node: run.cluster.status(node) for node in run.node_ids}
     silent = [node for node, document in documents.items() if document is None]
-    require(not silent, f"no answer from {silent}")
+    require(not silent, f"no response from {silent}")
     stores = [document["store"] for document in documents.values() if document]
     leaders = {store["leader"] for store in stores}
     terms = {store["term"] for store in stores}
-    require(len(leaders) == 1 and 0 not in leaders, f"leaders {leaders} in terms {terms}")
-    return f"node {leaders.pop()} leads in term {max(terms)}"
+    require(
+        len(leaders) == 1 and 0 not in leaders,
+        f"expected one leader, got {leaders} in terms {terms}",
+    )
+    return f"node {leaders.pop()} is the leader in term {max(terms)}"
 
 
 async def put_and_get(run: Run) -> str:
@@ -40,15 +43,20 @@ async def put_and_get(run: Run) -> str:
         for reader in run.node_ids:
             async with run.cluster.client(reader) as client:
                 found = (await client.get(key))["value"]
-                require(found == value, f"put through {writer}, read through {reader}: {found!r}")
+                require(
+                    found == value,
+                    f"wrote through node {writer}, but node {reader} returned {found!r}",
+                )
                 count += 1
     async with run.cluster.client() as client:
         deleted = await client.delete(f"{run.tag}/put/", prefix=True)
-        require(deleted == len(run.node_ids), f"{deleted} keys deleted")
+        require(
+            deleted == len(run.node_ids), f"deleted {deleted} keys, expected {len(run.node_ids)}"
+        )
         with contextlib.suppress(KeyNotFound):
             found = await client.get(f"{run.tag}/put/{run.node_ids[0]}")
-            require(False, f"a deleted key has {found['value']!r}")
-    return f"{count} reads of what another node took, none of what was deleted"
+            require(False, f"a deleted key still has the value {found['value']!r}")
+    return f"{count} reads returned values written through other nodes; deleted keys are gone"
 
 
 async def compare_and_set(run: Run) -> str:
@@ -66,8 +74,11 @@ async def compare_and_set(run: Run) -> str:
     winners = [n for n, won in enumerate(await asyncio.gather(*map(grab, range(count)))) if won]
     async with run.cluster.client() as client:
         value = (await client.get(key))["value"].decode()
-    require(len(winners) == 1 and value == str(winners[0]), f"winners {winners}, key has {value}")
-    return f"one of {count} clients won"
+    require(
+        len(winners) == 1 and value == str(winners[0]),
+        f"expected one winner whose value is stored, got winners {winners} and value {value}",
+    )
+    return f"exactly one of {count} clients succeeded"
 
 
 async def transaction(run: Run) -> str:
@@ -84,7 +95,7 @@ async def transaction(run: Run) -> str:
             found = (await client.get(right))["value"]
             fits = answer["succeeded"] is wanted and found == (b"yes" if wanted else b"no")
             require(fits, f"comparison {wanted}: succeeded {answer['succeeded']}, {found!r}")
-    return "both branches"
+    return "success and failure branches both work"
 
 
 async def watch(run: Run) -> str:
@@ -108,8 +119,8 @@ async def watch(run: Run) -> str:
         async with asyncio.timeout(_PATIENCE_S):
             seen = await asyncio.gather(*watchers)
     wanted = [str(number) for number in range(WATCH_CHANGES + 1)]
-    require(all(each == wanted for each in seen), f"seen: {seen}")
-    return f"{WATCH_CHANGES + 1} changes, {len(seen)} watchers, none missed or doubled"
+    require(all(each == wanted for each in seen), f"watchers received unexpected events: {seen}")
+    return f"{WATCH_CHANGES + 1} changes, {len(seen)} watchers, none missed or duplicated"
 
 
 async def lease(run: Run) -> str:
@@ -126,7 +137,7 @@ async def lease(run: Run) -> str:
                 except KeyNotFound:
                     break
                 await asyncio.sleep(_POLL_S)
-    return f"gone by itself after its {LEASE_MS} ms"
+    return f"the key expired with its {LEASE_MS} ms lease"
 
 
 async def clean(run: Run) -> str:
@@ -134,7 +145,7 @@ async def clean(run: Run) -> str:
     async with run.cluster.client() as client:
         with contextlib.suppress(KeyNotFound):
             await client.delete(f"{run.tag}/", prefix=True)
-    return "nothing of this run is left in the store"
+    return "all test keys were removed from the KV store"
 
 
 CHECKS: Final = (

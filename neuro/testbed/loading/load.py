@@ -274,7 +274,7 @@ def _running_blank(answer: bytes) -> Iterator[int]:
     ) as process:
         try:
             if process.stdin is None or process.stdout is None:
-                raise LocalClusterError("no pipes")
+                raise LocalClusterError("cannot open pipes to a load generator worker")
             process.stdin.write(len(answer).to_bytes(4, "big") + answer)
             process.stdin.flush()
             yield int(json.loads(process.stdout.readline())["port"])
@@ -341,10 +341,10 @@ def _gather(
         except queue.Empty:
             elapsed_s += _STEP_S
             if elapsed_s > limit_s:
-                raise LocalClusterError("a worker of the load does not end") from None
+                raise LocalClusterError("a load generator worker did not finish in time") from None
             continue
         if document is None:
-            raise LocalClusterError(f"worker {number + 1} of the load ended without figures")
+            raise LocalClusterError(f"load generator worker {number + 1} exited without results")
         if "figures" in document:
             figures[number] = document["figures"]
             continue

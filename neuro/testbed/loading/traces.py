@@ -56,7 +56,7 @@ def read_trace(file: Path, *, limit: int = 0) -> list[Asked]:
         data = _unpack(file.read_bytes())
     except (OSError, EOFError, lzma.LZMAError) as error:
         reason = getattr(error, "strerror", None) or error
-        raise LocalClusterError(f"trace `{file}` can not be read: {reason}") from error
+        raise LocalClusterError(f"cannot read trace `{file}`: {reason}") from error
     rows = _read_keys(data, file.name) if _is_binary(data) else _read_text(data)
     found: list[Asked] = []
     for row in rows:
@@ -65,8 +65,11 @@ def read_trace(file: Path, *, limit: int = 0) -> list[Asked]:
             break
     if not found:
         raise LocalClusterError(
-            f"no request was found in `{file}`",
-            hint="give a Common, Combined or JSON log, a table with a `url` column, or keys",
+            f"no requests found in `{file}`",
+            hint=(
+                "use a Common, Combined or JSON access log, a table with a `url` column, or a "
+                "list of keys"
+            ),
         )
     return found
 
@@ -78,7 +81,7 @@ def _unpack(data: bytes) -> bytes:
     elif data.startswith(_XZ):
         data = lzma.LZMADecompressor().decompress(data, FILE_BYTES_MAX + 1)
     if len(data) > FILE_BYTES_MAX:
-        raise LocalClusterError(f"a trace may have {FILE_BYTES_MAX >> 20} MiB, this one has more")
+        raise LocalClusterError(f"trace too large: the limit is {FILE_BYTES_MAX >> 20} MiB")
     return data
 
 
@@ -90,7 +93,9 @@ def _is_binary(data: bytes) -> bool:
 def _read_keys(data: bytes, name: str) -> Iterator[Asked]:
     form, width = (">Q", 8) if _has_wide_keys(data) else (">I", 4)
     if len(data) % width:
-        raise LocalClusterError(f"`{name}` is no whole number of {8 * width}-bit keys")
+        raise LocalClusterError(
+            f"invalid trace `{name}`: its size is not a multiple of the {8 * width}-bit key size"
+        )
     for (key,) in struct.iter_unpack(form, data):
         yield Asked(f"/{key}", 0)
 

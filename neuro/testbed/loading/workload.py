@@ -62,7 +62,7 @@ def make_hits() -> Workload:
     paths = [f"/hot/{number}?bytes={HOT_BYTES}" for number in range(HOT_COUNT)]
     return Workload(
         "hits",
-        f"{HOT_COUNT} objects of {HOT_BYTES} bytes, stored in every node",
+        f"{HOT_COUNT} objects of {HOT_BYTES} bytes, cached on every node",
         [make_get(path) for path in paths],
         array("I", range(HOT_COUNT)),
         warm_paths=paths,
@@ -74,7 +74,7 @@ def make_zipf(seed: int) -> Workload:
     requests = [make_get(f"/tail/{number}") for number in range(TAIL_COUNT)]
     return Workload(
         "zipf",
-        f"{TAIL_COUNT} objects, 256 bytes to 32 KiB, popularity falling with rank^{ZIPF_SKEW}",
+        f"{TAIL_COUNT} objects, 256 bytes to 32 KiB, Zipf popularity with exponent {ZIPF_SKEW}",
         requests,
         array("I", _draw_zipf(random.Random(seed), ORDER_COUNT)),
     )
@@ -95,7 +95,7 @@ def make_mixed(seed: int) -> Workload:
             order.append(HOT_COUNT + next(ranks))
         else:
             order.append(len(requests) - 1)
-    shares = "{} % hot objects, {} % of a long tail, {} % not to be stored".format(*MIXED_SHARES)
+    shares = "{}% hot objects, {}% long tail, {}% uncacheable".format(*MIXED_SHARES)
     return Workload("mixed", shares, requests, order, warm_paths=hot.warm_paths)
 
 
@@ -113,8 +113,8 @@ def make_kv(seed: int) -> Workload:
         order.append(chance.randrange(KV_KEYS) + (KV_KEYS if is_read else 0))
     return Workload(
         "kv",
-        f"{KV_READ_PERCENT} % linearizable reads, the rest durable writes of "
-        f"{len(KV_VALUE)} bytes, {KV_KEYS} keys, asked of the leader",
+        f"{KV_READ_PERCENT}% linearizable reads, the rest durable writes of {len(KV_VALUE)} "
+        f"bytes, {KV_KEYS} keys, sent to the leader",
         [*puts, *gets],
         order,
         is_kv=True,
@@ -142,9 +142,9 @@ def make_trace(asked: Sequence[Asked], name: str, *, has_demo_origin: bool) -> W
                 path += f"?{'&'.join(query)}" if query else ""
             requests.append(make_get(path))
         order.append(number)
-    told = f"{len(order)} requests for {len(requests)} URLs of `{name}`, once, in order"
+    told = f"{len(order)} requests for {len(requests)} URLs from `{name}`, replayed once in order"
     if capped:
-        told += f"; {capped} bodies cut to {TRACE_BYTES_MAX >> 20} MiB"
+        told += f"; {capped} bodies truncated to {TRACE_BYTES_MAX >> 20} MiB"
     return Workload("trace", told, requests, order, is_looping=False)
 
 
@@ -158,8 +158,8 @@ def make_workload(name: str, *, seed: int, has_demo_origin: bool) -> Workload:
         return make_kv(seed)
     if not has_demo_origin:
         raise Unsupported(
-            f"workload `{name}` asks for paths that only the demo origin has",
-            hint="`--workload trace FILE` with a log of your site, or `--workload kv`",
+            f"workload `{name}` requests paths that exist only on the demo origin",
+            hint="use `--workload trace FILE` with an access log of your site, or `--workload kv`",
         )
     if name == "hits":
         return make_hits()

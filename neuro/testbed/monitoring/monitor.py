@@ -147,7 +147,7 @@ def start_monitor(cluster: LocalCluster, interval_s: float) -> tuple[int, Outsid
     """
     if cluster.state.monitor.is_running():
         raise LocalClusterError(
-            f"cluster `{cluster.state.name}` is being monitored",
+            f"cluster `{cluster.state.name}` is already being monitored",
             hint="neurocache test monitor stop",
         )
     (cluster.place.directory / _SUMMARY_NAME).unlink(missing_ok=True)
@@ -258,7 +258,7 @@ def _describe(
     row["admin"] = f"http://127.0.0.1:{node.admin}"
     row["client"] = node.endpoint
     if document is None:
-        row["health"] = ", ".join(faults) or "no answer"
+        row["health"] = ", ".join(faults) or "no response"
         return row
     store, cache = document["store"] or {}, document["cache"]
     reasons = [*document["reasons"], *store.get("reasons", ())]
