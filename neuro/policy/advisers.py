@@ -131,23 +131,25 @@ def read_adviser(data: bytes) -> TrainedAdviser:
         AdviserInvalid: with what is wrong.
     """
     if len(data) > FILE_BYTES_MAX:
-        raise AdviserInvalid(f"an adviser's file has at most {FILE_BYTES_MAX >> 10} KiB")
+        raise AdviserInvalid(
+            f"policy weights file too large: the limit is {FILE_BYTES_MAX >> 10} KiB"
+        )
     try:
         document = json.loads(data)
         # What is kept is shown, too: NaN and halves of characters are no JSON for others.
         json.dumps(document, allow_nan=False, ensure_ascii=False).encode()
         if document["format"] != FORMAT:
             raise AdviserInvalid(
-                f"the adviser has format `{str(document['format'])[:64]}`, and this version reads "
-                f"`{FORMAT}`: `python -m neuro.train.policy` makes a new one"
+                f"unsupported policy weights format `{str(document['format'])[:64]}`: expected "
+                f"`{FORMAT}`; create a new file with `python -m neuro.train.policy`"
             )
         return _parse(document)
     except KeyError as error:
-        raise AdviserInvalid(f"the adviser's file is damaged: it has no {error}") from error
+        raise AdviserInvalid(f"invalid policy weights file: missing key {error}") from error
     except TypeError as error:
-        raise AdviserInvalid("the adviser's file is damaged: it is not built as one") from error
+        raise AdviserInvalid("invalid policy weights file: unexpected JSON structure") from error
     except (ValueError, RecursionError) as error:
-        raise AdviserInvalid(f"the adviser's file is damaged: {error}") from error
+        raise AdviserInvalid(f"invalid policy weights file: {error}") from error
 
 
 def load_advisers(own: Path | None = None, own_name: str = "") -> list[Adviser]:
@@ -166,7 +168,7 @@ def load_advisers(own: Path | None = None, own_name: str = "") -> list[Adviser]:
                 adviser = read_adviser(file.read(FILE_BYTES_MAX + 1))
         except (AdviserInvalid, OSError) as error:
             facts = {"file": str(path), "reason": str(error)}
-            _log.warning("the rule goes on without an adviser", extra=facts)
+            _log.warning("cannot load policy weights", extra=facts)
             continue
         advisers.append(replace(adviser, name=own_name or path.stem) if path == own else adviser)
     return advisers
@@ -186,26 +188,29 @@ def _parse(document: dict[str, Any]) -> TrainedAdviser:
     means = _read_numbers(document["means"], INPUT_COUNT)
     deviations = _read_numbers(document["deviations"], INPUT_COUNT)
     if min(deviations) <= 0:
-        raise ValueError("a deviation is not above 0")
+        raise ValueError("all `deviations` must be greater than 0")
     if not isinstance(document["name"], str) or not 0 < len(document["layers"]) <= LAYERS_MAX:
-        raise ValueError("its name or the number of its layers")
+        raise ValueError(f"expected a string `name` and 1 to {LAYERS_MAX} `layers`")
     layers, width = [], INPUT_COUNT
     for each in document["layers"]:
         biases = _read_numbers(each["biases"], len(each["biases"]))
         if not 0 < len(biases) <= WIDTH_MAX or len(each["weights"]) != len(biases):
-            raise ValueError("the size of a layer")
+            raise ValueError(
+                f"expected 1 to {WIDTH_MAX} biases in each layer, and one row of weights for each "
+                "bias"
+            )
         layers.append(Layer([_read_numbers(row, width) for row in each["weights"]], biases))
         width = len(biases)
     if width != sum(CHOICE_COUNTS):
-        raise ValueError(f"{width} outputs for {sum(CHOICE_COUNTS)} choices")
+        raise ValueError(f"expected {sum(CHOICE_COUNTS)} outputs, got {width}")
     return TrainedAdviser(document["name"], means, deviations, layers)
 
 
 def _read_numbers(values: Any, count: int) -> list[float]:
     if not isinstance(values, list) or len(values) != count:
-        raise ValueError(f"no list of {count} numbers")
+        raise ValueError(f"expected a list of {count} numbers")
     if not all(type(value) in (int, float) and abs(value) <= _WEIGHT_MAX for value in values):
-        raise ValueError("a number out of bounds, or none")
+        raise ValueError(f"expected only numbers with a magnitude of at most {_WEIGHT_MAX:g}")
     return [float(value) for value in values]
 
 

@@ -21,7 +21,7 @@ PAUSE_WINDOWS: Final = 5
 """Short at first: after a change of traffic losses are known before gains. Twenty windows cost 1.1
 points more there."""
 PAUSE_DOUBLINGS_MAX: Final = 5
-LOSS: Final = "own fetches cost more than they saved"
+LOSS: Final = "prefetching cost more than it saved"
 FORGIVEN_AFTER: Final = 100
 """Windows without a loss, after which the next pause is a short one again."""
 

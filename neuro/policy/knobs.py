@@ -63,8 +63,8 @@ class Knob:
             return float(value)  # type: ignore[arg-type]
         off = ", or `off`" if self.may_be_off else ""
         raise KnobInvalid(
-            f"`{self.name}` takes a number from {self.minimum:g} to {self.maximum:g}{off}, "
-            f"not `{value}`"
+            f"invalid value `{value}` for `{self.name}`: expected a number from {self.minimum:g} "
+            f"to {self.maximum:g}{off}"
         )
 
 
@@ -73,48 +73,52 @@ KNOBS: Final = {
     for knob in (
         Knob(
             "eviction_goal",
-            "what makes room minds hits of objects (100) or of bytes (0)",
+            "what eviction optimizes: object hit ratio (100) or byte hit ratio (0)",
             *("%", 0, 100, 100),
         ),
         Knob(
             "origin_cost",
-            "what a request to an origin costs, in waits of visitors",
+            "cost of one origin request, relative to one client waiting for a miss",
             *("", 0.01, 100, 0.25),
         ),
         Knob(
             "refresh_threshold",
-            "how much more than its price the renewal of a popular object must be worth",
+            "multiplier of the admission threshold for refresh-ahead; higher refreshes less",
             *("x", 0.5, 100, 1, True),
         ),
         Knob(
             "prefetch_threshold",
-            "the same for what visitors may ask for next",
+            "multiplier of the admission threshold for prefetching; higher prefetches less",
             *("x", 0.5, 100, 1, True),
         ),
         *(
             Knob(
                 f"{kind}_stale_risk",
-                f"how many times the rule's risk a stale answer may take: {kind}",
+                f"multiplier of the risk accepted when serving stale {kind} responses",
                 *("x", 0, 10, 1),
             )
             for kind in KINDS
         ),
         Knob(
             "extra_requests",
-            "requests to origins that the node may add to those of clients",
+            "budget for background requests, as a share of client requests to origins",
             *("%", 0, 100, 10),
         ),
         Knob(
             "wasted_bytes",
-            "bytes that it may fetch for nobody, of those that clients ask for",
+            "budget for prefetched bytes that go unused, as a share of bytes requested by clients",
             *("%", 0, 100, 15),
         ),
         Knob(
             "prefetch_requests",
-            "requests of its own, whatever they are worth",
+            "hard limit on prefetch and refresh-ahead requests",
             *("/s", 0, 100_000, 100),
         ),
-        Knob("prefetch_bytes", "the same in bytes", *("B/min", 0, 1 << 40, 1 << 30)),
+        Knob(
+            "prefetch_bytes",
+            "hard limit on prefetch and refresh-ahead bytes",
+            *("B/min", 0, 1 << 40, 1 << 30),
+        ),
     )
 }
 KNOB_ALIASES: Final = {
@@ -157,7 +161,7 @@ class _State:
     own: float
     since_s: float
     own_by: By = "baseline"
-    own_why: str = "where every node begins"
+    own_why: str = "initial value"
     configured: float | None = None
     set_here: float | None = None
 
@@ -174,7 +178,7 @@ class _State:
         if self.set_here is not None:
             return "operator", "set with `neurocache ctl policy set`"
         if self.configured is not None:
-            return "operator", "stands in the configuration"
+            return "operator", "set in the configuration"
         return self.own_by, self.own_why
 
 
@@ -254,7 +258,7 @@ def find_knob(name: object) -> Knob:
         name = KNOB_ALIASES.get(name, name)
     if not isinstance(name, str) or name not in KNOBS:
         known = ", ".join(f"`{known}`" for known in KNOBS)
-        raise KnobInvalid(f"there is no knob `{name}`; there are {known}")
+        raise KnobInvalid(f"unknown knob `{name}`: expected one of {known}")
     return KNOBS[name]
 
 

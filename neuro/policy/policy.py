@@ -242,7 +242,7 @@ class Policy:
         heard = self._find_heard()
         self._action = self._usual if heard is None else heard.advice
         by: By = "baseline"
-        why = "what is worth its price is fetched"
+        why = "prefetch when the expected benefit exceeds the cost"
         if heard is not None:
             by, why = "learned", f"{heard.name} {_HEARD[heard.state]}"
         self._set_price(now_s)
@@ -266,12 +266,12 @@ class Policy:
     def _set_price(self, now_s: float) -> None:
         price, why = self._find_price(), f"policy.origin_cost is {self._said.origin_work}"
         if self._find_worth() > price_of(self._said.origin_work):
-            why += ", but origins have been slow of late"
+            why += ", but origin latency has recently been high"
         extra, wasted = budgets_of(self._find_worth())
         self.knobs.decide("extra_requests", extra, "baseline", why, now_s)
         self.knobs.decide("wasted_bytes", wasted, "baseline", why, now_s)
         if price > self._find_worth():
-            why = "origins answer much more slowly than when they are quiet"
+            why = "origin latency is far above its baseline"
         self.knobs.decide("origin_cost", price, "baseline", why, now_s)
 
 
@@ -280,5 +280,8 @@ _ADVISED: Final = (
     "prefetch_threshold",
     *(f"{kind}_stale_risk" for kind in KINDS),
 )
-_BY_THE_PURSE: Final = "what is worth its risk is given stale"
-_HEARD: Final = {"trial": "shows what it earns", "active": "earns more than the rule"}
+_BY_THE_PURSE: Final = "serve stale when the expected benefit exceeds the risk"
+_HEARD: Final = {
+    "trial": "is being evaluated in a switchback test",
+    "active": "has a higher reward than the baseline policy",
+}

@@ -142,7 +142,9 @@ class Trial:
             self.advice.to_choices()  # ValueError for what no adviser may say
         except Exception as error:  # noqa: BLE001  (whatever it is, the rule goes on)
             self.state, self.advice, self._pair = "failed", RULE, None
-            _log.warning("an adviser has failed: %r", error, extra={"adviser": self.name})
+            _log.warning(
+                "learned policy failed", extra={"policy": self.name, "reason": repr(error)}
+            )
             return
         self._asked += 1
         self._differed += self.advice != RULE

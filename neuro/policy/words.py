@@ -1,8 +1,8 @@
 """What the operator's words mean in figures.
 
 Owns the two tables. `policy.goal` says what the cache is for, `policy.origin_cost` how dear a
-request to the origin is that no visitor waits for. Measured on public logs; docs/guides/prefetch/tuning.md
-says what each word changes.
+request to the origin is that no visitor waits for. Measured on public logs;
+docs/guides/prefetch/tuning.md says what each word changes.
 """
 
 from __future__ import annotations
@@ -49,6 +49,6 @@ def eviction_goal_of(goal: str, mean_bytes: float, current: float) -> tuple[int,
     if mean_bytes > limit:
         return (
             75,
-            f"policy.goal is latency, and answers have {mean_bytes / 1_000:.0f} kB",
+            f"policy.goal is latency, and the mean response size is {mean_bytes / 1_000:.0f} kB",
         )
     return 100, "policy.goal is latency"

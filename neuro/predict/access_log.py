@@ -151,7 +151,7 @@ class AccessLogReader:
             return self._parse_json(json.loads(line))
         found = _LINE.match(line.decode("latin-1").strip())
         if found is None:
-            raise ValueError("neither Common nor Combined Log Format")
+            raise ValueError("the line is not in Common or Combined Log Format")
         names, time, request, status, size, referer, agent, own_host = found.groups()
         host, client = _split_names(names)
         method, url = _split_request(_unescape(request))
@@ -240,11 +240,11 @@ def _normalise(record: AccessRecord) -> AccessRecord:
     if absolute is not None:  # as a proxy is asked; RFC 9112 section 3.2.2
         host, url = absolute[1], absolute[2] or "/"
     if not _METHOD.fullmatch(record.method) or not url.startswith("/") or len(url) > URL_LENGTH_MAX:
-        raise ValueError("not a request for a URL")
+        raise ValueError("invalid method or URL")
     if not 0 <= record.time_s < TIME_MAX_S:  # false for NaN too
-        raise ValueError("not a time")
+        raise ValueError("timestamp out of range")
     if not 100 <= record.status <= 999 or not 0 <= record.size_bytes <= SIZE_BYTES_MAX:
-        raise ValueError("not an answer")
+        raise ValueError("status or size out of range")
     return AccessRecord(
         _undash(record.client),
         float(record.time_s),

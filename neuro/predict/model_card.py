@@ -57,7 +57,7 @@ def read_card(data: bytes) -> ModelCard:
         ModelInvalid: there is none, or it is of another format.
     """
     if len(data) > MODEL_BYTES_MAX:
-        raise ModelInvalid(f"a model has at most {MODEL_BYTES_MAX >> 20} MiB")
+        raise ModelInvalid(f"model file too large: the limit is {MODEL_BYTES_MAX >> 20} MiB")
     try:
         for number, value in _read_fields(data):
             if number == METADATA_FIELD and isinstance(value, bytes):
@@ -65,20 +65,21 @@ def read_card(data: bytes) -> ModelCard:
                 if entry.get(1) == CARD_NAME.encode():
                     return _parse(json.loads(entry[2]))
     except (ValueError, KeyError, TypeError, IndexError, RecursionError) as error:
-        raise ModelInvalid(f"the model is damaged: {error}") from error
-    raise ModelInvalid("the file is no model that `neurocache ctl model train` wrote")
+        raise ModelInvalid(f"the model file is corrupt: {error}") from error
+    raise ModelInvalid("not a NeuroCache model file; create one with `neurocache ctl model train`")
 
 
 def _parse(document: dict[str, Any]) -> ModelCard:
     if document["format"] != FORMAT:
         raise ModelInvalid(
-            f"the model has format {document['format']}, and this version reads {FORMAT}"
+            f"unsupported model format {document['format']}: expected {FORMAT}; train the model "
+            "again with this version"
         )
     urls, context, report = document["urls"], document["context"], document["report"]
     if not (isinstance(urls, list) and all(isinstance(url, str) for url in urls)):
-        raise ValueError("its URLs are no texts")
+        raise ValueError("`urls` is not a list of strings")
     if not (isinstance(context, int) and 0 < context <= 1_024 and isinstance(report, dict)):
-        raise ValueError("its card is incomplete")
+        raise ValueError("missing or invalid `context` or `report`")
     return ModelCard(tuple(urls), context, report)
 
 
@@ -97,9 +98,9 @@ def _read_fields(data: bytes) -> Iterator[tuple[int, bytes | int]]:
         elif kind in (_FIXED_64, _FIXED_32):
             size = 8 if kind == _FIXED_64 else 4
         else:
-            raise ValueError(f"a field of kind {kind}")
+            raise ValueError(f"unsupported protobuf wire type {kind}")
         if at + size > len(data):
-            raise ValueError("it ends too early")
+            raise ValueError("the file is truncated")
         yield tag >> 3, data[at : at + size]
         at += size
 
@@ -112,4 +113,4 @@ def _read_varint(data: bytes, at: int) -> tuple[int, int]:
         value |= (byte & 0x7F) << shift
         if byte < 0x80:
             return value, at
-    raise ValueError("a number without end")
+    raise ValueError("unterminated protobuf varint")

@@ -50,7 +50,9 @@ class ModelFolder:
         with (self.directory / (name + _SUFFIX)).open("rb") as file:
             model = file.read(MODEL_BYTES_MAX + 1)
         if name_model(model) != name:
-            raise ModelInvalid(f"the model `{name[:12]}` is damaged: its bytes have another hash")
+            raise ModelInvalid(
+                f"model `{name[:12]}` is corrupt: its content does not match its hash"
+            )
         return model
 
     def has(self, name: str) -> bool:

@@ -45,7 +45,9 @@ class OnnxExpert:
         """
         self.name = name_model(model)
         if name and name != self.name:
-            raise ModelInvalid(f"the model `{name[:12]}` is damaged: its bytes have another hash")
+            raise ModelInvalid(
+                f"model `{name[:12]}` is corrupt: its content does not match its hash"
+            )
         self.card = read_card(model)
         open_learning_packages()
         try:
@@ -53,8 +55,8 @@ class OnnxExpert:
             import onnxruntime  # noqa: PLC0415
         except ImportError as error:
             raise RuntimeMissing(
-                f"models need a package that is missing ({error.name}): "
-                "`pip install numpy onnxruntime`"
+                f"cannot load models: the package {error.name} is missing; run `pip install numpy "
+                "onnxruntime`"
             ) from error
         self._numpy = numpy
         options = onnxruntime.SessionOptions()
@@ -65,7 +67,7 @@ class OnnxExpert:
                 model, options, providers=["CPUExecutionProvider"]
             )
         except Exception as error:  # its errors have no common root
-            raise ModelInvalid(f"the model can not be run: {str(error)[:200]}") from error
+            raise ModelInvalid(f"ONNX Runtime cannot run the model: {str(error)[:200]}") from error
         self._tokens = {url: at + SPECIAL_COUNT for at, url in enumerate(self.card.urls)}
 
     def find_token(self, url: str) -> int:

@@ -126,7 +126,7 @@ class ModelInUse:
             except (ModelInvalid, OSError) as error:
                 self.fault = str(error)
         if self.fault:
-            _log.warning("the trained model can not be used", extra={"reason": self.fault})
+            _log.warning("cannot load the trained model", extra={"reason": self.fault})
 
     def describe(self) -> dict[str, str]:
         """The start of the model's name, and its fault."""

@@ -68,9 +68,7 @@ def run_job(work: Callable[[], dict[str, Any]], packages: Sequence[str]) -> int:
     except BrokenPipeError:
         os._exit(1)  # the parent has gone, and with it whoever wanted the result
     except ImportError as error:
-        tell(
-            {"error": f"training needs a package that is missing: {error.name}", "code": "missing"}
-        )
+        tell({"error": f"cannot train: the package {error.name} is missing", "code": "missing"})
         return 1
     except NeuroCacheError as error:
         tell({"error": error.message, "code": error.code})

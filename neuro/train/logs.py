@@ -45,7 +45,7 @@ def read_logs(
                 take(part)
                 teller.step("read", (read_bytes + stream.tell()) / size_bytes, file.name)
             if reader.damage:
-                tell({"warning": f"`{file}` ends early: {reader.damage}"})
+                tell({"warning": f"`{file}` is truncated or corrupt: {reader.damage}"})
         read_bytes += file.stat().st_size
         line_count += reader.lines
         bad_count += reader.bad_lines

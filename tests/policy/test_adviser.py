@@ -102,14 +102,14 @@ def test_hidden_layers_are_bent_by_tanh() -> None:
 @pytest.mark.parametrize(
     ("changed", "said"),
     [
-        ({"format": "neurocache-adviser-9"}, "this version reads"),
+        ({"format": "neurocache-adviser-9"}, "unsupported policy weights format"),
         ({"means": [0.0]}, "damaged"),
         ({"deviations": [0.0] * INPUT_COUNT}, "above 0"),
         ({"layers": []}, "layers"),
         ({"layers": [{"weights": [[1.0] * INPUT_COUNT], "biases": [0.0]}]}, "1 outputs"),
         ({"means": [math.nan] * INPUT_COUNT}, "not JSON compliant"),
-        ({"means": [1e300] * INPUT_COUNT}, "out of bounds"),
-        ({"means": [10**400] * INPUT_COUNT}, "out of bounds"),
+        ({"means": [1e300] * INPUT_COUNT}, "magnitude of at most"),
+        ({"means": [10**400] * INPUT_COUNT}, "magnitude of at most"),
         ({"means": ["0"] * INPUT_COUNT}, "or none"),
         ({"made": {"gain": math.nan}}, "not JSON compliant"),
         ({"made": {"from": "\ud800"}}, "surrogates"),

@@ -22,9 +22,9 @@ def test_who_has_set_what_and_why_is_told() -> None:
     policy.knobs.change({"refresh_threshold": "off"}, [], 60)
     lines = list(describe(policy.describe()))
     assert lines[:2] == ["goal: hits", "origin cost: high (configured 0.5, current 0.5)"]
-    assert "  eviction_goal: 40 %, set by operator: stands in the configuration" in lines
+    assert "  eviction_goal: 40 %, set by operator: set in the configuration" in lines
     assert "  extra_requests: 5 %, set by baseline: policy.origin_cost is high" in lines
-    assert "  prefetch_bytes: 1 GiB/min, set by baseline: where every node begins" in lines
+    assert "  prefetch_bytes: 1 GiB/min, set by baseline: initial value" in lines
     assert (
         "learned policy rule: waiting for a switchback test, 0 of 50 windows; "
         "same decisions as the baseline so far"

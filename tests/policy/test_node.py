@@ -95,7 +95,7 @@ def test_a_file_that_a_trainer_has_left_half_written_changes_nothing(node: Serve
     file = node.log_file.with_name("saboteur.json")
     file.write_text(make_saboteur()[:1_000])
     ctl(node, "config", "reload")
-    wait(lambda: node.find("the rule goes on without an adviser"), "a warning")
+    wait(lambda: node.find("cannot load policy weights"), "a warning")
     after = look(node)
     assert after["knobs"] == before["knobs"]
     assert (after["active"], after["decisions"]) == ("baseline", before["decisions"])

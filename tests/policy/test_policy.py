@@ -73,7 +73,7 @@ def test_the_price_rises_while_an_origin_is_slow_and_falls_back() -> None:
     assert node.policy.knobs["origin_cost"] == 0.25
     node.pass_window(latency_ms=1_000)
     assert node.policy.knobs["origin_cost"] > 4
-    assert "slowly" in node.policy.describe()["decisions"][0]["reason"]
+    assert "far above its baseline" in node.policy.describe()["decisions"][0]["reason"]
     prices = []
     for _ in range(60):
         node.pass_window()
@@ -97,7 +97,7 @@ def test_an_origin_that_was_slow_is_not_spare_for_a_while() -> None:
     node.pass_window(latency_ms=200)
     assert (knobs["origin_cost"], knobs["extra_requests"]) == (0.1, 25)
     node.pass_window(latency_ms=400)
-    assert "slow of late" in node.policy.describe()["decisions"][0]["reason"]
+    assert "recently been high" in node.policy.describe()["decisions"][0]["reason"]
     for _ in range(DOUBT_WINDOWS):
         assert (knobs["origin_cost"], knobs["extra_requests"]) == (0.25, 10)
         node.pass_window(latency_ms=200)
@@ -219,7 +219,7 @@ def test_a_program_cannot_leave_the_bounds() -> None:
         ({"refresh_threshold": math.nan}, "from 0.5 to 100, or `off`, not `nan`"),
         ({"refresh_threshold": math.inf}, "not `inf`"),
         ({"refresh_threshold": True}, "not `True`"),
-        ({"refresh": 1}, "there is no knob `refresh`; there are `eviction_goal`"),
+        ({"refresh": 1}, "unknown knob `refresh`: expected one of `eviction_goal`"),
     ],
 )
 def test_what_a_knob_does_not_take_changes_nothing(values: dict[str, object], told: str) -> None:

@@ -69,12 +69,12 @@ def test_a_damaged_model_is_not_used_until_it_is_whole_again(tmp_path: Path) -> 
     file.write_bytes(model.replace(b"/a", b"/b"))
     used = ModelInUse(folder)
     used.follow()
-    assert "damaged" in used.describe()["error"]
-    with pytest.raises(ModelInvalid, match="damaged"):
+    assert "corrupt" in used.describe()["error"]
+    with pytest.raises(ModelInvalid, match="corrupt"):
         folder.activate(name)
     folder.add(model)
     used.follow()
-    assert "damaged" not in used.describe()["error"]
+    assert "corrupt" not in used.describe()["error"]
 
 
 @settings(max_examples=200, deadline=None)

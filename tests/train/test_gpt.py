@@ -102,7 +102,7 @@ def test_a_damaged_file_is_refused_by_name() -> None:
     for damaged in (b"", b"x", model[:100], model[:-7], b"\xff" * 200, model[60:]):
         with pytest.raises(ModelInvalid):
             OnnxExpert(damaged)
-    with pytest.raises(ModelInvalid, match="another hash"):
+    with pytest.raises(ModelInvalid, match="does not match its hash"):
         OnnxExpert(model, name="0" * 64)
 
 

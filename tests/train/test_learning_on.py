@@ -136,9 +136,9 @@ def test_what_can_not_be_learned_from_says_why(tmp_path: Path) -> None:
         file.write(b"\x1f\x8b no log \x00\n" * 5)
     start.write_bytes(path_of("ppo").read_bytes()[:1_000])
     for words, code, said in (
-        ((log,), "too_little", "55 lines, 5 of them no requests, hold 50 requests"),
+        ((log,), "too_little", "50 requests in 55 log lines (5 unparsable)"),
         ((tmp_path / "none",), "file", "No such file or directory"),
-        (("--start", start, log), "weights_invalid", "the adviser's file is damaged"),
+        (("--start", start, log), "weights_invalid", "invalid policy weights file"),
     ):
         exit_code, told = run_job(*words)
         assert (exit_code, told[-1]["code"]) == (1, code)

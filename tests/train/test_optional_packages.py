@@ -41,5 +41,5 @@ def test_training_without_torch_reports_the_missing_package(job: tuple[str, ...]
     program = "from neuro.cli.main import main; sys.exit(main())"
     done = run_without_packages(program, "test", "role", "trainer", *job, "access.log")
     assert (done.returncode, done.stderr) == (1, "")
-    error = "training needs a package that is missing: torch"
+    error = "cannot train: the package torch is missing"
     assert json.loads(done.stdout) == {"error": error, "code": "missing"}

@@ -65,7 +65,7 @@ def test_what_can_not_be_trained_says_why(tmp_path: Path) -> None:
     log = tmp_path / "access.log"
     log.write_text("no log\n" * 5)
     for words, said in (
-        ((log,), "5 lines, 5 of them no requests, hold 0 visits to learn from; 100 are needed"),
+        ((log,), "0 sessions in 5 log lines (5 unparsable), and at least 100 are required"),
         ((tmp_path / "none",), f"`{tmp_path / 'none'}`: No such file or directory"),
     ):
         failed = run("train", *words, "--models", tmp_path)

@@ -55,7 +55,10 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
     tokens = sequences.choose_vocabulary(history, since_s)
     url_count = int((tokens >= SPECIAL_COUNT).sum())
     if url_count < URLS_MIN:
-        raise TooLittle(f"only {url_count} URLs were asked for by several visitors: too few")
+        raise TooLittle(
+            f"not enough training data: {url_count} URLs were requested by several clients, and "
+            f"at least {URLS_MIN} are required"
+        )
     visits = sequences.make_sequences(history, tokens, since_s)
     config = GptConfig(vocab_size=url_count + SPECIAL_COUNT)
     network = fit(
@@ -101,8 +104,8 @@ def read_history(files: list[Path], teller: Teller) -> tuple[History, dict[str, 
     history = collected.finish()
     if len(history.visits) < VISITS_MIN:
         raise TooLittle(
-            f"{told['lines']} lines, {told['bad_lines']} of them no requests, hold "
-            f"{len(history.visits)} visits to learn from; {VISITS_MIN} are needed"
+            f"not enough training data: {len(history.visits)} sessions in {told['lines']} log "
+            f"lines ({told['bad_lines']} unparsable), and at least {VISITS_MIN} are required"
         )
     return history, {**told, "left_out": dict(collected.left_out)}
 

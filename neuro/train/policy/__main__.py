@@ -52,10 +52,22 @@ def make_sites(count: int) -> dict[str, dict[int, Traffic]]:
 
 def main(arguments: list[str] | None = None) -> int:
     """Entry point."""
-    parser = argparse.ArgumentParser(prog="neuro.train.policy", description=__doc__)
-    parser.add_argument("--write", action="store_true", help="replace the file of this package")
-    parser.add_argument("--seeds", type=int, default=1, help="trainings; the best is kept")
-    parser.add_argument("--share", type=float, default=1.0, help="of sites, scenarios and steps")
+    parser = argparse.ArgumentParser(
+        prog="neuro.train.policy",
+        description="Train the learned policy with PPO on synthetic sites.",
+    )
+    parser.add_argument(
+        "--write", action="store_true", help="overwrite the weights file in this package"
+    )
+    parser.add_argument(
+        "--seeds", type=int, default=1, help="number of training runs; the best one is kept"
+    )
+    parser.add_argument(
+        "--share",
+        type=float,
+        default=1.0,
+        help="fraction of the default sites, scenarios and steps to use",
+    )
     options = parser.parse_args(arguments)
     torch.set_num_threads(1)
     share, started_s = options.share, time.process_time()
@@ -71,7 +83,7 @@ def main(arguments: list[str] | None = None) -> int:
     learned, kept = pool[:count], pool[count:] or pool
     files: list[tuple[float, str]] = []
     for seed in range(options.seeds):
-        made = {"by": "python -m neuro.train.policy", "seed": seed, "from": "made-up sites"}
+        made = {"by": "python -m neuro.train.policy", "seed": seed, "from": "synthetic sites"}
         policy = train(
             [AdviserEnvironment(learned) for _ in range(ENVIRONMENT_COUNT)],
             observation_size=INPUT_COUNT,
@@ -82,7 +94,7 @@ def main(arguments: list[str] | None = None) -> int:
         )
         file = write_network(policy, made)
         files.append((gain(read_adviser(file.encode()), kept), file))
-        tell(f"seed {seed}: {files[-1][0]:+.2f} points over the rule")
+        tell(f"seed {seed}: reward {files[-1][0]:+.2f} points compared with the baseline policy")
         if options.write:
             path_of("ppo").write_text(max(files)[1], encoding="ascii")
     return 0

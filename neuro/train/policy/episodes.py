@@ -53,7 +53,7 @@ class Episodes:
 
     def step(self, action: np.ndarray) -> tuple[np.ndarray, float, bool, bool, dict[str, Any]]:
         """Only time ends an episode."""
-        assert self._play is not None, "it has not begun"
+        assert self._play is not None, "no episode has been started"
         window = self._play.step(Action.from_choices(*map(int, action)))
         reward = self._rule_costs[self._at] - window.cost
         self._at += 1

@@ -19,7 +19,9 @@ from neuro.train.logs import read_logs
 def main(words: list[str] | None = None) -> int:
     """Reads, learns and judges; the exit code."""
     parser = argparse.ArgumentParser(prog="neuro.train.policy.job", description=__doc__)
-    parser.add_argument("--start", type=Path, default=path_of("ppo"), help="the adviser so far")
+    parser.add_argument(
+        "--start", type=Path, default=path_of("ppo"), help="weights file to fine-tune"
+    )
     parser.add_argument("--steps", type=int, default=0)
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("logs", nargs="+", type=Path)
@@ -37,8 +39,8 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
     visits = reader.finish()
     if len(visits) < REQUESTS_MIN:
         raise TooLittle(
-            f"{told['lines']} lines, {told['bad_lines']} of them no requests, hold {len(visits)} "
-            f"requests to learn from; {REQUESTS_MIN} are needed"
+            f"not enough training data: {len(visits)} requests in {told['lines']} log lines "
+            f"({told['bad_lines']} unparsable), and at least {REQUESTS_MIN} are required"
         )
 
     import torch  # noqa: PLC0415 (takes seconds: only when there is something to learn)

@@ -43,8 +43,8 @@ def read_network(adviser: TrainedAdviser) -> ActorCritic:
     """
     if len(adviser.layers) == 1:
         raise AdviserInvalid(
-            "this adviser has no hidden layers and cannot learn on: begin with a copy of the one "
-            "that came with this version, or without `--file`"
+            "cannot fine-tune this policy: it has no hidden layers; start from a copy of the "
+            "weights shipped with this version, or omit `--file`"
         )
     hidden = len(adviser.layers[0].biases)
     policy = ActorCritic(INPUT_COUNT, CHOICE_COUNTS, hidden)
