@@ -121,7 +121,7 @@ cdef class SyncThread:
         self.is_running = False
         cdef int error = nc_sync_begin(&self.state)
         if error:
-            raise OSError(error, "no thread for the log")
+            raise OSError(error, "cannot start the log writer thread")
         self.is_running = True
 
     def __dealloc__(self):
@@ -133,7 +133,7 @@ cdef class SyncThread:
 
     def start(self, int fd, int64_t offset, bytes data not None):
         """Writes all of the data there, then syncs the file; `finish` has the end of it."""
-        check(self.is_running and self.data is None, "one write at a time")
+        check(self.is_running and self.data is None, "the log writer must be running and idle")
         self.data = data
         self.state.fd = fd
         self.state.offset = offset

@@ -202,7 +202,7 @@ cdef class Engine:
         cdef int32_t status = api.listen(self.pointer, text, port, &error)
         if status == NC_SYSTEM:
             raise OSError(error, f"{os.strerror(error)}: `{host}:{port}`")
-        check_status(status, "listening on one more address")
+        check_status(status, "adding a listener")
 
     @property
     def event_fd(self):

@@ -24,7 +24,7 @@ cdef extern from "Python.h":
 
 cdef tuple _kinds = tuple(EntryKind)
 cdef int64_t CONFIGURATION = EntryKind.CONFIGURATION
-check([int(kind) for kind in _kinds] == list(range(len(_kinds))), "kinds count from 0")
+check([int(kind) for kind in _kinds] == list(range(len(_kinds))), "entry kinds must be numbered from 0")
 
 cdef int64_t INDEX_MAX = (<uint64_t> 1 << 63) - 1
 
@@ -74,7 +74,7 @@ def pack_entries(tuple entries):
     expected = entries[0].index
     flat.append(expected)
     for entry in entries:
-        check(entry.index == expected, "entries of an append have no gaps")
+        check(entry.index == expected, "appended entries must have consecutive indexes")
         expected += 1
         flat += (entry.term, int(entry.kind), entry.data)
     return flat

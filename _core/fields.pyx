@@ -180,23 +180,23 @@ cdef int refuse(bytes block) except -1:
     cdef list lines = []
     if not block.endswith(b"\r\n"):
         start = max(0, length - 32)
-        raise InvalidFieldError("field block does not end with CRLF", value=shown(block[start:]))
+        raise InvalidFieldError("header block does not end with CRLF", value=shown(block[start:]))
     for line in block[:length - 2].split(b"\r\n"):
         name, colon, value = line.partition(b":")
         if not colon:
-            raise InvalidFieldError("field line without a colon", value=shown(line))
+            raise InvalidFieldError("header line has no colon", value=shown(line))
         lines.append((name, value.strip(b" \t")))
     for name, value in lines:
         check_line(name, value)
-    raise InvalidFieldError("field block is malformed")
+    raise InvalidFieldError("header block is malformed")
 
 
 cdef int check_line(bytes name, bytes value) except -1:
     if not is_token(name):
-        raise InvalidFieldError("field name is not a token", name=shown(name))
+        raise InvalidFieldError("header name is not a valid token", name=shown(name))
     if not is_trimmed_value(value):
         raise InvalidFieldError(
-            "field value holds forbidden bytes", name=shown(name), value=shown(value))
+            "header value contains forbidden bytes", name=shown(name), value=shown(value))
     return 0
 
 
@@ -207,7 +207,7 @@ cdef tuple as_line(object line):
             return <tuple>line
     name, value = line
     if isinstance(name, int) or isinstance(value, int):
-        raise TypeError("a field line is a pair of bytes")
+        raise TypeError("expected a header as a (name, value) pair of bytes")
     return bytes(name), bytes(value)
 
 

@@ -72,11 +72,11 @@ cdef class _Limits:
         Py_ssize_t string_bytes_max=STRING_BYTES_MAX,
     ):
         if not 1 <= frame_bytes_max <= 0xFFFFFFFF:
-            raise ValueError("frame_bytes_max is from 1 to 4294967295")
+            raise ValueError("frame_bytes_max must be from 1 to 4294967295")
         if not 1 <= depth_max <= 512:
-            raise ValueError("depth_max is from 1 to 512")
+            raise ValueError("depth_max must be from 1 to 512")
         if item_count_max < 1 or string_bytes_max < 1:
-            raise ValueError("item_count_max and string_bytes_max are 1 or more")
+            raise ValueError("item_count_max and string_bytes_max must be at least 1")
         self.frame_bytes_max = frame_bytes_max
         self.depth_max = depth_max
         self.item_count_max = item_count_max
@@ -90,7 +90,7 @@ cdef object malformed(str reason, uint64_t offset):
 
 cdef object too_large(Py_ssize_t size_bytes, Py_ssize_t bytes_max, uint64_t offset):
     return FrameTooLarge(
-        f"a frame of {size_bytes} bytes passes the limit of {bytes_max}",
+        f"a frame of {size_bytes} bytes exceeds the limit of {bytes_max}",
         reason="frame_too_large",
         offset=offset,
         size_bytes=size_bytes,
@@ -525,4 +525,4 @@ cdef class FrameEncoder(_Limits):
             return write_msgpack(self, message)
         if encoding == _json_name:
             return write_json(self, message)
-        raise ValueError(f"no such encoding: {encoding!r}")
+        raise ValueError(f"unknown encoding: {encoding!r}")

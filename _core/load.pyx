@@ -148,7 +148,7 @@ cdef class Load:
             marker: what a frame server's right answers contain; without it HTTP/1.1 is spoken.
             timeout_ms: an answer that takes longer is an error.
         """
-        check(len(targets) > 0 and len(requests) > 0 and len(order) > 0, "nothing to do")
+        check(len(targets) > 0 and len(requests) > 0 and len(order) > 0, "no targets or requests")
         check(connections > 0, "no connections")
         self.figures = _Figures(len(targets))
         self.target_count = len(targets)
@@ -218,11 +218,11 @@ cdef class Load:
             rate_per_s: requests due a second, or 0 for as many as are answered.
             warm_ns: before that part, not counted.
         """
-        check(self.set < 0, "a load runs once")
+        check(self.set < 0, "a load generator can run only once")
         self.set = epoll_create1(0)
         self.timer = load_timer()
         if self.set < 0 or self.timer < 0:
-            raise OSError(errno, "epoll and timerfd")
+            raise OSError(errno, "cannot create the epoll or timerfd descriptor")
         self.interval_ns = 1e9 / rate_per_s if rate_per_s > 0 else 0.0
         with nogil:
             load_watch(self.set, self.timer, EPOLLIN, TIMER, 1)

@@ -157,7 +157,7 @@ cdef void _link(
 def link_state(bytes chain, int64_t index, int64_t term, bytes payload, bytes outcome):
     """The state's next hash, 16 bytes like the one before: `chain`."""
     cdef uint8_t linked[16]
-    check(PyBytes_GET_SIZE(chain) == CHAIN_BYTES, "a state's hash has 16 bytes")
+    check(PyBytes_GET_SIZE(chain) == CHAIN_BYTES, "the state hash must have 16 bytes")
     memcpy(linked, PyBytes_AS_STRING(chain), CHAIN_BYTES)
     _link(
         linked, index, term,

@@ -394,15 +394,15 @@ cdef class MetadataTable:
         cdef Shard *shard
         cdef const Entry *given
         if number >= SHARDS or PyBytes_GET_SIZE(piece) < 4:
-            raise ValueError("not a shard")
+            raise ValueError("malformed metadata shard")
         memcpy(&total, PyBytes_AS_STRING(piece), 4)
         shard = &self.shards[number]
         if shard.count or <Py_ssize_t> (4 + total * sizeof(Entry)) != PyBytes_GET_SIZE(piece):
-            raise ValueError("not a shard")
+            raise ValueError("malformed metadata shard")
         given = <const Entry *> (PyBytes_AS_STRING(piece) + 4)
         for i in range(total):
             if shard_of(given[i].key) != number or find_in(shard, given[i].key) is not NULL:
-                raise ValueError("a key of another shard, or twice")
+                raise ValueError("duplicate key, or key from a different shard")
             make_room(shard)
             shard.entries[shard.count] = given[i]
             count_holding(given[i].key, 1)

@@ -213,7 +213,7 @@ cdef class VisitModel:
                   uint32_t samples_max, double horizon_s):
         cdef Tables *t = &self.t
         if not (16 <= urls_max < (1 << SLOT_BITS) - 1 and clients_max and samples_max >= 4):
-            raise ValueError("the bounds of the predictor are out of range")
+            raise ValueError("the predictor's size limits are out of range")
         self.names = _Names(urls_max)
         self.client_slots = {}
         self.free_clients = []

@@ -235,7 +235,7 @@ cdef struct Reader:
 
 
 cdef int _fail() except -1:
-    raise ValueError("a row of a state is damaged")
+    raise ValueError("corrupt row in a state machine snapshot")
 
 
 cdef const uint8_t *_take(Reader *rows, uint64_t count) except NULL:

@@ -97,27 +97,27 @@ from neuro.errors import (
 
 cdef object status_error(nc_status status, str operation):
     if status == NC_NO_SPACE:
-        return SlabFull(f"{operation}: every byte is pinned or filling, or the disk refuses")
+        return SlabFull(f"{operation}: all cache space is in use, or a disk write failed")
     if status == NC_TOO_LARGE:
-        return ObjectTooLarge(f"{operation}: larger than allowed or promised")
+        return ObjectTooLarge(f"{operation}: the object exceeds the limit or its declared length")
     if status == NC_INVALID:
-        return InvalidArgument(f"{operation}: an argument is outside its range")
+        return InvalidArgument(f"{operation}: an argument is out of range")
     if status == NC_BUSY:
         return SlabBusy(f"{operation}: still pinned or in use")
     if status == NC_WRONG_STATE:
         return WrongState(f"{operation}: not possible in this state", operation=operation)
     if status == NC_INCOMPLETE:
-        return IncompleteBody(f"{operation}: fewer body bytes than promised")
+        return IncompleteBody(f"{operation}: the body is shorter than its declared length")
     if status == NC_NOT_FOUND:
-        return WrongState(f"{operation}: the object is gone", operation=operation)
+        return WrongState(f"{operation}: the object no longer exists", operation=operation)
     if status == NC_CORRUPT:
-        return ObjectCorrupt(f"{operation}: the bytes are not those that were written")
+        return ObjectCorrupt(f"{operation}: the object is corrupt (checksum mismatch)")
     if status == NC_WOULD_WAIT:
-        return BlockingIOError(f"{operation}: it would wait for the disk, or for readers")
+        return BlockingIOError(f"{operation}: would block on the disk or on readers")
     if status == NC_FULL:
         return EngineFull(f"{operation}: the queue is full")
     if status == NC_NO_MEMORY:
-        return MemoryError(f"{operation}: no memory")
+        return MemoryError(f"{operation}: out of memory")
     return NativeError(f"{operation}: unknown status {status}")
 
 
@@ -178,7 +178,7 @@ cdef class Slab:
         cdef int32_t error = 0
         cdef nc_status status
         if self.pointer != NULL:
-            raise WrongState("the slab is open already", operation="open")
+            raise WrongState("the slab is already open", operation="open")
         memset(&options, 0, sizeof(options))
         name = None if path is None else os.fsencode(path)
         if name is not None:
@@ -195,7 +195,7 @@ cdef class Slab:
             status = nc_slab_open(&options, &self.pointer, &error)
         if status == NC_SYSTEM:
             if error == 11:  # EWOULDBLOCK of flock
-                raise SlabBusy(f"arena file `{path}` is in use by another process")
+                raise SlabBusy(f"cache file `{path}` is in use by another process")
             raise OSError(error, os.strerror(error), path)
         check_status(status, "open slab")
         self.object_bytes_max = options.object_bytes_max
@@ -237,7 +237,7 @@ cdef class Slab:
         cdef nc_status result
         memset(&spec, 0, sizeof(spec))
         if status < 100 or status > 599:
-            raise InvalidArgument(f"status {status} is not in 100..599", argument="status")
+            raise InvalidArgument(f"status {status} is not from 100 to 599", argument="status")
         spec.key = bytes_of(key)
         spec.fields = bytes_of(fields)
         spec.fields_304 = bytes_of(fields_304)
@@ -285,7 +285,7 @@ cdef class Slab:
             status = nc_slab_flush(slab)
         self.calls -= 1
         if status == NC_SYSTEM:
-            raise OSError(5, "removals could not be written to the arena file")
+            raise OSError(5, "cannot write deletions to the cache file")
         check_status(status, "flush")
 
     def attachment(self):
@@ -316,7 +316,7 @@ cdef class Slab:
             status = nc_slab_sync(slab)
         self.calls -= 1
         if status == NC_SYSTEM:
-            raise OSError(5, "the arena could not be written to its file")
+            raise OSError(5, "cannot write the cache to its file")
         check_status(status, "sync")
 
     def generation(self):
@@ -355,10 +355,10 @@ cdef class Slab:
         if self.pointer == NULL:
             return
         if self.calls:
-            raise SlabBusy("a call runs in another thread")
+            raise SlabBusy("the slab is in use by another thread")
         status = nc_slab_close(self.pointer)
         if status == NC_BUSY:
-            raise SlabBusy("objects are pinned, a fill is open or an engine runs")
+            raise SlabBusy("objects are pinned, a fill is open or an engine is running")
         self.pointer = NULL
         check_status(status, "close slab")
 
@@ -390,7 +390,7 @@ cdef int read_rules(
     out.wall_s = wall_s
     cdef uint64_t count = <uint64_t>out.key_count + out.prefix_count + out.tag_count
     if count * PURGE_RULE_BYTES != <uint64_t>PyBytes_GET_SIZE(rules):
-        raise InvalidArgument("counts and rules of a purge disagree", argument="rules")
+        raise InvalidArgument("purge counts and rules differ in length", argument="rules")
     return 0
 
 

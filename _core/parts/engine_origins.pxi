@@ -58,7 +58,7 @@ cdef class Connection:
         self.pointer = api.connection_create(
             origin.engine.pointer, origin.pointer, descriptor, is_tls, text_or_null(name))
         if self.pointer == NULL:
-            raise OSError("TLS cannot be begun")
+            raise OSError("cannot start the TLS handshake")
         self.origin = origin
 
     def __dealloc__(self):

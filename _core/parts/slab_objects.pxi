@@ -29,7 +29,7 @@ cdef class Object:
     cdef bint is_held
 
     def __init__(self):
-        raise TypeError("objects come from Slab.acquire, Slab.scan and Fill.publish")
+        raise TypeError("use Slab.acquire, Slab.scan or Fill.publish to get an object")
 
     def __dealloc__(self):
         self.drop()
@@ -223,7 +223,7 @@ cdef class Fill:
     cdef object room
 
     def __init__(self):
-        raise TypeError("fills come from Slab.begin_fill")
+        raise TypeError("use Slab.begin_fill to create a fill")
 
     def __dealloc__(self):
         self.give_up()

@@ -12,14 +12,14 @@ cdef int read_policy(object settings, nc_policy *out) except -1:
     cdef dict given = dict(settings)
     name = given.pop("policy", POLICIES[0])
     if name not in POLICIES:
-        raise InvalidArgument(f"unknown policy `{name}`: one of {', '.join(POLICIES)}")
+        raise InvalidArgument(f"unknown policy `{name}`: expected one of {', '.join(POLICIES)}")
     check_status(nc_policy_defaults(POLICIES.index(name), out), "policy")
     cdef dict known = out[0]
     for field in given:
         if field not in known or field == "kind":
-            raise InvalidArgument(f"unknown setting `{field}` of a policy")
+            raise InvalidArgument(f"unknown eviction policy setting `{field}`")
         if not isinstance(given[field], int) or not 0 <= given[field] < 1 << 32:
-            raise InvalidArgument(f"setting `{field}` of a policy is no number in range")
+            raise InvalidArgument(f"eviction policy setting `{field}` is not a number in range")
     known.update(given)
     out[0] = known
     return 0
@@ -51,7 +51,7 @@ cdef class Simulator:
         cdef list given = list(lanes)
         cdef nc_status status
         if self.pointer != NULL or not 0 < len(given) <= NC_SIMULATOR_LANES_MAX:
-            raise InvalidArgument(f"a simulator takes 1 to {NC_SIMULATOR_LANES_MAX} lanes, once")
+            raise InvalidArgument(f"initialize once, with 1 to {NC_SIMULATOR_LANES_MAX} caches")
         self.lane_count = len(given)
         policies = <nc_policy *>calloc(len(given), sizeof(nc_policy))
         capacities = <uint64_t *>calloc(len(given), sizeof(uint64_t))
@@ -86,7 +86,7 @@ cdef class Simulator:
 
     cdef int start(self) except -1:
         if self.pointer == NULL or self.is_running:
-            raise WrongState("the simulator runs in another thread", operation="run")
+            raise WrongState("the simulator is running in another thread", operation="run")
         self.is_running = True
         return 0
 
@@ -100,7 +100,7 @@ cdef class Simulator:
         if (<uint64_t>sizes.shape[0] != count
                 or times is not None and <uint64_t>times.shape[0] != count
                 or ttls is not None and <uint64_t>ttls.shape[0] != count):
-            raise InvalidArgument("hashes, sizes, times and ttls are not of one length")
+            raise InvalidArgument("hashes, sizes, times and ttls must have the same length")
         if count == 0:
             return []
         self.start()

@@ -124,7 +124,7 @@ async def try_program(scene: Scene, command: str) -> tuple[str, bool]:
     async with open_relay(scene) as relay:
         async with _running(command.replace("URL", relay.url), _make_home(scene)) as process:
             code = await asyncio.wait_for(process.wait(), DEADLINE_S)
-        return relay.statuses or "nothing", code == 0 and b"One moment" not in relay.got
+        return relay.statuses or "nothing", code == 0 and b"Please wait" not in relay.got
 
 
 async def try_browser(
@@ -152,7 +152,7 @@ async def try_browser(
                     while f"{path}.png" not in scene.origin.answered:
                         await asyncio.sleep(0.1)
         shown = (b"neurocache_queue=" in relay.sent, b"neurocache_queue_js=" in relay.sent)
-        is_in = f"{path}.png" in scene.origin.answered and relay.got.count(b"<h1>One moment") == 1
+        is_in = f"{path}.png" in scene.origin.answered and relay.got.count(b"<h1>Please wait") == 1
         return relay.statuses, is_in and shown == (cookies, cookies and script)
 
 

@@ -106,7 +106,10 @@ class CollapseTable:
             or self._waiter_count >= self._waiters_total_max
         ):
             return Role.ALONE
-        check(request not in flight.waiters and request != flight.leader, "a request joins once")
+        check(
+            request not in flight.waiters and request != flight.leader,
+            "a request must not join a collapsed fetch twice",
+        )
         flight.waiters[request] = now_ms + self._wait_timeout_ms
         self._waiter_count += 1
         return Role.FOLLOWER

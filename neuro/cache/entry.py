@@ -79,7 +79,9 @@ class EntryMeta:
         """
         packed: bytes = _PACKER.pack(self._to_list())
         if len(packed) > META_BYTES_MAX:
-            raise EntryMalformed(f"meta of {len(packed)} bytes exceeds {META_BYTES_MAX}")
+            raise EntryMalformed(
+                f"object metadata too large: {len(packed)} bytes, the limit is {META_BYTES_MAX}"
+            )
         return packed
 
     def to_template(self) -> Template:
@@ -123,20 +125,24 @@ class EntryMeta:
             EntryMalformed: other version, wrong types, damaged or too large.
         """
         if len(data) > META_BYTES_MAX:
-            raise EntryMalformed(f"meta of {len(data)} bytes exceeds {META_BYTES_MAX}")
+            raise EntryMalformed(
+                f"object metadata too large: {len(data)} bytes, the limit is {META_BYTES_MAX}"
+            )
         try:
             values = msgpack.unpackb(
                 data, raw=False, max_array_len=_ITEMS_MAX, max_map_len=0, max_ext_len=0
             )
         except (ValueError, TypeError, msgpack.UnpackException, RecursionError) as error:
-            raise EntryMalformed("meta is not msgpack") from error
+            raise EntryMalformed("invalid object metadata: not valid msgpack") from error
         has_rules = isinstance(values, list) and len(values) == len(_TYPES) + 1
         rules_digest = values.pop(-2) if has_rules else b""
         if not isinstance(values, list) or len(values) != len(_TYPES) or values[0] != META_VERSION:
-            raise EntryMalformed("meta is of another version")
+            raise EntryMalformed(f"invalid object metadata: expected format version {META_VERSION}")
         for value, kind in zip((*values, rules_digest), (*_TYPES, bytes), strict=True):
             if type(value) is not kind:
-                raise EntryMalformed("meta holds a wrong type")
+                raise EntryMalformed(
+                    f"invalid object metadata: expected {kind.__name__}, got {type(value).__name__}"
+                )
         names, selected, variants = _tuples(values[9], values[10], values[11])
         groups, _, _ = _tuples(values[18], [], [])
         return cls(
@@ -183,9 +189,11 @@ def _tuples(
     names: list[Any], values: list[Any], variants: list[Any]
 ) -> tuple[tuple[bytes, ...], tuple[bytes | None, ...], tuple[bytes, ...]]:
     if not all(isinstance(item, bytes) for item in (*names, *variants)):
-        raise EntryMalformed("meta holds a name that is not bytes")
+        raise EntryMalformed("invalid object metadata: a Vary name or variant is not bytes")
     if not all(item is None or isinstance(item, bytes) for item in values):
-        raise EntryMalformed("meta holds a value that is not bytes")
+        raise EntryMalformed("invalid object metadata: a Vary value is not bytes")
     if len(values) not in (0, len(names)):
-        raise EntryMalformed("meta holds values without names")
+        raise EntryMalformed(
+            f"invalid object metadata: {len(values)} Vary values for {len(names)} names"
+        )
     return tuple(names), tuple(values), tuple(variants)

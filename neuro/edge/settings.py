@@ -63,10 +63,16 @@ class OriginSettings:
         if self.socket_path is not None:
             return
         parts = urlsplit(self.url)
-        check(parts.scheme in ("http", "https"), f"origin `{self.url}` is not http or https")
-        check(bool(parts.hostname), f"origin `{self.url}` names no host")
-        check(parts.path in ("", "/") and not parts.query, f"origin `{self.url}` has a path")
-        check(parts.username is None, f"origin `{self.url}` has a user")
+        check(
+            parts.scheme in ("http", "https"),
+            f"invalid origin `{self.url}`: expected http:// or https://",
+        )
+        check(bool(parts.hostname), f"invalid origin `{self.url}`: the host is missing")
+        check(
+            parts.path in ("", "/") and not parts.query,
+            f"invalid origin `{self.url}`: a path or query is not allowed",
+        )
+        check(parts.username is None, f"invalid origin `{self.url}`: a username is not allowed")
 
     @property
     def socket_path(self) -> str | None:

@@ -98,7 +98,9 @@ class _Parser:
         self._at = 0
 
     def _fail(self, what: str) -> HttpSyntaxError:
-        return HttpSyntaxError(f"structured field: {what} at byte {self._at}", section="9651:4.2")
+        return HttpSyntaxError(
+            f"invalid structured field: {what} at byte {self._at}", section="9651:4.2"
+        )
 
     def _peek(self) -> bytes:
         return self._data[self._at : self._at + 1]
@@ -165,7 +167,7 @@ class _Parser:
                 return InnerList(tuple(items), self._parameters())
             items.append(self._item())
             if self._peek() not in (b" ", b")"):
-                raise self._fail("blank or closing parenthesis expected")
+                raise self._fail("space or closing parenthesis expected")
 
     def _item(self) -> Item:
         return Item(self._bare_item(), self._parameters())
@@ -213,7 +215,7 @@ class _Parser:
         if len(whole) > _DECIMAL_WHOLE_DIGITS_MAX:
             raise self._fail("decimal too long")
         if not 1 <= len(fraction) <= _DECIMAL_FRACTION_DIGITS_MAX:
-            raise self._fail("decimal with a bad fraction")
+            raise self._fail("invalid number of fraction digits in a decimal")
         return Decimal(f"{text}.{fraction.decode('ascii')}")
 
     def _string(self) -> str:
@@ -231,7 +233,7 @@ class _Parser:
             elif not 0x20 <= octet[0] <= 0x7E:
                 raise self._fail("forbidden byte in a string")
             text += octet
-        raise self._fail("string without an end")
+        raise self._fail("unterminated string")
 
     def _binary(self) -> bytes:
         encoded = self._match(_BINARY, "byte sequence").group(1)
@@ -257,7 +259,7 @@ class _Parser:
         text = bytearray()
         while octet := self._peek():
             if octet == b"%":
-                text.append(int(self._match(_PERCENT, "two lower-case digits").group(1), 16))
+                text.append(int(self._match(_PERCENT, "two lowercase hex digits").group(1), 16))
                 continue
             self._at += 1
             if octet == b'"':
@@ -268,7 +270,7 @@ class _Parser:
             if not 0x20 <= octet[0] <= 0x7E:
                 raise self._fail("forbidden byte in a display string")
             text += octet
-        raise self._fail("display string without an end")
+        raise self._fail("unterminated display string")
 
 
 def serialize_string(text: str) -> bytes:

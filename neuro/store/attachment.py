@@ -18,12 +18,14 @@ IDENTITY_SUFFIX = ".identity"
 IDENTITY_BYTES_MAX = 4096
 
 _REASONS = {
-    "other_schema": "it was written by a version with another file format",
-    "other_layout": "it was written by a version with other size classes or headers",
-    "other_size": "the size of the cache has changed",
-    "damaged": "its superblock is damaged",
-    "gave_up": "five processes in a row ended while they read it",
-    "clock_back": "the clock has gone back, and expired objects would be fresh again",
+    "other_schema": "the cache file was written by a version with a different file format",
+    "other_layout": (
+        "the cache file was written by a version with different size classes or object headers"
+    ),
+    "other_size": "the configured cache size has changed",
+    "damaged": "the superblock of the cache file is corrupt",
+    "gave_up": "five consecutive processes exited while scanning the cache file",
+    "clock_back": "the system clock moved backward, which would make expired objects fresh again",
 }
 
 
@@ -69,7 +71,11 @@ def claim_arena(path: Path, identity: bytes) -> bool:
         OSError: the note cannot be written.
     """
     if not 0 < len(identity) <= IDENTITY_BYTES_MAX:
-        raise InvalidArgument("an identity has 1 to 4096 bytes", argument="identity")
+        raise InvalidArgument(
+            f"invalid cache identity: expected 1 to {IDENTITY_BYTES_MAX} bytes, got "
+            f"{len(identity)}",
+            argument="identity",
+        )
     note = path.with_name(path.name + IDENTITY_SUFFIX)
     if note.exists() and note.read_bytes() == identity:
         return True

@@ -67,7 +67,9 @@ class ObjectHead:
         is_ancient = self.born == 0 and self.flags & NEEDS_PYTHON
         for name in fields.only(_NEVER_STORED).names():
             if not (is_ancient and name == b"age"):
-                raise InvalidArgument(f"field `{name.decode()}` is not stored", argument="fields")
+                raise InvalidArgument(
+                    f"header `{name.decode()}` cannot be stored", argument="fields"
+                )
         offset, length = _place_of_etag(fields)
         return RenderedHead(
             fields=fields.to_bytes(),
@@ -78,7 +80,9 @@ class ObjectHead:
 
     def _check_numbers(self) -> None:
         if not 200 <= self.status <= 599:
-            raise InvalidArgument(f"status {self.status} is not stored", argument="status")
+            raise InvalidArgument(
+                f"cannot store status {self.status}: expected 200 to 599", argument="status"
+            )
         windows = (self.stale_while_revalidate_s, self.stale_if_error_s)
         numbers = (self.born, self.expires, self.last_modified, *windows)
         if min(numbers) >= 0 and max(numbers) <= SECONDS_MAX:
@@ -92,7 +96,9 @@ class ObjectHead:
         ):
             value = getattr(self, name)
             if not 0 <= value <= SECONDS_MAX:
-                raise InvalidArgument(f"{name} {value} is not in 0..{SECONDS_MAX}", argument=name)
+                raise InvalidArgument(
+                    f"invalid {name} {value}: expected 0 to {SECONDS_MAX}", argument=name
+                )
 
 
 def _place_of_etag(fields: Fields) -> tuple[int, int]:

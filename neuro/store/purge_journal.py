@@ -127,16 +127,21 @@ class PurgeJournal:
             OSError: the disk refused, now or before.
         """
         if not 0 <= kind <= KIND_MAX:
-            raise InvalidArgument(f"kind {kind} is not in 0..{KIND_MAX}", argument="kind")
+            raise InvalidArgument(
+                f"invalid record kind {kind}: expected 0 to {KIND_MAX}", argument="kind"
+            )
         if len(payload) > PAYLOAD_BYTES_MAX:
-            raise InvalidArgument(f"more than {PAYLOAD_BYTES_MAX} bytes", argument="payload")
+            raise InvalidArgument(
+                f"purge record too large: {len(payload)} bytes, the limit is {PAYLOAD_BYTES_MAX}",
+                argument="payload",
+            )
         with self._lock:
             if self._failure is not None:
                 raise self._failure
             record = self._number(kind, payload)
             line = _encode(record)
             if self._size_bytes + len(line) > FILE_BYTES_MAX:
-                raise SlabFull("the purge journal is full: compact it")
+                raise SlabFull("the purge journal is full and must be compacted")
             try:
                 self._write(line)
             except OSError as error:

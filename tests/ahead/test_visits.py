@@ -239,12 +239,12 @@ def test_url_that_many_sessions_share_stands_in_clear_and_once() -> None:
     ],
 )
 def test_damaged_batch_is_refused(values: object) -> None:
-    with pytest.raises(PatternsInvalid, match="damaged"):
+    with pytest.raises(PatternsInvalid, match="corrupt"):
         read_patterns(msgpack.packb(values))
 
 
 def test_batch_of_another_version_is_refused_by_name() -> None:
-    with pytest.raises(PatternsInvalid, match="version 2, this program 1"):
+    with pytest.raises(PatternsInvalid, match="got version 2, expected 1"):
         read_patterns(msgpack.packb([2, [], []]))
 
 

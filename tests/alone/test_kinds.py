@@ -177,7 +177,7 @@ async def test_a_wrong_verdict_is_noticed_and_suspends_the_fast_path(
             await poll_until(lambda: edge.count("verdict_differences") == 1)
             assert (await edge.get(b"/a")).get(b"x-lost") == b"1"
     (record,) = (each for each in caplog.records if "fast path suspended" in each.getMessage())
-    assert vars(record)["difference"] == "the answer"
+    assert vars(record)["mismatch"] == "client response"
 
 
 async def is_fetched_natively(edge: Edge, target: bytes, *lines: bytes) -> bool:
@@ -186,7 +186,7 @@ async def is_fetched_natively(edge: Edge, target: bytes, *lines: bytes) -> bool:
     return edge.count("fetched_alone") > before
 
 
-@pytest.mark.parametrize("difference", ["the answer", reports.STORED_DIFFERS])
+@pytest.mark.parametrize("difference", ["client response", reports.STORED_DIFFERS])
 async def test_a_mismatch_suspends_only_what_it_affects_and_only_for_a_time(
     origin: Origin, monkeypatch: pytest.MonkeyPatch, difference: str
 ) -> None:
@@ -200,7 +200,7 @@ async def test_a_mismatch_suspends_only_what_it_affects_and_only_for_a_time(
             await edge.get(b"/a?odd", b"X-Odd: 1")
             await poll_until(lambda: edge.count("fast_path_suspensions") == 1)
             assert not await is_fetched_natively(edge, b"/a?1", b"x-odd: 2")
-            assert await is_fetched_natively(edge, b"/a?2") == (difference == "the answer")
+            assert await is_fetched_natively(edge, b"/a?2") == (difference == "client response")
 
     monkeypatch.setattr(suspensions, "SUSPENSION_S", 0.0)
     with pytest.raises(AssertionError, match="the engine and the rules differ"):

@@ -170,5 +170,5 @@ def test_an_entry_of_another_version_is_refused(monkeypatch: pytest.MonkeyPatch)
     head = peer_wire.pack_entry(view, 0, 1)[peer_wire.PREFIX_BYTES :]
     monkeypatch.undo()
     assert msgpack.unpackb(head)[0] == NEXT
-    with pytest.raises(peer_wire.PeerFormError, match="another version"):
+    with pytest.raises(peer_wire.PeerFormError, match="expected format version"):
         peer_wire.unpack_entry(head, 1)

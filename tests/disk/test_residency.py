@@ -168,7 +168,7 @@ def test_after_a_write_that_is_refused_no_fill_begins_that_would_be_cut(path: st
     fill = begin(slab, b"a", MIB)
     resource.setrlimit(resource.RLIMIT_FSIZE, (MIB, limits[1]))
     try:
-        with pytest.raises(SlabFull, match="the disk refuses"):
+        with pytest.raises(SlabFull, match="a disk write failed"):
             fill.write(bytes(MIB))
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)

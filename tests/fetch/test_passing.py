@@ -221,7 +221,7 @@ async def test_dead_origin_is_a_502_while_hits_go_on(edge: Any, origin: Any) -> 
     await edge.get(b"/hit")
     await origin.stop()
     reply = await edge.get(b"/miss")
-    assert (reply.status, b"cannot be reached" in reply.body) == (502, True)
+    assert (reply.status, b"is unreachable" in reply.body) == (502, True)
     assert (await edge.get(b"/hit")).body == b"still here"
 
 
@@ -414,6 +414,6 @@ async def test_a_502_leaves_its_reason_in_the_log_a_few_times(
     with caplog.at_level(logging.WARNING, "neuro.edge"):
         for number in range(20):
             assert (await edge.get(b"/bad?%d" % number)).status == 502
-    told = [record.getMessage() for record in caplog.records]
+    told = [vars(record)["reason"] for record in caplog.records]
     assert 1 <= len(told) <= 5
-    assert "a Content-Length that is not one number" in told[0]
+    assert "invalid Content-Length" in told[0]

@@ -97,10 +97,10 @@ class PureFields:
         fields = cls(lines)
         for name, value in fields._lines:
             if _TOKEN.fullmatch(name) is None:
-                raise InvalidFieldError("field name is not a token", name=_shown(name))
+                raise InvalidFieldError("header name is not a valid token", name=_shown(name))
             if _VALUE.fullmatch(value) is None:
                 raise InvalidFieldError(
-                    "field value holds forbidden bytes", name=_shown(name), value=_shown(value)
+                    "header value contains forbidden bytes", name=_shown(name), value=_shown(value)
                 )
         return fields
 
@@ -114,12 +114,14 @@ class PureFields:
         if _BLOCK.fullmatch(block) is not None:
             return cls(_LINE.findall(block))
         if not block.endswith(b"\r\n"):
-            raise InvalidFieldError("field block does not end with CRLF", value=_shown(block[-32:]))
+            raise InvalidFieldError(
+                "header block does not end with CRLF", value=_shown(block[-32:])
+            )
         lines: list[FieldLine] = []
         for line in block[:-2].split(b"\r\n"):
             name, colon, value = line.partition(b":")
             if not colon:
-                raise InvalidFieldError("field line without a colon", value=_shown(line))
+                raise InvalidFieldError("header line has no colon", value=_shown(line))
             lines.append((name, value.strip(_BLANK)))
         return cls.checked(lines)
 

@@ -234,13 +234,15 @@ async def test_explain_says_where_a_request_would_stand_and_counts_nothing(site:
     assert explain("/page", regular) is None
     await site.fill()
     for _ in range(10):
-        assert explain("/page", regular).startswith("regular (was here before), would wait")
+        assert explain("/page", regular).startswith(
+            "priority class returning (returning client), estimated queue time"
+        )
     assert explain("/cached", regular) is None
     for index in range(6):
         await site.line_up(site.ask(b"/page?%d" % index))
     assert (
         explain("/page", "192.0.2.2")
-        == "new (not seen before), would wait 0.5 s: told to come back"
+        == "priority class new (new client), estimated queue time 0.5 s: waiting page"
     )
     assert (await site.browse(b"/page", client="192.0.2.2")).body == PAGE  # at once
 

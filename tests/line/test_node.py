@@ -72,7 +72,7 @@ async def test_a_node_that_starts_in_a_wave_knows_it_and_tells_its_operator(
             b'neurocache_origin_overloaded{origin="%b"} 1' % origin.url.encode()
             in (node.get("/metrics", admin=True)[2])
         )
-        assert any("suffers" in line["event"] for line in node.log())
+        assert any("origin overloaded" in line["event"] for line in node.log())
 
 
 @pytest.mark.slow
@@ -92,7 +92,7 @@ async def test_a_browser_comes_back_by_itself_with_ticket_and_proof(site: Crowde
         (claim,) = [each.party.claim for queue in site.line._queues for each in queue._waiters()]
         assert claim is not None
         assert claim.rating is not None
-        assert claim.rating.why == "came back, with the script run"
+        assert claim.rating.why == "retried and passed the JavaScript check"
         site.held[0].set()
         await poll_until(lambda: site.origin.counts[b"/page"] == 1)
 
@@ -123,10 +123,10 @@ def test_a_search_engine_is_known_by_its_name_server(tmp_path: Path) -> None:
         command, cwd=ROOT, capture_output=True, text=True, timeout=200, check=False
     )
     assert ran.stdout.splitlines() == [
-        "66.249.66.1 regular (a search engine)",
-        "192.0.2.2 program (not seen before)",
-        "192.0.2.3 program (not seen before)",
-        "192.0.2.4 program (not seen before)",
-        "192.0.2.5 program (not seen before)",
+        "66.249.66.1 regular (verified search engine bot)",
+        "192.0.2.2 program (new client)",
+        "192.0.2.3 program (new client)",
+        "192.0.2.4 program (new client)",
+        "192.0.2.5 program (new client)",
         "asked again: 0",
     ], ran.stderr

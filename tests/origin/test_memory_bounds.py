@@ -39,7 +39,7 @@ async def test_long_bodies_take_turns_and_short_ones_pass_them(origin: Any) -> N
     first = await pool.fetch(get())
     others = [asyncio.create_task(pool.fetch(get())) for _ in range(2)]
     (refused,), (waiting,) = await asyncio.wait(others, return_when=asyncio.FIRST_COMPLETED)
-    assert "for long bodies" in str(refused.exception())
+    assert "for large bodies" in str(refused.exception())
     assert await fetch(pool) == (200, b"hello", True)
     assert not waiting.done()
     assert await first.read() == b"begun"  # and no more: it loses its place
@@ -55,7 +55,7 @@ async def test_a_long_upload_waits_before_it_is_begun(origin: Any) -> None:
     pool = make_pool(origin, timeouts=replace(CALM, queue_ms=10))
     first = await pool.fetch(get())
     lines = [(b"Host", b"o"), (b"Transfer-Encoding", b"chunked")]
-    with pytest.raises(UpstreamBusy, match="for long bodies"):
+    with pytest.raises(UpstreamBusy, match="for large bodies"):
         await pool.fetch(UpstreamRequest(b"PUT", b"/", lines, pieces(b"x")))
     assert origin.connection_count == 1
     first.close()

@@ -52,7 +52,7 @@ def test_a_page_is_stored_and_shared_by_nodes_whose_clocks_are_wrong(
         wait_until(lambda: group.get(3, paths[0]) != f"{paths[0]} 1", "the page is renewed")
 
         def is_told() -> bool:
-            return any("the clock of" in line["event"] for line in group.nodes[1].log())
+            return any("clock skew detected" in line["event"] for line in group.nodes[1].log())
 
         wait_until(is_told, "node 1 names the difference")
     finally:

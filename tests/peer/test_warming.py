@@ -104,8 +104,8 @@ def test_a_new_node_is_ready_when_it_has_what_the_others_are_asked_for(tmp_path:
         second = stack.enter_context(served(tmp_path / "2", *joining))
         assert [path for path in pages if "; hit" not in get(second, path)] == []
         assert origin.take() == []
-        wait_until(lambda: second.find("the cache was warmed"), "a word of it")
-        assert (second.find("the cache was warmed") or {})["objects"] == len(pages)
+        wait_until(lambda: second.find("cache warming finished"), "a word of it")
+        assert (second.find("cache warming finished") or {})["objects"] == len(pages)
         # No client gets the list, whatever he says.
         for path in ("/a", "/b", "/c", "/d", "/e", "/f"):
             body = request(second.edge, "GET", path, headers={"NeuroCache-Question": "wanted"})[2]

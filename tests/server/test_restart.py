@@ -113,7 +113,7 @@ def test_another_origin_or_size_starts_empty_and_says_why(tmp_path: Path) -> Non
             assert other.request_count == 1
         with running(tmp_path, other, "third", "--memory", "24MiB") as node:
             reason = wait_for_line(node, "the cache starts empty")["reason"]
-            assert reason == "the size of the cache has changed"
+            assert reason == "the configured cache size has changed"
 
 
 def wait_for_line(node: ServedNode, event: str) -> dict[str, Any]:

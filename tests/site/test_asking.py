@@ -301,6 +301,6 @@ async def test_explain_names_the_way_of_asking(edge: Any, origin: Any) -> None:
     told = edge.service.explainer.explain(question)
     assert told["decision"]["cache_status"] == "HIT"
     assert told["key"]["has_implicit_vary"]
-    assert {"name": "accept", "value": "application/json", "because": "how it asks"} in (
+    assert {"name": "accept", "value": "application/json", "because": "implicit Vary"} in (
         told["key"]["selected_by"]
     )

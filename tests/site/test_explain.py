@@ -142,10 +142,10 @@ async def test_a_lifetime_rule_is_named_with_what_it_did(origin: Any, start_edge
             await edge.get(target)
         assert explain(edge, b"/a")["site"]["rules"] == [
             "ttl override /*",
-            "ttl default /a* (not applied: a rule before it is for this response)",
+            "ttl default /a* (not applied: an earlier rule matches this response)",
         ]
         told = explain(edge, b"/private")["site"]["rules"]
-        assert told == ["ttl override /* (not applied: nothing is stored)"]
+        assert told == ["ttl override /* (not applied: no response is cached)"]
 
 
 async def test_the_last_response_is_explained_by_the_rule_that_decided(
@@ -246,9 +246,9 @@ async def test_a_lifetime_that_a_rule_gave_is_not_called_the_origins(
     async with start_edge(origin.url, rules=rules) as edge:
         await edge.get(b"/a")
         told = explain(edge, b"/a")
-    assert told["storability"]["explanation"] == "a rule of the site gives the lifetime"
+    assert told["storability"]["explanation"] == "a TTL rule of the site sets the TTL"
     hows = {line["name"]: line["how"] for line in told["freshness"]["lines"]}
-    assert hows["freshness_lifetime"] == "a rule of the site"
+    assert hows["freshness_lifetime"] == "a TTL rule of the site"
 
 
 @pytest.mark.parametrize(

@@ -52,9 +52,11 @@ async def test_nobody_waits_for_a_page_with_s_maxage_also_after_it_was_confirmed
         await edge.get(b"/a")
         origin.gives(b"/a", b"", *lines, status=b"304 Not Modified")
         assert b"stale-while-revalidate" in (await edge.get(b"/a")).cache_status
-        await until(lambda: "RENEWED" in str(explain(edge, b"/a")["events"]))
+        await until(lambda: "FRESHENED" in str(explain(edge, b"/a")["events"]))
         assert b"stale-while-revalidate" in (await edge.get(b"/a")).cache_status
-        assert explain(edge, b"/a")["site"]["rules"] == ["ttl cap /* (its grace alone)"]
+        assert explain(edge, b"/a")["site"]["rules"] == [
+            "ttl cap /* (only its stale windows apply)"
+        ]
 
 
 async def test_a_renewal_that_meets_a_dead_application_is_not_called_refused(

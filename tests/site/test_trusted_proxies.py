@@ -185,7 +185,8 @@ async def test_a_proxy_that_is_not_trusted_is_named_once(
     async with start_edge(origin.url) as edge:
         for _ in range(2):
             await edge.get(b"/a", BY_TLS)
-    assert caplog.text.count("--trusted-proxies 127.0.0.1") == 1
+    fixes = [getattr(record, "fix", "") for record in caplog.records]
+    assert sum("--trusted-proxies 127.0.0.1" in fix for fix in fixes) == 1
 
 
 # -- An application behind the node sees the host and the client that a browser sees, and no

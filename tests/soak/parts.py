@@ -226,7 +226,7 @@ class LastWords(logging.Handler):
         self.lines: deque[str] = deque(maxlen=TOLD_MAX)
 
     def emit(self, record: logging.LogRecord) -> None:
-        self.lines.append(f"node: {record.getMessage()}")
+        self.lines.append(f"node: {record.getMessage()} {getattr(record, 'reason', '')}".rstrip())
 
 
 async def soak(options: argparse.Namespace) -> int:

@@ -177,7 +177,7 @@ def test_line_that_would_break_the_message_is_refused(line: FieldLine) -> None:
     "name", [b"Content-Length", b"transfer-encoding", b"Connection", b"Age", b"Cache-Status"]
 )
 def test_line_written_by_the_engine_is_refused(name: bytes) -> None:
-    with pytest.raises(InvalidArgument, match="not stored"):
+    with pytest.raises(InvalidArgument, match="cannot be stored"):
         head((name, b"1")).render()
 
 

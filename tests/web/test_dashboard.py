@@ -67,7 +67,7 @@ async def test_an_operator_finds_what_is_needed(tmp_path: Path) -> None:
                     node.get("/fresh")
                     await asyncio.sleep(0.5)
             await line.click()
-            await page.get_by_text("The stored response is fresh").wait_for()
+            await page.get_by_text("The cached response is fresh").wait_for()
             await page.get_by_text("accept-encoding: identity", exact=True).wait_for()  # as it came
 
             # Who decides what is fetched ahead, and how does a second node join?

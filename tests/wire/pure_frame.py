@@ -54,7 +54,7 @@ def malformed(reason: str, offset: int) -> FrameMalformed:
 def too_large(size_bytes: int, bytes_max: int, offset: int) -> FrameTooLarge:
     """The typed fault for a frame over the limit; sizes without the header."""
     return FrameTooLarge(
-        f"a frame of {size_bytes} bytes passes the limit of {bytes_max}",
+        f"a frame of {size_bytes} bytes exceeds the limit of {bytes_max}",
         reason="frame_too_large",
         offset=offset,
         size_bytes=size_bytes,
@@ -277,7 +277,7 @@ class PureFrameEncoder(Limits):
             writer.write_value(message, 1)
             payload = bytes(writer.out[HEADER_BYTES:])
         else:
-            raise ValueError(f"no such encoding: {encoding!r}")
+            raise ValueError(f"unknown encoding: {encoding!r}")
         return len(payload).to_bytes(4, "big") + payload
 
 

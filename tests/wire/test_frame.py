@@ -296,7 +296,7 @@ def test_frame_of_exactly_the_limit_passes_and_one_byte_more_does_not(
 
 @encoders
 def test_unknown_encoding_is_a_programming_error(encoder_type: Any) -> None:
-    with pytest.raises(ValueError, match="no such encoding: 'xml'") as caught:
+    with pytest.raises(ValueError, match="unknown encoding: 'xml'") as caught:
         encoder_type().encode({}, "xml")
     assert not isinstance(caught.value, FrameError)
 

@@ -12,17 +12,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.cache.audience import RULE_FIELD
-from neuro.http.caching.freshness import single_date_s
+from neuro.http.caching.freshness import BY_REQUESTS, single_date_s
 
 if TYPE_CHECKING:
     from neuro.cache.messages import StoredResponse
     from neuro.cache.policy import SharedCachePolicy
 
 _APPARENT: Final = "max(0, response_time - date)"
-_CLOCKS: Final = "not counted: the origin's clock is that far behind this node's"
+_CLOCKS: Final = "ignored as clock skew: the origin's clock is this far behind this node's"
 _CORRECTED: Final = "age_value + response_delay"
 _LARGER: Final = f"max(apparent_age, {_CORRECTED})"
-_MAKING: Final = "counted from its arrival: making it took half of its lifetime, or more"
+_MAKING: Final = "counted from arrival, because the origin took at least half of the TTL to respond"
 
 
 class Line(NamedTuple):
@@ -40,7 +40,9 @@ def account_age(stored: StoredResponse, now_s: int) -> list[Line]:
     if stored.born_s > received_s:
         # A validation moved its birth and nothing else: the terms of that exchange are not kept.
         return [
-            Line("born", stored.born_s, "when a validation last renewed it, less its age then"),
+            Line(
+                "born", stored.born_s, "time of the last revalidation, minus the age at that time"
+            ),
             Line("current_age", stored.age_s(now_s), "now - born"),
         ]
     initial_s = received_s - stored.born_s
@@ -51,13 +53,16 @@ def account_age(stored: StoredResponse, now_s: int) -> list[Line]:
     rule = _CORRECTED if is_apart else _LARGER
     age_value: int | None
     if initial_s < delay_s or (initial_s, apparent_s) == (0, 1):
-        age_value, how, rule, is_apart = 0, "no Age came: it is new", _MAKING, False
+        age_value, how, rule, is_apart = 0, "no Age header: the response is new", _MAKING, False
     elif initial_s != apparent_s:
-        age_value, how = initial_s - delay_s, "the Age field, or 0 where none came"
+        age_value, how = initial_s - delay_s, "the Age header, or 0 if there was none"
     else:
-        age_value, how = None, f"the Age field; it did not decide (at most {initial_s - delay_s})"
+        age_value, how = (
+            None,
+            f"the Age header; it did not affect the result (at most {initial_s - delay_s})",
+        )
     return [
-        Line("date", date_s, "the Date field"),
+        Line("date", date_s, "the Date header"),
         Line("apparent_age", apparent_s, _CLOCKS if is_apart else _APPARENT),
         Line("response_delay", delay_s, "response_time - request_time"),
         Line("age_value", age_value, how),
@@ -71,18 +76,24 @@ def account_lifetime(stored: StoredResponse, now_s: int, policy: SharedCachePoli
     """For how long it is fresh, and for how long it may be used stale."""
     meta = stored.meta
     is_ruled = RULE_FIELD.decode("ascii") in meta.freshness_source
-    source = "a rule of the site" if is_ruled else meta.freshness_source
+    source = "a TTL rule of the site" if is_ruled else meta.freshness_source
+    if source == BY_REQUESTS:  # This value is stored with objects, so it is reworded only here.
+        source = "heuristic, adapted to the request rate"
     lines = [
         Line("freshness_lifetime", stored.expires_s - stored.born_s, source),
         Line("expires", stored.expires_s, "born + freshness_lifetime"),
         Line("ttl", stored.ttl_s(now_s), "freshness_lifetime - current_age"),
     ]
     if not meta.may_serve_stale:
-        return [*lines, Line("stale_until", None, "the origin forbids every stale answer")]
+        return [*lines, Line("stale_until", None, "the origin forbids serving it stale")]
     windows = (
         ("stale_while_revalidate_until", stored.stale_while_revalidate_s, "RFC 5861 section 3"),
         ("stale_if_error_until", stored.stale_if_error_s, "RFC 5861 section 4"),
-        ("stale_when_disconnected_until", policy.stale_when_disconnected_s, "section 4.2.4"),
+        (
+            "stale_when_disconnected_until",
+            policy.stale_when_disconnected_s,
+            "RFC 9111 section 4.2.4",
+        ),
     )
     return lines + [
         Line(name, stored.expires_s + window_s, f"expires + {window_s}, {source}")

@@ -35,13 +35,13 @@ def advise_on_refusal(path: str, reason: str, status: int, unkeyed: Sequence[str
         return _give_lifetime(path, status)
     if reason == "set-cookie":
         lines = ["[[site.response_headers]]", _name_path(path), 'remove = ["Set-Cookie"]']
-        return Advice("If nobody needs the cookie that it sets", lines)
+        return Advice("If no client needs the cookie that the response sets", lines)
     if reason == "unkeyed-header" and unkeyed:
         lines = ["[site.key]", f"ignored_headers = {json.dumps(list(unkeyed))}"]
-        return Advice("If the answer is the same whatever these fields say", lines)
+        return Advice("If these request headers do not affect the response", lines)
     if reason == "cookie-without-freshness":
         lines = ["[site.key]", 'ignored_cookies = ["NAME"]']
-        return Advice("If a cookie of your visitors changes no page", lines)
+        return Advice("If a cookie that clients send does not affect any response", lines)
     return None
 
 
@@ -59,12 +59,18 @@ def advise_on_stored(path: str, stored: StoredResponse) -> Advice | None:
         return None
     lines = [*_begin_rule(path, stored.status), f'ttl = "{lifetime_s}s"']
     lines.append(f'stale_while_revalidate = "{wanted_s}s"')
-    return Advice("Its `s-maxage` forbids stale answers. If nobody is to wait for a renewal", lines)
+    return Advice(
+        "`s-maxage` forbids serving the response stale. If clients should not wait for "
+        "revalidation",
+        lines,
+    )
 
 
 def _give_lifetime(path: str, status: int) -> Advice:
     lines = [*_begin_rule(path, status), 'ttl = "5m"', 'mode = "override"']
-    return Advice("If it is the same for all who have not signed in, and may be that old", lines)
+    return Advice(
+        "If the response is the same for all anonymous users and may be up to 5 minutes old", lines
+    )
 
 
 def _begin_rule(path: str, status: int) -> list[str]:

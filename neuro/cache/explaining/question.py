@@ -48,19 +48,25 @@ def parse_question(document: Any) -> Question:
         ExplainInvalid: a member is unknown or of another form.
     """
     if not isinstance(document, dict) or not isinstance(document.get("url"), str):
-        raise ExplainInvalid("a question is a JSON object with a `url`")
+        raise ExplainInvalid("invalid explain request: expected a JSON object with a string `url`")
     unknown = sorted(set(document) - set(_MEMBERS))
     if unknown:
         known = ", ".join(_MEMBERS)
-        raise ExplainInvalid(f"a question has no member `{unknown[0]}`, only {known}")
+        raise ExplainInvalid(
+            f"unknown field `{unknown[0]}` in the explain request: expected one of {known}"
+        )
     method = document.get("method", "GET")
     if not isinstance(method, str) or not is_token(method.encode("utf-8")):
-        raise ExplainInvalid("`method` is the method of a request, such as GET")
+        raise ExplainInvalid(
+            f"invalid `method` {method!r:.80}: expected an HTTP method, such as GET"
+        )
     client = document.get("client", _LOOPBACK)
     try:
         client_address = str(ipaddress.ip_address(client))
     except ValueError as error:
-        raise ExplainInvalid("`client` is an address, such as 192.0.2.7") from error
+        raise ExplainInvalid(
+            f"invalid `client` {client!r:.80}: expected an IP address, such as 192.0.2.7"
+        ) from error
     try:
         key = parse_selector("url", document["url"]).text
     except PurgeInvalid as error:
@@ -79,7 +85,9 @@ def parse_question(document: Any) -> Question:
 
 def _read_fields(rows: Any) -> Fields:
     if not isinstance(rows, list) or len(rows) > FIELDS_MAX:
-        raise ExplainInvalid(f"`headers` is a list of up to {FIELDS_MAX} pairs of name and value")
+        raise ExplainInvalid(
+            f"invalid `headers`: expected a list of at most {FIELDS_MAX} [name, value] pairs"
+        )
     lines = []
     for row in rows:
         if (
@@ -87,10 +95,15 @@ def _read_fields(rows: Any) -> Fields:
             or len(row) != 2
             or not all(isinstance(part, str) for part in row)
         ):
-            raise ExplainInvalid("`headers` has pairs of name and value")
+            raise ExplainInvalid(
+                "invalid entry in `headers`: expected a [name, value] pair of strings"
+            )
         name, value = (part.encode("utf-8") for part in row)
         if not is_token(name) or not _is_value(value):
-            raise ExplainInvalid(f"`{row[0][:80]}` is not a field of a request")
+            raise ExplainInvalid(
+                f"invalid request header `{row[0][:80]}`: the name or value contains forbidden "
+                "characters"
+            )
         lines.append((name, value.strip(b" \t")))
     try:
         fields = Fields(lines)

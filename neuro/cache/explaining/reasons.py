@@ -13,118 +13,261 @@ from neuro.http.caching.storability import RULES as STORABILITY
 from neuro.http.caching.storability import Rule
 
 _REUSE: Final = (
-    Rule("fresh", "RFC 9111 section 4.2", "the stored response is fresh"),
-    Rule("stale", "RFC 9111 section 4.2.4", "the stored response is stale, nothing allows that"),
-    Rule("stale-while-revalidate", "RFC 5861 section 3", "stale, and renewed in the background"),
-    Rule("stale-by-budget", "RFC 9111 section 4.2.4", "stale, and `outdated_max` bears the risk"),
-    Rule("max-stale", "RFC 9111 section 5.2.1.2", "stale, and the client takes it"),
-    Rule("request-no-cache", "RFC 9111 section 5.2.1.4", "the client wants it validated"),
-    Rule("request-max-age", "RFC 9111 section 5.2.1.1", "the client wants a younger one"),
-    Rule("request-min-fresh", "RFC 9111 section 5.2.1.3", "it expires too soon for the client"),
-    Rule("only-if-cached", "RFC 9111 section 5.2.1.7", "the client wants no origin to be asked"),
+    Rule("fresh", "RFC 9111 section 4.2", "the cached response is fresh"),
+    Rule(
+        "stale",
+        "RFC 9111 section 4.2.4",
+        "the cached response has expired and may not be served stale",
+    ),
+    Rule(
+        "stale-while-revalidate",
+        "RFC 5861 section 3",
+        "served stale while it is revalidated in the background",
+    ),
+    Rule(
+        "stale-by-budget",
+        "RFC 9111 section 4.2.4",
+        "served stale within the staleness budget (`outdated_max`)",
+    ),
+    Rule(
+        "max-stale", "RFC 9111 section 5.2.1.2", "served stale because the request has `max-stale`"
+    ),
+    Rule(
+        "request-no-cache",
+        "RFC 9111 section 5.2.1.4",
+        "the request has `no-cache`, which requires revalidation",
+    ),
+    Rule(
+        "request-max-age",
+        "RFC 9111 section 5.2.1.1",
+        "the cached response is older than the request's `max-age`",
+    ),
+    Rule(
+        "request-min-fresh",
+        "RFC 9111 section 5.2.1.3",
+        "the cached response expires within the request's `min-fresh`",
+    ),
+    Rule(
+        "only-if-cached",
+        "RFC 9111 section 5.2.1.7",
+        "the request has `only-if-cached`, so it is not sent to the origin",
+    ),
 )
 _FORWARD: Final = (
-    Rule("uri-miss", "RFC 9111 section 4", "nothing is stored for this key"),
-    Rule("vary-miss", "RFC 9111 section 4.1", "what is stored was chosen by other fields"),
-    Rule("partial", "RFC 9111 section 3.3", "only a part is stored, and not the one wanted"),
-    Rule("bypass", "RFC 9111 section 3.5", "credentials, and what is stored is not for all"),
-    Rule("request-body", "RFC 9110 section 9.3.1", "a body is not in the key"),
-    Rule("origin-precondition", "RFC 9111 section 4.3.2", "a precondition only an origin knows"),
+    Rule("uri-miss", "RFC 9111 section 4", "no response is cached for this key"),
+    Rule("vary-miss", "RFC 9111 section 4.1", "no cached variant matches the request headers"),
+    Rule("partial", "RFC 9111 section 3.3", "the cached byte range does not cover the request"),
     Rule(
-        "range-unusable", "RFC 9110 section 15.3.7.3", "the part fits nothing: the whole is asked"
+        "bypass",
+        "RFC 9111 section 3.5",
+        "the request has credentials, and the cached response may not be shared with it",
     ),
-    Rule("rule", "site.bypass", "a rule of the site lets the request pass the cache"),
-    Rule("upgrade", "RFC 9110 section 7.8", "the client wants to speak WebSocket"),
+    Rule(
+        "request-body",
+        "RFC 9110 section 9.3.1",
+        "the request has a body, which is not part of the cache key",
+    ),
+    Rule(
+        "origin-precondition",
+        "RFC 9111 section 4.3.2",
+        "the request has a precondition that only the origin can evaluate",
+    ),
+    Rule(
+        "range-unusable",
+        "RFC 9110 section 15.3.7.3",
+        "the origin's 206 cannot be combined with the cached range, so the complete object is "
+        "requested",
+    ),
+    Rule("rule", "site.bypass", "a bypass rule of the site matches the request"),
+    Rule("upgrade", "RFC 9110 section 7.8", "the request is a WebSocket upgrade"),
     Rule(
         "tunnels-full",
         "edge.tunnels_max",
-        "all WebSocket connections are taken, and nobody has more of them",
+        "the WebSocket connection limit is reached, and no other client has more connections "
+        "than this one",
     ),
-    Rule("refresh-ahead", "prediction", "it is renewed before it expires: it will be asked for"),
-    Rule("prefetch", "prediction", "it is fetched before anybody asks for it"),
-    Rule("post", "RFC 9110 section 9.3.3", "the answer to a POST represents its target"),
+    Rule(
+        "refresh-ahead",
+        "prediction",
+        "revalidated before it expires, because more requests are predicted",
+    ),
+    Rule("prefetch", "prediction", "prefetched, because a request for it is predicted"),
+    Rule(
+        "post",
+        "RFC 9110 section 9.3.3",
+        "the response to a POST is a representation of the request URL",
+    ),
 )
 _FAILURE: Final = (
-    Rule("origin-failed", "RFC 9111 section 4.2.4", "the origin gave no answer"),
-    Rule("origin-timeout", "RFC 9110 section 15.6.5", "the origin did not answer in time"),
-    Rule("must-revalidate", "RFC 9111 section 5.2.2.2", "the origin forbids a stale answer"),
-    Rule("stale-if-error", "RFC 5861 section 4", "the origin fails, and allows it stale then"),
-    Rule("disconnected", "RFC 9111 section 4.2.4", "no origin, and nothing forbids it stale"),
+    Rule("origin-failed", "RFC 9111 section 4.2.4", "the request to the origin failed"),
+    Rule("origin-timeout", "RFC 9110 section 15.6.5", "the request to the origin timed out"),
+    Rule(
+        "must-revalidate",
+        "RFC 9111 section 5.2.2.2",
+        "revalidation failed, and the origin forbids serving stale",
+    ),
+    Rule(
+        "stale-if-error",
+        "RFC 5861 section 4",
+        "served stale because the origin failed and `stale-if-error` allows it",
+    ),
+    Rule(
+        "disconnected",
+        "RFC 9111 section 4.2.4",
+        "served stale because the origin is unreachable and no directive forbids it",
+    ),
 )
 _RESPONSE: Final = (
-    Rule("range-unrequested", "RFC 9110 section 15.3.7", "a part that nobody asked for"),
-    Rule("range-malformed", "RFC 9110 section 14.4", "the part is at odds with itself"),
-    Rule("range-redundant", "RFC 9111 section 3.4", "the whole is stored already"),
-    Rule("client-precondition", "RFC 9110 section 13", "the origin answered the client's own"),
-    Rule("head", "RFC 9111 section 4.3.5", "a HEAD confirmed what is stored"),
-    Rule("head-mismatch", "RFC 9111 section 4.3.5", "a HEAD told of something else"),
-    Rule("etag", "RFC 9111 section 4.3.4", "the 304 names the stored entity-tag"),
-    Rule("etag-mismatch", "RFC 9111 section 4.3.4", "the 304 names another entity-tag"),
-    Rule("last-modified", "RFC 9111 section 4.3.4", "the 304 names the stored Last-Modified"),
-    Rule("last-modified-mismatch", "RFC 9111 section 4.3.4", "the 304 names another date"),
-    Rule("sole-candidate", "RFC 9111 section 4.3.4", "the 304 can only mean what was asked about"),
+    Rule(
+        "range-unrequested",
+        "RFC 9110 section 15.3.7",
+        "the origin sent a 206 although no range was requested",
+    ),
+    Rule(
+        "range-malformed",
+        "RFC 9110 section 14.4",
+        "the response has an invalid or inconsistent Content-Range",
+    ),
+    Rule(
+        "range-redundant",
+        "RFC 9111 section 3.4",
+        "the range is not cached because the complete response already is",
+    ),
+    Rule(
+        "client-precondition",
+        "RFC 9110 section 13",
+        "the origin responded to the client's own conditional request",
+    ),
+    Rule("head", "RFC 9111 section 4.3.5", "a HEAD response matched the cached response"),
+    Rule(
+        "head-mismatch",
+        "RFC 9111 section 4.3.5",
+        "a HEAD response did not match the cached response",
+    ),
+    Rule("etag", "RFC 9111 section 4.3.4", "the ETag of the 304 matches the cached response"),
+    Rule(
+        "etag-mismatch",
+        "RFC 9111 section 4.3.4",
+        "the ETag of the 304 differs from the cached response",
+    ),
+    Rule(
+        "last-modified",
+        "RFC 9111 section 4.3.4",
+        "the Last-Modified of the 304 matches the cached response",
+    ),
+    Rule(
+        "last-modified-mismatch",
+        "RFC 9111 section 4.3.4",
+        "the Last-Modified of the 304 differs from the cached response",
+    ),
+    Rule(
+        "sole-candidate",
+        "RFC 9111 section 4.3.4",
+        "the 304 applies to the only cached response that was being revalidated",
+    ),
     Rule(
         "unkeyed-header",
-        "site.key; docs/development/decisions/0241",
-        "the request had a field that is not known to be harmless and not in the key",
+        "site.key; docs/guides/caching/cache-keys.md",
+        "the request has a header that is neither in the cache key nor known not to affect the "
+        "response",
     ),
-    Rule("vary-names", "site.cache.variants", "it varies by more fields than are followed"),
-    Rule("vary-values", "site.cache.variants", "the selecting fields are too long"),
-    Rule("content-type", "cache.check_content_type", "path and Content-Type do not agree"),
-    Rule("too-large", "cache.object_bytes_max", "it is larger than what is stored"),
-    Rule("live-stream", "NeuroCache", "it tells what happens now, to whoever listens"),
-    Rule("slab-full", "node.cache_size", "the slab has no room now"),
+    Rule(
+        "vary-names",
+        "docs/guides/caching/cache-keys.md",
+        "the response's Vary lists too many headers",
+    ),
+    Rule(
+        "vary-values",
+        "docs/guides/caching/cache-keys.md",
+        "the values of the request headers listed in Vary are too long",
+    ),
+    Rule(
+        "content-type",
+        "cache.check_content_type",
+        "the Content-Type does not match the file extension of the path",
+    ),
+    Rule("too-large", "cache.object_bytes_max", "the response exceeds the maximum object size"),
+    Rule("live-stream", "NeuroCache", "the response is a live stream, such as server-sent events"),
+    Rule("slab-full", "node.cache_size", "no cache space could be freed for the response"),
     Rule(
         "incomplete",
         "RFC 9111 section 3.3; RFC 9530",
-        "it ended early, had another digest than stated, or was purged while it came",
+        "the body was truncated, did not match its digest, or was purged during the transfer",
     ),
     Rule(
         "too-many-fills",
-        "docs/development/internals/caching.md",
-        "as many responses are being stored as may be",
+        "docs/concepts/what-is-cached.md",
+        "the limit of concurrent cache fills is reached",
     ),
-    Rule("no-freshness-no-validator", "RFC 9111 section 4.2.2", "it could never be reused"),
+    Rule(
+        "no-freshness-no-validator",
+        "RFC 9111 section 4.2.2",
+        "the response has neither a TTL nor a validator, so it could never be reused",
+    ),
     Rule(
         "cookie-without-freshness",
-        "docs/development/decisions/0011",
-        "a cookie, and no stated lifetime",
+        "docs/guides/caching/cookies.md",
+        "the request has a cookie, and the response has no explicit TTL",
     ),
 )
 _DENIAL: Final = (
-    Rule("access", "site.access", "the client's network is not let in"),
-    Rule("rate-limited", "site.limits", "the client asks too much"),
-    Rule("client-denied", "site.client", "a rule refuses the client by its name or network"),
-    Rule("client-throttled", "site.client", "a rule slows the client down by its name or network"),
-    Rule("password", "site.access", "the site's password is missing or wrong"),
-    Rule("overload-queued", "site.overload", "the origin suffers: the request stood in its line"),
+    Rule("access", "site.access", "the client's IP address is not allowed"),
+    Rule("rate-limited", "site.limits", "the client exceeded a rate or concurrency limit"),
+    Rule("client-denied", "site.client", "a client rule denies this user agent or network"),
+    Rule("client-throttled", "site.client", "a client rule throttles this user agent or network"),
+    Rule("password", "site.access", "the basic authentication credentials are missing or wrong"),
+    Rule(
+        "overload-queued", "site.overload", "the origin is overloaded, and the request was queued"
+    ),
     Rule(
         "overload-waiting-page",
         "site.overload",
-        "the origin suffers: the visitor is told to come back",
+        "the origin is overloaded, and the client got the waiting page",
     ),
-    Rule("overload-shed", "site.overload", "the origin suffers, and had no place in time"),
-    Rule("redirect", "site.redirect", "a rule of the site redirects"),
-    Rule("path-traversal", "site.rewrite", "a rewrite or redirect would get a `..` segment"),
-    Rule("https-redirect", "https.redirect", "the site is for https"),
-    Rule("not-encoded", "RFC 9112 section 3", "the URL has letters that must be encoded in it"),
-    Rule("preflight", "site.cors", "a CORS preflight is answered here"),
+    Rule(
+        "overload-shed",
+        "site.overload",
+        "the origin is overloaded, and the request was shed because no slot was free in time",
+    ),
+    Rule("redirect", "site.redirect", "a redirect rule of the site matches the request"),
+    Rule(
+        "path-traversal", "site.rewrite", "a rewrite or redirect would contain a `..` path segment"
+    ),
+    Rule("https-redirect", "https.redirect", "the site redirects HTTP to HTTPS"),
+    Rule(
+        "not-encoded",
+        "RFC 9112 section 3",
+        "the URL contains characters that must be percent-encoded",
+    ),
+    Rule("preflight", "site.cors", "the node responded to a CORS preflight request"),
     Rule("signature-missing", "site.signed", "the URL has no signature"),
-    Rule("signature-malformed", "site.signed", "the signature cannot be read"),
-    Rule("signature-expired", "site.signed", "the signature has expired"),
-    Rule("signature-wrong", "site.signed", "the signature does not hold"),
-    Rule("unknown-host", "docs/development/decisions/0010", "no site has this host"),
-    Rule("loop", "RFC 8586 section 2", "the request has passed this node before"),
-    Rule("object-api", "docs/development/decisions/0021", "the object API below /cache/"),
+    Rule("signature-malformed", "site.signed", "the URL signature is malformed"),
+    Rule("signature-expired", "site.signed", "the URL signature has expired"),
+    Rule("signature-wrong", "site.signed", "the URL signature is invalid"),
+    Rule("unknown-host", "site.hosts", "no site is configured for this host"),
+    Rule(
+        "loop",
+        "RFC 8586 section 2",
+        "forwarding loop: the request has already passed through this node",
+    ),
+    Rule(
+        "object-api",
+        "docs/guides/caching/object-api.md",
+        "the object API (/cache/) handled the request",
+    ),
     Rule(
         "readiness",
         "docs/guides/cluster/geodns.md",
-        "a health check asks whether the node is ready",
+        "a readiness check of the node",
     ),
-    Rule("acme-challenge", "RFC 8555 section 8.3", "an authority looks whether a name is ours"),
-    Rule("purge", "docs/development/decisions/0059", "a request with the method PURGE"),
+    Rule(
+        "acme-challenge",
+        "RFC 8555 section 8.3",
+        "an ACME HTTP-01 challenge from a certificate authority",
+    ),
+    Rule("purge", "docs/guides/caching/purging.md", "a PURGE request"),
     Rule("bad-request", "RFC 9112", "the request is malformed, too large or too slow"),
-    Rule("failure", "neurocache", "the node failed on this request; see its log"),
+    Rule("failure", "neurocache", "internal error; see the node's log"),
 )
 REASONS: Final = STORABILITY | {
     rule.word: rule for rule in (*_REUSE, *_FORWARD, *_FAILURE, *_RESPONSE, *_DENIAL)
@@ -136,5 +279,5 @@ _UNKNOWN_SOURCE: Final = "neurocache"
 def rule_of(word: str) -> Rule:
     """The rule of a reason; for the code of an error, which is no rule, the word itself."""
     if peer := _PEER.fullmatch(word):
-        return Rule(word, "docs/development/decisions/0110", f"it came from node {peer[1]}")
+        return Rule(word, "docs/concepts/request-life-cycle.md", f"fetched from node {peer[1]}")
     return REASONS.get(word) or Rule(word, _UNKNOWN_SOURCE, word.replace("_", " "))

@@ -96,12 +96,12 @@ def read_patterns(data: bytes) -> tuple[AccessPattern, ...]:
         version, *parts = msgpack.unpackb(data)
         if version != FORM_VERSION:
             raise PatternsInvalid(
-                f"access patterns of version {version}, this program {FORM_VERSION}"
+                f"unsupported access pattern format: got version {version}, expected {FORM_VERSION}"
             )
         urls, rows = parts
         return tuple(_read(urls, *row) for row in rows)
     except (ValueError, TypeError, IndexError, msgpack.UnpackException) as error:
-        raise PatternsInvalid("access patterns are damaged") from error
+        raise PatternsInvalid("the access patterns are corrupt") from error
 
 
 def _read(
@@ -112,5 +112,5 @@ def _read(
     )
     are_bytes = all(type(url) is bytes for url in found.urls)
     if not are_bytes or not 0 < len(steps) <= STEPS_MAX or len(times) != len(steps):
-        raise ValueError("not a pattern")
+        raise ValueError("malformed access pattern")
     return found

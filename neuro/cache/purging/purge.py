@@ -87,14 +87,20 @@ def parse_selector(kind: str, text: str) -> Selector:
         parsed = Kind(kind)
     except ValueError as error:
         kinds = ", ".join(member.value for member in Kind)
-        raise PurgeInvalid(f"`{kind}` names no kind of purge: {kinds}") from error
+        raise PurgeInvalid(f"unknown purge type `{kind[:80]}`: expected one of {kinds}") from error
     if parsed is Kind.ALL:
         return Selector(parsed, b"")
     if not text.isascii() or not text.isprintable() or " " in text or not text:
-        raise PurgeInvalid(f"a {kind} is visible ASCII; percent-encode the rest: `{text[:80]}`")
+        raise PurgeInvalid(
+            f"invalid {kind} `{text[:80]}`: expected visible ASCII characters; percent-encode all "
+            "others"
+        )
     if parsed is Kind.TAG:
         if not is_tag(text.encode("ascii")):
-            raise PurgeInvalid(f"a tag has up to {TAG_BYTES_MAX} characters and no comma")
+            raise PurgeInvalid(
+                f"invalid tag `{text[:80]}`: expected at most {TAG_BYTES_MAX} characters and no "
+                "comma"
+            )
         return Selector(parsed, text.encode("ascii"))
     if parsed is Kind.HOST:
         return Selector(parsed, _authority(text, f"//{text}", is_bare=True))
@@ -105,7 +111,7 @@ def _site_key(url: str) -> bytes:
     """The primary key of a URL, byte for byte but for its authority, which is normalised."""
     scheme, separator, rest = url.partition("://")
     if not separator or scheme.lower() not in _DEFAULT_PORTS:
-        raise PurgeInvalid(f"a URL or prefix begins with `http://` or `https://`: `{url[:80]}`")
+        raise PurgeInvalid(f"invalid URL `{url[:80]}`: it must start with `http://` or `https://`")
     end = min((at for at in (rest.find("/"), rest.find("?")) if at >= 0), default=len(rest))
     target = rest[end:].partition("#")[0]
     if not target.startswith("/"):
@@ -113,7 +119,9 @@ def _site_key(url: str) -> bytes:
     authority = _authority(url, f"{scheme.lower()}://{rest[:end]}", is_bare=False)
     key = SITE_PREFIX + authority + target.encode("ascii")
     if len(key) > KEY_BYTES_MAX:
-        raise PurgeInvalid(f"a URL has at most {KEY_BYTES_MAX} bytes")
+        raise PurgeInvalid(
+            f"URL too long: its cache key has {len(key)} bytes, the limit is {KEY_BYTES_MAX}"
+        )
     return key
 
 
@@ -126,9 +134,9 @@ def _authority(written: str, url: str, *, is_bare: bool) -> bytes:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
     except ValueError as error:
-        raise PurgeInvalid(f"`{written[:80]}` names no host") from error
+        raise PurgeInvalid(f"missing or invalid host in `{written[:80]}`") from error
     if not host or parts.username is not None or (is_bare and (parts.path or parts.query)):
-        raise PurgeInvalid(f"`{written[:80]}` names no host")
+        raise PurgeInvalid(f"missing or invalid host in `{written[:80]}`")
     host = host.rstrip(".")
     text = f"[{host}]" if ":" in host else host
     if port is not None and port != _DEFAULT_PORTS.get(parts.scheme or "http"):
@@ -177,7 +185,10 @@ class Purge:
         )
         # Each log that it passes through gives it a number of its own, of up to 9 bytes.
         if len(packed) - len(msgpack.packb(self.sequence)) > MESSAGE_BYTES_MAX - 9:
-            raise PurgeInvalid(f"a purge has at most {MESSAGE_BYTES_MAX} bytes")
+            raise PurgeInvalid(
+                f"purge too large: the limit is {MESSAGE_BYTES_MAX} bytes; split it into several "
+                "requests"
+            )
         return packed
 
     @classmethod
@@ -192,12 +203,14 @@ class Purge:
                 data, raw=False, max_array_len=SELECTORS_MAX, max_map_len=0, max_ext_len=0
             )
         except (ValueError, TypeError, msgpack.UnpackException, RecursionError) as error:
-            raise PurgeInvalid("a purge message is not msgpack") from error
+            raise PurgeInvalid("invalid purge message: not valid msgpack") from error
         if not isinstance(values, list) or len(values) != len(_TYPES) or values[0] != _VERSION:
-            raise PurgeInvalid("a purge message is of another version")
+            raise PurgeInvalid(f"invalid purge message: expected format version {_VERSION}")
         for value, kind in zip(values, _TYPES, strict=True):
             if type(value) is not kind:
-                raise PurgeInvalid("a purge message holds a wrong type")
+                raise PurgeInvalid(
+                    f"invalid purge message: expected {kind.__name__}, got {type(value).__name__}"
+                )
         return cls(values[1], values[2], values[3], values[4], _read_selectors(values[5]))
 
 
@@ -209,11 +222,11 @@ def _read_selectors(values: list[Any]) -> tuple[Selector, ...]:
     selectors = []
     for value in values:
         if not isinstance(value, list) or len(value) != 2 or not isinstance(value[1], bytes):
-            raise PurgeInvalid("a purge message holds no selector")
+            raise PurgeInvalid("invalid purge message: malformed selector")
         try:
             selectors.append(Selector(Kind(value[0]), value[1]))
         except ValueError as error:
-            raise PurgeInvalid("a purge message holds an unknown selector") from error
+            raise PurgeInvalid("invalid purge message: unknown selector type") from error
     return tuple(selectors)
 
 

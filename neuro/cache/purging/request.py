@@ -35,7 +35,7 @@ _OF_OTHER_CACHES: Final = (
 """Fields by which plugins name something else than the URL that they send PURGE to."""
 _BEGINNING: Final = re.compile(r"((?:[^\\^$*+?()\[\]{}|]|\\\W)*)(?:\.\*|\(\.\*\))\$?")
 """A regular expression that says only how a URL begins. Its dots are taken for dots."""
-_WAYS: Final = "`NeuroCache-Purge` says what is meant: url, prefix, host, tag or all"
+_WAYS: Final = "set the `NeuroCache-Purge` header to url, prefix, host, tag or all"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,21 +55,28 @@ def parse_document(document: Any) -> PurgeRequest:
         PurgeInvalid: a member is unknown or of another type, nothing is named, or too much.
     """
     if not isinstance(document, dict):
-        raise PurgeInvalid("a purge is a JSON object")
+        raise PurgeInvalid("invalid purge request: expected a JSON object")
     unknown = sorted(set(document) - set(_LISTS) - set(_SWITCHES))
     if unknown:
         known = ", ".join((*_LISTS, *_SWITCHES))
-        raise PurgeInvalid(f"a purge has no member `{unknown[0]}`, only {known}")
+        raise PurgeInvalid(
+            f"unknown field `{unknown[0]}` in the purge request: expected one of {known}"
+        )
     for name in _SWITCHES:
         if not isinstance(document.get(name, False), bool):
-            raise PurgeInvalid(f"`{name}` is true or false")
+            raise PurgeInvalid(
+                f"invalid `{name}`: expected true or false, got {document[name]!r:.80}"
+            )
     selectors = [
         selector for name, kind in _LISTS.items() for selector in _read(document, name, kind)
     ]
     if document.get("all"):
         selectors.append(parse_selector("all", ""))
     if not 0 < len(selectors) <= SELECTORS_MAX:
-        raise PurgeInvalid(f"a purge names 1 to {SELECTORS_MAX} things, not {len(selectors)}")
+        raise PurgeInvalid(
+            f"invalid purge request: expected 1 to {SELECTORS_MAX} URLs, prefixes, hosts or tags, "
+            f"got {len(selectors)}"
+        )
     return PurgeRequest(
         tuple(selectors), document.get("soft", False), document.get("dry_run", False)
     )
@@ -78,9 +85,11 @@ def parse_document(document: Any) -> PurgeRequest:
 def _read(document: Mapping[str, Any], name: str, kind: Kind) -> list[Selector]:
     texts = document.get(name, [])
     if not isinstance(texts, list) or not all(isinstance(text, str) for text in texts):
-        raise PurgeInvalid(f"`{name}` is a list of texts")
+        raise PurgeInvalid(f"invalid `{name}`: expected a list of strings")
     if len(texts) > SELECTORS_MAX:
-        raise PurgeInvalid(f"a purge names 1 to {SELECTORS_MAX} things, not {len(texts)}")
+        raise PurgeInvalid(
+            f"too many entries in `{name}`: expected 1 to {SELECTORS_MAX}, got {len(texts)}"
+        )
     return [_parse_pattern(kind.value, text) for text in texts]
 
 
@@ -123,7 +132,9 @@ def parse_method(url: str, fields: Fields) -> PurgeRequest:
     elif what == Kind.TAG:
         selectors = tuple(_parse_pattern(what, tag.decode("latin-1")) for tag in parse_tags(fields))
         if not selectors:
-            raise PurgeInvalid("`Surrogate-Key` or `Cache-Tag` names the tags")
+            raise PurgeInvalid(
+                "no tags to purge: list them in a `Surrogate-Key` or `Cache-Tag` header"
+            )
     elif what == Kind.HOST:
         authority = url.partition("://")[2].partition("/")[0]
         selectors = (_parse_pattern(what, authority),)
@@ -139,10 +150,15 @@ def _read_plugin(url: str, fields: Fields) -> Selector:
     would stay."""
     for name in _OF_OTHER_CACHES:
         if name in fields:
-            raise PurgeInvalid(f"nothing is purged by `{name.decode()}` alone; {_WAYS}")
+            raise PurgeInvalid(
+                f"purging by the `{name.decode()}` header alone is not supported; {_WAYS}"
+            )
     method = (fields.combined(b"x-purge-method") or b"default").decode("latin-1").lower()
     if method not in ("default", "exact", "regex"):
-        raise PurgeInvalid(f"`X-Purge-Method` is default, exact or regex; or {_WAYS}")
+        raise PurgeInvalid(
+            f"invalid `X-Purge-Method` `{method[:80]}`: expected default, exact or regex; "
+            f"alternatively, {_WAYS}"
+        )
     if method == "exact":
         return parse_selector(Kind.URL, url)
     if method == "default" and not url.endswith("*"):
@@ -153,8 +169,8 @@ def _read_plugin(url: str, fields: Fields) -> Selector:
     found = _BEGINNING.fullmatch(rest)
     if found is None:
         raise PurgeInvalid(
-            f"the pattern `/{rest[:80]}` is not understood, and nothing is purged; "
-            "write a prefix with `.*` behind it, like `/news/.*`"
+            f"unsupported pattern `/{rest[:80]}`, so nothing was purged; use a prefix followed by "
+            "`.*`, such as `/news/.*`"
         )
     start = re.sub(r"\\(.)", r"\1", found[1])
     return parse_selector(Kind.PREFIX, f"http://{authority}{slash}{start}")
@@ -163,5 +179,7 @@ def _read_plugin(url: str, fields: Fields) -> Selector:
 def _is_on(fields: Fields, name: bytes) -> bool:
     value = (fields.get_single(name) or b"").lower()
     if value not in (b"", b"0", b"1", b"false", b"true"):
-        raise PurgeInvalid(f"`{name.decode()}` is 0 or 1")
+        raise PurgeInvalid(
+            f"invalid `{name.decode()}` header `{value[:80].decode('latin-1')}`: expected 0 or 1"
+        )
     return value in (b"1", b"true")

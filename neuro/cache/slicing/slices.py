@@ -10,7 +10,8 @@ never mixed.
 Freshness, validation and purges concern the manifest; a purge finds the slices too, by the primary
 key and the tags that they carry. Never copies bytes.
 
-Source: RFC 9110 sections 13.1.5 (If-Range), 14.2 and 15.3.7; docs/development/decisions/0097-slices.md.
+Source: RFC 9110 sections 13.1.5 (If-Range), 14.2 and 15.3.7;
+docs/development/decisions/0097-slices.md.
 """
 
 from __future__ import annotations

@@ -125,10 +125,10 @@ class Prediction:
 
     def start(self) -> None:
         """Begins to look."""
-        self._tasks.append(keep_running(self._run, "fetch ahead"))
+        self._tasks.append(keep_running(self._run, "prefetch"))
         if self._settings.foresees:
             self.forecast = Forecast(self._settings, self._feed, self._slab)
-            self._tasks.append(keep_running(self._foresee, "foresee"))
+            self._tasks.append(keep_running(self._foresee, "predict"))
 
     async def stop(self) -> None:
         """Begins nothing more; what is on its way belongs to the edge's background. Idempotent."""
@@ -199,7 +199,7 @@ class Prediction:
         try:
             packed = ipaddress.ip_address(address).packed
         except ValueError as error:
-            raise ExplainInvalid(f"`{address[:64]}` is no address") from error
+            raise ExplainInvalid(f"invalid URL `{address[:64]}`") from error
         return {"forgotten": int(await self.forecast.forget_client(packed))}
 
     # ------------------------------------------------------------ the loops
@@ -336,7 +336,7 @@ class Prediction:
         job, now_s = self._jobs.pop(wanted.key), self._now_s()
         status, retry_after_s = _OK if result is not None else 0, 0
         if isinstance(result, Failed):
-            _log.info("an own request came to nothing: %s", result.error)
+            _log.info("prefetch failed", extra={"reason": str(result.error)})
             refused = result.error if isinstance(result.error, OwnFetchRefused) else None
             status = 0 if refused is None else refused.status
             retry_after_s = 0 if refused is None else refused.retry_after_s

@@ -151,7 +151,7 @@ class Errands:
         """As a fetch of Python's own is noted on its way."""
         key, status, is_kept = facts.key, report.origin_status, bool(report.is_stored)
         pool = self._exchanges.pools[report.origin]
-        word = "RENEWED" if report.outcome == Outcome.REVALIDATED else "STORED"
+        word = "FRESHENED" if report.outcome == Outcome.REVALIDATED else "STORED"
         said = word if is_kept else "NOT-STORED"
         site.decisions.note(key, said, report.reason, status, pool.settings.url)
         site.decisions.note(key, WORDS[report.outcome].decode("ascii"), reason, report.status)
@@ -183,16 +183,17 @@ class Errands:
         is_whole_site = difference == STORED_DIFFERS
         self.suspensions.add(scope.whole_site if is_whole_site else scope)
         _log.error(
-            "fast path suspended: the engine and the rules differ; please report this bug",
+            "fast path suspended after a shadow check mismatch",
             extra={
-                "difference": difference,
+                "mismatch": difference,
                 "site": site.rules.title,
                 "scope": "site" if is_whole_site else "request-shape",
                 "duration_s": SUSPENSION_S,
                 "method": facts.method,
                 "header_names": b",".join(sorted(scope.header_names)),
                 "status": report.origin_status,
-                "why": report.reason,
+                "reason": report.reason,
+                "fix": "this is a bug in NeuroCache; please report it with this log record",
             },
         )
 
@@ -224,7 +225,7 @@ class Errands:
                 return find_route(site, asked, self._nodes)
             return find_verdict(site, asked)
         except Exception:  # noqa: BLE001  (requests wait for an answer, whatever it is)
-            _log.exception("a question of the engine could not be answered")
+            _log.exception("fast path upcall failed")
             return PYTHONS
 
     def _watch_group(self) -> None:

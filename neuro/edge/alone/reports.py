@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 FORWARDS: Final = ("method", "uri-miss", "stale")
 """`Forward` in zig/src/misses/errand.zig."""
-STORED_DIFFERS: Final = "what is stored"
+STORED_DIFFERS: Final = "stored response"
 """The result of `find_difference` if the cached object is affected, not only one exchange."""
 
 
@@ -106,9 +106,9 @@ def find_difference(site: SiteHandler, facts: RequestEvent, report: Report) -> s
     now_s = report.response_time_s
     asked = plan_request(request, stored, now_s, policy, is_uncacheable=not report.may_collapse)
     if isinstance(asked, Serve | Refuse):
-        return "whether to ask"
+        return "decision to fetch"
     if sent != _write_request(site, facts, asked):
-        return "the request"
+        return "origin request"
     fields = Fields.from_bytes(report.lines)
     told = fields.get(b"content-length")
     length = kept.body_length if kept is not None else told and int(told)
@@ -121,7 +121,7 @@ def find_difference(site: SiteHandler, facts: RequestEvent, report: Report) -> s
     status, lines = _write_answer(request, asked, plan, own, report)
     if site.rules.x_cache:
         lines = lines.append(b"X-Cache", WORDS[report.outcome])
-    return None if (status, lines.to_bytes()) == (report.status, shown) else "the answer"
+    return None if (status, lines.to_bytes()) == (report.status, shown) else "client response"
 
 
 def _write_request(

@@ -50,4 +50,4 @@ class Background:
     def _end(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
-            _log.error("background work failed", exc_info=task.exception())
+            _log.error("background task failed", exc_info=task.exception())

@@ -126,7 +126,7 @@ class EngineBridge:
         try:
             events = self._engine.poll(POLL_COUNT_MAX)
         except EngineError:
-            _log.exception("the engine gives no events any more")
+            _log.exception("cannot read events from the edge engine")
             asyncio.get_running_loop().remove_reader(self._engine.event_fd)
             return 0
         for event in events:

@@ -34,7 +34,7 @@ async def run_handler(handler: Handler, exchange: ClientExchange, error_fields: 
     try:
         await handler(exchange)
         if not exchange.is_answered:
-            raise RuntimeError("the handler ended without an answer")
+            raise RuntimeError("the request handler returned without sending a response")
     except ClientGone:
         pass
     except asyncio.CancelledError:
@@ -83,11 +83,11 @@ def _give_up(exchange: ClientExchange, error_fields: Fields) -> None:
             exchange.answer_bytes(
                 500,
                 error_fields,
-                b"NeuroCache failed on this request; see its log\n",
+                b"Internal server error. The NeuroCache log has the details\n",
                 outcome=Outcome.ERROR,
                 close=True,
             )
     except ClientGone:
         pass
     except Exception:  # noqa: BLE001  (nothing is left to try)
-        _log.exception("request could not be ended")
+        _log.exception("cannot finish a failed request")

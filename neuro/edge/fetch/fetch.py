@@ -173,7 +173,9 @@ class OriginFetcher:
             return copied
         waited_ms = self._clock.monotonic_ms() - began_ms
         if is_lookup(facts):
-            return Failed(UpstreamError("this node does not have it", origin=self._origins.url))
+            return Failed(
+                UpstreamError("the object is not cached on this node", origin=self._origins.url)
+            )
         asked: Fetch | Revalidate = plan
         for _ in range(QUESTIONS_MAX):
             upstream = self._forwarder.request(facts, asked.method, asked.fields)
@@ -224,7 +226,11 @@ class OriginFetcher:
             except BaseException:
                 response.close()
                 raise
-        return Failed(UpstreamError("it sends parts nobody asked for", origin=self._origins.url))
+        return Failed(
+            UpstreamError(
+                "origin sent partial content that was not requested", origin=self._origins.url
+            )
+        )
 
     async def _fetch_from_peer(
         self,
@@ -352,7 +358,7 @@ class OriginFetcher:
             return Freshened(_with_own_cookies(plan.stored, fields), status)
         if isinstance(plan, Serve):
             await discard(response)
-            failure = UpstreamError(f"origin answered {status}", origin=self._origins.url)
+            failure = UpstreamError(f"origin returned status {status}", origin=self._origins.url)
             self._flights.fail(request.flight_key, leader, failure)
             return Fallback(plan)
         self._shelf.delete(plan.delete)

@@ -72,7 +72,10 @@ def make_join(plan: StorePlan, found: Found | None) -> Join | None:
     """The stored part to copy from, pinned until the fill is over."""
     if plan.join is None or plan.join.before.length + plan.join.after.length == 0:
         return None
-    check(found is not None and found.pinned is not None, "a part to be joined is pinned")
+    check(
+        found is not None and found.pinned is not None,
+        "a partial response must be pinned while it is merged",
+    )
     assert found is not None
     assert found.pinned is not None
     return Join(plan.join, found.pinned, found.hold().release)
@@ -201,7 +204,7 @@ class FillRun:
         try:
             await self._fill_body()
         except (UpstreamError, IncompleteBody, ObjectCorrupt, SlabFull) as error:
-            _log.info("a fill failed: %s", error)
+            _log.info("cache fill failed", extra={"reason": str(error)})
         except WrongState:
             if self._is_open:  # else it was given up while it waited for the disk
                 raise
@@ -249,7 +252,7 @@ class FillRun:
             self._unread_s += WATCH_S
             self._idle_s = self._idle_s + WATCH_S if is_idle else 0.0
         if self._unread_s >= UNREAD_S_MAX or self._idle_s >= self._unread_idle_s_max:
-            _log.info("a fill that nobody reads is given up after %d bytes", filled)
+            _log.info("cache fill without readers aborted", extra={"filled_bytes": filled})
             self._give_up_fill()
             self._response.close()  # which ends the wait for its next bytes
             return
@@ -279,7 +282,7 @@ class FillRun:
                     self._resize(self._size + len(data))
                 await self._transfers.write(self._fill, data)
             except (ObjectTooLarge, SlabFull) as error:
-                _log.info("a response is given up for storing: %s", error)
+                _log.info("response not cached", extra={"reason": str(error)})
                 self._give_up_fill()
                 self._on_overflow()
                 await self._stream_rest(data)
@@ -309,7 +312,10 @@ class FillRun:
         """Whether the content has the digest that its sender stated, if any."""
         if self._digest is None or self._digest.holds:
             return True
-        _log.warning("a response is not stored: its %s is wrong", self._digest.algorithm)
+        _log.warning(
+            "response not cached because of a digest mismatch",
+            extra={"algorithm": self._digest.algorithm},
+        )
         return False
 
     async def _stream_rest(self, data: bytes) -> None:

@@ -136,7 +136,10 @@ def check_status(response: BodySource, asked: Fetch | Revalidate) -> None:
     told = response.head.fields.get_single(b"retry-after")
     wait_s = None if told is None else parse_delta_seconds(told)
     raise (OwnFetchFailed if status >= _SERVER_ERRORS else OwnFetchRefused)(
-        f"it answered {status}", origin=response.origin, status=status, retry_after_s=wait_s or 0
+        f"origin returned status {status}",
+        origin=response.origin,
+        status=status,
+        retry_after_s=wait_s or 0,
     )
 
 
@@ -158,4 +161,6 @@ def take_for_all(own: OwnRequest | None, plan: ResponsePlan, response: BodySourc
     if isinstance(plan, SlicePlan):
         return plan
     status = response.head.status
-    raise OwnFetchRefused("its answer is not for all", origin=response.origin, status=status)
+    raise OwnFetchRefused(
+        "the response is not cacheable for all clients", origin=response.origin, status=status
+    )

@@ -61,7 +61,7 @@ async def pass_response(
         if not exchange.is_answered:
             exchange.finish()
     except UpstreamError as error:
-        _log.info("a response broke off: %s", error)
+        _log.info("origin response interrupted", extra={"reason": str(error)})
         exchange.abort()
     finally:
         response.close()
@@ -98,7 +98,7 @@ async def relay_entry(
         if not exchange.is_answered:
             exchange.finish()
     except UpstreamError as error:
-        _log.info("a body of another node broke off: %s", error)
+        _log.info("peer response interrupted", extra={"reason": str(error)})
         exchange.abort()
     finally:
         body.close()

@@ -176,7 +176,7 @@ class Shelf:
         try:
             await self._store.make_durable()
         except OSError as error:
-            _log.error("an invalidation could not be written to the disk: %s", error)
+            _log.error("cannot write an invalidation to disk", extra={"reason": str(error)})
 
     # --------------------------------------------------------------- fills
 
@@ -189,7 +189,7 @@ class Shelf:
         """
         size = plan.body_length or 0
         if size > EARLY_BYTES and self.transfers.is_behind:
-            raise SlabFull("the disk does not keep up")
+            raise SlabFull("disk writes are falling behind cache fills")
         self.charge(0, size)
         self.fill_count += 1
         try:
@@ -213,7 +213,7 @@ class Shelf:
         others = self._filling_bytes - before
         eighths = FILLING_EIGHTHS + (size <= self._slab_bytes // SMALL_SHARE)
         if others and others + size > self._slab_bytes * eighths // 8:
-            raise SlabFull("what is on its way has its part of the slab")
+            raise SlabFull("cache fills in progress already use their maximum share of the cache")
 
     def end(self) -> None:
         """A fill that `begin` gave is over."""
@@ -260,7 +260,7 @@ class Shelf:
             fill = await self._store.make_room(marker.key, head, len(marker.body))
             await self.transfers.write(fill, marker.body)
         except (SlabError, EntryMalformed) as error:
-            _log.warning("no room for a Vary marker: %s", error)
+            _log.warning("cannot store a Vary marker", extra={"reason": str(error)})
             return None
         return fill
 
@@ -284,7 +284,7 @@ class Shelf:
                 fill.publish().release()
                 is_stored = True
         except SlabError as error:
-            _log.warning("no room for a manifest of slices: %s", error)
+            _log.warning("cannot store a slice manifest", extra={"reason": str(error)})
         finally:
             self.end_marker(marker, is_stored=is_stored)
         return is_stored
@@ -325,14 +325,14 @@ class Shelf:
         try:
             fill = await self._begin(stored, source.body_length, source.last_modified)
         except SlabError as error:
-            _log.warning("no room for updated fields: %s", error)
+            _log.warning("cannot store updated headers", extra={"reason": str(error)})
             return
         try:
             await self.transfers.copy(source, 0, source.body_length, fill)
             if not self.purges.is_struck(found.mark, primary_of(stored.key), stored.meta.tags):
                 fill.publish().release()
         except SlabError as error:
-            _log.warning("a body could not be stored under updated fields: %s", error)
+            _log.warning("cannot store a body with updated headers", extra={"reason": str(error)})
         finally:
             fill.abort()
 
@@ -370,7 +370,7 @@ class Shelf:
         except (EntryMalformed, InvalidFieldError) as error:
             pinned.release()
             self._store.delete(key)
-            _log.warning("dropped an object that cannot be read: %s", error)
+            _log.warning("unreadable object removed from the cache", extra={"reason": str(error)})
             return None
         own_marker = stored if stored.meta.is_marker else None
         return Found(stored, pinned.handle, pinned, marker or own_marker, self.purges.settled_mark)

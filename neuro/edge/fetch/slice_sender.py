@@ -182,7 +182,7 @@ class SliceSender:
                 await exchange.write(data)
             exchange.finish()
         except UpstreamError as error:
-            _log.info("a relayed answer broke off: %s", error)
+            _log.info("relayed range response interrupted", extra={"reason": str(error)})
             exchange.abort()
         finally:
             response.close()
@@ -200,7 +200,7 @@ class SliceSender:
                     await walk.send(exchange, item)
             exchange.finish()
         except (SliceChanged, UpstreamError) as error:
-            _log.info("an answer from slices broke off: %s", error)
+            _log.info("sliced response interrupted", extra={"reason": str(error)})
             exchange.abort()
 
 
@@ -272,7 +272,7 @@ class _Walk:
         finally:
             body.source.close()
         if body.position < rest.end:
-            raise SliceChanged("an origin's range was not as long as it said")
+            raise SliceChanged("origin sent fewer bytes than its Content-Range header declared")
 
 
 def _is_inside(items: list[bytes | Span], slice_bytes: int) -> bool:

@@ -144,8 +144,8 @@ class SliceSource:
                 await asyncio.sleep(random.uniform(0, ASK_PAUSE_S_MAX))
         if verdict is SliceVerdict.FAILED:
             status, url = response.head.status, response.origin
-            raise UpstreamError(f"origin {url} answered {status}", origin=url)
-        text = f"an origin's slice does not fit ({verdict.value})"
+            raise UpstreamError(f"origin {url} returned status {status}", origin=url)
+        text = f"origin did not return the expected slice of the object ({verdict.value})"
         raise SliceChanged(text, verdict=verdict, is_certain=is_certain)
 
     async def _ask_one(

@@ -268,7 +268,7 @@ class Line:
 
     def turn_away(self, claim: Claim | None) -> TurnedAway:
         """The end of a wait without a place."""
-        text = f"{self.url} has more to do than it can, and others go first"
+        text = f"request shed: origin {self.url} is overloaded"
         return TurnedAway(text, origin=self.url, limit=self.strain.places, claim=claim)
 
     def close(self) -> None:
@@ -324,12 +324,16 @@ class Line:
             self._dear_count = sum(place.is_dear for place in self._places.values())
             self._timer = asyncio.get_running_loop().call_later(TURN_S, self._turn)
             _log.warning(
-                "origin %s suffers: an answer takes %.2f s, and %.2f s when it is quiet",
-                *(self.url, strain.latency_s, strain.quiet_s),
-                extra={"remedy": "neurocache ctl line"},
+                "origin overloaded",
+                extra={
+                    "origin": self.url,
+                    "latency_s": round(strain.latency_s, 3),
+                    "baseline_latency_s": round(strain.quiet_s, 3),
+                    "fix": "run `neurocache ctl overload` for details",
+                },
             )
         elif not strain.is_suffering:
-            _log.info("origin %s suffers no more", self.url)
+            _log.info("origin no longer overloaded", extra={"origin": self.url})
         if not strain.is_in_force:
             self.serve()
 

@@ -85,7 +85,7 @@ class Lines:
         for url in self._lines.keys() & self._kept.keys():
             self._lines[url].strain.quiet_s, self._lines[url].strain.usual_count = self._kept[url]
         feed.subscribe(pick=self._note_answers)
-        self._task = keep_running(self._run, "keep quiet days")
+        self._task = keep_running(self._run, "save baseline latencies")
 
     async def stop(self) -> None:
         """Ends, and keeps what is known. Idempotent."""
@@ -155,7 +155,10 @@ class Lines:
             draft.write_text(json.dumps(known), encoding="utf-8")
             draft.replace(self._file)
         except OSError as error:
-            _log.warning("how fast origins are cannot be kept: %s", error.strerror)
+            _log.warning(
+                "cannot save baseline latencies",
+                extra={"file": str(self._file), "reason": error.strerror},
+            )
         else:
             self._kept = known
 

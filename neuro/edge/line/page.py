@@ -29,7 +29,7 @@ COME_BACK: Final = "overload-waiting-page"
 BUSY: Final = "overload-shed"
 
 _STATUS: Final = 503
-_TEXT: Final = "More is asked of this site just now than it can answer; try again in a few seconds"
+_TEXT: Final = "This site is temporarily overloaded. Please try again in a few seconds."
 # The twin of `prove` in visitors.py. Then it keeps a fragment, which `Refresh` loses.
 _SCRIPT: Final = (
     b"var m=/(?:^|; )%b=([^;]+)/.exec(document.cookie),h=7,i=0;"
@@ -39,11 +39,12 @@ _SCRIPT: Final = (
 PAGE: Final = (
     b'<!doctype html><html lang="en"><meta charset="utf-8">'
     b'<meta name="viewport" content="width=device-width"><link rel="icon" href="data:,">'
-    b'<meta name="color-scheme" content="light dark"><title>One moment</title>\n'
+    b'<meta name="color-scheme" content="light dark"><title>Please wait</title>\n'
     b'<main style="font:1.1em/1.5 system-ui,sans-serif;max-width:32em;margin:15vh auto;'
-    b'padding:1em"><h1>One moment</h1>\n'
-    b"<p>More is asked of this site just now than it can answer. This page goes on by itself in "
-    b'a few seconds, and you will be ahead in the line.</p>\n<p><a href="">Go on</a></p></main>\n'
+    b'padding:1em"><h1>Please wait</h1>\n'
+    b"<p>This site is receiving more traffic than it can handle. This page will reload "
+    b"automatically in a few seconds, and your request will then have priority.</p>\n"
+    b'<p><a href="">Try again now</a></p></main>\n'
     b"<script>" + _SCRIPT + b"</script></html>\n"
 )
 _POLICY: Final = (

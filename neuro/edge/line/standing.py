@@ -64,6 +64,20 @@ class Standing(IntEnum):
     AHEAD = 8  # nobody waits for it
 
 
+# The names that `ctl explain` shows.
+_CLASS_NAMES: Final = {
+    Standing.KNOWN: "trusted",
+    Standing.SCRIPT: "retried-with-js",
+    Standing.REGULAR: "returning",
+    Standing.BACK: "retried",
+    Standing.HEAVY: "heavy",
+    Standing.SPARED: "no-waiting-page",
+    Standing.PROGRAM: "non-browser",
+    Standing.NEW: "new",
+    Standing.AHEAD: "background",
+}
+
+
 @dataclass(frozen=True, slots=True)
 class Rating:
     """Of one request; the lower rank goes first."""
@@ -91,9 +105,11 @@ def _rank(standing: Standing, had: int = 0) -> int:
 
 
 _AHEAD: Final = _rank(Standing.AHEAD)
-_OWN: Final = Rating(Standing.AHEAD, _AHEAD, PROGRAM_S, "of this node", is_of_client=False)
-_PREFETCH: Final = Rating(Standing.AHEAD, _AHEAD, 0.0, "a browser's prefetch")
-_OF_NODE: Final = Rating(Standing.NEW, _rank(Standing.NEW), 0.0, "of a node", is_of_client=False)
+_OWN: Final = Rating(Standing.AHEAD, _AHEAD, PROGRAM_S, "background request", is_of_client=False)
+_PREFETCH: Final = Rating(Standing.AHEAD, _AHEAD, 0.0, "browser prefetch")
+_OF_NODE: Final = Rating(
+    Standing.NEW, _rank(Standing.NEW), 0.0, "request from a peer", is_of_client=False
+)
 """It gets a place that is free. Else that node asks by its own line, as it knows its client."""
 
 
@@ -153,17 +169,17 @@ class SiteLine:
         if line is None or not (self.has_line or self.is_watching):
             return None
         rating = self._rate(facts, fields)
-        said = f"{rating.standing.name.lower()} ({rating.why})"
+        said = f"priority class {_CLASS_NAMES[rating.standing]} ({rating.why})"
         if self.is_watching:
-            return f"{said}: goes at once, as the line only watches"
+            return f"{said}: sent immediately, because overload protection is in dry-run mode"
         if line.admits(line.add_past(rating, facts), facts.client_address):
-            return f"{said}: a place is free"
-        wait = f"would wait {line.guess_wait_s(rating.rank):.1f} s"
-        end = "told to come back" if rating.is_page else "503 with Retry-After"
+            return f"{said}: sent immediately, because a slot is free"
+        wait = f"estimated queue time {line.guess_wait_s(rating.rank):.1f} s"
+        end = "waiting page" if rating.is_page else "503 with Retry-After"
         if line.is_hopeless(rating):
             return f"{said}, {wait}: {end}"
-        wait = "is let in front" if rating.is_in_front and line.has_room_in_front else wait
-        return f"{said}, {wait}; after {rating.patience_s:.0f} s: {end}"
+        wait = "prioritized" if rating.is_in_front and line.has_room_in_front else wait
+        return f"{said}, {wait}; if still queued after {rating.patience_s:.0f} s: {end}"
 
     # ------------------------------------------------------------- helpers
 
@@ -172,7 +188,7 @@ class SiteLine:
     ) -> Rating:
         address, visitors = facts.client_address, self.visitors
         if address in self._exempt:
-            return Rating(Standing.KNOWN, _rank(Standing.KNOWN), LONGEST_S, "its network is exempt")
+            return Rating(Standing.KNOWN, _rank(Standing.KNOWN), LONGEST_S, "exempt network")
         if fields.has_any(_PURPOSES) and not is_sequel:
             return _PREFETCH
         agent = (fields.get(b"user-agent") or b"").lower()
@@ -180,7 +196,7 @@ class SiteLine:
         if domains and is_real:
             self._engines.verify(address, domains)
         is_engine = bool(domains) and self._engines.is_verified(address)
-        spared = "goes on with a download" if is_sequel else self._find_excuse(facts, fields)
+        spared = "resumed download" if is_sequel else self._find_excuse(facts, fields)
         is_page = not (spared or domains) and _is_page(facts.method, agent, fields)
         cookies = dict(cookies_of(fields))
         age_s = visitors.tickets.find_age_s(cookies.get(TICKET, b""))
@@ -191,17 +207,20 @@ class SiteLine:
         is_back = bool(due) or visitors.is_back(address) or visitors.is_awaited(address, facts.key)
         is_regular = not is_engine and visitors.is_regular(address)
         if is_back and is_regular:
-            standing, why = Standing.KNOWN, "was here before, and came back"
+            standing, why = Standing.KNOWN, "returning client that retried"
         elif due and cookies.get(PROOF) == prove(due):
-            standing, why = Standing.SCRIPT, "came back, with the script run"
+            standing, why = Standing.SCRIPT, "retried and passed the JavaScript check"
         elif is_regular or is_engine:
-            standing, why = Standing.REGULAR, "a search engine" if is_engine else "was here before"
+            standing, why = (
+                Standing.REGULAR,
+                "verified search engine bot" if is_engine else "returning client",
+            )
         elif is_back:
-            standing, why = Standing.BACK, "came back"
+            standing, why = Standing.BACK, "retried"
         elif spared:
             standing, why = Standing.SPARED, spared
         else:
-            standing, why = Standing.NEW if is_page else Standing.PROGRAM, "not seen before"
+            standing, why = Standing.NEW if is_page else Standing.PROGRAM, "new client"
         weight = 0.0 if is_sequel or not is_real else 1.0 if is_page else PART_WEIGHT
         had = visitors.weigh(address, due, weight)
         patience_s = _PATIENCE_S.get(standing, PAGE_S if is_page else LONGEST_S)
@@ -209,7 +228,7 @@ class SiteLine:
         rank = _rank(standing, had)
         if had == HAD_MAX and standing < Standing.HEAVY:
             standing, rank = Standing.HEAVY, _rank(Standing.HEAVY, standing)
-            why += ", and has had much"
+            why += ", with many recent requests"
         return Rating(
             *(standing, rank, patience_s, why),
             is_page=is_page,
@@ -222,16 +241,16 @@ class SiteLine:
     def _find_excuse(self, facts: AnyRequest, fields: Fields) -> str:
         """Why a request gets no page, whoever sends it; empty: there is no reason."""
         if facts.method not in (b"GET", b"HEAD"):
-            return "sends something"
+            return "method other than GET or HEAD"
         if b"authorization" in fields:
-            return "has credentials"
+            return "has an Authorization header"
         members = self._members
         if has_cookie(fields, members) if members else not self._harmless.are_all_of(fields):
-            return "may be signed in"
+            return "has a session cookie"
         path = path_of(facts.target)
         normal = normal_path(path)
         if _OPEN_PATHS.covers(path, normal) or self._first.covers(path, normal):
-            return "its path goes first"
+            return "priority path"
         return ""
 
 

@@ -62,13 +62,14 @@ KEPT_FIELDS: Final = (
 be able to speak for the host it is served from."""
 
 _SITES_REFUSAL: Final = (
-    "This node serves a site, so writing needs `Authorization: Bearer TOKEN`: the token is in the "
-    "file `token` of its data directory, or in that of `--token-file FILE`. With `--local-writes` "
-    "programs on its machine write without one"
+    "Write denied: this node serves a site, so writes require `Authorization: Bearer TOKEN`. The "
+    "token is in the file `token` in the data directory, or in the file given by `--token-file "
+    "FILE`. To allow local writes without a token, start the node with `--local-writes`"
 )
 _FAR_REFUSAL: Final = (
-    "Without a token, objects are written from the node's own machine only, by `localhost` or its "
-    "address; for others start it with `--token-file FILE`"
+    "Write denied: without a token, writes are accepted only directly from the node's own host, "
+    "addressed to `localhost` or an IP address. To allow remote writes, start the node with "
+    "`--token-file FILE`"
 )
 _FORM: Final = b"application/x-www-form-urlencoded"
 _TYPES: Final = mimetypes.MimeTypes(filenames=())  # its own table: the same on every machine
@@ -100,7 +101,9 @@ class ObjectApi:
             fields = text_fields(self._clock.wall_s(), CacheStatus(), lines)
             exchange.start(204, fields, length=None, outcome=Outcome.OBJECT_API)
         elif method not in (b"PUT", b"DELETE"):
-            self._say(exchange, 405, "Objects know GET, HEAD, PUT and DELETE", (b"Allow", ALLOW))
+            self._say(
+                exchange, 405, "Method not allowed: use GET, HEAD, PUT or DELETE", (b"Allow", ALLOW)
+            )
         elif self._may_write(exchange):
             if method == b"PUT":
                 await self._put(exchange)
@@ -174,13 +177,19 @@ class ObjectApi:
             self._say(
                 exchange,
                 503,
-                f"Nothing was changed, because the other nodes cannot be told: {error.message}",
+                "Cannot invalidate the object on the other nodes, so nothing was changed: "
+                f"{error.message}",
                 (b"Retry-After", b"1"),
             )
             return False
         except OSError as error:
-            _log.error("a removal could not be written to the disk: %s", error)
-            self._say(exchange, 500, "The other nodes were told, but this disk refused")
+            _log.error("cannot write an object deletion to disk", extra={"reason": str(error)})
+            self._say(
+                exchange,
+                500,
+                "The object was invalidated on the other nodes, but this node could not write to "
+                "its disk; retry the request",
+            )
             return False
         return True
 
@@ -196,7 +205,10 @@ class ObjectApi:
     # -------------------------------------------------------------- writing
 
     def _may_write(self, exchange: ClientExchange) -> bool:
-        """Whether the client may write; else it has been answered (docs/development/decisions/0021)."""
+        """Whether the client may write. If not, an error response has been sent.
+
+        Source: docs/development/decisions/0021.
+        """
         if self._tokens.admit(exchange.fields.get_single(b"authorization")):
             return True
         token = self._settings.token
@@ -209,7 +221,7 @@ class ObjectApi:
         self._say(
             exchange,
             401,
-            "Writing needs `Authorization: Bearer TOKEN`",
+            "Missing or invalid token: writes require `Authorization: Bearer TOKEN`",
             (b"WWW-Authenticate", b'Bearer realm="neurocache"'),
         )
         return False
@@ -227,21 +239,21 @@ class ObjectApi:
             await self._publish(exchange, upload)
         except ObjectTooLarge as error:
             limit = error.bytes_max or self._settings.object_bytes_max
-            self._say(exchange, 413, f"Objects hold at most {limit} bytes")
+            self._say(exchange, 413, f"Object too large: the limit is {limit} bytes")
         except SlabFull:
-            self._say(exchange, 507, "The slab has no room for this object now")
+            self._say(exchange, 507, "Not enough free cache space for this object; try again later")
         finally:
             upload.close()
 
     def _refuse_put(self, exchange: ClientExchange) -> tuple[int, str] | None:
         request = exchange.request
         if len(request.key) <= len(b"cache:/cache/"):
-            return 400, "The key is empty: PUT to /cache/KEY"
+            return 400, "Missing object key: send the PUT to /cache/KEY"
         if b"content-range" in exchange.fields:
-            return 400, "A PUT with Content-Range would store a part (RFC 9110 section 14.5)"
+            return 400, "PUT with Content-Range is not supported (RFC 9110 section 14.5)"
         limit = self._settings.object_bytes_max
         if request.content_length is not None and request.content_length > limit:
-            return 413, f"Objects hold at most {limit} bytes"
+            return 413, f"Object too large: the limit is {limit} bytes"
         return None
 
     async def _publish(self, exchange: ClientExchange, upload: Upload) -> None:
@@ -343,8 +355,8 @@ class ObjectApi:
         try:
             await self._store.make_durable()
         except OSError as error:
-            _log.error("a removal could not be written to the disk: %s", error)
-            self._say(exchange, 500, "The change was made, but could not be written to the disk")
+            _log.error("cannot write an object deletion to disk", extra={"reason": str(error)})
+            self._say(exchange, 500, "The change was applied, but could not be written to disk")
             return False
         return True
 

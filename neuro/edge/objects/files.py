@@ -80,7 +80,7 @@ class GroupFiles:
         try:
             fill = await self._store.make_room(key_of(name), head, len(data))
         except SlabError as error:
-            _log.info("a file for other nodes finds no room", extra={"reason": error.message})
+            _log.info("cannot cache a file for peers", extra={"reason": error.message})
             return False
         try:
             for start in range(0, len(data), TURN_BYTES):
@@ -109,12 +109,14 @@ class GroupFiles:
             while len(data) <= bytes_max and (piece := await found.body.read()):
                 data += piece
         except UpstreamError as error:
-            _log.info("node %d did not give a file: %s", found.node, error)
+            _log.info(
+                "cannot fetch a file from a peer", extra={"peer": found.node, "reason": str(error)}
+            )
             return None
         finally:
             found.body.close()
         if hashlib.sha256(data).hexdigest() != name:
-            _log.warning("a file is not the one that was asked for", extra={"node": found.node})
+            _log.warning("file from a peer has the wrong hash", extra={"peer": found.node})
             return None
         return bytes(data)
 

@@ -45,8 +45,11 @@ class ClockWatch:
         if self._witnesses == WITNESSES_MIN:  # told once
             self._witnesses += 1
             _log.warning(
-                "the clock of %s is %d s %s this node's: one of them needs NTP",
-                self._whose,
-                abs(behind_s),
-                "behind" if behind_s > 0 else "ahead of",
+                "clock skew detected",
+                extra={
+                    "remote": self._whose,
+                    "skew_s": abs(behind_s),
+                    "remote_clock": "behind" if behind_s > 0 else "ahead",
+                    "fix": "synchronize the clocks of both hosts with NTP",
+                },
             )

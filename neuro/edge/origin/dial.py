@@ -133,8 +133,8 @@ async def greet(
 
 def _explain(reason: str, *, is_untrusted: bool) -> str:
     if not is_untrusted:
-        return f"TLS has failed: {reason}"
-    advice = ". Set `tls_server_name` to the name that its certificate has"
+        return f"TLS handshake failed: {reason}"
+    advice = ". Set `tls_server_name` to a name in the origin's certificate"
     return f"certificate verify failed: {reason}{advice if 'mismatch' in reason else ''}"
 
 
@@ -220,7 +220,7 @@ class Dialer:
                     elif error is not None:
                         raise error
             if winner is None:
-                raise failure or OSError(f"{self._host} has no address")
+                raise failure or OSError(f"{self._host} does not resolve to an IP address")
             return winner
         finally:
             for task, address in attempts.items():

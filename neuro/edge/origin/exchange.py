@@ -50,6 +50,18 @@ EXPECT_CONTINUE_WAIT_S = 1.0
 _THREAD_SHIFT: Final = 56
 _CROWD_COUNT: Final = 32
 """Exchanges that one thread gets before the next one gets any: a few keep to few connections."""
+_PHASE_DESCRIPTIONS: Final = {
+    "connect": "connecting",
+    "send": "sending the request",
+    "head": "waiting for response headers",
+    "body": "reading the response body",
+    "total": "total time limit",
+}
+
+
+def describe_phase(phase: str) -> str:
+    """Describe the `phase` of an `UpstreamTimeout` for an error message."""
+    return _PHASE_DESCRIPTIONS.get(phase, phase)
 
 
 class Pool(Protocol):
@@ -236,7 +248,9 @@ class Exchange:
         """Gives up what has not been read. Idempotent."""
         if self._exchanges.forget(self._fetch):
             self._say(Verb.CLOSE)
-            self._fail(UpstreamClosed(f"origin {self.origin} was left", origin=self.origin))
+            self._fail(
+                UpstreamClosed(f"request to origin {self.origin} was cancelled", origin=self.origin)
+            )
         if self._socket is not None:
             self._socket.close()
         while self._tasks:
@@ -254,7 +268,7 @@ class Exchange:
 
     def take_from_client(self) -> None:
         """Ends an exchange whose client keeps it waiting: somebody else needs the connection."""
-        text = "others need the connection that a slow client holds"
+        text = "origin connection held by a slow client was preempted for another request"
         self._fail(UploadBroken(text, origin=self.origin, is_slow=True))
         self.close()
 
@@ -313,10 +327,12 @@ class Exchange:
         if failure is Failure.UNREACHED:
             return self.pool.dial_failure.with_traceback(None)
         if failure is Failure.PROTOCOL:
-            text = f"origin {origin} broke HTTP/1.1: {event.note.decode('ascii')}"
+            text = (
+                f"origin {origin} sent an invalid HTTP/1.1 response: {event.note.decode('ascii')}"
+            )
             return UpstreamProtocolError(text, origin=origin)
         if failure is Failure.CLOSED:
-            text = f"origin {origin} closed the connection before the end"
+            text = f"origin {origin} closed the connection before the response was complete"
             received = event.length or 0
             return UpstreamClosed(
                 text, origin=origin, received_bytes=received, is_retryable=received == 0
@@ -325,7 +341,7 @@ class Exchange:
         silent_ms = max(timeouts.between_bytes_ms, LIVE_SILENT_MS * self.is_live)
         limits_ms = {"head": timeouts.first_byte_ms, "total": timeouts.total_ms}
         timeout_ms = limits_ms.get(phase, silent_ms)
-        text = f"origin {origin} took more than {timeout_ms} ms ({phase})"
+        text = f"origin {origin} timed out after {timeout_ms} ms ({describe_phase(phase)})"
         return UpstreamTimeout(text, origin=origin, phase=phase, timeout_ms=timeout_ms)
 
     # ------------------------------------------------------------- helpers
@@ -352,7 +368,7 @@ class Exchange:
                 self._client_wait.begin(self._loop.time())
             self._client_wait.end(self._loop.time(), 0)
             if missing:
-                text = f"a body for {self.origin} is not as long as it was said to be"
+                text = f"request body for {self.origin} does not match its Content-Length"
                 self._fail(UpstreamProtocolError(text, origin=self.origin))
                 self.close()
             elif missing is None:

@@ -34,9 +34,12 @@ class FailureLog:
         if now_ms >= self._ends_ms:
             for code, count in self._counts.items():
                 if count > LINES_MAX:
-                    _log.warning("%d more failures like that: %s", count - LINES_MAX, code)
+                    _log.warning(
+                        "origin failures not logged",
+                        extra={"code": code, "suppressed": count - LINES_MAX},
+                    )
             self._counts.clear()
             self._ends_ms = now_ms + WINDOW_MS
         count = self._counts[error.code] = self._counts.get(error.code, 0) + 1
         if count <= LINES_MAX:
-            _log.warning("a request got no answer: %s", error, extra={"code": error.code})
+            _log.warning("origin request failed", extra={"reason": str(error), "code": error.code})

@@ -168,7 +168,9 @@ class Origins:
         while True:
             index = self._choose(request, tried)
             if index is None:
-                raise failure or UpstreamOpen("no origin may be asked", origin=self.url)
+                raise failure or UpstreamOpen(
+                    "no origin is available: all circuit breakers are open", origin=self.url
+                )
             member = self.members[index]
             if tried:
                 member.pool.stats.failovers += index != tried[-1]
@@ -293,7 +295,9 @@ class Origins:
         if member.breaker.open_count > count:
             member.pool.stats.breaker_opens += 1
             if not is_trial:
-                _log.warning("origin %s fails: not asked for a while", member.settings.origin.url)
+                _log.warning(
+                    "origin circuit breaker opened", extra={"origin": member.settings.origin.url}
+                )
 
     async def _probe_for_ever(self, member: Member, health: HealthSettings, delay_s: float) -> None:
         await asyncio.sleep(delay_s)
@@ -304,8 +308,11 @@ class Origins:
                 member.pool.stats.probe_failures += not is_ok
                 if member.probes.note(is_ok=is_ok):
                     member.note_change()
-                    word = "up" if is_ok else "down"
-                    _log.warning("origin %s is %s", member.settings.origin.url, word)
+                    fields = {"origin": member.settings.origin.url}
+                    if is_ok:
+                        _log.warning("origin health check passed", extra=fields)
+                    else:
+                        _log.warning("origin health check failed", extra=fields)
             await asyncio.sleep(health.interval_ms / 1_000)
 
     async def _probe(self, member: Member, health: HealthSettings) -> bool | None:

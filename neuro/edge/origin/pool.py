@@ -297,14 +297,19 @@ class OriginPool:
 
     def _all_in_use(self, shares: Shares) -> UpstreamBusy:
         url = self.settings.url
-        use = {self._bodies: " for long bodies", self._streams: " for live streams"}.get(shares, "")
+        use = {self._bodies: " for large bodies", self._streams: " for live streams"}.get(
+            shares, ""
+        )
         limit = shares.limit if use else self.settings.connections_max
         text = f"all {limit} connections to {url}{use} are in use"
         return UpstreamBusy(text, origin=url, limit=limit)
 
     def _nobody_waits(self) -> UpstreamBusy:
         """Why a request is not begun whose client has left while it waited for a connection."""
-        return UpstreamBusy("nobody waits for the answer any more", origin=self.settings.url)
+        return UpstreamBusy(
+            "the client disconnected while waiting for an origin connection",
+            origin=self.settings.url,
+        )
 
     def _begin_relief(self) -> None:
         if self._relief is None:
@@ -348,7 +353,7 @@ class OriginPool:
             async with limit_dialing(timeout_ms / 1_000):
                 connection = await self._open()
         except TimeoutError:
-            text = f"no connection to {url} within {timeout_ms} ms"
+            text = f"connecting to {url} timed out after {timeout_ms} ms"
             self.dial_failure = UpstreamTimeout(
                 text, origin=url, phase="connect", timeout_ms=timeout_ms
             )
@@ -373,5 +378,5 @@ class OriginPool:
             self._is_secured = self.origin.secure(authorities, None, None)
             if not self._is_secured:
                 own.close()
-                raise OSError(f"`{settings.tls_ca_file}` holds no certificates in PEM")
+                raise OSError(f"`{settings.tls_ca_file}` contains no PEM certificates")
         return (await greet(own, self.origin, is_tls=settings.is_tls, name=settings.server_name))[0]

@@ -83,11 +83,11 @@ class UpstreamRequest:
         """
         line = b"%b %b HTTP/1.1\r\n" % (self.method, self.target)
         if _REQUEST_LINE.fullmatch(line) is None:
-            raise UpstreamProtocolError("request cannot be framed: its method or its target")
+            raise UpstreamProtocolError("cannot build the origin request: invalid method or target")
         try:
             return line + Fields.checked(self.fields).to_bytes() + b"\r\n"
         except InvalidFieldError as error:
-            raise UpstreamProtocolError(f"request cannot be framed: {error}") from error
+            raise UpstreamProtocolError(f"cannot build the origin request: {error}") from error
 
     @property
     def body_length(self) -> int | None:

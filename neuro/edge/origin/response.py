@@ -63,7 +63,7 @@ class UpstreamResponse:
     def detach(self) -> tuple[socket.socket, bytes]:
         """After a 101: a socket that leads to the origin, and the bytes behind the head."""
         exchange, self._exchange = self._exchange, None
-        check(exchange is not None, "a connection is detached once")
+        check(exchange is not None, "a connection must not be detached twice")
         assert exchange is not None
         return exchange.detach()
 

@@ -132,7 +132,10 @@ class Announcer:
             if dropped:
                 # Removals may be among them: what was said is void, and all is said again.
                 self.overflows += 1
-                _log.warning("changes of the slab were missed", extra={"count": dropped})
+                _log.warning(
+                    "cache change events dropped before they were announced",
+                    extra={"count": dropped},
+                )
                 self._membership.begin_anew()
             if time.monotonic() >= sent_s + find_batch_s(len(self._metadata.nodes())):
                 sent_s = time.monotonic()
@@ -303,7 +306,7 @@ class Announcer:
                 finally:
                     pinned.release()
             except (SlabError, NativeError) as error:
-                _log.debug("an object is not announced: %s", error)
+                _log.debug("object not announced to peers", extra={"reason": str(error)})
         return found
 
 

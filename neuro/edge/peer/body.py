@@ -37,12 +37,15 @@ async def read_entry(response: UpstreamResponse, now_s: int) -> tuple[Entry, byt
     while length < 0 or len(data) < PREFIX_BYTES + length:
         piece = await response.read()
         if not piece:
-            raise PeerFormError("a peer's entry ends within its head")
+            raise PeerFormError("invalid peer response: the object header is truncated")
         data += piece
         if length < 0 and len(data) >= PREFIX_BYTES:
             length = int.from_bytes(data[:PREFIX_BYTES], "big")
             if length > HEAD_BYTES_MAX:
-                raise PeerFormError(f"a peer's entry has a head of {length} bytes")
+                raise PeerFormError(
+                    f"invalid peer response: the object header has {length} bytes, the limit is "
+                    f"{HEAD_BYTES_MAX}"
+                )
     end = PREFIX_BYTES + length
     return unpack_entry(data[PREFIX_BYTES:end], now_s), data[end:]
 
@@ -145,5 +148,5 @@ class PeerBody:
         self.is_wrong = True
         self._held = b""
         raise UpstreamProtocolError(
-            "a peer's object is not the one that was announced", origin="a peer"
+            "the object from a peer does not match its announcement", origin="a peer"
         )

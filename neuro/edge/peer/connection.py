@@ -95,7 +95,7 @@ class PeerConnection(asyncio.Protocol):
         try:
             self._node = self._host.node_of(self._transport)
         except QuestionError as error:
-            _log.warning("a connection of a node is refused: %s", error)
+            _log.warning("peer connection rejected", extra={"reason": str(error)})
             self._transport.abort()
             return
         if not self._host.began(self):
@@ -155,7 +155,7 @@ class PeerConnection(asyncio.Protocol):
             return
         end = data.find(plain_heads.END)
         if len(data) > HEAD_BYTES_MAX or not data.startswith(_METHOD[: len(data)]):
-            self._refuse("it is no question")
+            self._refuse("expected a GET request with headers within the size limit")
         elif end >= 0 and self._exchange is None:
             self._received = data[end + len(plain_heads.END) :]
             try:
@@ -166,7 +166,7 @@ class PeerConnection(asyncio.Protocol):
     def _parse(self, data: bytes, end: int) -> PeerRequest:
         head = plain_heads.read_request(data, end)
         if head is None or b"content-length" in head[2]:
-            raise QuestionError("not in the form in which nodes ask")
+            raise QuestionError("malformed request, or a request with a body")
         return parse_peer_request(*head, node=self._node, address=STRANGER)
 
     def _begin(self, facts: PeerRequest) -> None:
@@ -184,7 +184,7 @@ class PeerConnection(asyncio.Protocol):
         self._working = self._loop.call_later(WORKING_S, self._say_working)
 
     def _refuse(self, text: str) -> None:
-        _log.warning("a question of node %d is refused: %s", self._node, text)
+        _log.warning("peer request rejected", extra={"peer": self._node, "reason": text})
         self.close()
 
     # ------------------------------------------- AnswerSink, for the handler
@@ -387,7 +387,9 @@ class PeerConnection(asyncio.Protocol):
         if self._missing is None:
             self._write((b"0\r\n\r\n",))
         elif self._missing:
-            _log.warning("an answer to node %d is not as long as it said", self._node)
+            _log.warning(
+                "response to a peer does not match its Content-Length", extra={"peer": self._node}
+            )
             self.close()
         if exchange is not None:
             exchange.on_closed(is_complete=True)

@@ -108,7 +108,7 @@ class PeerFetcher:
         if isinstance(answer, PeerPlain):
             return await _judge_plain(answer)
         if answer is None:
-            return UpstreamError("no other node has it") if is_copy else None
+            return UpstreamError("no peer has the object") if is_copy else None
         stored = answer.entry.stored
         rules = self._sources.settings.rules
         # What renews a copy behind the back of clients has no reader but the slab.
@@ -173,7 +173,7 @@ async def _judge_plain(answer: PeerPlain) -> PeerPlain | UpstreamError | None:
     if error not in _FAILED:
         return answer
     await discard(answer.response)
-    text = f"node {answer.node} got no usable answer from the origin: {error.decode('ascii')}"
+    text = f"origin request through node {answer.node} failed: {error.decode('ascii')}"
     if error == HTTP_RESPONSE_TIMEOUT:
         return UpstreamTimeout(text, phase="head")
     return UpstreamError(text)

@@ -111,7 +111,7 @@ class PeerPool(OriginPool):
             self._admit(certificate)
         except ValueError as error:
             connection.close()
-            raise OSError(f"it is not {self.title}: {error}") from error
+            raise OSError(f"cannot verify the peer as {self.title}: {error}") from error
         return connection
 
     def _read_files(self, files: Sequence[Path]) -> None:
@@ -126,7 +126,7 @@ class PeerPool(OriginPool):
             return  # who has admitted it says when that is over
         shown = _Shown(self, certificate)
         if (found := self._identify(shown)) not in (0, self.node):
-            raise ValueError(f"it is node {found}")
+            raise ValueError(f"the certificate belongs to node {found}")
         self._shown = shown
 
 
@@ -173,7 +173,7 @@ class Peer:
             self._fail(is_trial=is_trial)
             waited_ms = int(1_000 * (loop.time() - started_s))
             raise UpstreamTimeout(
-                f"node {self.pool.node} did not answer within {waited_ms} ms",
+                f"node {self.pool.node} did not respond within {waited_ms} ms",
                 origin=self.pool.settings.url,
                 phase="head",
                 timeout_ms=waited_ms,

@@ -80,14 +80,14 @@ def parse_peer_request(
     asker = fields.get_single(ASKER.lower()) or b""
     authority = fields.get_single(b"host")
     if method != b"GET" or question is None or authority is None or not target.startswith(b"/"):
-        raise QuestionError("only questions of nodes are answered here")
+        raise QuestionError("not a peer request: this port serves only other cluster nodes")
     if not asker.isdigit() or not 0 < int(asker) <= NODE_ID_MAX:
-        raise QuestionError("the question names no node")
+        raise QuestionError(f"missing or invalid node ID in the {ASKER.decode()} header")
     if node and int(asker) != node:
-        raise QuestionError(f"node {node} asks in the name of node {int(asker)}")
+        raise QuestionError(f"node {node} sent a request with the ID of node {int(asker)}")
     position = fields.get_single(POSITION.lower()) or b"0"
     if not position.isdigit() or len(position) > _DIGITS_MAX:
-        raise QuestionError("the question has no place in the log of purges")
+        raise QuestionError(f"invalid purge log position in the {POSITION.decode()} header")
     is_object = target.startswith(OBJECT_PATH)
     return PeerRequest(
         request=next(_numbers),

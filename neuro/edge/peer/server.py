@@ -108,7 +108,7 @@ class PeerServer:
             door.open()
         except OSError as error:
             # Others get from the origin what they could have had here.
-            _log.error("no node can get objects here", extra={"reason": error.strerror})
+            _log.error("cannot open the peer port", extra={"reason": error.strerror})
 
     async def drain(self, deadline_s: float) -> bool:
         """Takes no more questions; whether all that were asked are answered in time."""
@@ -207,7 +207,9 @@ class PeerServer:
         if facts.rules_digest != site.policy.rules_digest:
             # What this node makes of the origin's answers is not what the other one would.
             facts.question = Question.LOOKUP
-            answer_text(exchange, 504, "Other rules are in force here", now_s=self._clock.wall_s())
+            answer_text(
+                exchange, 504, "This node has different site rules", now_s=self._clock.wall_s()
+            )
             return
         # A peer of an earlier version does not make this check for its clients.
         if (denial := site.rules.refuse_traversal(facts.target)) is not None:

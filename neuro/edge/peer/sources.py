@@ -238,7 +238,7 @@ class PeerSources:
                 found = await self._read_answer(peer, source, response, request, known, is_owner)
             except (UpstreamError, PeerFormError) as error:
                 self.stats.failures += 1
-                _log.info("node %d did not help: %s", source.node, error)
+                _log.info("peer request failed", extra={"peer": source.node, "reason": str(error)})
                 continue
             if found is not None and found.rules_digest != rules_digest:
                 found.close()  # an earlier build, or stored before the rules were changed there
@@ -264,7 +264,9 @@ class PeerSources:
                     while len(text) < bytes_max and (more := await response.read()):
                         text += more
             except UpstreamError as error:
-                _log.info("node %d did not help: %s", peer.pool.node, error)
+                _log.info(
+                    "peer request failed", extra={"peer": peer.pool.node, "reason": str(error)}
+                )
                 return b""
             return bytes(text)
 
@@ -354,11 +356,15 @@ class PeerSources:
         except TimeoutError:
             found.body.close()
             self._note_broken(
-                peer, found.body, UpstreamTimeout("a peer's body", timeout_ms=timeout_ms)
+                peer,
+                found.body,
+                UpstreamTimeout(
+                    "timed out reading a response body from a peer", timeout_ms=timeout_ms
+                ),
             )
         except UpstreamError as error:
             found.body.close()
-            _log.info("node %d did not help: %s", found.node, error)
+            _log.info("peer request failed", extra={"peer": found.node, "reason": str(error)})
         except BaseException:
             found.body.close()
             raise

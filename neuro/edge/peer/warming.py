@@ -117,7 +117,7 @@ async def warm_up(
     try:
         await asyncio.gather(*(copy() for _ in range(COPIES_AT_ONCE)))
     finally:
-        _log.info("the cache was warmed", extra={"objects": copied, "named": len(named)})
+        _log.info("cache warming finished", extra={"objects": copied, "candidates": len(named)})
 
 
 async def _wait_until_none(count_missing: Callable[[], int]) -> None:

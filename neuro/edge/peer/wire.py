@@ -133,9 +133,11 @@ def unpack_entry(head: bytes, now_s: int) -> Entry:
             head, raw=False, max_array_len=_ITEM_COUNT, max_map_len=0, max_ext_len=0
         )
     except (ValueError, TypeError, msgpack.UnpackException, RecursionError) as error:
-        raise PeerFormError("the head of a peer's entry is not msgpack") from error
+        raise PeerFormError("invalid object header from a peer: not valid msgpack") from error
     if not isinstance(values, list) or len(values) != _ITEM_COUNT or values[0] != FORM_VERSION:
-        raise PeerFormError("the head of a peer's entry is of another version")
+        raise PeerFormError(
+            f"invalid object header from a peer: expected format version {FORM_VERSION}"
+        )
     ahead_s = now_s - _time(values[1])
     if abs(ahead_s) <= CLOCK_TOLERANCE_S:
         ahead_s = 0
@@ -143,7 +145,7 @@ def unpack_entry(head: bytes, now_s: int) -> Entry:
         fields = Fields.from_bytes(_bytes(values[4]))
         meta = EntryMeta.from_bytes(_bytes(values[5]))
     except (EntryMalformed, InvalidFieldError) as error:
-        raise PeerFormError(f"a peer's entry cannot be read: {error}") from error
+        raise PeerFormError(f"invalid object header from a peer: {error}") from error
     # Not said by the other node: an earlier build has not asked.
     for_all = ANY_COOKIE if is_for_all(fields, meta, _time(values[8]) - _time(values[7])) else 0
     stored = StoredResponse(
@@ -167,7 +169,10 @@ def unpack_entry(head: bytes, now_s: int) -> Entry:
 
 def _number(value: object, low: int, high: int) -> int:
     if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
-        raise PeerFormError(f"the head of a peer's entry holds {value!r} for a number")
+        raise PeerFormError(
+            f"invalid object header from a peer: expected an integer from {low} to {high}, got "
+            f"{value!r}"
+        )
     return value
 
 
@@ -177,7 +182,7 @@ def _time(value: object) -> int:
 
 def _bytes(value: object) -> bytes:
     if not isinstance(value, bytes):
-        raise PeerFormError(f"the head of a peer's entry holds {value!r} for bytes")
+        raise PeerFormError(f"invalid object header from a peer: expected bytes, got {value!r}")
     return value
 
 
@@ -194,7 +199,7 @@ def parse_hash(value: bytes | None) -> bytes:
     try:
         return bytes.fromhex((value or b"").decode("ascii"))
     except ValueError as error:
-        raise PeerFormError("the hash of a peer's entry cannot be read") from error
+        raise PeerFormError("invalid object header from a peer: malformed content hash") from error
 
 
 def parse_question(value: bytes | None) -> Question | None:

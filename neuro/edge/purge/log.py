@@ -145,7 +145,7 @@ class LocalPurgeLog:
         """
         if self._journal.has_failed:
             self._compact()
-            _log.info("the log of purges can be written again")
+            _log.info("purge log writable again")
 
     def replay(self, after: int) -> list[LoggedPurge]:
         """Purges with a greater sequence number that are still known, in order."""
@@ -182,7 +182,7 @@ class LocalPurgeLog:
             identity, position = _POSITION.unpack(record.payload)
             self._shared = (identity, position)
         else:
-            raise PurgeInvalid(f"a purge log has no records of kind {record.kind}")
+            raise PurgeInvalid(f"unknown record kind {record.kind} in the purge log")
 
     def _distrust(self) -> None:
         """What cannot be read may have named anything.
@@ -190,7 +190,7 @@ class LocalPurgeLog:
         Raises:
             OSError: that cannot be written down.
         """
-        _log.error("the log of purges is damaged: everything stored counts as purged")
+        _log.error("purge log corrupt, entire cache purged")
         self._shared = (bytes(16), 0)  # what is missing may be of the shared log
         self._compact()
         self.purge_all("damaged log")

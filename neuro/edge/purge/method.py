@@ -66,7 +66,7 @@ class PurgeMethod:
             self._say(exchange, 400, error.message)
             return
         except OSError:
-            self._say(exchange, 500, "The purge could not be written to the disk; repeat it")
+            self._say(exchange, 500, "The purge could not be written to disk; retry the request")
             return
         fields = text_fields(self._clock.wall_s(), CacheStatus(detail=b"purged"))
         fields = fields.replace(b"Content-Type", b"application/json")
@@ -79,11 +79,14 @@ class PurgeMethod:
         address, doubt = exchange.request.client_address, self._find_doubt(exchange)
         if not doubt and address in self._clients:
             return True
-        way_out = doubt or f"or a node that is started with `--purge-from {address}`"
+        if doubt:
+            hint = f"`--purge-from` does not apply, because {doubt}"
+        else:
+            hint = f"To purge without a token, start the node with `--purge-from {address}`"
         answer_text(
             exchange,
             self._tokens.refusal_status,
-            f"Purging needs `Authorization: Bearer TOKEN`, {way_out}",
+            f"Purge denied: send a valid `Authorization: Bearer TOKEN` header. {hint}",
             now_s=self._clock.wall_s(),
             lines=[(b"WWW-Authenticate", b'Bearer realm="neurocache"')],
         )
@@ -94,14 +97,14 @@ class PurgeMethod:
         facts = exchange.request
         names = {name.lower() for name, _ in facts.fields}
         if b"origin" in names:
-            return "because a web page asks"
+            return "the request has an `Origin` header, so it may come from a web page"
         if b"via" not in names and not any(map(is_claim, names)):
             return ""
         if not facts.is_relayed:
-            return "because a proxy asks that `--trusted-proxies` does not name"
+            return "the request came through a proxy that is not in `--trusted-proxies`"
         # A proxy that writes one of the two hands on the other as a client has made it up.
         if facts.client_address in self._proxies or names >= {b"forwarded", b"x-forwarded-for"}:
-            return "because the proxy does not name one client in `X-Forwarded-For`"
+            return "the proxy did not identify exactly one client in `X-Forwarded-For`"
         return ""
 
     def _say(self, exchange: ClientExchange, status: int, text: str) -> None:

@@ -137,7 +137,7 @@ class Purger:
         if self._standing:
             self._enforce()
             self._wakes_sweeper.set()
-            _log.info("purges are carried out again", extra={"count": len(self._standing)})
+            _log.info("unfinished purges resumed", extra={"count": len(self._standing)})
         elif self._log.last_sequence and self._store.attachment().previous != "killed":
             # What a process left behind that was killed may not be on the disk yet.
             self._log.forget(self._log.last_sequence)
@@ -185,7 +185,7 @@ class Purger:
         """
         self._check(selectors)
         if len(self._queue) >= QUEUE_MAX or not self._tasks:
-            raise PurgeBusy("too many purges are on their way; try again")
+            raise PurgeBusy("too many purges are in progress; try again later")
         unique = tuple(dict.fromkeys(map(self._normalise, selectors)))
         purge = Purge(0, self._clock.wall_s(), is_soft, actor, unique)
         purge.to_bytes()
@@ -262,9 +262,11 @@ class Purger:
     @staticmethod
     def _check(selectors: Sequence[Selector]) -> None:
         if not selectors:
-            raise PurgeInvalid("a purge names something")
+            raise PurgeInvalid("empty purge request: specify at least one URL, prefix, host or tag")
         if len(selectors) > SELECTORS_MAX:
-            raise PurgeInvalid(f"a purge names at most {SELECTORS_MAX} things at once")
+            raise PurgeInvalid(
+                f"too many purge selectors: got {len(selectors)}, the limit is {SELECTORS_MAX}"
+            )
 
     # ------------------------------------------------------------- workers
 
@@ -316,7 +318,7 @@ class Purger:
 
     def _note_refusal(self, error: OSError) -> None:
         if not self.is_refused:
-            _log.error("purges could not be written to the disk: %s", error)
+            _log.error("cannot write purges to disk", extra={"reason": str(error)})
         self.is_refused = True
 
     async def _run_sweeper(self) -> None:

@@ -126,7 +126,7 @@ class SharedPurges:
                 is_current = self._shared.is_current
                 await self._catch_up()
             except OSError as error:
-                _log.error("purges of the cluster could not be written to the disk: %s", error)
+                _log.error("cannot write cluster purges to disk", extra={"reason": str(error)})
                 async with self._moved:
                     self._failure = error
                     self._moved.notify_all()
@@ -140,11 +140,14 @@ class SharedPurges:
             if self.is_hiding and is_current:
                 self.is_hiding = False
                 self._purger.show()
-                _log.info("all purges are known", extra={"position": self._position})
+                _log.info("purge catch-up finished", extra={"position": self._position})
 
     async def _forget_all(self) -> None:
         """Until this node is stopped, nothing is served for longer than a moment."""
-        _log.error("this node was removed from its group and hears of no purge: stop it")
+        _log.error(
+            "node removed from the cluster no longer receives purges",
+            extra={"fix": "stop this node"},
+        )
         self.is_hiding = True
         while True:
             self._purger.hide()
@@ -165,7 +168,7 @@ class SharedPurges:
         purges = replay.purges
         if not replay.is_complete:
             # Some are forgotten that this node has missed: they may have named anything.
-            _log.warning("purges were missed: everything stored counts as purged")
+            _log.warning("cluster purges missed, entire cache purged")
             last = max(self._shared.last_sequence, self._position)
             everything = Purge(last, 0, False, "missed purges", (Selector(Kind.ALL, b""),))
             purges = (*purges[:-1], everything) if purges else (everything,)

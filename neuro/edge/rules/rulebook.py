@@ -314,14 +314,14 @@ class SiteRules:
         is_allowed = not self._allow or address in self._allow
         if is_allowed and address not in self._deny:
             return None
-        return Denial(403, "Clients of your network may not use this site", "access")
+        return Denial(
+            403, "Access denied: this site does not accept requests from your network", "access"
+        )
 
     def too_many(self, wait_s: int) -> Denial:
         """The answer to a client that asks too much. Source: RFC 6585 section 4."""
         lines = ((b"Retry-After", b"%d" % wait_s),)
-        return Denial(
-            429, "You have sent too many requests; try again later", "rate-limited", lines
-        )
+        return Denial(429, "Too many requests; try again later", "rate-limited", lines)
 
     def refuse_named(
         self, facts: AnyRequest, fields: Fields, *, is_miss: bool = False
@@ -330,7 +330,11 @@ class SiteRules:
         rule = find_rule(self._named, facts, fields)
         if rule is None or rule.action != "deny" or rule.counts_hits == is_miss:
             return None
-        return Denial(403, "This site does not answer your program or network", "client-denied")
+        return Denial(
+            403,
+            "Access denied: this site does not accept requests from your user agent or network",
+            "client-denied",
+        )
 
     def count_named(
         self, facts: AnyRequest, fields: Fields, now_ms: int, *, is_miss: bool = False
@@ -380,13 +384,17 @@ class SiteRules:
                 return Denial(204, "", "preflight", tuple(lines))
         if self._password is not None and not self._password.is_given(fields):
             challenge = (b"WWW-Authenticate", b'Basic realm="site", charset="UTF-8"')
-            return Denial(401, "This site needs a name and a password", "password", (challenge,))
+            return Denial(
+                401, "This site requires a username and password", "password", (challenge,)
+            )
         if self._secrets and self._signed.protects(path):
             fault = rules_signed.find_fault(
                 self._secrets, facts.authority, facts.target, now_s, plainest_path
             )
             if fault is not None:
-                return Denial(403, "This address has no valid signature, or it has expired", fault)
+                return Denial(
+                    403, "Access denied: the URL signature is missing, invalid or expired", fault
+                )
         return self.refuse_traversal(facts.target)
 
     def refuse_traversal(self, target: bytes) -> Denial | None:

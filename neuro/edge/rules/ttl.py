@@ -77,17 +77,19 @@ class TtlRules:
             if not rule.paths.guards(path, normal):
                 continue
             name = f"ttl {rule.config.mode} {' '.join(p.text for p in rule.paths.patterns) or '*'}"
-            reason = "nothing is stored"
+            reason = "no response is cached"
             if stored is not None:
                 content_type = stored.fields.get(b"content-type")
                 is_for = rule.is_for(path, normal, stored.status, content_type)
                 is_ours = RULE_FIELD.decode("ascii") in stored.meta.freshness_source
                 has_grace = bool(rule.grace) and stored.meta.may_serve_stale
-                reason = "" if is_ours or has_grace else "the origin's word stands"
-                reason = "a rule before it is for this response" if has_spoken else reason
-                reason = reason if is_for else "it is not for this response"
+                reason = (
+                    "" if is_ours or has_grace else "the origin's caching headers take precedence"
+                )
+                reason = "an earlier rule matches this response" if has_spoken else reason
+                reason = reason if is_for else "the rule does not match this response"
                 has_spoken = has_spoken or is_for
-                name += "" if reason or is_ours else " (its grace alone)"
+                name += "" if reason or is_ours else " (only its stale windows apply)"
             named.append(f"{name} (not applied: {reason})" if reason else name)
         return named
 

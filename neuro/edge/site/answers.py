@@ -13,6 +13,7 @@ import ssl
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import Outcome
+from neuro.edge.origin.exchange import describe_phase
 from neuro.errors import (
     UploadBroken,
     UpstreamBusy,
@@ -60,6 +61,17 @@ _CAUSES: Final[tuple[tuple[type[BaseException], bytes], ...]] = (
 _UNROUTABLE: Final = (errno.EHOSTUNREACH, errno.ENETUNREACH)
 _MS_PER_S: Final = 1_000
 _PERMANENT: Final = (301, 308)
+_REFUSAL_TEXTS: Final = {
+    "only-if-cached": (
+        "The request has `Cache-Control: only-if-cached`, and no cached response can be used"
+    ),
+    "must-revalidate": (
+        "The cached response has expired and could not be revalidated with the origin server"
+    ),
+    "origin-failed": "The origin server did not return a valid response",
+    "origin-timeout": "The request to the origin server timed out",
+    "tunnels-full": "Too many WebSocket connections; try again later",
+}
 
 
 def text_fields(now_s: int, status: CacheStatus, lines: Iterable[FieldLine] = ()) -> Fields:
@@ -101,7 +113,7 @@ def answer_refusal(exchange: ClientExchange, status: int, reason: str, *, now_s:
     answer_text(
         exchange,
         status,
-        f"NeuroCache does not answer this request: {reason}",
+        _REFUSAL_TEXTS.get(reason, f"Request rejected: {reason}"),
         now_s=now_s,
         cache_status=CacheStatus(detail=reason.encode("ascii")),
     )
@@ -139,17 +151,17 @@ def answer_failure(
 ) -> None:
     """Tells a client that its origin failed, without naming the origin's address."""
     if isinstance(error, UpstreamTimeout):
-        text = f"The origin did not answer in time ({error.phase})"
+        text = f"The request to the origin server timed out ({describe_phase(error.phase)})"
     elif isinstance(error, UpstreamConnectError):
-        text = "The origin cannot be reached"
+        text = "The origin server is unreachable"
     elif isinstance(error, UploadBroken):
-        text = "The request body did not come to its end in time"
+        text = "The request body was incomplete or arrived too slowly"
     elif isinstance(error, UpstreamOpen):
-        text = "The origin has failed repeatedly and is not asked for a moment; try again later"
+        text = "The origin server is unavailable after repeated failures; try again later"
     elif isinstance(error, UpstreamBusy):
-        text = "All connections to the origin are in use; try again later"
+        text = "All connections to the origin server are in use; try again later"
     else:
-        text = "The origin gave no usable answer"
+        text = "The origin server did not return a valid response"
     lines = [(PROXY_STATUS, proxy_status(error_type_of(error)))]
     if isinstance(error, UpstreamBusy):
         lines.append((b"Retry-After", b"1"))

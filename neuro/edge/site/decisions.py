@@ -24,7 +24,7 @@ EVENTS_PER_KEY_MAX: Final = 8
 _WORDS: Final[dict[type[object], str]] = {
     StorePlan: "STORED",
     StreamOnly: "NOT-STORED",
-    Freshen: "RENEWED",
+    Freshen: "FRESHENED",
     Refetch: "ASKED-AGAIN",
     Serve: "FELL-BACK",
     SlicePlan: "STORED",

@@ -39,11 +39,11 @@ if TYPE_CHECKING:
     from neuro.edge.site.table import SiteTable
 
 SCHEMA_VERSION: Final = 2
-_JUDGED: Final = ("STORED", "NOT-STORED", "RENEWED")
+_JUDGED: Final = ("STORED", "NOT-STORED", "FRESHENED")
 _FORWARDED: Final = ("MISS", "REVALIDATE", "BYPASS")
 _FLAGS: Final = (
-    (AUTHORIZED_OK, "may answer requests with Authorization"),
-    (NEEDS_PYTHON, "not answered by the native engine"),
+    (AUTHORIZED_OK, "can be served to requests with an Authorization header"),
+    (NEEDS_PYTHON, "served by Python, not by the edge engine"),
 )
 
 
@@ -142,7 +142,7 @@ class Explainer:
             return _verdict("BYPASS", "rule")
         if isinstance(plan, Serve):
             verdict = _verdict(WORDS[plan.outcome].decode("ascii"), plan.reason)
-            refresh = "a request renews it in the background" if plan.refresh else None
+            refresh = "a request triggers a background revalidation" if plan.refresh else None
             return verdict | {"status": plan.reply.status, "then": refresh}
         if isinstance(plan, Refuse):
             return _verdict("ERROR", plan.reason) | {"status": plan.status}
@@ -203,7 +203,7 @@ class Explainer:
             is_there = found is not None and found.stored.is_fresh(now_s)
             return {
                 "site": None,
-                "key": {"primary": _text(request.key), "made_of": "the path below /cache/"},
+                "key": {"primary": _text(request.key), "made_of": "the path after /cache/"},
                 "stored": _describe_stored(found, now_s),
                 "decision": _verdict("OBJECT", "object-api") | {"status": 200 if is_there else 404},
                 **self._describe_state(request, found),
@@ -244,8 +244,8 @@ def _describe_fetch(plan: Fetch | Revalidate) -> str:
     names = ("if-none-match", "if-modified-since", "range", "if-range")
     sent = [name for name in names if name.encode("ascii") in plan.fields]
     conditions = f" with {', '.join(sent)}" if sent else ""
-    others = "others wait for its answer" if plan.may_collapse else "each request asks for itself"
-    return f"the origin is asked{conditions}; {others}"
+    others = "are collapsed" if plan.may_collapse else "are not collapsed"
+    return f"the request is sent to the origin{conditions}; concurrent requests {others}"
 
 
 def _describe_site(
@@ -273,7 +273,7 @@ def _describe_key(
         names = stored.meta.vary_names
     ours = dict.fromkeys(site.policy.selecting_names, "site.key")
     if is_otherwise(request.key):
-        ours |= dict.fromkeys(site.policy.asking_names, "how it asks")
+        ours |= dict.fromkeys(site.policy.asking_names, "implicit Vary")
     values = selecting_values(names, request.fields)
     return {
         "primary": _text(request.key),

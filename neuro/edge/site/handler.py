@@ -102,7 +102,7 @@ class EdgeHandler:
             return
         if request.method in (b"CONNECT", b"TRACE"):
             # CONNECT would make an open proxy; TRACE would show what is added on the way.
-            self._refuse(exchange, 405, "This method is not served", b"method", HTTP_REQUEST_DENIED)
+            self._refuse(exchange, 405, "Method not allowed", b"method", HTTP_REQUEST_DENIED)
             return
         site = self.sites.find(request.authority)
         if site is None:
@@ -111,8 +111,8 @@ class EdgeHandler:
                 # Browsers reuse a connection for every name in its certificate. After a 421 they
                 # retry on a new one, which may reach another server (RFC 9110 section 15.5.20).
                 421 if request.scheme == b"https" else 404,
-                "No site is configured for this host; start NeuroCache with `--origin URL` "
-                "or add the host to its configuration",
+                "No site is configured for this host; start NeuroCache with `--origin URL` or "
+                "add the host to its configuration",
                 b"unknown-host",
                 DESTINATION_NOT_FOUND,
             )
@@ -120,7 +120,7 @@ class EdgeHandler:
             self._refuse(
                 exchange,
                 508,
-                "This request has passed this node before; check that an origin is not the node",
+                "Forwarding loop detected; check that the origin does not point back to this node",
                 b"loop",
                 PROXY_LOOP_DETECTED,
             )
@@ -139,7 +139,7 @@ class EdgeHandler:
         if peer_question(request) is not None:
             await self.object_api.handle(exchange)
         elif is_of_nodes(request.key):
-            text = "Below this path only nodes of the group have objects"
+            text = "This path is reserved for cluster nodes"
             answer_text(exchange, 404, text, now_s=now_s)
         elif is_read and (location := self.objects_https.find_location(request)) is not None:
             lines = ((b"Location", location),)
@@ -179,10 +179,11 @@ class EdgeHandler:
         self._has_warned = True
         peer = exchange.request.peer_address
         _log.warning(
-            "a proxy at %s is not believed about its clients, nor that they came by https; "
-            "if it is yours, start with `--trusted-proxies %s`",
-            peer,
-            peer,
+            "forwarded headers from an untrusted proxy ignored",
+            extra={
+                "proxy": peer,
+                "fix": f"if this is your proxy, start the node with `--trusted-proxies {peer}`",
+            },
         )
 
     async def _ask(self, exchange: ClientExchange, site: SiteHandler) -> None:

@@ -108,8 +108,9 @@ class SiteTable:
         self._own, self._alike = _group(self._sites)
         if (count := len(self._own) + len(self._alike)) > ENGINE_SITES_MAX:
             text = (
-                f"{count} sites differ in keys, bypasses, redirects or limits, and "
-                f"{ENGINE_SITES_MAX} may: give more of them the same rules"
+                f"too many distinct site configurations: {count} sites differ in cache keys, "
+                f"bypass rules, redirects or limits, and the limit is {ENGINE_SITES_MAX}; use the "
+                "same rules for more sites"
             )
             raise ConfigError(text, faults=(text,))
 

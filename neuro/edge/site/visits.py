@@ -105,7 +105,7 @@ class VisitWatch:
 
     def start(self) -> None:
         """Begins to look."""
-        self._task = keep_running(self._run, "watch visits")
+        self._task = keep_running(self._run, "record accesses")
 
     async def stop(self) -> None:
         """Ends; sessions in progress are forgotten. Idempotent."""

@@ -46,44 +46,64 @@ _MARKS: Final = frozenset((b"expires", b"set-cookie"))
 
 
 _DENIALS: Final = (
-    Rule("method", "RFC 9111 section 3", "answers to this method are not stored"),
-    Rule("status-not-final", "RFC 9111 section 3", "the response is not a final one"),
-    Rule("partial-content", "RFC 9111 section 3.3", "a part is only stored as a part"),
-    Rule("not-modified", "RFC 9111 section 3", "a 304 renews what is stored and is none itself"),
+    Rule("method", "RFC 9111 section 3", "responses to this method are not cacheable"),
+    Rule("status-not-final", "RFC 9111 section 3", "an interim (1xx) response is not cacheable"),
+    Rule(
+        "partial-content", "RFC 9111 section 3.3", "a 206 response is cached only as a byte range"
+    ),
+    Rule(
+        "not-modified",
+        "RFC 9111 section 3",
+        "a 304 response updates the cached response and is not cached itself",
+    ),
     Rule(
         "status-never-stored",
-        "RFC 6585; docs/development/decisions/0050",
-        "this status speaks of one request or one client, and would shut out everybody",
+        "RFC 6585; docs/concepts/what-is-cached.md",
+        "this status applies to one request or client; caching it would affect all clients",
     ),
-    Rule("must-understand", "RFC 9111 section 5.2.2.3", "the status is not understood"),
-    Rule("no-store", "RFC 9111 section 5.2.2.5", "the origin forbids to store it"),
-    Rule("private", "RFC 9111 section 5.2.2.7", "the origin means it for one user"),
-    Rule("request-no-store", "RFC 9111 section 5.2.1.5", "the client forbids to store it"),
+    Rule(
+        "must-understand",
+        "RFC 9111 section 5.2.2.3",
+        "the response has `must-understand`, and its status code is unknown",
+    ),
+    Rule("no-store", "RFC 9111 section 5.2.2.5", "the response has `no-store`"),
+    Rule(
+        "private",
+        "RFC 9111 section 5.2.2.7",
+        "the response is `private`: it is intended for one user",
+    ),
+    Rule("request-no-store", "RFC 9111 section 5.2.1.5", "the request has `no-store`"),
     Rule(
         "authorization",
         "RFC 9111 section 3.5",
-        "the request had credentials, and the origin gives no leave to share for that long",
+        "the request has an Authorization header, and the origin does not allow shared caching "
+        "for this TTL",
     ),
     Rule(
         "set-cookie",
-        "RFC 9111 section 7.3; docs/development/decisions/0011",
-        "it sets a cookie, which would become everybody's",
+        "RFC 9111 section 7.3; docs/guides/caching/cookies.md",
+        "the response has Set-Cookie; caching it would give all clients the same cookie",
     ),
-    Rule("vary-star", "RFC 9111 section 4.1", "`Vary: *` matches no later request"),
+    Rule("vary-star", "RFC 9111 section 4.1", "`Vary: *` never matches a later request"),
     Rule(
         "no-explicit-freshness",
         "RFC 9111 section 3",
-        "neither a lifetime, nor public, nor a status that may be cached by default",
+        "the response has no explicit TTL, is not `public`, and its status is not cacheable by "
+        "default",
     ),
 )
-BY_RULE: Final = Rule("ttl-rule", "site.ttl", "a rule of the site gives the lifetime")
+BY_RULE: Final = Rule("ttl-rule", "site.ttl", "a TTL rule of the site sets the TTL")
 _PERMISSIONS: Final = (
     BY_RULE,
-    Rule("public", "RFC 9111 section 5.2.2.9", "the origin says public"),
-    Rule("s-maxage", "RFC 9111 section 5.2.2.10", "the origin gives a lifetime for shared caches"),
-    Rule("max-age", "RFC 9111 section 5.2.2.1", "the origin gives a lifetime"),
-    Rule("expires", "RFC 9111 section 5.3", "the origin says when it expires"),
-    Rule("status", "RFC 9110 section 15.1", "the status may be cached by default"),
+    Rule("public", "RFC 9111 section 5.2.2.9", "the response is `public`"),
+    Rule(
+        "s-maxage",
+        "RFC 9111 section 5.2.2.10",
+        "the origin sets a TTL for shared caches with `s-maxage`",
+    ),
+    Rule("max-age", "RFC 9111 section 5.2.2.1", "the origin sets a TTL with `max-age`"),
+    Rule("expires", "RFC 9111 section 5.3", "the origin sets an expiration time with Expires"),
+    Rule("status", "RFC 9110 section 15.1", "the status is cacheable by default"),
 )
 RULES: Final = {rule.word: rule for rule in (*_DENIALS, *_PERMISSIONS)}
 

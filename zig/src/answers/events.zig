@@ -203,7 +203,7 @@ pub fn endRequest(turn: *Turn, exchange: *Exchange, status: i16) void {
     if (exchange.request == 0) return;
     // Without this event Python would wait for ever: there is nothing sane left to do.
     const blob = Blob.create(types.EventKind.closed, exchange, 0) orelse
-        @panic("out of memory for a closing event");
+        @panic("out of memory allocating a close event");
     blob.event.status = status;
     blob.place = exchange.place;
     blob.errand = exchange.errand;
@@ -238,7 +238,7 @@ pub fn passOn(turn: *Turn, blob: *Blob) void {
 
 /// What the thread has taken of a request's body before Python got the request.
 pub fn passOnBody(turn: *Turn, request: u64, bytes: []const u8, is_last: bool) void {
-    const blob = Blob.create(types.EventKind.body, null, bytes.len) orelse @panic("out of memory for a request's body");
+    const blob = Blob.create(types.EventKind.body, null, bytes.len) orelse @panic("out of memory buffering a request body");
     @memcpy(blob.tail(bytes.len), bytes);
     blob.event.request = request;
     blob.event.data = blob.tail(0).ptr;

@@ -316,7 +316,7 @@ pub const Pages = struct {
         const slot = slotOf(ref, class).?;
         const mask = @as(u64, 1) << @intCast(slot % 64);
         const before = self.wordOf(index, slot / 64).fetchOr(mask, .seq_cst);
-        if (before & mask != 0) @panic("slot given back twice");
+        if (before & mask != 0) @panic("double free of a slot");
         if (!page.placed().is_placed and !page.draining.load(.seq_cst)) self.offer(index, class, seen);
         // The other words are worth a look only when this one became full.
         if ((before | mask) != fullWord(class, slot / 64)) return;

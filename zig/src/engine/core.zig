@@ -222,7 +222,7 @@ pub const Engine = struct {
     fn resumeBody(self: *Engine, request: u64) void {
         const thread = self.threadOf(request) orelse return;
         const command = Command.create(.resume_body, request, "") orelse
-            @panic("out of memory for a body to go on");
+            @panic("out of memory resuming a body");
         thread.commands.push(&command.node);
     }
 

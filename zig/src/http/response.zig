@@ -41,17 +41,17 @@ pub const Fault = error{
 
 pub fn describe(fault: Fault) []const u8 {
     return switch (fault) {
-        error.NoHttp => "no HTTP answer",
-        error.StatusLine => "no status line of HTTP/1.0 or HTTP/1.1",
-        error.FieldLine => "a malformed field line",
-        error.FieldCount => "too many field lines",
-        error.HeadLength => "a head that is too long",
-        error.Length => "a Content-Length that is not one number of 63 bits",
+        error.NoHttp => "not an HTTP response",
+        error.StatusLine => "invalid status line, expected HTTP/1.0 or HTTP/1.1",
+        error.FieldLine => "malformed header line",
+        error.FieldCount => "too many headers",
+        error.HeadLength => "headers too large",
+        error.Length => "invalid Content-Length, expected a single 63-bit integer",
         error.LengthAndCoding => "both Content-Length and Transfer-Encoding",
-        error.Coding => "a Transfer-Encoding that cannot be read",
-        error.Chunk => "a malformed chunk",
-        error.Interims => "too many 1xx answers",
-        error.Switch => "101 for a protocol that was not asked for",
+        error.Coding => "invalid or unsupported Transfer-Encoding",
+        error.Chunk => "malformed chunk",
+        error.Interims => "too many 1xx responses",
+        error.Switch => "101 Switching Protocols to a protocol that was not requested",
     };
 }
 

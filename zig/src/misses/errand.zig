@@ -195,7 +195,7 @@ pub const Errand = struct {
     }
 
     fn tell(self: *const Errand, news: events.News) void {
-        events.pushNews(self.turn(), news) catch @panic("out of memory for an event that Python waits for");
+        events.pushNews(self.turn(), news) catch @panic("out of memory queuing an event for Python");
     }
 
     pub fn command(self: *const Errand, kind: CommandKind, bytes: []const u8) Cloud!*Command {
@@ -211,7 +211,7 @@ pub const Errand = struct {
     pub fn handOver(self: *Errand) void {
         const blob = self.blob.?;
         const fetch = if (self.stage == .fetching) self.fetch else null;
-        if (fetch) |one| self.attach(blob, one) catch @panic("out of memory for a fetch that Python takes over");
+        if (fetch) |one| self.attach(blob, one) catch @panic("out of memory moving a fetch to the slow path");
         self.blob = null;
         self.is_handed_over = true;
         events.passOn(self.turn(), blob);

@@ -101,7 +101,7 @@ pub fn makeRoom(errand: *Errand) void {
 /// The client must not take what it got for the whole.
 fn cut(errand: *Errand) void {
     errand.retire();
-    errand.give(errand.command(.abort, "") catch @panic("out of memory for cutting an answer"));
+    errand.give(errand.command(.abort, "") catch @panic("out of memory aborting a response"));
 }
 
 /// Whether nothing is stored for the URL or on its way, by either scheme and however it is asked for: the twin of

@@ -78,10 +78,10 @@ fn take(errand: *Errand, blob: *events.Blob) bool {
 
 fn takeUpload(errand: *Errand, blob: *events.Blob) void {
     const was_full = blob.exchange.?.seen.bodies_out.fetchSub(1, .seq_cst) == exchange_of.bodies_out_max;
-    if (was_full) errand.give(errand.command(.resume_body, "") catch @panic("out of memory for a body to go on"));
+    if (was_full) errand.give(errand.command(.resume_body, "") catch @panic("out of memory resuming a body"));
     if (errand.is_upload_whole) return;
     const bytes = blob.event.data.?[0..blob.event.data_length];
-    errand.upload.appendSlice(std.heap.c_allocator, bytes) catch @panic("out of memory for a request's body");
+    errand.upload.appendSlice(std.heap.c_allocator, bytes) catch @panic("out of memory buffering a request body");
     errand.is_upload_whole = blob.event.flags & types.EventFlag.last != 0;
     if (errand.is_upload_whole) advance(errand);
 }

@@ -262,7 +262,7 @@ pub const Fetch = struct {
         self.moved_ms = self.fetches.turn.now_ms;
         types.bump(&self.stats().bytes_received, bytes.len);
         self.reading.take(bytes, &self.origin.options) catch |reason| {
-            self.fault = if (reason == error.OutOfMemory) "no memory for it" else response.describe(@errorCast(reason));
+            self.fault = if (reason == error.OutOfMemory) "out of memory" else response.describe(@errorCast(reason));
             // Nobody is told of a head with which something malformed has come.
             if (!had_head) self.reading.state = .head;
             return self.fail(.protocol);

@@ -17,7 +17,7 @@ const Fetches = fetch_of.Fetches;
 const event_bytes_min = 64;
 
 pub fn execute(fetches: *Fetches, command: *Command) void {
-    if (command.verb == .begin) return begin(fetches, command) catch @panic("out of memory for a fetch");
+    if (command.verb == .begin) return begin(fetches, command) catch @panic("out of memory starting a fetch");
     const found = fetches.named.get(command.request);
     if (command.verb == .connected) return connect(fetches, found, @ptrFromInt(command.handle));
     const fetch = found orelse return;
@@ -76,7 +76,7 @@ fn connect(fetches: *Fetches, wanting: ?*Fetch, connection: *Connection) void {
 
 fn tell(fetch: *Fetch) void {
     // Without an event Python would wait for ever: there is nothing sane left to do.
-    tellAll(fetch) catch @panic("out of memory for the event of a fetch");
+    tellAll(fetch) catch @panic("out of memory queuing a fetch event");
     if (fetch.phase == .done or fetch.phase == .failed) fetch.destroy();
 }
 
