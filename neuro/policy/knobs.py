@@ -63,8 +63,8 @@ class Knob:
             return float(value)  # type: ignore[arg-type]
         off = ", or `off`" if self.may_be_off else ""
         raise KnobInvalid(
-            f"invalid value `{value}` for `{self.name}`: expected a number from {self.minimum:g} "
-            f"to {self.maximum:g}{off}"
+            f"invalid `{self.name}`: expected a number from {self.minimum:g} "
+            f"to {self.maximum:g}{off}, not `{value}`"
         )
 
 

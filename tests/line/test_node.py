@@ -123,10 +123,10 @@ def test_a_search_engine_is_known_by_its_name_server(tmp_path: Path) -> None:
         command, cwd=ROOT, capture_output=True, text=True, timeout=200, check=False
     )
     assert ran.stdout.splitlines() == [
-        "66.249.66.1 regular (verified search engine bot)",
-        "192.0.2.2 program (new client)",
-        "192.0.2.3 program (new client)",
-        "192.0.2.4 program (new client)",
-        "192.0.2.5 program (new client)",
+        "66.249.66.1 priority class returning (verified search engine bot)",
+        "192.0.2.2 priority class non-browser (new client)",
+        "192.0.2.3 priority class non-browser (new client)",
+        "192.0.2.4 priority class non-browser (new client)",
+        "192.0.2.5 priority class non-browser (new client)",
         "asked again: 0",
     ], ran.stderr

@@ -28,5 +28,7 @@ def test_a_clock_is_called_wrong_once_and_by_many_messages_in_a_row(
         for _ in range(WITNESSES_MIN):
             clock.note_response(dated(-3_600), NOW_S)
         clock.note_response(dated(0), NOW_S)
-    (message,) = caplog.messages
-    assert "http://origin.test is 3600 s ahead" in message
+    assert caplog.messages == ["clock skew detected"]
+    logged = vars(caplog.records[0])
+    assert logged["remote"] == "http://origin.test"
+    assert (logged["skew_s"], logged["remote_clock"]) == (3_600, "ahead")

@@ -103,17 +103,17 @@ def test_hidden_layers_are_bent_by_tanh() -> None:
     ("changed", "said"),
     [
         ({"format": "neurocache-adviser-9"}, "unsupported policy weights format"),
-        ({"means": [0.0]}, "damaged"),
-        ({"deviations": [0.0] * INPUT_COUNT}, "above 0"),
+        ({"means": [0.0]}, "invalid policy weights file"),
+        ({"deviations": [0.0] * INPUT_COUNT}, "greater than 0"),
         ({"layers": []}, "layers"),
-        ({"layers": [{"weights": [[1.0] * INPUT_COUNT], "biases": [0.0]}]}, "1 outputs"),
+        ({"layers": [{"weights": [[1.0] * INPUT_COUNT], "biases": [0.0]}]}, "outputs, got 1"),
         ({"means": [math.nan] * INPUT_COUNT}, "not JSON compliant"),
         ({"means": [1e300] * INPUT_COUNT}, "magnitude of at most"),
         ({"means": [10**400] * INPUT_COUNT}, "magnitude of at most"),
-        ({"means": ["0"] * INPUT_COUNT}, "or none"),
+        ({"means": ["0"] * INPUT_COUNT}, "expected only numbers"),
         ({"made": {"gain": math.nan}}, "not JSON compliant"),
         ({"made": {"from": "\ud800"}}, "surrogates"),
-        ({"layers": 5}, "damaged"),
+        ({"layers": 5}, "invalid policy weights file"),
     ],
 )
 def test_a_damaged_file_is_refused(changed: dict[str, Any], said: str) -> None:

@@ -198,7 +198,7 @@ async def test_a_child_that_fails_is_told_and_the_next_one_learns(
     assert "begins anew" in caplog.text
     failures = {
         "code -9": ["sh", "-c", "kill -9 $$"],
-        "damaged": ["echo", "{"],
+        "invalid policy weights file": ["echo", "{"],
         "No such file": [str(tmp_path / "gone")],
         "had not ended": ["sleep", "999"],
     }
