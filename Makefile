@@ -185,10 +185,12 @@ soak-join: tools ## run the guide's `up` and `join` commands in network namespac
 soak-dns: tools ## test `up --zone` under a private DNS root with Zonemaster, unbound, BIND, gdnsd and PowerDNS, and fail a node under load (3 minutes); needs root
 	@PATH=$$PATH:/usr/sbin $(PYTHON) -m tests.soak.zone
 
-soak-upgrade: tools ## a rolling upgrade under load, from the version before to this one and back; OLD=its/neurocache names another build
-	@old=$(if $(OLD),$(abspath $(OLD)),$$(packaging/release/version_before.sh)); \
-	if [[ -z $$old ]]; then echo "soak-upgrade: no earlier version is tagged, so there is nothing to upgrade from"; exit; fi; \
-	test -x "$$old" || { echo "soak-upgrade: $$old is no program"; exit 2; }; \
+# The previous version. After a release, set this to the commit of that release.
+UPGRADE_FROM ?= de6e6b4d0a48320377590d82a00f4a59a19ab5f7
+
+soak-upgrade: tools ## rolling upgrade under load from the previous version, and one rollback; override with UPGRADE_FROM=COMMIT or OLD=PROGRAM
+	@old=$(if $(OLD),$(abspath $(OLD)),$$(packaging/release/version_before.sh $(UPGRADE_FROM))) || exit; \
+	test -x "$$old" || { echo "soak-upgrade: '$$old' is not an executable program" >&2; exit 2; }; \
 	NEUROCACHE_OLD_PROGRAM=$$old $(PYTHON) -m pytest -q -n 0 tests/cluster/test_upgrade.py
 
 freeze: tools ## build the unpacked (one-directory) program in build/out/freeze/neurocache

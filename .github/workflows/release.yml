@@ -21,7 +21,7 @@ jobs:
       - run: apt-get update && apt-get install -y python3 python3-dev python3-venv binutils git make curl debootstrap
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # the tag of the version before
+          fetch-depth: 0 # make soak-upgrade builds an earlier commit
       - name: The tag is the version
         run: test "$GITHUB_REF_NAME" = "v$(python3 -c 'import neuro; print(neuro.__version__)')"
       - run: git config --global --add safe.directory "$PWD"

@@ -1,23 +1,26 @@
 #!/usr/bin/env bash
-# Builds the version before this commit and prints the path of its program; prints nothing before the first.
-# Owns which that is: the highest tag vX.Y.Z among the ancestors. Never: the upgrade, that is `make soak-upgrade`.
+# Usage: version_before.sh COMMIT
+# Builds an earlier version for `make soak-upgrade` and prints the path of its program.
+# Fails if the commit is missing or cannot be built. A successful build is reused.
 set -euo pipefail
 
-if [[ $(git rev-parse --is-shallow-repository) != false ]]; then
-    printf 'upgrade: %s\n' "the history of this folder is not whole, so earlier versions cannot be found" \
-        "Run \`git fetch --unshallow --tags\` in a clone" >&2
+wanted=${1:?usage: version_before.sh COMMIT}
+if ! commit=$(git rev-parse --verify --quiet "$wanted^{commit}"); then
+    echo "soak-upgrade: commit $wanted is not in this repository" >&2
+    echo "Run \`git fetch --unshallow\`, or set UPGRADE_FROM=COMMIT or OLD=PROGRAM" >&2
     exit 1
 fi
-tag=$(git tag --list 'v[0-9]*' --merged HEAD --no-contains HEAD --sort=-version:refname | sed -n '/^v[0-9.]*$/p' | sed -n 1p)
-[[ -n $tag ]] || exit 0
 
-folder=$PWD/build/out/before/$(git rev-parse --short "$tag^{commit}")
-if [[ ! -e $folder/is-built ]]; then
-    echo "upgrade: building $tag, which takes some minutes" >&2
-    mkdir -p "$folder"
-    git archive "$tag" | tar --extract --directory="$folder"
-    make --no-print-directory --directory="$folder" native >&2
-    touch "$folder/is-built"
+directory=$PWD/build/out/before/$commit
+if [[ ! -e $directory/is-built ]]; then
+    echo "soak-upgrade: building $commit; this takes several minutes" >&2
+    mkdir -p "$directory"
+    git archive "$commit" | tar --extract --directory="$directory"
+    if ! make --no-print-directory --directory="$directory" native >&2; then
+        echo "soak-upgrade: cannot build $commit in $directory; see the output above" >&2
+        exit 1
+    fi
+    touch "$directory/is-built"
 fi
-echo "upgrade: from $tag" >&2
-echo "$folder/.venv/bin/neurocache"
+echo "soak-upgrade: upgrading from $commit" >&2
+echo "$directory/.venv/bin/neurocache"

@@ -1,7 +1,7 @@
-"""A rolling upgrade: nodes of an older build and of this one in one group, one after the other.
+"""Rolling upgrade: a cluster runs an older build and this one side by side, node by node.
 
-The older build is this one that says nothing of what is new. `make soak-upgrade` takes the version
-before, or `OLD=PROGRAM`: try it after every change of what is written to disk or sent to others.
+By default the older build is this one, announcing an older protocol version. `make soak-upgrade`
+uses the real previous version. Run it after changing anything that is stored or sent between nodes.
 """
 
 from __future__ import annotations
@@ -38,10 +38,41 @@ WRITES_COMPARED = 1_100
 RARE_COUNT = 8
 HOT = [Page(f"/hot/{number}", 2_000 + number) for number in range(20)]
 
+# Both builds run with the same file and flags, in the spelling that the previous version requires.
+# The site rules are part of the rules digest, so sharing works only if the digests match.
+OLD_CONFIG = """\
+[edge]
+check_every = 500
+
+[policy]
+origin_work = "precious"
+practice = false
+
+[site.key]
+harmless_headers = ["X-App-*"]
+harmless_cookies = ["theme"]
+
+[site.cache]
+profile = "careful"
+set_cookie = "refuse"
+
+[[site.client]]
+agents = ["BlockedBot"]
+action = "refuse"
+counts = "misses"
+
+[site.line]
+mode = "watch"
+first = ["/checkout*"]
+"""
+OLD_FLAGS = ("--policy-own-requests-max", "50", "--no-policy-lifetimes")
+
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    extra = ("--drain-delay", "2s")
+    config = tmp_path / "old.toml"
+    config.write_text(OLD_CONFIG, encoding="utf-8")
+    extra = ("--drain-delay", "2s", "--config", str(config), *OLD_FLAGS)
     with running_cluster(tmp_path, count=3, memory="32MiB", extra=extra, program=OLDER) as running:
         yield running
 

@@ -174,22 +174,21 @@ def test_an_image_is_its_layers_and_how_it_starts(tmp_path: Path) -> None:
         assert layer.getmember("var/lib/neurocache").uid == 65532
 
 
-def test_the_version_before_is_the_highest_that_was_tagged_earlier(tmp_path: Path) -> None:
+def test_previous_version_is_built_from_its_commit_or_the_script_fails(tmp_path: Path) -> None:
     def run(*words: str | Path) -> str:
         return subprocess.check_output(words, cwd=tmp_path, text=True, timeout=60).strip()
 
-    def release(tag: str) -> None:
-        recipe = f"mkdir -p .venv/bin; echo {tag} >.venv/bin/neurocache"
+    def commit(recipe: str) -> str:
         (tmp_path / "Makefile").write_text(f"native:\n\t{recipe}\n")
         run("git", "add", "Makefile")
-        run(*git, "commit", "--message", tag)
-        run(*git, "tag", "--annotate", "--message", tag, tag)
+        run("git", "-c", "user.name=a", "-c", "user.email=a@example.org", "commit", "-m", "change")
+        return run("git", "rev-parse", "HEAD")
 
-    git = ("git", "-c", "user.name=a", "-c", "user.email=a@example.org")
     script = ROOT / "packaging/release/version_before.sh"
     run("git", "init", "--quiet")
-    release("v0.9.0")
-    assert run(script) == "", "the first has none, not even itself"
-    for tag in ("v0.10.0", "v0.11.0-rc1", "v0.11.0"):
-        release(tag)
-    assert Path(run(script)).read_text() == "v0.10.0\n"
+    working = commit("mkdir -p .venv/bin; echo old >.venv/bin/neurocache")
+    broken = commit("false")
+    assert Path(run(script, working)).read_text() == "old\n"
+    for unusable in (broken, broken, "1" * 40):  # A failed build must not be reused.
+        with pytest.raises(subprocess.CalledProcessError):
+            run(script, unusable)
