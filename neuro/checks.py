@@ -14,4 +14,4 @@ class InvariantError(AssertionError):
 def check(condition: object, message: str) -> None:
     """Raises InvariantError with `message` unless the condition is true."""
     if not condition:
-        raise InvariantError(message)
+        raise InvariantError(f"invariant violated: {message}")

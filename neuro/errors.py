@@ -64,12 +64,14 @@ class NeuroCacheError(Exception):
     """
 
     code: ClassVar[str] = "error"
+    default_message: ClassVar[str] = ""
+    """Used if the constructor gets no message. If this is empty too, the code is used."""
 
     def __init__(self, message: str = "", /, **facts: object) -> None:
-        super().__init__(message or self.code.replace("_", " "))
+        super().__init__(message or self.default_message or self.code.replace("_", " "))
         for name, value in facts.items():
             if name in ("code", "args") or not hasattr(type(self), name):
-                raise TypeError(f"{type(self).__name__} has no fact named {name!r}")
+                raise TypeError(f"{type(self).__name__} has no attribute named {name!r}")
             setattr(self, name, value)
 
     @property

@@ -186,8 +186,8 @@ def check_abi_version() -> None:
     found = int(getattr(_import(_LINKED_MODULE), "ABI_VERSION", 0))
     if found != ABI_VERSION:
         raise NativeMismatch(
-            f"the native library has ABI version {found}, this package needs {ABI_VERSION}; "
-            "build again with `make build`",
+            f"the native library has ABI version {found}, but this package requires "
+            f"{ABI_VERSION}; rebuild it with `make build`",
             expected=ABI_VERSION,
             found=found,
         )

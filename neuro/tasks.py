@@ -44,7 +44,7 @@ async def _repeat(work: Callable[[], Coroutine[Any, Any, None]], name: str, agai
         try:
             await work()
         except Exception:  # noqa: BLE001  (whatever it was, the node needs this loop)
-            _log.exception("a part of the node failed and begins again", extra={"task": name})
+            _log.exception("background task failed, restarting", extra={"task": name})
             await asyncio.sleep(again_s)
         else:
             return

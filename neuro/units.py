@@ -68,8 +68,8 @@ def parse_size_bytes(text: str) -> int:
     factor = _SIZE_BYTES.get(match[2] or "B") if match else None
     if match is None or factor is None:
         raise UnitError(
-            f"`{text}` is not a size: write a whole number and a unit, "
-            "like `256MiB`, `64KiB` or `10MB`",
+            f"`{text}` is not a size: expected an integer and a unit, such as `256MiB`, `64KiB` "
+            "or `10MB`",
             text=text,
         )
     return int(match[1]) * factor
@@ -115,8 +115,8 @@ def parse_duration_ms(text: str) -> int:
         return 0
     if not text or position != len(text):
         raise UnitError(
-            f"`{text}` is not a duration: write a whole number and a unit "
-            "(`ms`, `s`, `m`, `h`, `d`), like `10s` or `1h30m`",
+            f"`{text}` is not a duration: expected an integer and a unit (`ms`, `s`, `m`, `h`, "
+            "`d`), such as `10s` or `1h30m`",
             text=text,
         )
     return total_ms
@@ -149,7 +149,8 @@ def parse_address(text: str) -> Address:
     if is_valid and int(port_text) <= _PORT_MAX and _is_host(host, bracketed):
         return Address(host, int(port_text))
     raise UnitError(
-        f"`{text}` is not an address: write `HOST:PORT`, like `127.0.0.1:8080` or `[::1]:8080`",
+        f"`{text}` is not an address: expected `HOST:PORT`, such as `127.0.0.1:8080` or "
+        "`[::1]:8080`",
         text=text,
     )
 

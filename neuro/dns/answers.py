@@ -99,7 +99,7 @@ class Answers:
         flags = m.RESPONSE | flags & _ECHOED
         try:
             if questions != 1 or answers or authorities:
-                raise ValueError("no query")
+                raise ValueError("expected a query with exactly one question")
             end = HEAD.size
             while length := query[end]:
                 end += length + 1
@@ -168,7 +168,7 @@ def _find_apex(apex: bytes, name: bytes) -> int:
     at = found = 0
     while length := name[at]:
         if length > m.LABEL_BYTES_MAX or len(name) > m.NAME_BYTES_MAX:
-            raise ValueError("no name")  # and a pointer has nothing to point to here
+            raise ValueError("invalid query name")  # and a pointer has nothing to point to here
         if name[at:] == apex:
             found = HEAD.size + at
         at += length + 1

@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping, Sequence
 
-_THERE: Final = "at the parent zone,"
-_DANGER: Final = "whoever has that can answer for the zone, and get its certificates"
+_THERE: Final = "in the parent zone,"
+_DANGER: Final = (
+    "the owner of that address can serve DNS for the zone and obtain certificates for it"
+)
 
 
 class Change(NamedTuple):
@@ -45,33 +47,36 @@ def compare_glue(
         ours, theirs = sorted(wanted.get(name, ())), sorted(found.get(name, ()))
         strangers = [address for address in theirs if address not in members]
         is_private = not _has_public(ours) if ours else name in outside and has_private_node
-        fix = f"let {name} be {', '.join(ours)}" if ours else f"remove the name server {name}"
+        fix = f"point {name} to {', '.join(ours)}" if ours else f"remove the name server {name}"
         if name not in found:
             if by_other_names.isdisjoint(ours):
                 changes.append(_advise_adding(name, ours, is_public=is_public))
         elif is_private and _has_public(strangers):
             changes.append(_advise_naming(name, strangers))
         elif strangers:
-            text = f"{name} leads to {', '.join(strangers)} outside the group: {_DANGER}"
+            text = f"{name} points to {', '.join(strangers)}, outside the cluster: {_DANGER}"
             changes.append(Change(True, text, f"{_THERE} {fix}"))
         elif not ours and not theirs:
-            text = f"{name} has no address: whoever gives it one can answer for the zone"
+            text = f"{name} has no address: anyone who can give it one can serve DNS for the zone"
             changes.append(Change(True, text, f"{_THERE} {fix}"))
         elif ours != theirs and name not in outside:
-            text = f"{name} stands there with {', '.join(theirs) or 'none'}"
+            text = (
+                f"{name} has outdated glue records in the parent zone: "
+                f"{', '.join(theirs) or 'none'}"
+            )
             changes.append(Change(False, text, f"{_THERE} {fix}"))
     return changes
 
 
 def _advise_adding(name: str, ours: Sequence[str], *, is_public: bool) -> Change:
     """`is_public`: the zone is known to be one for the world."""
-    fix = f"{_THERE} add the name server {name} at {', '.join(ours)}"
+    fix = f"{_THERE} add the name server {name} with the address {', '.join(ours)}"
     if not _has_public(ours):
-        first = "give that node its public address in `dns.addresses` first"
+        first = "first set that node's public address in `dns.addresses`"
         if is_public:
             return Change(False, f"{name} has only the private address {ours[0]}", first)
-        fix += f"; if the zone is for the world, {first}"
-    return Change(False, f"{name} is no name server of the zone there", fix)
+        fix += f"; if the zone is public, {first}"
+    return Change(False, f"{name} is not listed as a name server in the parent zone", fix)
 
 
 def _advise_naming(name: str, strangers: Sequence[str]) -> Change:
@@ -79,9 +84,9 @@ def _advise_naming(name: str, strangers: Sequence[str]) -> Change:
     public = ",".join(strangers)
     return Change(
         True,
-        f"{name} leads to {public}, but the zone sends visitors to a private address",
-        f'if that leads to a node, set `dns.addresses = "{public}"` on it; else, {_THERE} '
-        f"remove the name server {name}: {_DANGER}",
+        f"{name} points to {public}, but the zone sends clients to a private address",
+        f'if that address reaches a node, set `dns.addresses = "{public}"` on it; otherwise, '
+        f"{_THERE} remove the name server {name}: {_DANGER}",
     )
 
 

@@ -68,10 +68,10 @@ def read_edns(extras: bytes, count: int) -> Edns | None:
         kind, room_bytes, ttl, length = RECORD.unpack_from(extras, at)
         at += RECORD.size + length
         if at > len(extras):
-            raise ValueError("a record is cut")
+            raise ValueError("truncated DNS record")
         if kind == OPT:
             if found is not None or extras[start]:
-                raise ValueError("one OPT, of the root")
+                raise ValueError("expected at most one OPT record, with the root name")
             status, subnet = BADVERS if ttl >> 16 & 0xFF else NOERROR, b""
             try:
                 subnet = b"" if status else _find_subnet(extras[at - length : at])
@@ -87,12 +87,12 @@ def _find_subnet(options: bytes) -> bytes:
         code, length = TYPE_AND_CLASS.unpack_from(options)
         data, options = options[4 : 4 + length], options[4 + length :]
         if len(data) < length:
-            raise ValueError("an option is cut")
+            raise ValueError("truncated EDNS option")
         if code == CLIENT_SUBNET:
             family, bits, scope = _SUBNET.unpack_from(data)
             is_whole = bits <= 8 * _ADDRESS_BYTES.get(family, -1) and length == 4 + (bits + 7) // 8
             if subnet or scope or not is_whole or (bits % 8 and data[-1] & 0xFF >> bits % 8):
-                raise ValueError("no client subnet")
+                raise ValueError("invalid EDNS Client Subnet option")
             subnet = data
     return subnet
 
@@ -132,7 +132,7 @@ def read_records(answer: bytes) -> list[Record]:
             records.append(Record(name, kind, value))
             at += length
     except (IndexError, struct.error) as error:
-        raise ValueError("an answer is cut") from error
+        raise ValueError("truncated DNS response") from error
     return records
 
 
@@ -148,4 +148,4 @@ def _read_name(message: bytes, at: int) -> tuple[str, int]:
         else:
             labels.append(repr(message[at + 1 : at + 1 + length].lower())[2:-1])
             at += length + 1
-    raise ValueError("a name goes round in a circle")
+    raise ValueError("compression pointer loop in a DNS name")

@@ -77,15 +77,15 @@ class Geography:
             self._node_bytes = record_bits // 4
             self._base = self._node_count * self._node_bytes + _GAP_BYTES
             if record_bits not in (24, 28, 32) or self._base > facts:
-                raise ValueError("no tree")
+                raise ValueError("invalid search tree")
         except (IndexError, RecursionError) as error:
-            raise ValueError("no metadata") from error
+            raise ValueError("missing metadata") from error
         self._roots = {4: self._walk(0, 0, 96)[0], 16: 0} if version == 6 else {4: 0}
         self._places: dict[int, tuple[str, str]] = {}
         for first in range(256):  # a file of providers, or of another layout, would say nothing
             self.find(bytes((first, 1, 2, 3)))
         if set(self._places.values()) == {("", "")}:
-            raise ValueError("no countries")
+            raise ValueError("no country data")
 
     def find(self, address: bytes) -> tuple[str, str, int]:
         """The codes of country and continent, empty where unknown, and the bits that decided."""

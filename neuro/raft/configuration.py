@@ -119,7 +119,7 @@ def _decode(data: bytes) -> Configuration:
     try:
         raw = json.loads(data)
         if not isinstance(raw, dict):
-            raise ValueError("a configuration is a JSON object")
+            raise ValueError("invalid configuration: expected a JSON object")
         addresses = tuple((int(node), str(text)) for node, text in raw.pop("addresses", ()))
         group = str(raw.pop("group", ""))
         sets = {name: tuple(int(node) for node in ids) for name, ids in raw.items()}
@@ -136,7 +136,7 @@ def change_configuration(base: Configuration, changes: Iterable[Change]) -> Conf
     Source: dissertation section 4.3.
     """
     if base.is_joint:
-        raise InvalidChange("the configuration is joint already")
+        raise InvalidChange("another membership change is in progress (joint configuration)")
     draft = _Draft(base)
     for change in changes:
         draft.apply(change)
@@ -174,9 +174,9 @@ class _Draft:
     def apply(self, change: Change) -> None:
         node = change.node
         if node <= 0:
-            raise InvalidChange(f"node id {node} is not positive")
+            raise InvalidChange(f"invalid node ID {node}: expected a positive integer")
         if node in self.removed:
-            raise InvalidChange(f"node id {node} was removed and never comes back")
+            raise InvalidChange(f"node ID {node} was removed and cannot be reused")
         known = node in self.voters or node in self.learners
         if change.kind in (ChangeKind.REMOVE, ChangeKind.DEMOTE) and not known:
             raise InvalidChange(f"node {node} is not a member")
@@ -186,7 +186,10 @@ class _Draft:
             and change.kind is not ChangeKind.REMOVE
             and is_witness != (node in self.witnesses)
         ):
-            raise InvalidChange(f"node {node} can not turn into a witness, or back: remove it")
+            raise InvalidChange(
+                f"node {node} cannot be converted to or from a witness: remove it and add a new "
+                "node"
+            )
         self.voters.discard(node)
         self.learners.discard(node)
         self.promotable.discard(node)
@@ -213,11 +216,11 @@ class _Draft:
 
     def finish(self) -> Configuration:
         if not self.voters - self.witnesses:
-            raise InvalidChange("no voter that could lead would be left")
+            raise InvalidChange("the change would leave no voter that can be the leader")
         if len(self.witnesses) > len(self.voters) // 2:
-            raise InvalidChange("witnesses alone would be a majority, and keep no data")
+            raise InvalidChange("witnesses, which store no data, would form a quorum on their own")
         if len(self.voters | self.learners) > MEMBER_COUNT_MAX:
-            raise InvalidChange(f"more than {MEMBER_COUNT_MAX} members")
+            raise InvalidChange(f"too many members: the limit is {MEMBER_COUNT_MAX}")
         before = set(self.base.voters)
         simple = len(before ^ self.voters) <= 1
         demoted = set() if simple else self.learners & before

@@ -46,6 +46,7 @@ class NotLeader(RaftError):
     """This node may not do it; `leader` is the node to ask, 0 when unknown."""
 
     code = "not_leader"
+    default_message = "this node is not the leader"
     leader: int = 0
 
 
@@ -53,6 +54,7 @@ class Busy(RaftError):
     """`bound` is at its limit; try again after some progress."""
 
     code = "raft_busy"
+    default_message = "too many pending Raft requests; try again shortly"
     wire = Code.BUSY
     bound: str = ""
     limit: int = 0
@@ -62,6 +64,7 @@ class Transferring(RaftError):
     """Leadership is being handed to `target`."""
 
     code = "raft_transferring"
+    default_message = "a leadership transfer is in progress; try again shortly"
     wire = Code.TRANSFERRING
     target: int = 0
 
@@ -70,6 +73,7 @@ class PayloadTooLarge(RaftError):
     """One payload is larger than an entry may be."""
 
     code = "payload_too_large"
+    default_message = "the write exceeds the maximum entry size"
     wire = Code.TOO_LARGE
     size_bytes: int = 0
     bytes_max: int = 0

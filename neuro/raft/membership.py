@@ -43,7 +43,10 @@ def propose_change(core: Core, changes: Sequence[Change]) -> LogIndex:
     if core.transfer_target != NOBODY:
         raise Transferring(target=core.transfer_target)
     if is_change_pending(core):
-        raise ChangePending("a change is unfinished, or this term has committed nothing yet")
+        raise ChangePending(
+            "another membership change is in progress, or the new leader has not committed an "
+            "entry yet"
+        )
     return _append(core, change_configuration(core.log.configuration, changes))
 
 

@@ -32,9 +32,15 @@ def start_transfer(core: Core, target: NodeId) -> None:
         raise NotLeader(leader=core.leader)
     configuration = core.log.configuration
     if target == core.id or target not in configuration.voters:
-        raise InvalidTransfer(f"node {target} is not another voter", target=target)
+        raise InvalidTransfer(
+            f"cannot transfer leadership to node {target}: it is not a voter, or is already the "
+            "leader",
+            target=target,
+        )
     if not configuration.may_lead(target):
-        raise InvalidTransfer(f"node {target} is a witness", target=target)
+        raise InvalidTransfer(
+            f"cannot transfer leadership to node {target}: it is a witness", target=target
+        )
     if core.transfer_target not in (NOBODY, target):
         raise Transferring(target=core.transfer_target)
     if core.transfer_target == NOBODY:

@@ -55,6 +55,6 @@ class EndWarning:
             which = row.get("file") or row["from"], row["expires_at"]
             told_s = before.get(which)
             if told_s is None or now_s - told_s >= _TELL_EVERY_S:
-                _log.warning("a certificate is about to expire, or has", extra=dict(row))
+                _log.warning("certificate expiring or expired", extra=dict(row))
                 told_s = now_s
             self._told_s[which] = told_s

@@ -102,7 +102,7 @@ class Learning:
                 continue
             except (AdviserInvalid, OSError, AttributeError, KeyError, TypeError, ValueError) as e:
                 facts = {"file": str(path), "reason": str(e)}
-                _log.warning("PPO cannot learn on from a file, and begins anew", extra=facts)
+                _log.warning("policy weights unusable for online learning", extra=facts)
         return None
 
     async def _update(self, practice: Practice, steps: list[Step]) -> None:
@@ -119,11 +119,11 @@ class Learning:
         except (AdviserInvalid, OSError) as error:
             self._failures, self._is_failing = self._failures + 1, True
             facts = {"reason": str(error)}
-            _log.warning("an update of PPO has failed; the next steps make another", extra=facts)
+            _log.warning("policy update failed", extra=facts)
             return
         self._is_failing = False
         practice.take_update(adviser)
-        _log.info("PPO has learned on", extra={"updates": practice.updates})
+        _log.info("policy updated", extra={"updates": practice.updates})
 
     async def _ask_child(self, asked: bytes) -> bytes:
         """Raises OSError where it has no answer."""
@@ -135,10 +135,12 @@ class Learning:
             child.kill()
             answer, complaint = await talk
         if not in_time:
-            raise TimeoutError(f"its process had not ended after {UPDATE_S_MAX:g} s")
+            raise TimeoutError(f"the training process did not finish within {UPDATE_S_MAX:g} s")
         if child.returncode:
             said = complaint[-_REASON_BYTES_MAX:].decode(errors="replace").strip()
-            raise ChildProcessError(f"its process ended with code {child.returncode}: {said}")
+            raise ChildProcessError(
+                f"the training process exited with code {child.returncode}: {said}"
+            )
         return answer
 
 

@@ -105,7 +105,7 @@ class _Signals:
     def _end_reload(self, task: asyncio.Task[ReloadReport]) -> None:
         self._reloads.discard(task)
         is_refused = task.cancelled() or task.exception() is not None or bool(task.result().faults)
-        refused = "the new configuration was refused, the old one serves"
+        refused = "reload failed, serving with the previous configuration"
         self._supervisor.tell_ready(refused if is_refused else "serving")
 
     def _on_signal(self, number: signal.Signals) -> None:
@@ -113,7 +113,7 @@ class _Signals:
             self.first.set_result(number)
             return
         # The writing thread may be stuck and the loop may be busy: say it directly, and leave.
-        os.write(2, f"second signal ({number.name}): ending at once\n".encode("ascii"))
+        os.write(2, f"second signal ({number.name}): exiting immediately\n".encode("ascii"))
         os._exit(_EXIT_SIGNAL_BASE + number)
 
 
@@ -172,20 +172,20 @@ async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: L
         name = signals.first.result().name
         _log.info("stopping", extra={"signal": name, "timeout": timeout})
     else:
-        _log.error("stopping: the member of the store ended", extra={"reason": ended.result()})
+        _log.error("stopping after raft member failure", extra={"reason": ended.result()})
     try:
         is_complete = await node.stop(
             config.node.shutdown_timeout_ms,
             delay_ms=config.node.drain_delay_ms if is_healthy else 0,
         )
     except NeuroCacheError:
-        _log.exception("stopped with an error")
+        _log.exception("shutdown failed")
         return 1
     summary = node.last_summary
     if is_complete:
         _log.info("stopped", extra=summary)
     else:
-        _log.warning("stopped; requests in flight were cut at the deadline", extra=summary)
+        _log.warning("stopped, in-flight requests aborted at the deadline", extra=summary)
     return 0 if is_healthy else 1
 
 
@@ -210,21 +210,21 @@ def make_banner(config: Config, node: Node) -> str:
     admin = f"http://{node.admin_address}"
     lines = [f"NeuroCache node {config.node.id} is ready"]
     if not config.sites:
-        lines.append(f"  edge    {edge}  (no origin: only the object API answers)")
+        lines.append(f"  edge    {edge}  (no origin configured: only the object API is served)")
     elif config.origin.url is not None:
         lines.append(f"  edge    {edge}  in front of {config.origin.url}")
     else:
         lines.append(f"  edge    {edge}  for {', '.join(_name_sites(config))}")
     if config.https.certificates == AUTO:
         authority = find_authority(config.node.data_dir)
-        lines.append(f"  https   on the same port, for who trusts {authority}")
+        lines.append(f"  https   on the same port; clients must trust the local CA {authority}")
     if node.room is not None:
         lines.append(f"  cache   {node.room.sizes}")
     if config.cluster.enabled and config.cluster.control_plane:
         lines.append(f"  etcd    {','.join(map(str, config.cluster.control_plane))}")
     elif node.control is not None:
-        lines.append(f"  store   {node.control.client_address}")
-    lines += [f"  status  {admin}/  (the dashboard)", "try:"]
+        lines.append(f"  kv      {node.control.client_address}")
+    lines += [f"  admin   {admin}/  (dashboard)", "try:"]
     if config.sites:
         host = config.sites[0].hosts[0].removeprefix("*.")
         field = "" if any(site.is_default for site in config.sites) else f" -H 'Host: {host}'"
@@ -292,5 +292,5 @@ class Supervisor:
             self._is_reached = True
         except OSError as error:
             if self._is_reached:
-                _log.warning("the supervisor cannot be told: %s", error)
+                _log.warning("systemd notification failed", extra={"reason": str(error)})
             self._is_reached = False

@@ -356,8 +356,8 @@ class Node:
             switch.apply(log)
         except OSError as error:
             raise StartError(
-                f"the access log `{log.access_file}` cannot be opened: {error.strerror}",
-                hint="choose a place that this user may write with `--access-log-file FILE`",
+                f"cannot open the access log `{log.access_file}`: {error.strerror}",
+                hint="choose a file that this user can write with `--access-log-file FILE`",
             ) from error
         return switch
 
@@ -377,8 +377,9 @@ class Node:
         except (OSError, MemoryError, SlabError) as error:
             size = format_size_bytes(node.cache_size_bytes)
             raise StartError(
-                f"the cache of {size} cannot be opened in `{node.data_dir}`: {error}",
-                hint="choose less with `--cache-size SIZE`, or another place with `--data DIR`",
+                f"cannot open the {size} cache in `{node.data_dir}`: {error}",
+                hint="choose a smaller size with `--cache-size SIZE`, or another directory with "
+                "`--data DIR`",
             ) from error
 
     def _open_purge_log(self) -> LocalPurgeLog:
@@ -387,8 +388,8 @@ class Node:
             return LocalPurgeLog(path)
         except OSError as error:
             raise StartError(
-                f"the log of purges `{path}` cannot be opened: {error.strerror}",
-                hint="choose a place that this user may write with `--data DIR`",
+                f"cannot open the purge log `{path}`: {error.strerror}",
+                hint="choose a directory that this user can write with `--data DIR`",
             ) from error
 
     def _bind_edge(

@@ -69,6 +69,6 @@ def _make_token(file: Path) -> None:
         file.chmod(0o600)
     except OSError as error:
         raise StartError(
-            f"the node's token `{file}` cannot be written: {error.strerror}",
-            hint="choose a directory that this user may write with `--data DIR`",
+            f"cannot write the node's admin token `{file}`: {error.strerror}",
+            hint="choose a directory that this user can write with `--data DIR`",
         ) from error

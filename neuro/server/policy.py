@@ -96,11 +96,13 @@ class NodePolicy:
         asked = document if isinstance(document, dict) else {}
         values, names = asked.get("set", {}), asked.get("reset", [])
         if asked.keys() - {"set", "reset"} or not (values or names):
-            raise KnobInvalid('write `{"set": {KNOB: VALUE}}` or `{"reset": [KNOB]}`')
+            raise KnobInvalid(
+                'invalid request body: expected `{"set": {KNOB: VALUE}}` or `{"reset": [KNOB]}`'
+            )
         if not isinstance(values, dict) or not isinstance(names, list):
-            raise KnobInvalid("`set` is an object, `reset` an array")
+            raise KnobInvalid("invalid request body: `set` must be an object and `reset` an array")
         self._policy.knobs.change(values, names, self._now_s())
-        _log.info("an operator has turned knobs", extra={"by": by, "set": values, "reset": names})
+        _log.info("knobs changed by operator", extra={"by": by, "set": values, "reset": names})
         self._turn_knobs()
         return self.describe()
 
@@ -122,7 +124,9 @@ class NodePolicy:
                 read_adviser(data)
                 document: dict[str, Any] = json.loads(data)
                 return document
-        raise AdviserInvalid("this version has come without an adviser")
+        raise AdviserInvalid(
+            "no policy weights found: this build includes none, and none were trained"
+        )
 
     async def take_adviser(self, data: bytes, *, by: str) -> dict[str, Any]:
         """Another file: its adviser is tried from now on, also after a restart; the new state.
@@ -137,7 +141,7 @@ class NodePolicy:
         async with self._taking:  # two at once would write to one file
             await asyncio.to_thread(replace_file, self._trained_file, data)
             self._policy.consult(self._load_advisers())
-        _log.info("a trained adviser will be tried", extra={"by": by})
+        _log.info("policy weights uploaded", extra={"by": by})
         return self.describe()
 
     def look(self) -> None:
@@ -158,8 +162,9 @@ class NodePolicy:
     def _check_free(self) -> None:
         if self._adviser_file is not None:
             raise AdviserConfigured(
-                f"`policy.weights_file` names this node's adviser, `{self._adviser_file}`: "
-                "`--file FILE` trains that, and `neurocache ctl config reload` reads it"
+                "this node's policy weights are set by `policy.weights_file` "
+                f"(`{self._adviser_file}`): train that file with `--file FILE`, then load it with "
+                "`neurocache ctl config reload`"
             )
 
     def _load_advisers(self) -> list[Adviser]:
@@ -199,7 +204,7 @@ class NodePolicy:
         """What is in force becomes what happens."""
         for decision in self._policy.knobs.take_decisions():
             facts = {name: value for name, value in decision.describe().items() if name != "at"}
-            _log.info("a knob has another value", extra=facts)
+            _log.info("knob changed", extra=facts)
         knobs = self._policy.knobs
         if not self._store.slab.closed:
             self._store.set_eviction(self._eviction_policy, round(knobs["eviction_goal"]))

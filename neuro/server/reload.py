@@ -127,12 +127,11 @@ class Reloader:
         }
         if report.faults:
             _log.error(
-                "the configuration was not reloaded, the old one stays in force",
-                extra={**facts, "errors": list(report.faults)},
+                "configuration reload failed", extra={**facts, "errors": list(report.faults)}
             )
         elif not is_dry_run:
             warn_of_settings(report.warnings)
-            _log.info("the configuration was reloaded", extra=facts)
+            _log.info("configuration reloaded", extra=facts)
         return report
 
     async def _run(self, *, is_dry_run: bool) -> ReloadReport:
@@ -152,7 +151,10 @@ class Reloader:
     def _read(self) -> tuple[LoadedConfig, tuple[tuple[str, str, str], ...]]:
         old, new = self._loaded, self._load()
         if new.config.cluster.shared_config != old.config.cluster.shared_config:
-            raise refuse("cluster.shared_config: says where all sites come from: restart the node")
+            raise refuse(
+                "cluster.shared_config: cannot be changed by a reload, because it selects the "
+                "source of all sites: restart the node"
+            )
         if new.shared != old.shared:  # only the group changes that
             new = new.with_shared(old.shared)
         changes = _compare(_describe_beside(old, new), _describe_beside(new, old))

@@ -42,11 +42,11 @@ def warn_of_old_place(loaded: LoadedConfig) -> None:
     old = Path.cwd() / ".neurocache" / f"node-{loaded.config.node.id}"
     if used.source == "default" and old.is_dir():
         _log.warning(
-            "data of an earlier version lies in the working directory and is not used",
+            "ignoring data directory of an earlier version",
             extra={
                 "found": str(old),
                 "used": str(used.value),
-                "to_keep_it": f"stop the node and move it there, or start with --data {old}",
+                "fix": f"stop the node and move it to {used.value}, or start with --data {old}",
             },
         )
 
@@ -77,8 +77,8 @@ class DataDirectory:
         except OSError as error:
             self.close()
             raise StartError(
-                f"data directory `{self.path}` cannot be used: {error.strerror}",
-                hint="choose a directory that this user may write with `--data DIR`",
+                f"cannot use the data directory `{self.path}`: {error.strerror}",
+                hint="choose a directory that this user can write with `--data DIR`",
             ) from error
 
     def read_name(self) -> str:
@@ -100,8 +100,8 @@ class DataDirectory:
                 new.replace(file)
         except OSError as error:
             raise StartError(
-                f"the node's name in `{file}` cannot be kept: {error.strerror}",
-                hint="choose a directory that this user may write with `--data DIR`",
+                f"cannot store the node's name in `{file}`: {error.strerror}",
+                hint="choose a directory that this user can write with `--data DIR`",
             ) from error
         return name
 
@@ -119,13 +119,13 @@ def warn_about_limits(config: Config) -> None:
     limit = raise_limit(max(wanted, ORIGIN_PART * config.origin.connections_max))
     if limit < wanted:
         _log.warning(
-            "fewer connections than configured: the limit of open files is low",
+            "open file limit too low, connection limits reduced",
             extra={
                 "open_files": limit,
                 "connections_max": share_clients(edge.connections_max, edge.tunnels_max),
                 "tunnels_max": share_tunnels(edge.tunnels_max),
-                "to_mend_it": f"LimitNOFILE={wanted} in the unit, --ulimit nofile={wanted} "
-                "for a container",
+                "fix": f"set LimitNOFILE={wanted} in the systemd unit, or --ulimit "
+                f"nofile={wanted} for a container",
             },
         )
     has_tls = config.https.certificates not in (AUTO, OFF)
@@ -133,7 +133,7 @@ def warn_about_limits(config: Config) -> None:
     for path, address in (("edge.bind", edge.bind), ("admin.bind", config.admin.bind)):
         if not address.is_loopback and not (has_tls and path == "edge.bind"):
             _log.warning(
-                "other machines can connect, without TLS",
+                "listening on a non-loopback address without TLS",
                 extra={"option": path, "address": str(address)},
             )
 
@@ -174,9 +174,12 @@ def describe_bind_error(error: OSError, address: Address, option: str) -> StartE
             hint=f"stop the other program, or choose another port with `{option} {other}`",
         )
     if error.errno == errno.EACCES:
-        hint = "ports below 1024 need CAP_NET_BIND_SERVICE; choose a higher one"
+        hint = "ports below 1024 require CAP_NET_BIND_SERVICE; grant it, or choose a higher port"
     elif error.errno == errno.EADDRNOTAVAIL:
-        hint = "no interface of this machine has that address"
+        hint = (
+            f"no network interface of this host has that address; choose another with `{option} "
+            "HOST:PORT`"
+        )
     else:
         hint = f"choose another address with `{option} HOST:PORT`"
     return StartError(f"cannot listen on `{text}`: {os.strerror(error.errno or 0)}", hint=hint)
@@ -187,7 +190,7 @@ def close_store(store: ObjectStore) -> None:
     try:
         store.close()
     except SlabError:
-        _log.exception("the slab could not be closed")
+        _log.exception("closing the cache failed")
 
 
 def name_arena(config: Config) -> bytes:
@@ -215,7 +218,7 @@ class RestoreReport:
         if not self._store.is_claimed:
             reason = "the origin has changed"
         if reason is not None:
-            _log.warning("the cache starts empty", extra={"reason": reason})
+            _log.warning("cache starting empty", extra={"reason": reason})
         elif attachment.previous != "none":
             self._look()
 
@@ -235,15 +238,15 @@ class RestoreReport:
         if attachment.is_scanning:
             if attachment.duration_us >= self._due_us:
                 self._due_us = attachment.duration_us + RESTORE_AGAIN_US
-                _log.info("the cache is coming back; found so far", extra=found)
+                _log.info("cache restore in progress", extra=found)
             self._timer = asyncio.get_running_loop().call_later(RESTORE_POLL_S, self._look)
             return
         self._timer = None
         _log.info(
-            "the cache is back",
+            "cache restored",
             extra={
                 **found,
-                "after": attachment.previous,
+                "previous_shutdown": attachment.previous,
                 "torn": attachment.torn,
                 "superseded": attachment.superseded,
             },

@@ -82,7 +82,7 @@ def test_rules_hold_and_a_reload_keeps_what_a_stop_ends(tmp_path: Path, origin_p
         assert refusal(node, "/film/chat") == 403
         file.write_text(SITE.format(port=origin_port, in_flight_max=9))
         node.signal(signal.SIGHUP)
-        wait_until(lambda: node.find("the configuration was reloaded"), "the reload")
+        wait_until(lambda: node.find("configuration reloaded"), "the reload")
         assert_answers(first)
         node.signal(signal.SIGTERM)
         with pytest.raises(ConnectionClosed):

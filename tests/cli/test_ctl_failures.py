@@ -61,7 +61,7 @@ def test_without_a_leader_each_member_is_named(ctl: Terminal, running: Running) 
         assert ctl.run(*verb, "--timeout", "200ms") == exit_codes.TIMEOUT
         assert "no leader within 200 ms" in ctl.error
         for endpoint in running.cluster.endpoints:
-            assert f"`{endpoint}` knows no leader" in ctl.error
+            assert f"`{endpoint}` has no leader" in ctl.error
         assert "majority" in ctl.error
     assert ctl.run("get", "k", "--local") == exit_codes.NOT_FOUND
 
@@ -84,10 +84,10 @@ def test_a_wrong_certificate_is_told_from_none_and_from_a_wrong_port(
     theirs = issue_client(tmp_path / "theirs", "eve")
     mixed = f"{ours.ca},{theirs.certificate},{theirs.key}"
     for address, files, text, hint in (
-        (endpoint, "", "asks for TLS", "--tls CA,CERT,KEY"),
-        (endpoint, mixed, "refuses the certificate", "ca issue"),
+        (endpoint, "", "requires TLS", "--tls CA,CERT,KEY"),
+        (endpoint, mixed, "rejected the client certificate", "ca issue"),
         (endpoint, f"{theirs.ca},{ours.certificate},{ours.key}", "is not trusted", "ca.pem"),
-        (running.cluster.endpoints[0], mixed, "does not speak TLS", "leave out `--tls`"),
+        (running.cluster.endpoints[0], mixed, "does not use TLS", "leave out `--tls`"),
     ):
         for verb in (["get", "k"], ["put", "k", "v"], ["watch", "k"]):
             words = [*verb, "--endpoints", address, "--tls", files]
@@ -123,7 +123,7 @@ def test_what_is_too_large_is_not_sent_and_the_limit_is_named(
     for size_bytes in ((1 << 20) + 1, 9 << 20):
         for verb in (["put", "k", "-"], ["cas", "k", "-", "--absent"]):
             assert ctl.run(*verb, stdin=bytes(size_bytes)) == exit_codes.FAILED
-            assert "a value has at most 1 MiB" in ctl.error
+            assert "the limit is 1 MiB" in ctl.error
     for count, text in ((5, "transaction bytes, at most 4194304"), (9, "at most 8 MiB")):
         puts = [{"op": "put", "key": f"k{at}", "value": "x" * (1 << 20)} for at in range(count)]
         assert ctl.run("txn", stdin=json.dumps({"then": puts}).encode()) == exit_codes.FAILED

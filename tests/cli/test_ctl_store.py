@@ -258,7 +258,7 @@ def test_history_is_compacted_by_hand(ctl: Terminal) -> None:
     ctl.run("compact", "2")
     assert ctl.out == "2\n"
     assert ctl.run("watch", "k", "--from", "1") == exit_codes.FAILED
-    assert "forgotten" in ctl.error
+    assert "compacted" in ctl.error
 
 
 @pytest.mark.slow
@@ -287,7 +287,7 @@ def test_certificates_made_by_ctl_open_a_port_that_asks_for_them(
     for whose in (["--node", "1"], ["--client", "bob"], ["--certificate", client["certificate"]]):
         assert ctl.run("ca", "revoke", directory, *whose, "-o", "json") == exit_codes.OK
     assert ctl.run("ca", "revoke", directory, "--node", "9") == exit_codes.FAILED
-    assert "name its file" in ctl.error
+    assert "pass the certificate file" in ctl.error
     assert len((tmp_path / "revoked").read_text().splitlines()) == 2
 
 

@@ -55,7 +55,7 @@ def test_the_node_of_the_file_is_asked_with_its_certificate_and_shows_its_group(
         # Who names a member gets nothing from the file, and says it in the words of `serve`.
         named = ("get", "k", "--endpoints", f":{client}", *PATIENT)
         assert ctl.run(*named) == exit_codes.UNREACHABLE
-        assert "asks for TLS" in ctl.error
+        assert "requires TLS" in ctl.error
         flags = (f"--tls-ca={me.ca}", f"--tls-cert={me.certificate}", f"--tls-key={me.key}")
         assert (ctl.run(*named, *flags), ctl.out) == (exit_codes.OK, "v")
 

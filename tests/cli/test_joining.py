@@ -103,7 +103,7 @@ def test_a_cdn_begins_with_two_machines_and_a_witness_and_outlives_the_first(
         said = second.run("join", for_second, "--region", "us")
         assert "node 2 is a voter" in said
         assert "--witness" in said
-        assert "used by another machine, as node 2" in spare.run("join", for_second, code=1)
+        assert "used by another host, as node 2" in spare.run("join", for_second, code=1)
         assert "already node 2 of a cluster" in second.run("join", unused, code=1)
         assert "already running" in second.run("join", for_second)
         assert "cannot be changed" in second.run(
@@ -143,7 +143,7 @@ def test_nothing_that_can_be_found_out_spends_an_invitation(
     words = [*SOURCES, "join", "-", *second.words]
     line = f"neurocache join {token}\n"
     ran = subprocess.run(words, input=line, capture_output=True, text=True, check=False)
-    assert "this machine's clock is 2d behind the group's" in ran.stderr
+    assert "this host's clock is 2d behind the cluster's" in ran.stderr
     with socket.create_server(("127.0.0.1", second.port + 2)):
         assert "--port" in second.run("join", token, code=1)
     assert "part of the cluster configuration" in second.run("join", token, "--tls", "off", code=2)
@@ -151,9 +151,9 @@ def test_nothing_that_can_be_found_out_spends_an_invitation(
     exposed.words[exposed.words.index("--admin") + 1] = f"0.0.0.0:{exposed.admin.port}"
     assert "`--insecure`" in exposed.run("join", token, code=2)
     said = second.run("join", token[:-3], code=1)
-    assert "no whole token" in said
+    assert "invalid or incomplete join token" in said
     assert token[10:30] not in said
-    assert "taken an invitation" not in (first.place / "data/node.log").read_text()
+    assert "join token redeemed" not in (first.place / "data/node.log").read_text()
     assert not second.file.exists()
     assert "ctl config push" in first.up("http://127.0.0.1:2", code=1)
     assert (first.place / "first.toml").stat().st_mode & 0o777 == 0o600

@@ -78,7 +78,7 @@ async def test_a_node_opens_its_ports_to_others_with_the_first_of_them(tmp_path:
 async def test_who_is_joined_in_clear_is_told_that_keys_are_not_shared(tmp_path: Path) -> None:
     raft, client = reserve_ports(2)
     words = ("--insecure", "--raft-bind", f"0.0.0.0:{raft}", "--client-bind", f"127.0.0.1:{client}")
-    told = "each node has its own certificates"
+    told = "certificates and ticket keys not shared"
     with served(tmp_path, "--id", "1", *words) as node:
         assert not [line for line in node.log() if told in line["event"]]
         async with Client([f"127.0.0.1:{client}"], timeout_ms=30_000) as store:

@@ -139,7 +139,7 @@ def test_a_new_authority_of_etcd_is_believed_without_a_restart(
         assert files == [str(used / "ca.pem"), str(used / "client-edge.pem")]
         server.kill()
         copy_new_certificates(tmp_path / "second", used)
-        wait_until(lambda: node.find("certificates were read again"), "new certificates")
+        wait_until(lambda: node.find("cluster certificates reloaded"), "new certificates")
         wait_until(lambda: not group.shared(1)["control_plane"]["following"], "etcd is missed")
         server.start()
         wait_until(lambda: group.shared(1)["control_plane"]["following"], "back")

@@ -103,14 +103,17 @@ def test_a_log_of_another_format_is_refused(monkeypatch: pytest.MonkeyPatch) -> 
     batch = wal_format.frame_batch(7, 0, 1, 0, wal_format.encode_records([head]))
     assert wal_format.read_batch(batch, 0, 7) is not None
     monkeypatch.undo()
-    with pytest.raises(WalCorrupt, match="format 2, this program 1"):
+    with pytest.raises(WalCorrupt, match="format 2, but this build supports format 1"):
         wal_format.read_batch(batch, 0, 7)
 
 
 def test_a_snapshot_of_another_form_is_refused_and_not_called_damaged() -> None:
     data = b"".join(snapshot_format.encode_snapshot(META, {}, [b"state"]))
     newer = data[:7] + bytes([NEXT]) + data[8:]
-    for content, told in ((newer, "form 2, this program 1"), (b"X" + data[1:], "is damaged")):
+    for content, told in (
+        (newer, "format 2, but this build supports format 1"),
+        (b"X" + data[1:], "is corrupt"),
+    ):
 
         def read(offset: int, size: int, content: bytes = content) -> bytes:
             return content[offset : offset + size]
@@ -123,7 +126,7 @@ def test_a_state_of_another_form_is_refused(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(snapshot_form, "FORM_VERSION", snapshot_form.FORM_VERSION + 1)
     chunks = list(snapshot_form.freeze(State()))
     monkeypatch.undo()
-    with pytest.raises(ValueError, match="not a state of this version"):
+    with pytest.raises(ValueError, match="unsupported KV snapshot version"):
         snapshot_form.thaw(chunks)
 
 
@@ -133,7 +136,7 @@ def test_metadata_of_another_version_are_refused(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr("neuro.cluster.member.replicated_state.HEAD_VERSION", NEXT)
     chunks = list(state.snapshot())
     monkeypatch.undo()
-    with pytest.raises(ValueError, match="metadata of another version"):
+    with pytest.raises(ValueError, match="unsupported metadata version"):
         ReplicatedState().restore(chunks)
 
 

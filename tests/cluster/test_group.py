@@ -94,7 +94,7 @@ async def test_certificates_are_renewed_one_after_another_while_the_group_runs(
         for node in NODES:
             renew(group.directory / "ca", [group.directory / "ca" / f"node-{node}.pem"])
             async with asyncio.timeout(DEADLINE_S):
-                while "certificates were read again" not in group.log_of(node):
+                while "cluster certificates reloaded" not in group.log_of(node):
                     await client.put("k", b"meanwhile")
                     await asyncio.sleep(0.1)
         # Everybody connects to it anew, and it to them.

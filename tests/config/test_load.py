@@ -125,16 +125,16 @@ def test_every_fault_is_reported_at_once_with_its_line(tmp_path: Path) -> None:
     assert faults == (
         "neurocache.toml:2: unknown key `edge.thread`; did you mean `edge.threads`?",
         (
-            "neurocache.toml:3: edge.idle_timeout: `5` is not a duration: write a whole number and a "
-            "unit (`ms`, `s`, `m`, `h`, `d`), like `10s` or `1h30m`"
+            "neurocache.toml:3: edge.idle_timeout: `5` is not a duration: expected an integer and a "
+            "unit (`ms`, `s`, `m`, `h`, `d`), such as `10s` or `1h30m`"
         ),
         "neurocache.toml:4: edge.connections_max: expected an integer, found a boolean",
         "neurocache.toml:6: unknown section `chache`; did you mean `cache`?",
         "neurocache.toml:8: node.id: `300` is out of range: expected 1 to 255",
         "environment: unknown variable `NEUROCACHE_ORIGN`; did you mean `NEUROCACHE_ORIGIN`?",
         (
-            "--memory: node.memory: `12mb` is not a size: write a whole number and a unit, "
-            "like `256MiB`, `64KiB` or `10MB`"
+            "--memory: node.memory: `12mb` is not a size: expected an integer and a unit, "
+            "such as `256MiB`, `64KiB` or `10MB`"
         ),
     )
 

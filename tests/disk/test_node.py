@@ -105,7 +105,7 @@ def test_it_stores_and_serves_without_waiting_and_has_it_all_after_a_kill(
     change_in_memory(arena, body_at(damaged)[-32:])
     kernel.reclaim(arena)
     with serve(folder, origin) as node, ThreadPoolExecutor(4) as clients:
-        wait_until(lambda: node.find("the cache is back"), "the scan ends")
+        wait_until(lambda: node.find("cache restored"), "the scan ends")
         list(clients.map(lambda target: check(node, target), targets))
         assert {asked.target.decode() for asked in origin.take()} == {targets[0], damaged}
 

@@ -66,7 +66,7 @@ def test_tmpfs_is_no_disk_wherever_health_is_told(
     assert is_warned(cache_size="24MiB", memory="16MiB")
     with served(in_memory, "--cache-size", "24MiB", "--no-cluster") as node:
         assert "24 MiB on disk, up to 16 MiB" in (node.find("ready") or {})["cache"]
-        assert "`--data`" in (node.find("the cache needs attention") or {})["to_mend_it"]
+        assert "`--data`" in (node.find("cache warning raised") or {})["fix"]
         assert "disk_is_memory" in node.get_json("/readyz")[1]["warnings"]
         assert "tmpfs" in find_attention(node.get_json("/api/v1/status")[1], [])[0]["text"]
         assert is_warned(admin=str(node.admin), memory="16MiB"), "the node knows better"
@@ -161,6 +161,6 @@ async def test_a_long_scan_says_how_much_it_has_found_so_far(
         store.found = dataclasses.replace(store.found, objects=8, duration_us=9_000_000)
         await until(lambda: len(caplog.records) == 2)
         store.found = dataclasses.replace(store.found, objects=9, is_scanning=False)
-        await until(lambda: "the cache is back" in caplog.messages)
+        await until(lambda: "cache restored" in caplog.messages)
         assert [vars(record)["objects"] for record in caplog.records] == [7, 8, 9]
         assert watch.describe()["restoring"] is None

@@ -15,7 +15,7 @@ from tests.dns.asking import ZONE
 
 NS1, NS2, NS3, NS4 = (f"ns{node}.{ZONE}" for node in (1, 2, 3, 4))
 ONE, TWO, THREE, FOUR, OTHER = (f"81.0.0.{last}" for last in (1, 2, 3, 4, 9))
-THERE = "at the parent zone,"
+THERE = "in the parent zone,"
 BROKEN = "ns.broken.example"
 
 
@@ -64,9 +64,9 @@ def test_an_address_that_has_left_the_group_is_a_danger_and_a_missing_one_is_not
     nodes = {1: ONE, 2: TWO, 4: FOUR}
     assert advise(nodes, {NS1: [ONE], NS2: [TWO], NS4: [FOUR]}) == []
     assert advise(nodes, {NS1: [ONE], NS2: [OTHER], NS3: [THREE], "other": []}) == [
-        (True, f"{THERE} let {NS2} be {TWO}"),
+        (True, f"{THERE} point {NS2} to {TWO}"),
         (True, f"{THERE} remove the name server {NS3}"),
-        (False, f"{THERE} add the name server {NS4} at {FOUR}"),
+        (False, f"{THERE} add the name server {NS4} with the address {FOUR}"),
         (True, f"{THERE} remove the name server other"),
     ]
 
@@ -78,7 +78,7 @@ def test_a_name_server_outside_the_zone_is_judged_by_where_it_leads() -> None:
         (True, f"{THERE} remove the name server b.example")
     ]
     assert advise(nodes, {"a.example": [ONE]}) == [
-        (False, f"{THERE} add the name server {NS2} at {TWO}")
+        (False, f"{THERE} add the name server {NS2} with the address {TWO}")
     ]
     with pytest.raises(OSError, match=f"cannot resolve name server {BROKEN}"):
         advise(nodes, {BROKEN: [ONE]})
@@ -93,7 +93,9 @@ def test_the_world_is_not_sent_to_an_address_behind_a_router(name: str) -> None:
 
 def test_a_private_network_may_have_a_zone() -> None:
     ((is_danger, fix),) = advise({1: "10.0.0.1", 2: "10.0.0.2"}, {NS1: ["10.0.0.1"]})
-    assert not is_danger and fix.startswith(f"{THERE} add the name server {NS2} at 10.0.0.2;")
+    assert not is_danger and fix.startswith(
+        f"{THERE} add the name server {NS2} with the address 10.0.0.2;"
+    )
 
 
 def test_silence_at_the_own_routers_address_does_not_mean_a_closed_port() -> None:

@@ -153,7 +153,7 @@ def test_a_group_names_who_serves_and_proves_a_wildcard_at_all_of_them(tmp_path:
         nodes[0].signal(signal.SIGTERM)
         wait_for_named(port, (2, 3), (2,))
         assert nodes[0].wait() == 0
-        assert nodes[0].find("the node leaves the zone, and serves on")
+        assert nodes[0].find("leaving dns rotation")
 
         group.kill(3)
         wait_until(
@@ -223,7 +223,7 @@ def test_a_node_that_stops_waits_for_an_election_and_not_for_ever(tmp_path: Path
         node.signal(signal.SIGTERM)
         wait_until(is_closed, "the end")
         assert time.monotonic() - began_s >= TELL_S  # the other one has named it all the while
-        assert node.find("the node leaves the zone, and serves on")
+        assert node.find("leaving dns rotation")
 
 
 @pytest.mark.slow

@@ -127,10 +127,10 @@ def test_a_damaged_file_is_refused_or_knows_less() -> None:
             geography = Geography(PLACES[:at] + bytes((PLACES[at] ^ 0xA5,)) + PLACES[at + 1 :])
         if geography is not None:
             assert geography.find(bytes((81, 1, 2, 3)))[2] <= 32
-    with pytest.raises(ValueError, match="no tree"):
+    with pytest.raises(ValueError, match="invalid search tree"):
         Geography(PLACES[-300:])
 
 
 def test_a_file_of_something_else_than_countries_is_refused() -> None:
-    with pytest.raises(ValueError, match="no countries"):
+    with pytest.raises(ValueError, match="no country data"):
         Geography(PLACES.replace(b"country", b"network").replace(b"continent", b"authority"))

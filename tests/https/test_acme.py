@@ -77,10 +77,10 @@ async def test_a_reload_does_not_lose_the_certificate_that_is_on_its_way(
 @pytest.mark.parametrize("text", ["", "kid-1", "kid-1 key more", "kid-1 \u00e4", "kid-1 ="])
 def test_a_file_that_binds_nothing_is_told_so(tmp_path: Path, text: str) -> None:
     file = tmp_path / "eab"
-    with pytest.raises(AcmeFailed, match="cannot be read"):
+    with pytest.raises(AcmeFailed, match="cannot read"):
         _read_binding(file)
     file.write_text(text, encoding="utf-8")
-    with pytest.raises(AcmeFailed, match="the key id and the HMAC key"):
+    with pytest.raises(AcmeFailed, match="the key ID and the base64url HMAC key"):
         _read_binding(file)
 
 

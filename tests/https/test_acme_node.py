@@ -19,7 +19,7 @@ from tests.nodes.serving import DEADLINE_S, ServedNode, served, wait_until
 from tests.ports import reserve_port, reserve_ports
 
 pytestmark = pytest.mark.needs(*PROGRAMS)
-ASKED = "a certificate is asked for"
+ASKED = "certificate requested"
 
 
 def write_config(directory: Path, pebble: Pebble, source: str, *names: str, more: str = "") -> Path:

@@ -76,10 +76,10 @@ async def test_a_renewed_file_is_served_and_a_bad_one_leaves_the_old_one(
 
     new = issue("a.example", names=("a.example",), days=200)
     write(file, new.pem)
-    await until_told("does not belong")
+    await until_told("does not match")
     over = issue("a.example", names=("a.example",), days=-1, key=old.key)
     write(file, over.pem)
-    await until_told("has expired")
+    await until_told("expired on")
     assert engine.served[0].chain_pem == old.pem
     write(file, new.pem)
     write(key, new.key_pem())
@@ -89,7 +89,7 @@ async def test_a_renewed_file_is_served_and_a_bad_one_leaves_the_old_one(
     assert keeper.describe()["error"] is None
     assert keeper.describe()["certificates"][0]["days_left"] == pytest.approx(200, abs=0.2)
     await keeper.close()
-    assert sum("old ones serve on" in record.message for record in caplog.records) >= 2
+    assert sum("keeping current certificates" in record.message for record in caplog.records) >= 2
 
 
 async def test_whoever_ends_soon_is_named_once_a_day(
@@ -199,7 +199,7 @@ async def test_authorities_of_clients_are_followed(tmp_path: Path) -> None:
     keeper.start()
     write(file, b"no PEM")
     async with asyncio.timeout(30):
-        while "holds no certificate" not in str(keeper.describe()["error"]):
+        while "no PEM certificate found" not in str(keeper.describe()["error"]):
             await asyncio.sleep(0.005)
     assert engine.clients == ClientCheck(first.pem, is_required=False)
     write(file, second.pem)

@@ -105,7 +105,7 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
             wait_until(lambda: find_served_names(node, "b.example") == ("b.example",), "reload")
             assert find_served_names(node, "a.example") == ("a.example",)
             assert find_served_names(node, "c.example") == ("a.example",)
-            wait_until(lambda: node.find("the configuration was reloaded"), "reloaded")
+            wait_until(lambda: node.find("configuration reloaded"), "reloaded")
             status, fields = get(node.edge, "b.example", authority, "/fresh?2")
             assert (status, fields["strict-transport-security"]) == (200, "max-age=300")
             status, fields, _ = request(node.edge, "GET", "/fresh?x=1", headers={"Host": localhost})
@@ -116,7 +116,7 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
             pem = servers["b.example"].pem
             write(tmp_path / "certificates" / "b.example.pem", pem, stranger.key_pem())
             node.signal(signal.SIGHUP)
-            refused = "the configuration was not reloaded, the old one stays in force"
+            refused = "configuration reload failed"
             wait_until(lambda: node.find(refused), "refused")
             assert get(node.edge, "b.example", authority)[0] == 200
 
@@ -127,7 +127,9 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
             config.write_text(changed + SITE.format(origin=origin.url))
             node.signal(signal.SIGHUP)
             wait_until(
-                lambda: any("cannot be served" in str(line.get("errors")) for line in node.log()),
+                lambda: any(
+                    "cannot load a certificate" in str(line.get("errors")) for line in node.log()
+                ),
                 "refused by the engine",
             )
             _, fields = get(node.edge, "b.example", authority, "/fresh?3")

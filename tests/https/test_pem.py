@@ -95,18 +95,16 @@ def test_a_key_of_another_certificate_is_told_with_both_places(
     certificate = write(tmp_path / "a.pem", b"# first line\n", server.pem)
     key = write(tmp_path / "b.key", issue("b").key_pem())
     text = fault_of(certificate, key)
-    assert f"{certificate}:2" in text and f"{key}:1" in text and "does not belong" in text
+    assert f"{certificate}:2" in text and f"{key}:1" in text and "does not match" in text
 
 
 def test_what_cannot_be_read_is_told_with_the_way_out(tmp_path: Path) -> None:
     key = write(tmp_path / "a.key", SERVER.key_pem())
     certificate = write(tmp_path / "a.pem", SERVER.pem, MIDDLE.pem)
     assert "No such file" in fault_of(tmp_path / "gone.pem", key)
-    assert "no key for this certificate" in fault_of(certificate)
-    assert "no certificate for this key" in fault_of(key)
-    assert "there is no certificate of a server in" in fault_of(
-        write(tmp_path / "no" / "x.txt").parent
-    )
+    assert "no private key matches this certificate" in fault_of(certificate)
+    assert "no certificate matches this private key" in fault_of(key)
+    assert "no server certificate found in" in fault_of(write(tmp_path / "no" / "x.txt").parent)
     locked = write(tmp_path / "locked.key", SERVER.key_pem(b"secret"))
     assert "openssl pkey -in" in fault_of(certificate, locked)
     der = write(tmp_path / "a.der", SERVER.certificate.public_bytes(Encoding.DER))
@@ -126,7 +124,7 @@ def test_what_clients_will_refuse_is_served_with_a_remark(tmp_path: Path) -> Non
 
     assert "fullchain.pem" in remarks_of(SERVER.pem, SERVER.key_pem())
     old = issue("o.example", MIDDLE, names=("o.example",), days=-3)
-    assert "has expired on" in remarks_of(old.pem, MIDDLE.pem, old.key_pem())
+    assert "expired on" in remarks_of(old.pem, MIDDLE.pem, old.key_pem())
     nameless = issue("n.example", MIDDLE)
     assert "subjectAltName" in remarks_of(nameless.pem, MIDDLE.pem, nameless.key_pem())
     assert "chmod 600" in remarks_of(SERVER.pem, MIDDLE.pem, SERVER.key_pem(), mode=0o644)
@@ -158,4 +156,4 @@ def test_an_rsa_key_is_refused_whichever_of_its_numbers_is_damaged(tmp_path: Pat
     own = key.private_numbers()
     for number in (own.p, own.q, own.d, own.dmp1, own.dmq1, own.iqmp):
         damaged = der.replace(number.to_bytes(256)[-64:], (number ^ 2).to_bytes(256)[-64:])
-        assert "is damaged" in fault_of(certificate, write_key(damaged))
+        assert "cannot parse" in fault_of(certificate, write_key(damaged))

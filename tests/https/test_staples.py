@@ -79,10 +79,10 @@ async def test_what_is_good_is_shown_until_it_is_revoked(port: int, respond: Res
     assert shown
     assert not await staples.follow([certificate])
     now = datetime.now(UTC)
-    with pytest.raises(StapleRefused, match="its answer is for"):
+    with pytest.raises(StapleRefused, match="is only valid from"):
         check(shown, one.certificate, ROOT.certificate, now + timedelta(days=3))
     stranger = issue("authority", is_authority=True)
-    with pytest.raises(StapleRefused, match="not signed by the authority"):
+    with pytest.raises(StapleRefused, match="not signed by the issuing CA"):
         check(shown, one.certificate, stranger.certificate, now)
     other = issue("b.example", ROOT, names=("b.example",))
     with pytest.raises(StapleRefused, match="another certificate"):

@@ -261,7 +261,7 @@ async def test_what_the_group_has_no_room_for_is_offered_once_and_stays_with_its
         with pytest.raises(CommandRefused):
             await vault.put("tickets", bytes(25))
         await vault.close()
-    assert sum("no room" in record.message for record in caplog.records) == 1
+    assert sum("secret store full" in record.message for record in caplog.records) == 1
 
 
 @pytest.mark.slow

@@ -107,7 +107,7 @@ def test_a_file_that_a_trainer_has_left_half_written_changes_nothing(node: Serve
 
 
 def test_whoever_configures_an_adviser_keeps_it(node: ServedNode) -> None:
-    with pytest.raises(AdminRefused, match="`policy.weights_file` names this node's adviser"):
+    with pytest.raises(AdminRefused, match="weights are set by `policy.weights_file`"):
         ask_adviser(node)
 
 

@@ -195,12 +195,12 @@ async def test_a_child_that_fails_is_told_and_the_next_one_learns(
 ) -> None:
     (tmp_path / "learned.json").write_text("{")
     learning, world = open_learning(tmp_path)
-    assert "begins anew" in caplog.text
+    assert "policy weights unusable" in caplog.text
     failures = {
         "code -9": ["sh", "-c", "kill -9 $$"],
         "invalid policy weights file": ["echo", "{"],
         "No such file": [str(tmp_path / "gone")],
-        "had not ended": ["sleep", "999"],
+        "did not finish": ["sleep", "999"],
     }
     for reason, learning.command in failures.items():
         with monkeypatch.context() as patch:

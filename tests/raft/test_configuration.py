@@ -112,18 +112,18 @@ def test_addresses_travel_with_the_members() -> None:
     [
         (START, [Change(ChangeKind.REMOVE, 9)], "not a member"),
         (START, [Change(ChangeKind.DEMOTE, 9)], "not a member"),
-        (START, [Change(ChangeKind.ADD_VOTER, 0)], "not positive"),
+        (START, [Change(ChangeKind.ADD_VOTER, 0)], "expected a positive integer"),
         (Configuration(voters=(1,)), [Change(ChangeKind.REMOVE, 1)], "no voter"),
         (
             Configuration(voters=(1, 2), removed=(3,)),
             [Change(ChangeKind.ADD_LEARNER, 3)],
-            "never comes back",
+            "cannot be reused",
         ),
-        (Configuration(voters=(1, 2), outgoing=(1,)), [], "joint already"),
+        (Configuration(voters=(1, 2), outgoing=(1,)), [], "joint configuration"),
         (
             Configuration(voters=(1, 2, 3), witnesses=(3,)),
             [Change(ChangeKind.ADD_VOTER, 3)],
-            "witness, or back",
+            "to or from a witness",
         ),
         (
             Configuration(voters=(1, 2, 3), witnesses=(3,)),

@@ -103,7 +103,7 @@ def push_what_breaks_half_the_pages(group: RevisionGroup, capsys: Capture) -> No
         group.wait_for(3)
     said = capsys.readouterr()
     assert code == exit_codes.FAILED
-    assert "hits ask the origin for another path" in said.out
+    assert "hits would request a different path from the origin" in said.out
     assert "revision 4 was given up, 3 stays in force" in said.err
     (taster,) = wrong
     assert f"requests failed on node {taster}, 0 of" in said.err
@@ -122,7 +122,7 @@ def push_twice_at_once(group: RevisionGroup) -> None:
         answers = dict(zip((2, 3), pool.map(push, (2, 3)), strict=True))
     (winner,) = (node for node, answer in answers.items() if answer == 5)
     refusal = str(answers[5 - winner])
-    assert "revision 5 came first" in refusal and f'+to = "/of-{winner}"' in refusal
+    assert "revision 5 was pushed first" in refusal and f'+to = "/of-{winner}"' in refusal
     group.wait_for(5)
     assert {group.get(node, "/p-new") for node in group.nodes} == {(200, f"/of-{winner}")}
 
@@ -168,7 +168,7 @@ def lose_the_majority(group: RevisionGroup, capsys: Capture) -> None:
     last.edge, last.admin = parse_address(line["edge"]), parse_address(line["admin"])
     assert not find_wrong(group)
     assert group.push(3, group.origin.site(BREAKS_HALF)) == exit_codes.FAILED
-    assert "no majority of the group answers: nothing was changed" in capsys.readouterr().err
+    assert "the cluster has no quorum: nothing was changed" in capsys.readouterr().err
 
 
 @pytest.mark.needs("etcd", *PROGRAMS)

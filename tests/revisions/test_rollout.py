@@ -71,7 +71,9 @@ def test_where_the_others_are_idle_the_taster_is_measured_by_its_own_past() -> N
 def test_no_traffic_is_called_neither_good_nor_bad() -> None:
     state, taken_s = run({1: 0, 2: 0}, bad=1.0)
     assert (state.stable, taken_s) == (2, 0)
-    assert state.entries[-1].verdict == "not tasted: there was no request in the last minute"
+    assert (
+        state.entries[-1].verdict == "canary phase skipped: there was no request in the last minute"
+    )
 
 
 def test_who_is_silent_is_waited_for_but_not_for_ever() -> None:

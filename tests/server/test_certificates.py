@@ -70,7 +70,7 @@ async def test_a_certificate_that_ends_is_told_with_the_command_that_renews_it(
     assert (row["file"], row["expiring_soon"], row["fix"]) == (str(file), True, "renew it")
 
     def find_warnings() -> list[str]:
-        return [vars(each)["remedy"] for each in caplog.records if "expire" in each.message]
+        return [vars(each)["fix"] for each in caplog.records if "expire" in each.message]
 
     async with asyncio.timeout(30):
         while not find_warnings():

@@ -42,7 +42,7 @@ async def test_failed_work_of_any_kind_is_counted_and_needs_attention(
         await node.stop(1_000)
         logs.stop()
     (row,) = live["alerts"]
-    assert "3 in all, last by `KeyError`" in row["text"]
+    assert "3, most recently `KeyError`" in row["text"]
     assert "secret" not in str(live)
     live["status"]["failures"]["last_ago_s"] = FAILURE_S
     assert find_attention(live["status"], []) == []

@@ -36,7 +36,7 @@ def test_idle_clients_of_every_port_leave_files_for_all_others(tmp_path: Path) -
         contextlib.ExitStack() as stack,
     ):
         assert node.get("/fresh")[0] == 200
-        warning = node.find("fewer connections than configured: the limit of open files is low")
+        warning = node.find("open file limit too low, connection limits reduced")
         assert warning is not None
         assert (warning["open_files"], warning["connections_max"]) == (256, 128)
         ready = node.find("ready")

@@ -82,7 +82,7 @@ def test_the_deadline_cuts_what_does_not_end(tmp_path: Path) -> None:
         with pytest.raises((http.client.IncompleteRead, OSError)):
             connection.getresponse().read()
         connection.close()
-    assert node.find("stopped; requests in flight were cut at the deadline")
+    assert node.find("stopped, in-flight requests aborted at the deadline")
 
 
 @pytest.mark.slow
@@ -230,7 +230,7 @@ def test_the_supervisor_hears_of_start_life_reload_and_end(
             assert ready == "READY=1\nSTATUS=serving"
             config.write_text("nonsense")
             node.signal(signal.SIGHUP)
-            assert "the old one serves" in hear("READY=1")[-1]
+            assert "serving with the previous configuration" in hear("READY=1")[-1]
             node.signal(signal.SIGTERM)
             assert hear("STOPPING=1") == ["STOPPING=1"]
             assert node.wait() == 0

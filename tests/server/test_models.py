@@ -58,7 +58,7 @@ async def test_a_missing_or_damaged_file_changes_nothing_but_a_log_line(
             while not caplog.records:
                 vault._on_change()
                 await asyncio.sleep(0.01)
-            assert "no node has given" in (await taker.describe())["error"]
+            assert "cannot download model" in (await taker.describe())["error"]
             assert folder.find_active() == name_model(old)
             files.lost = False
             vault._on_change()
@@ -70,7 +70,7 @@ async def test_a_missing_or_damaged_file_changes_nothing_but_a_log_line(
 
 async def test_the_group_remembers_its_models_and_the_way_back(tmp_path: Path) -> None:
     record = ModelRecord(FileVault(tmp_path))
-    with pytest.raises(ModelInvalid, match="nothing was in use"):
+    with pytest.raises(ModelInvalid, match="no model was active"):
         await record.roll_back()
     names = [f"{number:064x}" for number in range(1, MODELS_MAX + 3)]
     for at, name in enumerate(names):

@@ -93,8 +93,8 @@ def test_a_reload_changes_what_is_stored_already_and_a_dry_run_nothing(
     assert (status, fields["location"]) == (308, "/elsewhere")
     assert "site.default.redirect[1].path\t/fresh" in ctl(node, "show", "-o", "plain").stdout
     assert ctl(node, "reload").stdout == "nothing has changed\n"
-    wait_until(lambda: node.find("the configuration was reloaded"), "a line in the log")
-    line = node.find("the configuration was reloaded")
+    wait_until(lambda: node.find("configuration reloaded"), "a line in the log")
+    line = node.find("configuration reloaded")
     assert line is not None
     assert line["by"] == "admin 127.0.0.1"
 
@@ -109,7 +109,7 @@ def test_a_file_with_faults_changes_nothing(node: ServedNode, file: Path) -> Non
     assert ctl(node, "validate", str(file)).returncode == 2
     assert node.get("/fresh")[0] == HTTPStatus.OK
     node.signal(signal.SIGHUP)
-    event = "the configuration was not reloaded, the old one stays in force"
+    event = "configuration reload failed"
     wait_until(lambda: count_reloads(node, event) == 2, "the refusal of SIGHUP")
     assert node.get("/fresh")[0] == HTTPStatus.OK
     file.write_text(good + REDIRECT)

@@ -33,7 +33,7 @@ def test_a_data_directory_belongs_to_one_node(tmp_path: Path) -> None:
 
 def test_a_data_directory_that_is_a_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    with pytest.raises(StartError, match="cannot be used"):
+    with pytest.raises(StartError, match="cannot use"):
         DataDirectory(tmp_path / "file").open()
 
 
@@ -53,7 +53,7 @@ def test_a_port_shared_by_its_owner_is_still_taken() -> None:
 
 
 def test_other_reasons_not_to_bind_are_told_apart() -> None:
-    for number, text in ((errno.EACCES, "1024"), (errno.EADDRNOTAVAIL, "no interface")):
+    for number, text in ((errno.EACCES, "1024"), (errno.EADDRNOTAVAIL, "no network interface")):
         error = describe_bind_error(OSError(number, ""), Address("10.9.9.9", 80), "--edge")
         assert text in error.hint
         assert not isinstance(error, AddressInUse)

@@ -61,7 +61,7 @@ def test_hits_go_on_and_removed_objects_stay_away(tmp_path: Path, number: signal
             node.signal(number)
             node.wait()
         with running(tmp_path, origin, "second") as node:
-            line = wait_for_line(node, "the cache is back")
+            line = wait_for_line(node, "cache restored")
             assert line["objects"] == 3
             assert line["after"] == ("clean" if number == signal.SIGTERM else "killed")
             assert fetch(node) == (200, BODY)
@@ -107,12 +107,12 @@ def test_another_origin_or_size_starts_empty_and_says_why(tmp_path: Path) -> Non
         with running(tmp_path, origin, "first") as node:
             assert fetch(node) == (200, BODY)
         with running(tmp_path, other, "second") as node:
-            reason = wait_for_line(node, "the cache starts empty")["reason"]
+            reason = wait_for_line(node, "cache starting empty")["reason"]
             assert reason == "the origin has changed"
             assert fetch(node) == (200, BODY)
             assert other.request_count == 1
         with running(tmp_path, other, "third", "--memory", "24MiB") as node:
-            reason = wait_for_line(node, "the cache starts empty")["reason"]
+            reason = wait_for_line(node, "cache starting empty")["reason"]
             assert reason == "the configured cache size has changed"
 
 

@@ -244,7 +244,7 @@ def test_a_batch_that_another_one_replaced_is_refused_when_it_comes_back() -> No
         disk.sync()
     disk.platter.close()
     assert disk.platter.turn_back(Chance(1)) == "batch"
-    with pytest.raises(DAMAGE, match="not the batch that was written here last"):
+    with pytest.raises(DAMAGE, match="checksum chain broken"):
         disk.boot()
 
 

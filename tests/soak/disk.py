@@ -163,8 +163,8 @@ class Soak:
                 self._check()
                 self._say(self._tell())
             if life:
-                wait_until(lambda: self.node.find("the cache is back"), "the scan ends")
-                self._say(f"after the kill: {self.node.find('the cache is back')}")
+                wait_until(lambda: self.node.find("cache restored"), "the scan ends")
+                self._say(f"after the kill: {self.node.find('cache restored')}")
 
     def _kill_and_start(self) -> None:
         held = self._read_metric('cache_objects{state="live"}')

@@ -161,7 +161,7 @@ def replace(world: World, machines: Machines) -> None:
     said = machines.type(4, *find_lines(said))
     assert f"ns4.{ZONE}. A {world.address(4)}" in said and f"ns1.{ZONE}" not in said
     said = machines.type(2, "sh -c 'neurocache doctor | grep -A1 zone'")
-    assert re.search(f"fail +zone +ns1.{ZONE} leads to {world.address(1)}", said)
+    assert re.search(f"fail +zone +ns1.{ZONE} points to {world.address(1)}", said)
     assert f"add the name server ns4.{ZONE} at {world.address(4)}" in said
 
 

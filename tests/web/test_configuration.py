@@ -31,7 +31,9 @@ async def test_an_operator_changes_the_configuration_and_goes_back(tmp_path: Pat
 
             await text.fill(group.origin.site('[[site.rewrite]]\npath = "/*"\nto = "/b"\n'))
             await page.get_by_role("button", name="Show what would change").click()
-            await page.get_by_text("1 of 1 hits ask the origin for another path").wait_for()
+            await page.get_by_text(
+                "1 of 1 hits would request a different path from the origin"
+            ).wait_for()
             assert not await find_barriers(page)
             await page.get_by_role("button", name="Push to all nodes").click()
             await page.get_by_text("Revision 2 is in force on 1 of 1 nodes").wait_for()

@@ -155,7 +155,7 @@ class Answers(asyncio.Protocol):
 
     def _fail(self, error: BaseException) -> None:
         """A bug of ours: the client must not wait for an answer that never comes."""
-        _logger.error("a request failed unexpectedly", exc_info=error)
+        _logger.error("kv request failed unexpectedly", exc_info=error)
         self._abort()
 
     def _make_failure(self, number: int, error: NeuroCacheError) -> Message:

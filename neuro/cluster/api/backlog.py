@@ -83,7 +83,7 @@ class Backlog:
             longest = next(iter(self._slow))
             unsent_bytes -= longest.unsent_bytes
             del self._slow[longest]
-            _log.warning("a client that does not read its answers is cut off")
+            _log.warning("slow kv client disconnected")
             longest.cut_off()
 
     def forget(self, client: SlowClient) -> None:

@@ -107,7 +107,7 @@ class ApiConnection(Answers):
         try:
             return read_role(tls.getpeercert(binary_form=True) or b"")
         except CertificateError as error:
-            _logger.warning("a client has a role that is not known", extra={"reason": str(error)})
+            _logger.warning("unknown role in client certificate", extra={"reason": str(error)})
             return ClientRole.READER
 
     def data_received(self, data: bytes) -> None:
@@ -265,7 +265,7 @@ class ApiConnection(Answers):
             elif (call := host.requests.calls.get(op)) is not None:
                 answer = await call(message, _timeout_ms(message))
             else:
-                raise InvalidRequest(f"there is no operation `{op}`")
+                raise InvalidRequest(f"unknown operation `{op}`")
         except NeuroCacheError as error:
             self._write(self._make_failure(number, error), encoding)
             return
@@ -280,9 +280,13 @@ class ApiConnection(Answers):
     async def _stream(self, number: int, message: Message, encoding: Encoding) -> None:
         task = asyncio.current_task()
         if number in self._streams or task is None:
-            raise InvalidRequest(f"id {number} is in use")
+            raise InvalidRequest(
+                f"request id {number} is already in use by a stream on this connection"
+            )
         if len(self._streams) >= STREAM_COUNT_MAX:
-            raise InvalidRequest(f"a connection has at most {STREAM_COUNT_MAX} streams")
+            raise InvalidRequest(
+                f"too many streams on this connection: the limit is {STREAM_COUNT_MAX}"
+            )
         self._streams[number] = task
         try:
             async for event in self._host.streams.open(message):

@@ -45,4 +45,6 @@ def check_allowed(role: ClientRole, op: str) -> None:
     if role is ClientRole.ADMIN or op in _READER or (role is ClientRole.WRITER and op in _WRITER):
         return
     needed = ClientRole.WRITER if op in _WRITER else ClientRole.ADMIN
-    raise Forbidden(f"`{op}` needs the role `{needed}`, this certificate has `{role}`")
+    raise Forbidden(
+        f"permission denied: `{op}` requires the role `{needed}`, but this certificate has `{role}`"
+    )

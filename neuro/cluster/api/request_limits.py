@@ -22,7 +22,7 @@ def check_value(value: bytes) -> bytes:
         ClientError: it is; nothing was sent.
     """
     if len(value) > VALUE_BYTES_MAX:
-        text = f"a value has at most {VALUE_BYTES_MAX >> 20} MiB, this one {len(value):,} bytes"
+        text = f"value too large: {len(value):,} bytes, the limit is {VALUE_BYTES_MAX >> 20} MiB"
         raise ClientError(text, remote_code="value_too_large")
     return value
 
@@ -34,5 +34,7 @@ def check_request(size_bytes: int) -> None:
         ClientError: it would end the connection; nothing was sent.
     """
     if size_bytes > REQUEST_BYTES_MAX:
-        text = f"a request has at most {REQUEST_BYTES_MAX >> 20} MiB, this one {size_bytes:,} bytes"
+        text = (
+            f"request too large: {size_bytes:,} bytes, the limit is {REQUEST_BYTES_MAX >> 20} MiB"
+        )
         raise ClientError(text, remote_code="limit_reached")

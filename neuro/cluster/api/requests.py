@@ -13,6 +13,7 @@ from neuro import native
 from neuro.cluster.api.values import take_bytes
 from neuro.cluster.client.errors import InvalidKey, InvalidRequest, make_client_error
 from neuro.cluster.machine import KeyValueMachine, Op, Outcome, Record, explain_key, make_payload
+from neuro.cluster.machine.error_messages import describe_rejection, translate_reason
 from neuro.cluster.machine.limits import TXN_ITEM_COUNT_MAX
 from neuro.cluster.machine.machine import PAGE_COUNT_MAX
 from neuro.cluster.member.replica import Replica, ReplicaStatus, split_member_address
@@ -28,17 +29,6 @@ Message = dict[str, Any]
 Proposal = tuple[bytes, bool]
 """A command's payload, and whether it frees space."""
 _INTEGER_MAX: Final = (1 << 63) - 1
-_MESSAGES: Final = {
-    "not_found": "there is no such key",
-    "compare_failed": "the key is not as expected",
-    "lease_not_found": "there is no such lease",
-    "session_expired": "the session is forgotten",
-    "session_stale": "the command was acknowledged before",
-    "session_full": "too many results of the session are unacknowledged",
-    "value_too_large": "the value is too large",
-    "compacted": "that revision is forgotten or yet to come",
-    "limit_reached": "a limit of the store is reached",
-}
 
 
 def take_number(message: Message, name: str, default: int = 0) -> int:
@@ -50,7 +40,8 @@ def take_number(message: Message, name: str, default: int = 0) -> int:
     value = message.get(name, default)
     if type(value) is not int or not 0 <= value <= _INTEGER_MAX:
         raise InvalidRequest(
-            f"`{name}` is a whole number, 0 or more", remote_code="invalid_request"
+            f"invalid `{name}`: expected a non-negative 64-bit integer, got {value!r:.40}",
+            remote_code="invalid_request",
         )
     return value
 
@@ -59,7 +50,7 @@ def take_flag(message: Message, name: str) -> bool:
     """True or false; false where it is missing."""
     value = message.get(name, False)
     if not isinstance(value, bool):
-        raise InvalidRequest(f"`{name}` is true or false")
+        raise InvalidRequest(f"invalid `{name}`: expected true or false, got {value!r:.40}")
     return value
 
 
@@ -70,7 +61,7 @@ def take_key(message: Message, name: str = "key", *, may_be_empty: bool = False)
         return ""
     reason = explain_key(value)
     if reason is not None:
-        raise InvalidKey(reason)
+        raise InvalidKey(translate_reason(reason))
     return str(value)
 
 
@@ -97,9 +88,11 @@ def describe(key: str, record: Record, *, with_value: bool = True) -> Message:
 
 
 def _make_outcome_error(outcome: Outcome) -> Exception:
-    code = outcome.code
-    text = outcome.facts.get("reason") or _MESSAGES.get(code, code.replace("_", " "))
-    return make_client_error({**outcome.facts, "code": code, "message": text, "certain": True})
+    text = describe_rejection(outcome)
+    error = {**outcome.facts, "code": outcome.code, "message": text, "certain": True}
+    if "reason" in error:
+        error["reason"] = text
+    return make_client_error(error)
 
 
 class Requests:
@@ -153,7 +146,7 @@ class Requests:
         after = take_key(message, "after", may_be_empty=True)
         limit = take_number(message, "limit", PAGE_COUNT_MAX)
         if not 1 <= limit <= PAGE_COUNT_MAX:
-            raise InvalidRequest(f"`limit` is 1 to {PAGE_COUNT_MAX}")
+            raise InvalidRequest(f"invalid `limit`: expected 1 to {PAGE_COUNT_MAX}, got {limit}")
         keys_only = take_flag(message, "keys_only")
         revision = take_number(message, "revision")
         page = self._machine.scan(prefix, after=after, count_max=limit, revision=revision)
@@ -222,8 +215,8 @@ class Requests:
 async def _refuse_invitations(_message: Message, _timeout_ms: int) -> Message:
     """A member that keeps its group's door puts its own operations in the place of this."""
     raise InvalidRequest(
-        "this node invites nobody: ask a member with data that was started by `neurocache up` or "
-        "`neurocache join`, or has `cluster.managed_ca`"
+        "this node cannot manage join tokens: use a member that stores data and was set up by "
+        "`neurocache up` or `neurocache join`, or has `cluster.managed_ca` enabled"
     )
 
 
@@ -288,7 +281,7 @@ def _cas(message: Message) -> Proposal:
         revision = take_number(message, "expected_revision")
     expected = take_bytes(message, "expected")
     if revision is None and expected is None:
-        raise InvalidRequest("`cas` needs `expected_revision` or `expected`")
+        raise InvalidRequest("`cas` requires `expected_revision` or `expected`")
     key, value = take_key(message), take_value(message)
     arguments = (key, revision, expected, value, take_number(message, "lease"))
     return _propose(message, Op.CAS, *arguments)
@@ -330,9 +323,11 @@ def _compact(message: Message) -> Proposal:
 def _take_list(message: Message, name: str) -> list[Message]:
     items = message.get(name, [])
     if not isinstance(items, list) or not all(isinstance(item, dict) for item in items):
-        raise InvalidRequest(f"`{name}` is a list of objects")
+        raise InvalidRequest(f"invalid `{name}`: expected a list of objects")
     if len(items) > TXN_ITEM_COUNT_MAX:
-        raise InvalidRequest(f"`{name}` has at most {TXN_ITEM_COUNT_MAX} items")
+        raise InvalidRequest(
+            f"too many items in `{name}`: {len(items)}, the limit is {TXN_ITEM_COUNT_MAX}"
+        )
     return items
 
 
@@ -349,7 +344,9 @@ def _take_operation(item: Message) -> list[Any]:
         return ["put", take_key(item), take_value(item), take_number(item, "lease")]
     if kind in ("get", "delete"):
         return [kind, take_key(item)]
-    raise InvalidRequest("`op` of a transaction is `put`, `get` or `delete`")
+    raise InvalidRequest(
+        f"invalid `op` in a transaction: expected `put`, `get` or `delete`, got {kind!r:.40}"
+    )
 
 
 def _take_change(item: Message) -> Change:
@@ -357,10 +354,12 @@ def _take_change(item: Message) -> Change:
         kind = ChangeKind[str(item.get("kind", "")).upper()]
     except KeyError:
         kinds = ", ".join(f"`{known.name.lower()}`" for known in ChangeKind)
-        raise InvalidRequest(f"`kind` is one of {kinds}") from None
+        raise InvalidRequest(
+            f"invalid `kind`: expected one of {kinds}, got {item.get('kind')!r:.40}"
+        ) from None
     address = item.get("address", "")
     if not isinstance(address, str):
-        raise InvalidRequest("`address` is text")
+        raise InvalidRequest(f"invalid `address`: expected a string, got {address!r:.40}")
     node = take_number(item, "node")
     if kind not in (ChangeKind.REMOVE, ChangeKind.DEMOTE):
         check_newcomer(node, address)
@@ -417,7 +416,7 @@ def check_newcomer(node: int, address: str) -> None:
         InvalidRequest: with the reason.
     """
     if not 1 <= node <= NODE_ID_MAX:
-        raise InvalidRequest(f"{node} can not be the id of a node: 1 to {NODE_ID_MAX}")
+        raise InvalidRequest(f"invalid node ID {node}: expected 1 to {NODE_ID_MAX}")
     if not address:
         return
     raft_address, client_address = split_member_address(address)
@@ -427,7 +426,9 @@ def check_newcomer(node: int, address: str) -> None:
         except UnitError as error:
             raise InvalidRequest(error.message) from error
         if not port:
-            raise InvalidRequest(f"`{part}` needs the port that node {node} listens on")
+            raise InvalidRequest(
+                f"invalid address `{part}`: expected the port that node {node} listens on, got 0"
+            )
 
 
 def describe_members(

@@ -110,7 +110,7 @@ class ClientApi:
         try:
             self._trust.admit(transport)
         except CertificateError as error:
-            _log.warning("a client is refused", extra={"reason": error.message})
+            _log.warning("kv client rejected", extra={"reason": error.message})
             return False
         return True
 

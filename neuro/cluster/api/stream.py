@@ -107,7 +107,7 @@ class Streams:
         compacted = watch.find_compacted()
         if compacted is not None:
             raise Compacted(
-                f"revisions up to {compacted} are forgotten",
+                f"revisions up to {compacted} have been compacted",
                 details={"compacted": compacted},
                 remote_code="compacted",
             )

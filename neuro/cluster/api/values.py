@@ -33,7 +33,7 @@ def take_bytes(message: dict[str, Any], name: str) -> bytes | None:
             return base64.b64decode(encoded, validate=True)
     except binascii.Error:
         pass
-    raise InvalidRequest(f"`{name}` is text or bytes, or `{name}_b64` is base64")
+    raise InvalidRequest(f"invalid `{name}`: expected a string or bytes, or base64 in `{name}_b64`")
 
 
 def make_json_ready(value: Any, *, has_text: bool = True) -> Any:

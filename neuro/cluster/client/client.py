@@ -171,7 +171,9 @@ class Client:
                 is_sent = True
                 return await connection.request(message)
         except TimeoutError:
-            text = f"`{endpoint}` {'has not answered' if is_sent else 'gives no sign of life'}"
+            text = (
+                f"`{endpoint}` {'did not respond to the request' if is_sent else 'is unresponsive'}"
+            )
             raise MemberSilent(text, is_certain=not is_sent) from None
 
     def _judge(self, attempts: Attempts, error: ClientError, *, is_read: bool) -> None:
@@ -298,7 +300,7 @@ class Client:
                 finally:
                     await connection.close()
             except TimeoutError:
-                attempts.may_retry(MemberSilent(f"`{endpoint}` has fallen silent"))
+                attempts.may_retry(MemberSilent(f"`{endpoint}` stopped responding"))
             except ClientError as error:
                 if not attempts.may_retry(error):
                     raise

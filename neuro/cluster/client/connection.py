@@ -141,7 +141,7 @@ class ClientConnection:
                 for message, _ in self._decoder:
                     await self._deliver(message)
         except (OSError, FrameError) as error:
-            reason = f"the connection broke: {error}"
+            reason = f"connection lost: {error}"
         finally:
             self._abandon(reason)
 

@@ -121,7 +121,7 @@ def make_client_error(error: dict[str, Any]) -> ClientError:
     }
     message = str(error.get("message", code))
     if "maximum" in details and "limit" in details:
-        message = f"{message}: {details['limit']}, at most {details['maximum']}"
+        message = f"{message}: {details['limit']} (maximum {details['maximum']})"
     return _CLASSES.get(code, ClientError)(
         message,
         remote_code=code,

@@ -146,7 +146,7 @@ class Attempts:
         failures = self._failures
         said = "; ".join(_describe(endpoint, error) for endpoint, error in failures.items())
         if self.may_have_effect and not is_read:
-            text = f"no answer within {timeout_ms} ms: {said}"
+            text = f"no response within {timeout_ms} ms: {said}"
             return OutcomeUnknown(text, remote_code="outcome_unknown")
         if failures and self._is_nobody_there:
             code = next(reversed(failures.values())).remote_code
@@ -155,13 +155,13 @@ class Attempts:
         if any(_is_leaderless(error) for error in failures.values()):
             text = f"no leader within {timeout_ms} ms: {said}"
             return RequestTimeout(text, remote_code="no_leader")
-        text = f"no answer within {timeout_ms} ms: {said}"
+        text = f"no response within {timeout_ms} ms: {said}"
         return RequestTimeout(text, remote_code="request_timeout")
 
 
 def _describe(endpoint: Address, error: ClientError) -> str:
     name = f"`{endpoint}`"
-    return error.message if name in error.message else f"{name} says: {error.message}"
+    return error.message if name in error.message else f"{name}: {error.message}"
 
 
 def _is_leaderless(error: ClientError) -> bool:
@@ -177,10 +177,10 @@ def check_serves(endpoint: Address, status: dict[str, Any]) -> None:
         ClusterUnreachable: it was removed from its group.
     """
     if status.get("removed"):
-        text = f"`{endpoint}` was removed from its group"
+        text = f"`{endpoint}` was removed from its cluster"
         raise ClusterUnreachable(text, remote_code="member_removed", endpoints=str(endpoint))
     if not status.get("leader"):
-        text = f"`{endpoint}` knows no leader"
+        text = f"`{endpoint}` has no leader"
         raise NotLeader(text, remote_code="not_leader", details={"leader": {"node": 0}})
 
 
@@ -225,20 +225,23 @@ def make_unreachable(endpoint: Address, error: OSError) -> ClusterUnreachable:
     """The failure to connect: nothing was sent."""
     # Those of TLS are told by their attributes: a client without TLS does not load `ssl`.
     reason, code = error.strerror or str(error), "cluster_unreachable"
-    text = f"no node answers at `{endpoint}`: {reason}"
+    text = f"cannot connect to `{endpoint}`: {reason}"
     if untrusted := getattr(error, "verify_message", ""):
         text = f"the certificate of `{endpoint}` is not trusted: {untrusted}"
         code = "node_untrusted"
     elif getattr(error, "reason", "") in _NO_TLS:
-        text = f"`{endpoint}` does not speak TLS"
+        text = f"`{endpoint}` does not use TLS"
         code = "tls_unwanted"
     return ClusterUnreachable(text, remote_code=code, endpoints=str(endpoint))
 
 
 def make_unwelcome(endpoint: Address, *, has_tls: bool) -> ClusterUnreachable:
     """The failure of a connection that ended at the first word: nothing was done."""
-    text, code = f"`{endpoint}` asks for TLS, or is not a node's client port", "tls_missing"
+    text, code = f"`{endpoint}` requires TLS, or is not a node's client port", "tls_missing"
     if has_tls:
-        text = f"`{endpoint}` refuses the certificate: revoked, expired or of another authority"
+        text = (
+            f"`{endpoint}` rejected the client certificate: it is revoked, expired or issued by "
+            "another CA"
+        )
         code = "certificate_refused"
     return ClusterUnreachable(text, remote_code=code, endpoints=str(endpoint))

@@ -139,9 +139,9 @@ class EtcdClient:
         version = str(answer.get("etcdserver", "")) if status == _HTTP_OK else ""
         numbers = tuple(int(part) for part in version.split(".")[:2] if part.isdecimal())
         if len(numbers) < len(VERSION_MIN) or numbers < VERSION_MIN:
-            found = f"is version {version}" if numbers else "is no etcd"
+            found = f"runs version {version}" if numbers else "is not etcd"
             raise EtcdRefused(
-                f"what answers at {self.endpoint} {found}: etcd 3.4 or later is needed"
+                f"the server at {self.endpoint} {found}: etcd 3.4 or later is required"
             )
 
     async def read(self, key: bytes, end: bytes = b"", *, revision: int = 0) -> Page:
@@ -247,7 +247,7 @@ class EtcdClient:
                 exchange = await endpoint.take()
         except (TimeoutError, LogUnavailable) as error:
             self._pass_over(endpoint)
-            raise LogUnavailable(f"etcd at {endpoint.address} does not answer") from error
+            raise LogUnavailable(f"etcd at {endpoint.address} does not respond") from error
         try:
             async for line in exchange.listen("/v3/watch", body, self._fields()):
                 if line:
@@ -260,7 +260,7 @@ class EtcdClient:
             raise
         finally:
             exchange.close()
-        raise LogUnavailable(f"etcd at {endpoint.address} has ended the watch")
+        raise LogUnavailable(f"etcd at {endpoint.address} closed the watch")
 
     # ------------------------------------------------------------- one request
 
@@ -282,7 +282,8 @@ class EtcdClient:
         status, answer = await self._send("POST", "/v3/auth/authenticate", body, is_read=True)
         if status != _HTTP_OK:
             raise EtcdRefused(
-                f"etcd does not let the user `{access.user}` in: {_reason(answer)}", status=DENIED
+                f"etcd authentication failed for user `{access.user}`: {_reason(answer)}",
+                status=DENIED,
             )
         self._token = str(answer["token"])
 
@@ -297,7 +298,9 @@ class EtcdClient:
         if status != _HTTP_OK and any(word in _reason(answer) for word in _TOKEN_WORDS):
             # A token ends with the member that gave it, and after a while.
             if self._access.password is None:
-                raise EtcdRefused("etcd wants a user and a password", status=_UNAUTHENTICATED)
+                raise EtcdRefused(
+                    "etcd requires a user name and a password", status=_UNAUTHENTICATED
+                )
             await self.authenticate()
             status, answer = await self._send("POST", path, body, is_read=is_read)
         if status != _HTTP_OK:
@@ -309,7 +312,7 @@ class EtcdClient:
     ) -> tuple[int, dict[str, Any]]:
         """Asks each member in turn until one answers; after a write in doubt, no other."""
         self.request_count += 1
-        failure: ReplicaError = LogUnavailable("etcd does not answer")
+        failure: ReplicaError = LogUnavailable("etcd does not respond")
         for _ in self._endpoints:
             endpoint = self._endpoints[0]
             try:
@@ -321,7 +324,7 @@ class EtcdClient:
                     return status, answer
                 failure = _failure(status, answer, str(endpoint.address))
             except TimeoutError:
-                failure = OutcomeUnknown(f"etcd at {endpoint.address} does not answer")
+                failure = OutcomeUnknown(f"etcd at {endpoint.address} does not respond")
             except (LogUnavailable, OutcomeUnknown) as error:
                 failure = error
             self.failure_count += 1
@@ -358,24 +361,24 @@ def _failure(status: int, answer: dict[str, Any], endpoint: str) -> ReplicaError
     if code == _OUT_OF_RANGE:
         return EtcdCompacted(reason)
     if _is_refusal(status, answer):
-        return EtcdRefused(f"etcd at {endpoint} refuses: {reason}", status=code)
+        return EtcdRefused(f"etcd at {endpoint} rejected the request: {reason}", status=code)
     # Of all that may be wrong for a while, only this is said before anything is tried.
     kind = LogUnavailable if "no leader" in reason else OutcomeUnknown
-    return kind(f"etcd at {endpoint} cannot answer now: {reason}")
+    return kind(f"etcd at {endpoint} is temporarily unavailable: {reason}")
 
 
 def _take_events(line: dict[str, Any], start: int) -> Events:
     if "result" not in line:
         error = line.get("error", line)
-        raise EtcdRefused(f"etcd refuses the watch: {_reason(error)}")
+        raise EtcdRefused(f"etcd rejected the watch: {_reason(error)}")
     result = line["result"]
     revision = int(result["header"].get("revision", 0))
     if result.get("canceled"):
         if int(result.get("compact_revision", 0)):
-            raise EtcdCompacted("what was to be watched is forgotten")
-        raise EtcdRefused(f"etcd has ended the watch: {result.get('cancel_reason', '')}")
+            raise EtcdCompacted("the watched revision has been compacted")
+        raise EtcdRefused(f"etcd canceled the watch: {result.get('cancel_reason', '')}")
     if result.get("created") and revision < start - 1:
-        raise EtcdCompacted("etcd knows less than before: it was restored from a backup")
+        raise EtcdCompacted("etcd's revision decreased: it was restored from a backup")
     items = [
         _item(event["kv"], is_deleted=event.get("type") == "DELETE")
         for event in result.get("events", ())
@@ -412,7 +415,7 @@ class Exchange:
             )
         except OSError as error:  # those of TLS are some
             reason = error.strerror or str(error)
-            raise LogUnavailable(f"etcd at {address} cannot be reached: {reason}") from error
+            raise LogUnavailable(f"cannot connect to etcd at {address}: {reason}") from error
         return cls(address, reader, writer)
 
     @property
@@ -441,7 +444,10 @@ class Exchange:
             pieces.append(piece)
             size_bytes += len(piece)
             if size_bytes > ANSWER_BYTES_MAX:
-                raise OutcomeUnknown(f"the answer of {self._address} does not end")
+                raise OutcomeUnknown(
+                    f"the response from etcd at {self._address} exceeds {ANSWER_BYTES_MAX >> 20} "
+                    "MiB"
+                )
         if self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
             self._http.start_next_cycle()
         return status, b"".join(pieces)
@@ -502,7 +508,7 @@ class Exchange:
 
     def _broken(self, error: Exception | None) -> OutcomeUnknown:
         reason = str(error or "") or "closed"
-        return OutcomeUnknown(f"the connection to etcd at {self._address} broke: {reason}")
+        return OutcomeUnknown(f"lost the connection to etcd at {self._address}: {reason}")
 
 
 class Endpoint:

@@ -60,10 +60,11 @@ class Head:
             version = fields["version"]
             made = cls(**fields) if version == FORMAT_VERSION else None
         except (ValueError, KeyError, TypeError) as error:
-            raise EtcdStateWrong("the head of the group in etcd cannot be read") from error
+            raise EtcdStateWrong("cannot parse the cluster's head record in etcd") from error
         if made is None:
             raise EtcdStateWrong(
-                f"the group in etcd has format {version}, this program knows {FORMAT_VERSION}"
+                f"the cluster state in etcd has format {version}, but this build supports format "
+                f"{FORMAT_VERSION}"
             )
         return made
 

@@ -70,7 +70,7 @@ class EtcdLog:
         self.log_bytes = 0
         """About what the log takes in etcd since the state was stored last."""
         self.restore_count = 0
-        self.fault = "etcd was not reached yet"
+        self.fault = "not connected to etcd yet"
         """Why this node does not hear of others; empty while it does."""
         self.removed = ()
         """Nobody says in etcd that a node will not come back."""
@@ -146,7 +146,7 @@ class EtcdLog:
         except TimeoutError as error:
             self._client.is_well = False
             kind = OutcomeUnknown if is_begun else LogUnavailable
-            raise kind("etcd did not answer in time") from error
+            raise kind("the request to etcd timed out") from error
 
     async def _join(self, body: bytes) -> dict[str, Any]:
         ttl_ms, load, _ = commands.JOIN_HEAD.unpack_from(body)
@@ -160,12 +160,15 @@ class EtcdLog:
 
     async def _renew(self, body: bytes) -> dict[str, Any]:
         if not await self._client.keep_lease(self._lease):
-            raise LeaseLost("the lease of this node has ended")
+            raise LeaseLost("this node's lease has expired")
         key = self.layout.node(self.node)
         beat = put(key, body, self._lease)
         if await self._write(key, [has_lease(key, self._lease)], beat) is None:
-            _log.warning("another node has the id %d too: each ends the other's lease", self.node)
-            raise LeaseLost("another node has this one's id")
+            _log.warning(
+                "duplicate node id",
+                extra={"node_id": self.node, "fix": "give each node its own `--id`"},
+            )
+            raise LeaseLost(f"another node uses the same node ID ({self.node})")
         return {}
 
     async def _append(
@@ -173,7 +176,10 @@ class EtcdLog:
     ) -> dict[str, Any]:
         command, own = make_command(op, self.node, epoch, body), self.layout.node(self.node)
         if find_needed(command) > FIRST_VERSION:
-            raise MembersTooOld("nodes that agree in etcd do not tell each other what they know")
+            raise MembersTooOld(
+                "this command requires a newer cluster version, and clusters on etcd do not "
+                "negotiate versions"
+            )
         while self.head is not None:
             (head, revision), moved = self.head, self._head_moved
             self._word_count += 1
@@ -187,9 +193,9 @@ class EtcdLog:
                 return take_facts(op, outcome)
             page = await self._client.read(self.layout.head)
             if page.items and page.items[0].mod_revision == revision:
-                raise LeaseLost("the lease of this node has ended")
+                raise LeaseLost("this node's lease has expired")
             await moved.wait()  # somebody has stored the state: the watch will say so
-        raise LogUnavailable(f"the state in etcd is not known yet: {self.fault}")
+        raise LogUnavailable(f"the cluster state has not been loaded from etcd yet: {self.fault}")
 
     async def _write(
         self, key: bytes, compare: Sequence[Any], *writes: dict[str, Any]
@@ -217,22 +223,22 @@ class EtcdLog:
                     await self._load()
                 await self._listen()
             except EtcdCompacted as error:
-                _log.info("the state of the group is read anew: %s", error.message)
+                _log.info("reloading cluster state from etcd", extra={"reason": error.message})
                 self._is_loaded = False
             except TimeoutError:
-                self._note_fault("etcd is silent")
+                self._note_fault("the etcd watch timed out")
             except NeuroCacheError as error:
                 is_denied = isinstance(error, EtcdRefused) and error.status == DENIED
                 hint = f"; the user needs `readwrite` on the prefix `{self.layout.prefix.decode()}`"
                 self._note_fault(error.message + (hint if is_denied else ""))
             except (KeyError, ValueError, TypeError) as error:
-                self._note_fault(f"what lies in etcd is not of this program: {error!r}")
+                self._note_fault(f"the data in etcd is not in NeuroCache's format: {error!r}")
                 self._is_loaded = False
             await asyncio.sleep(RETRY_S)
 
     def _note_fault(self, fault: str) -> None:
         if fault != self.fault:
-            _log.warning("this node does not hear of others now: %s", fault)
+            _log.warning("etcd watch failed", extra={"reason": fault})
         self.fault = fault
 
     async def _listen(self) -> None:
@@ -244,7 +250,7 @@ class EtcdLog:
             async for events in watch:
                 self._patience.reschedule(loop.time() + self._silence_s)
                 if self.fault:
-                    _log.info("the group's log in etcd is followed", extra={"revision": start})
+                    _log.info("etcd watch established", extra={"revision": start})
                     self.fault = ""
                 for item in events.items:
                     self._take(item)
@@ -262,7 +268,7 @@ class EtcdLog:
         if item.key == self.layout.head:
             head = Head.from_bytes(item.value) if not item.is_deleted else None
             if head is None or self.head is None or head.identity != self.head[0].identity:
-                raise EtcdCompacted("the group was founded anew")
+                raise EtcdCompacted("the cluster was bootstrapped again")
             self._set_head(head, item.mod_revision)
         elif item.key.startswith(self.layout.nodes):
             self._take_node(self.machine, item)

@@ -123,9 +123,9 @@ async def load_state(
                     machine.secrets = SecretRecord.from_fields(*secrets)
                 number = 0
     except (ValueError, TypeError, IndexError, struct.error) as error:
-        raise EtcdStateWrong("the state of the group in etcd cannot be read") from error
+        raise EtcdStateWrong("cannot parse the cluster state in etcd") from error
     if number != SHARD_COUNT or digest.hexdigest() != head.digest:
-        raise EtcdStateWrong("the state of the group in etcd is damaged")
+        raise EtcdStateWrong("the cluster state in etcd is corrupt")
     return machine
 
 
@@ -198,7 +198,7 @@ class EtcdUpkeep:
 
     def start(self) -> None:
         """Begins."""
-        self._task = keep_running(self._run, "etcd upkeep")
+        self._task = keep_running(self._run, "etcd maintenance")
 
     async def stop(self) -> None:
         """Ends; a state that is half stored is nobody's."""
@@ -215,7 +215,7 @@ class EtcdUpkeep:
                 await self._store_state()
                 await self._forget_history()
             except NeuroCacheError as error:
-                _log.warning("etcd is not kept small: %s", error.message)
+                _log.warning("etcd maintenance failed", extra={"reason": error.message})
 
     async def _store_state(self) -> None:
         log = self._group_log
@@ -226,7 +226,7 @@ class EtcdUpkeep:
         state = log.machine, log.revision
         if await store_state(self._client, log.layout, log.head, state, log.node):
             self.stored_count += 1
-            _log.info("the state of the group is stored in etcd", extra={"revision": state[1]})
+            _log.info("cluster snapshot stored in etcd", extra={"revision": state[1]})
 
     async def _forget_history(self) -> None:
         """What was `history_s` ago and is not any more: etcd keeps it until somebody says so."""

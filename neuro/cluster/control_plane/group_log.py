@@ -15,6 +15,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol
 
 from neuro.cluster.machine import outcome as codes
+from neuro.cluster.machine.error_messages import describe_rejection
 from neuro.cluster.member.replica import ReplicaError
 
 if TYPE_CHECKING:
@@ -116,9 +117,11 @@ def take_facts(op: Op, outcome: Outcome) -> dict[str, Any]:
         LeaseLost, CommandRefused: it had none.
     """
     if outcome.code == codes.LEASE_NOT_FOUND:
-        raise LeaseLost("the lease of this node has ended")
+        raise LeaseLost("this node's lease has expired")
     if not outcome.is_ok:
+        limit = f" ({outcome.facts['limit']})" if "limit" in outcome.facts else ""
         raise CommandRefused(
-            f"a {op.name} was refused: {outcome.code} {outcome.facts}", reason=outcome.code
+            f"the cluster rejected the {op.name} command: {describe_rejection(outcome)}{limit}",
+            reason=outcome.code,
         )
     return outcome.facts

@@ -55,7 +55,7 @@ class GroupPlane:
         """Takes part."""
         self._leave = self._log.watch(self._note_applied)
         self.purges.start()
-        self._watch = asyncio.create_task(self._join_company(), name="group company")
+        self._watch = asyncio.create_task(self._join_company(), name="wait for peers")
 
     async def stop(self) -> None:
         """Leaves the group of those who share; the log goes on."""
@@ -240,7 +240,7 @@ class GroupPatterns:
             await self._log.say(Op.PATTERNS, 0, body, timeout_ms=self._propose_ms)
         except NeuroCacheError as error:
             self.lost += count
-            _log.debug("access patterns are not told: %s", error.message)
+            _log.debug("publishing access patterns failed", extra={"reason": error.message})
 
 
 def _read_all(batches: Iterable[bytes]) -> Iterator[tuple[AccessPattern, ...]]:
@@ -249,4 +249,4 @@ def _read_all(batches: Iterable[bytes]) -> Iterator[tuple[AccessPattern, ...]]:
             yield read_patterns(data)
         except PatternsInvalid as error:
             # Of another program: there is enough to learn from without them.
-            _log.debug("a batch is left out: %s", error.message)
+            _log.debug("invalid access pattern batch skipped", extra={"reason": error.message})

@@ -55,9 +55,9 @@ class GroupPurgeLog:
         """Finds out what was purged before."""
         self._leave = self._member.on_epoch.watch(lambda _: self._has_news.set())
         self._tasks = [
-            keep_running(self._become_current, "purges current"),
-            keep_running(self._tell_position, "purges position"),
-            keep_running(self._notice_removal, "purges removal"),
+            keep_running(self._become_current, "purge catch-up"),
+            keep_running(self._tell_position, "report purge position"),
+            keep_running(self._notice_removal, "detect member removal"),
         ]
 
     async def stop(self) -> None:
@@ -85,10 +85,10 @@ class GroupPurgeLog:
         try:
             return await self._append(message)
         except CommandRefused as error:
-            raise PurgeInvalid(f"the group refused the purge: {error.message}") from error
+            raise PurgeInvalid(f"the cluster rejected the purge: {error.message}") from error
         except OutcomeUnknown as error:
             raise PurgeUncertain(
-                f"whether the purge is in the log is not known ({error.message}): repeat it"
+                f"the purge may or may not have been committed ({error.message}): send it again"
             ) from error
         except NeuroCacheError as error:
             raise PurgeRefused(f"nothing was purged: {error.message}") from error
@@ -122,7 +122,10 @@ class GroupPurgeLog:
                 found.append(replace(Purge.from_bytes(message), sequence=sequence))
             except PurgeInvalid as error:
                 # What cannot be read may have named anything.
-                _log.error("purge %d cannot be read: %s", sequence, error.message)
+                _log.error(
+                    "unreadable purge log entry",
+                    extra={"sequence": sequence, "reason": error.message},
+                )
                 is_complete = False
         return Replay(tuple(found), is_complete)
 
@@ -178,7 +181,7 @@ class GroupPurgeLog:
     def _distrust_positions(self) -> None:
         """The log has lost purges, as after a restore from a backup: their numbers are given out
         again, and are not those that were carried out. Under another name all are replayed."""
-        _log.warning("the log of purges has gone back: all that it still has are carried out again")
+        _log.warning("purge log rewound, replaying all purges")
         self._identity = blake2b(self._identity, digest_size=len(self._identity)).digest()
         self.position = 0
 
@@ -227,6 +230,6 @@ class GroupPurgeLog:
                     timeout_ms=self._settings.propose_ms,
                 )
             except NeuroCacheError as error:
-                _log.debug("the purge position is not told yet: %s", error.message)
+                _log.debug("reporting purge position failed", extra={"reason": error.message})
                 await asyncio.sleep(self._settings.retry_s)
                 self._has_news.set()

@@ -144,7 +144,7 @@ class GroupMember:
                 self.lose_lease(epoch)
                 continue
             except NeuroCacheError as error:
-                _log.debug("the lease is not renewed: %s", error.message)
+                _log.debug("lease renewal failed", extra={"reason": error.message})
             if self.epoch and self.pending.take_loss():
                 # Words were lost while nobody listened: everything is said once more.
                 self.lose_lease(self.epoch)
@@ -174,7 +174,7 @@ class GroupMember:
                 if isinstance(error, LeaseLost):
                     self.lose_lease(epoch)
                 else:
-                    _log.debug("announcements wait: %s", error.message)
+                    _log.debug("object announcements deferred", extra={"reason": error.message})
                     await asyncio.sleep(settings.retry_s)
                 continue
             self.batches_sent += 1

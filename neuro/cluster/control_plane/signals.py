@@ -36,4 +36,4 @@ class Signal(Generic[Arguments]):
             try:
                 listener(*args, **kwargs)
             except Exception:  # noqa: BLE001  (the next one must be told)
-                _log.exception("a listener of the control plane failed")
+                _log.exception("control plane listener failed")

@@ -103,14 +103,21 @@ class Doorkeeper:
         """The operation `invite`: what a token needs beside its secret, which stays where it is."""
         name, valid_s = message.get("invitation"), take_number(message, "valid_s", VALID_S)
         if not isinstance(name, str) or len(name) != _NAME_LENGTH or not name.isascii():
-            raise InvalidRequest("`invitation` is a public key of Ed25519, in hexadecimal digits")
+            raise InvalidRequest(
+                f"invalid `invitation`: expected an Ed25519 public key as {_NAME_LENGTH} "
+                "hexadecimal digits"
+            )
         if not 1 <= valid_s <= VALID_S_MAX:
-            raise InvalidRequest(f"an invitation is valid from 1 s to {VALID_S_MAX // 86_400} days")
+            raise InvalidRequest(
+                f"invalid join token lifetime {valid_s} s: expected 1 s to {VALID_S_MAX // 86400} "
+                "days"
+            )
         await self.bring_authority()
         authority = self._find_authority()
         if authority is None:
             raise InvalidRequest(
-                "the group has no authority: start one member with `ca.key` beside its `ca.pem`"
+                "the cluster has no CA key: start one member with `ca.key` in the same directory "
+                "as its `ca.pem`"
             )
         now_s = int(time.time())
         kind = take_flag(message, "witness"), take_number(message, "replaces")
@@ -157,8 +164,8 @@ class Doorkeeper:
         except EnrolmentError as error:
             fields = {"error": error.message, "hint": error.hint}
         except NeuroCacheError as error:
-            text = f"the group can not decide now: {error.message}"
-            fields = {"error": text, "hint": "the same again, once a majority of its members runs"}
+            text = f"the cluster cannot process the join request now: {error.message}"
+            fields = {"error": text, "hint": "try again when a quorum of its members is running"}
         async with asyncio.timeout(KNOCK_S):
             await loop.sock_sendall(client, write_answer(line, fields, *authority))
 
@@ -172,12 +179,15 @@ class Doorkeeper:
         if op == "look":
             return {"witness": found.is_witness, "seen": host}
         if op != "take":
-            raise EnrolmentError("this member does not know what is asked", hint="upgrade it")
+            raise EnrolmentError(
+                f"this member does not support the join operation {op!r:.40}",
+                hint="upgrade that member",
+            )
         address = self._read_address(knock)
         taken = await self._change(lambda all_: all_.take(name, key, address, self._group, now_s))
         if not found.key:
             facts = {"member": taken.node, "address": taken.address, "from": host}
-            _log.warning("a machine has taken an invitation", extra=facts)
+            _log.warning("join token redeemed", extra=facts)
         own = parse_address(taken.address.split()[0]).host
         role = ClientRole.READER if taken.is_witness else None
         certificate = ca.sign_node(*authority, taken.node, knock.key, (own,), MEMBER_DAYS, role)
@@ -197,7 +207,9 @@ class Doorkeeper:
         try:
             raft, client = (parse_address(str(knock.fields.get(n))) for n in ("raft", "client"))
         except UnitError as error:
-            raise EnrolmentError(error.message, hint="--address HOST") from error
+            raise EnrolmentError(
+                error.message, hint="set this host's address with `--address HOST`"
+            ) from error
         is_nowhere = False
         with contextlib.suppress(ValueError):  # a name
             is_nowhere = ipaddress.ip_address(raft.host).is_unspecified
@@ -205,8 +217,8 @@ class Doorkeeper:
         is_whole = raft.host == client.host and 0 not in (raft.port, client.port)
         if is_nowhere or is_hidden or not is_whole or len(str(raft)) > _ADDRESS_LENGTH_MAX:
             raise EnrolmentError(
-                "no member could reach this machine at the address that it names",
-                hint="--address HOST",
+                "other members could not reach this host at the address that it advertises",
+                hint="set a reachable address with `--address HOST`",
             )
         return format_member_address(str(raft), str(client))
 
@@ -218,7 +230,7 @@ class Doorkeeper:
             old, node = x509.load_der_x509_certificate(der), ca.read_identity(der).node
             if node in self._group.members() and old.public_key() == knock.key:
                 return _encode(sign_again(old, *authority, MEMBER_DAYS))
-        raise EnrolmentError("this machine is no member of the group", hint=INVITE)
+        raise EnrolmentError("this host is not a member of the cluster", hint=INVITE)
 
     # ------------------------------------------------------------- the leader
 
@@ -248,11 +260,13 @@ class Doorkeeper:
             if changes and invitation in self._read().known.values():
                 await self._driver.change_members(changes)
                 done = [f"{change.kind.name.lower()} {change.node}" for change in changes]
-                _log.warning("the group was changed", extra={"by": "invitation", "changes": done})
+                _log.warning(
+                    "cluster membership changed", extra={"by": "join token", "changes": done}
+                )
         except (OSError, NeuroCacheError) as error:
-            reason = str(error) or f"it does not answer at `{invitation.address}`"
+            reason = str(error) or f"no response from `{invitation.address}`"
             if self._told.get(node) != reason:
-                _log.info("a machine waits to join", extra={"member": node, "reason": reason})
+                _log.info("joining node not added yet", extra={"member": node, "reason": reason})
             self._told[node] = reason
 
     # ------------------------------------------------------------- the log

@@ -69,8 +69,9 @@ class Invitations:
             wanted = replace(wanted, is_witness=wanted.replaces in group.witnesses)
         elif wanted.is_witness and len(group.voters) < 2 * len(group.witnesses) + 2:
             raise EnrolmentError(
-                "a witness needs more voters with data beside it: two for the first",
-                hint="let another machine join first: `neurocache ctl members invite`",
+                "cannot add a witness: the first requires 2 voters that store data, and each "
+                "further witness requires one more",
+                hint="join another node first: `neurocache ctl join-token create`",
             )
         if name in self.known:
             return self.known[name]
@@ -81,7 +82,8 @@ class Invitations:
         }
         if len(self.known) >= COUNT_MAX:
             raise EnrolmentError(
-                f"{COUNT_MAX} invitations are open", hint="neurocache ctl members uninvite"
+                f"too many active join tokens: the limit is {COUNT_MAX}",
+                hint="neurocache ctl join-token revoke",
             )
         self.known[name] = wanted
         return wanted
@@ -112,18 +114,18 @@ class Invitations:
         """
         found = self.known.get(name)
         if found is None:
-            raise EnrolmentError("this invitation has ended, or was withdrawn", hint=INVITE)
+            raise EnrolmentError("this join token has expired or was revoked", hint=INVITE)
         if found.key not in ("", key):
             raise EnrolmentError(
-                f"this invitation was used by another machine, as node {found.node} at "
+                f"this join token was already used by another host, as node {found.node} at "
                 f"`{found.address.split()[0]}`",
-                hint=f"{INVITE}. If that machine is not yours, see `A line in the wrong hands` "
-                "in docs/reference/join-protocol.md",
+                hint=f"{INVITE}. If that host is not yours, see `Leaked join token` in "
+                "docs/reference/join-protocol.md",
             )
         if now_s > found.ends_s:
-            raise EnrolmentError("this invitation has ended", hint=INVITE)
+            raise EnrolmentError("this join token has expired", hint=INVITE)
         if found.node in group.removed:
-            raise EnrolmentError(f"node {found.node} was removed from the group", hint=INVITE)
+            raise EnrolmentError(f"node {found.node} was removed from the cluster", hint=INVITE)
         return found
 
     def take(
@@ -140,13 +142,14 @@ class Invitations:
         for node in _find_dwellers(group, address):
             if node != found.replaces:
                 raise EnrolmentError(
-                    f"node {node} has the address `{address.split(maxsplit=1)[0]}`",
-                    hint="name this machine's own with `--address HOST`; to take that node's "
-                    f"place, use the line of `neurocache ctl members replace {node}`",
+                    f"the address `{address.split(maxsplit=1)[0]}` is already used by node {node}",
+                    hint="set this host's own address with `--address HOST`; to replace that "
+                    "node, use the join command printed by `neurocache ctl members replace "
+                    f"{node}`",
                 )
         node = max(self.last_node, *group.members(), *group.removed) + 1
         if node > NODE_ID_MAX:
-            raise EnrolmentError(f"all {NODE_ID_MAX} ids of this group are used up")
+            raise EnrolmentError(f"the cluster has used all {NODE_ID_MAX} node IDs")
         self.last_node = node
         taken = self.known[name] = replace(found, key=key, node=node, address=address)
         return taken

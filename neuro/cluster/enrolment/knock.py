@@ -96,8 +96,8 @@ class Answer:
             span = format_duration_ms(round(abs(self.ahead_s) / _MINUTE_S) * _MINUTE_S * 1_000)
             side = "ahead of" if self.ahead_s > 0 else "behind"
             raise EnrolmentError(
-                f"this machine's clock is {span} {side} the group's",
-                hint="set the one that is wrong: `timedatectl set-ntp true`",
+                f"this host's clock is {span} {side} the cluster's",
+                hint="correct the wrong clock with `timedatectl set-ntp true`",
             )
 
 
@@ -163,14 +163,16 @@ async def ask_door(door: Address, knock: bytes, authority_hash: bytes) -> Answer
                 writer.close()
     except (OSError, ValueError) as error:
         raise NoAnswer(
-            f"no member answers at `{door}`: {str(error) or 'no word in time'}",
-            hint=f"see that it runs, and that its firewall lets this machine in at {door.port}",
+            f"no response from the join endpoint `{door}`: {str(error) or 'timed out'}",
+            hint="check that the member is running and that its firewall allows this host on TCP "
+            f"port {door.port}",
         ) from error
     found = _read_answer(line, knock, authority_hash)
     if found is None:
         raise NoAnswer(
-            f"whoever answers at `{door}` does not speak for the group",
-            hint="see that a member with `cluster.managed_ca` runs there; nothing secret was sent",
+            f"the response from `{door}` is not signed by the cluster's CA",
+            hint="check that a member with `cluster.managed_ca` runs at that address; no secret "
+            "was sent",
         )
     fields, authority = found
     if "error" in fields:

@@ -49,8 +49,8 @@ async def keep_certificate(files: TlsFiles, driver: Driver[Any]) -> None:
                 await _ask_members(files, driver)
             pause_s = LOOK_S
         except (EnrolmentError, CertificateError) as error:
-            facts = {"reason": error.message, "remedy": getattr(error, "hint", "")}
-            _log.warning("this node's certificate is not renewed", extra=facts)
+            facts = {"reason": error.message, "fix": getattr(error, "hint", "")}
+            _log.warning("member certificate renewal failed", extra=facts)
             pause_s = min(2 * pause_s, AGAIN_S_MAX)
         await asyncio.sleep(pause_s)
 
@@ -90,4 +90,4 @@ async def renew_at(door: str, files: TlsFiles) -> None:
     new = x509.load_pem_x509_certificate(answer.fields["certificate"].encode())
     replace_certificates(files.certificate, new)
     until = f"{new.not_valid_after_utc:%Y-%m-%d}"
-    _log.info("this node's certificate was renewed", extra={"by": door, "until": until})
+    _log.info("member certificate renewed", extra={"by": door, "expires_at": until})

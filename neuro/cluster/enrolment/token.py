@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from cryptography import x509
 
 PREFIX: Final = "nc1_"
-INVITE: Final = "`neurocache ctl members invite` on a member prints a new line"
+INVITE: Final = "run `neurocache ctl join-token create` on a member to get a new join command"
 _END_BYTES: Final = 4
 _SECRET_BYTES: Final = 16
 _HASH_BYTES: Final = 16
@@ -72,7 +72,8 @@ class Token:
                 authority, secret = raw[hash_at : hash_at + _HASH_BYTES], raw[_END_BYTES:hash_at]
                 return cls(door, authority, secret, int.from_bytes(raw[:_END_BYTES]))
         raise EnrolmentError(
-            "this is no whole token", hint=f"copy it again: one word that begins with {PREFIX}"
+            "invalid or incomplete join token",
+            hint=f"copy it again: it is one word that starts with {PREFIX}",
         )
 
 

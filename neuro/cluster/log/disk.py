@@ -150,7 +150,7 @@ class RealFile:
             os.fsync(self._fd)
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
-                raise DiskFull("no room on the disk", requested_bytes=size_bytes) from error
+                raise DiskFull("no space left on the disk", requested_bytes=size_bytes) from error
             raise
 
     def truncate(self, size_bytes: int) -> None:
@@ -186,16 +186,16 @@ class RealDisk:
             self._lock_fd = os.open(directory / LOCK_NAME, os.O_RDWR | os.O_CREAT, 0o600)
         except OSError as error:
             raise StartError(
-                f"the data directory `{directory}` can not be opened ({error.strerror})",
-                hint="give another with `--data DIR`",
+                f"cannot open the data directory `{directory}`: {error.strerror}",
+                hint="choose another directory with `--data DIR`",
             ) from error
         try:
             fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             self.close()
             raise StartError(
-                f"another process uses the data directory `{directory}`",
-                hint="stop it, or give another with `--data DIR`",
+                f"the data directory `{directory}` is in use by another process",
+                hint="stop that process, or choose another directory with `--data DIR`",
             ) from error
 
     def names(self) -> list[str]:

@@ -117,7 +117,7 @@ def verify_identity(disk: Disk) -> Identity | None:
     """
     identity = load_identity(disk)
     if COPY_NAME in disk.names() and _read(disk, COPY_NAME) != _read(disk, NAME):
-        raise IdentityError(f"`{NAME}` and `{COPY_NAME}` differ; the next start makes them equal")
+        raise IdentityError(f"`{NAME}` and `{COPY_NAME}` differ; the next start repairs this")
     return identity
 
 
@@ -137,10 +137,10 @@ def _decode(content: bytes) -> Identity:
         outer = json.loads(content)
         body = outer["identity"]
         if crc32c(body.encode()) != outer["crc32c"]:
-            raise ValueError("the checksum differs")
+            raise ValueError("checksum mismatch")
         return Identity(**json.loads(body))
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise IdentityError(f"`{NAME}` is damaged ({error})") from error
+        raise IdentityError(f"`{NAME}` is corrupt ({error})") from error
 
 
 def _read(disk: Disk, name: str) -> bytes:

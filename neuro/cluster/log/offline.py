@@ -98,10 +98,10 @@ def verify(disk: Disk) -> Verified:
     """
     identity = verify_identity(disk)
     if identity is None:
-        raise NotUsable("the directory belongs to no member")
+        raise NotUsable("the directory contains no Raft member data")
     found = recover(disk)
     if found.disk_id != identity.disk_id:
-        raise IdentityError("the log and `identity.json` are of different disks")
+        raise IdentityError("the Raft log and `identity.json` come from different data directories")
     snapshots = SnapshotStore(disk)
     latest = snapshots.latest
     needs_reset(found, latest)
@@ -136,7 +136,7 @@ def force_new(disk: Disk, cluster_id: str, address: str = "") -> Configuration:
     """
     identity = load_identity(disk)
     if identity is None or not identity.is_complete:
-        raise NotUsable("the directory belongs to no member")
+        raise NotUsable("the directory contains no Raft member data")
     wal, found = Wal.open(disk)
     with closing(wal):
         old = _configuration_of(found)
@@ -157,7 +157,8 @@ def force_new(disk: Disk, cluster_id: str, address: str = "") -> Configuration:
         # Only an attempt that a crash cut short leaves an identity that is ahead of its log.
         if cluster_id == identity.cluster_id and identity.vote_floor != term:
             raise NotUsable(
-                "the directory has that cluster id already; a new group needs one of its own"
+                f"the directory already has the cluster ID `{cluster_id}`: choose a different ID "
+                "for the new cluster"
             )
         entry = Entry(last + 1, term, EntryKind.CONFIGURATION, configuration.to_bytes())
         # The new id first: with the old one, a crash here could leave two groups that mix.
@@ -211,7 +212,9 @@ def restore(disk: Disk, backup: Path, cluster_id: str, node: NodeId, address: st
 def _check_holds_data(head: SnapshotHead | None, entries: Sequence[Entry] = ()) -> None:
     is_withheld = head is not None and head.control == WITHHELD
     if is_withheld or any(entry.kind is EntryKind.WITHHELD for entry in entries):
-        raise NotUsable("a witness keeps no data")
+        raise NotUsable(
+            "this is a witness's copy, which contains no data: use that of another member"
+        )
 
 
 def _configuration_of(found: Recovered) -> Configuration:

@@ -35,7 +35,7 @@ def open_disk(directory: Path) -> Disk:
     name = os.environ.get(VARIABLE)
     if not name:
         return disk
-    _log.warning("syncs of the store are slowed down for a test", extra={"control": name})
+    _log.warning("wal fsync slowed down for testing", extra={"control": name})
     return SlowDisk(disk, Path(name))
 
 

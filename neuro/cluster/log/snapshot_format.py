@@ -114,7 +114,9 @@ class SnapshotReader:
         magic = self._take(len(MAGIC))
         if magic[:-1] == MAGIC[:-1] and magic != MAGIC:
             raise SnapshotCorrupt(
-                f"`{self._name}` has form {magic[-1]}, this program {MAGIC[-1]}", file=self._name
+                f"`{self._name}` has snapshot format {magic[-1]}, but this build supports format "
+                f"{MAGIC[-1]}",
+                file=self._name,
             )
         if magic != MAGIC:
             raise self._fault()
@@ -173,7 +175,7 @@ class SnapshotReader:
 
     def _fault(self) -> SnapshotCorrupt:
         return SnapshotCorrupt(
-            f"`{self._name}` is damaged before byte {self._offset}",
+            f"`{self._name}` is corrupt before byte {self._offset}",
             file=self._name,
             offset=self._offset,
         )

@@ -112,7 +112,7 @@ class SnapshotStore:
                     file.sync()
                     synced_bytes = offset
                     if self._disk.free_bytes() < reserve_bytes:
-                        raise DiskFull("the reserve would be touched")
+                        raise DiskFull("free disk space is below the reserve")
             file.sync()
         except (OSError, DiskFull) as error:
             file.close()
@@ -120,7 +120,7 @@ class SnapshotStore:
             if not is_full:
                 raise
             self._disk.remove(draft)
-            raise DiskFull("no room for a snapshot") from error
+            raise DiskFull("not enough disk space for a snapshot") from error
         file.close()
         if verify is not None:
             try:
@@ -205,7 +205,7 @@ class SnapshotStore:
             file.truncate(0)
         held = file.size_bytes
         if offer.size_bytes - held > self._disk.free_bytes():
-            raise DiskFull("no room for an incoming snapshot")
+            raise DiskFull("not enough disk space for an incoming snapshot")
         return held
 
     def write_incoming(self, offer: SnapshotOffer, offset: int, data: bytes) -> int:
@@ -228,7 +228,7 @@ class SnapshotStore:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
             file.truncate(held)
-            raise DiskFull("no room for an incoming snapshot") from error
+            raise DiskFull("not enough disk space for an incoming snapshot") from error
         return held + len(fresh)
 
     def sync_incoming(self, offer: SnapshotOffer) -> None:
@@ -256,10 +256,12 @@ class SnapshotStore:
             with closing(self._disk.open(name)) as file:
                 head = _read_back(name, file, verify or _pass_over)
                 if head.meta != offer.message.snapshot or head.id != offer.digest:
-                    raise SnapshotCorrupt(f"`{name}` is not what was offered", file=name)
+                    raise SnapshotCorrupt(
+                        f"`{name}` does not match the offered snapshot", file=name
+                    )
                 file.sync()
         except FileNotFoundError:
-            raise SnapshotCorrupt("nothing was received", file=name) from None
+            raise SnapshotCorrupt("no snapshot data was received", file=name) from None
         except SnapshotCorrupt:
             self._forget(offer.digest)
             raise
@@ -354,7 +356,7 @@ def _read_back(name: str, file: DiskFile, verify: Verify) -> SnapshotHead:
         verify_snapshot_fields(head.control)
         verify(chunks)
     except ValueError as error:
-        raise SnapshotCorrupt(f"`{name}` holds no state ({error})", file=name) from error
+        raise SnapshotCorrupt(f"`{name}` contains no valid state ({error})", file=name) from error
     _pass_over(chunks)  # a state may end before its file does
     return head
 

@@ -83,7 +83,7 @@ class Storage:
         identity = load_identity(disk)
         if identity is None or not identity.is_complete:
             if identity is None and segment_sequences(disk):
-                raise IdentityError("there is a log, but no `identity.json` beside it")
+                raise IdentityError("the directory has a Raft log but no `identity.json`")
             identity = _found(disk, founding, segment_bytes)
         if (identity.cluster_id, identity.node) != (founding.cluster_id, founding.node):
             raise WrongMember(
@@ -94,7 +94,9 @@ class Storage:
             )
         wal, found = Wal.open(disk, segment_bytes)
         if found.disk_id != identity.disk_id:
-            raise IdentityError("the log and `identity.json` are of different disks")
+            raise IdentityError(
+                "the Raft log and `identity.json` come from different data directories"
+            )
         snapshots = SnapshotStore(disk)
         storage = cls(disk, identity.started(), wal, snapshots)
         save_identity(disk, storage.identity)
@@ -156,13 +158,16 @@ def needs_reset(found: Recovered, latest: StoredSnapshot | None) -> bool:
     if latest is None:
         if found.base.index:
             raise IdentityError(
-                f"the snapshot that the log begins with is missing: {found.base.index}"
+                f"the snapshot at index {found.base.index}, where the Raft log starts, is missing"
             )
         return False
     if _term_at(found, latest.meta.index) == latest.meta.term:
         return False
     if latest.meta.index <= found.base.index:
-        raise IdentityError("the snapshot is older than the log's beginning")
+        raise IdentityError(
+            f"the snapshot (index {latest.meta.index}) is older than the start of the Raft log "
+            f"(index {found.base.index})"
+        )
     return True
 
 

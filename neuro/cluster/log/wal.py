@@ -171,7 +171,7 @@ class Wal:
             OSError, WalFailed: the log is over for this process.
         """
         if self._failure is not None:
-            raise WalFailed("the log failed before") from self._failure
+            raise WalFailed("the WAL is unusable after an earlier write error") from self._failure
         body = encode_records(records)
         size_bytes = HEADER_BYTES + len(body) + HEADER_BYTES
         try:
@@ -256,7 +256,7 @@ class Wal:
     def _write(self, body: bytes, count: int) -> None:
         batch = self._frame(body, count)
         if self._file is None:
-            raise WalFailed("the log is closed")
+            raise WalFailed("the WAL is closed")
         self._file.write(self._segments[-1].used_bytes, batch)
         self._note_batch(batch)
 
@@ -266,7 +266,7 @@ class Wal:
 
     def _sync(self) -> None:
         if self._file is None:
-            raise WalFailed("the log is closed")
+            raise WalFailed("the WAL is closed")
         started_ns = time.perf_counter_ns()
         self._file.sync()
         self._note_sync((time.perf_counter_ns() - started_ns) // 1_000)
@@ -390,7 +390,7 @@ def recover(disk: Disk) -> Recovered:
         for record in batch.records:
             _replay(found, record, batch.offset)
     if not found.segments:
-        raise WalCorrupt("the log is missing: no file `wal-*.log` is there", file=segment_name(1))
+        raise WalCorrupt("the Raft log is missing: no `wal-*.log` file found", file=segment_name(1))
     if found.entries and found.entries[0].index > found.base.index + 1:
         raise WalCorrupt(
             f"entries {found.base.index + 1} to {found.entries[0].index - 1} are missing",
@@ -429,7 +429,8 @@ def _walk_segment(
             break
         if batch.previous_crc != found.previous_crc and not (is_first and offset == 0):
             raise WalCorrupt(
-                f"`{segment.name}` at byte {offset}: not the batch that was written here last",
+                f"`{segment.name}` at byte {offset}: checksum chain broken, the batch does not "
+                "follow the previous one",
                 file=segment.name,
                 offset=offset,
             )
@@ -446,7 +447,7 @@ def _walk_segment(
         found.torn_bytes = rest_bytes
         return
     raise WalCorrupt(
-        f"`{segment.name}` is damaged at byte {segment.used_bytes}",
+        f"`{segment.name}` is corrupt at byte {segment.used_bytes}",
         file=segment.name,
         offset=segment.used_bytes,
     )
@@ -488,7 +489,7 @@ def _replay_entry(found: Recovered, entry: Entry, offset: int) -> None:
     if entry.index <= found.base.index or (entries and entry.index != entries[-1].index + 1):
         name = found.segments[-1].name
         raise WalCorrupt(
-            f"`{name}` at byte {offset}: entry {entry.index} does not follow",
+            f"`{name}` at byte {offset}: entry {entry.index} is out of sequence",
             file=name,
             offset=offset,
         )

@@ -237,7 +237,10 @@ def _decode_record(kind: int, body: bytes) -> Record:
     if kind == RecordKind.BASE:
         return Base(base)
     if fields["format"] != FORMAT_VERSION or kind != RecordKind.SEGMENT:
-        raise WalCorrupt(f"the log has format {fields['format']}, this program {FORMAT_VERSION}")
+        raise WalCorrupt(
+            f"the WAL has format {fields['format']}, but this build supports format "
+            f"{FORMAT_VERSION}"
+        )
     return SegmentHead(fields["disk"], fields["sequence"], base, HardState(*fields["hard_state"]))
 
 

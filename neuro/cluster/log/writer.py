@@ -195,7 +195,7 @@ class Writer:
 
     def _make_spare(self) -> None:
         if self._storage.disk.free_bytes() < self._reserve_bytes:
-            raise DiskFull("the reserve would be touched")
+            raise DiskFull("free disk space is below the reserve")
         self._storage.wal.prepare_spare()
 
     def _note_spare(self, done: asyncio.Future[None]) -> None:

@@ -144,7 +144,7 @@ def _thaw_blocks(chunks: Iterable[bytes], state: State, keys: list[str]) -> Iter
                 at = native.read_keys(block, at, state, keys)
             yield
     except (TypeError, KeyError, AttributeError, AssertionError, Refusal) as error:
-        raise ValueError("the rows of a state do not fit together") from error
+        raise ValueError("inconsistent rows in the KV snapshot") from error
 
 
 def _thaw_few(state: State, block: bytes, at: int, *, is_begun: bool) -> int:
@@ -156,7 +156,7 @@ def _thaw_few(state: State, block: bytes, at: int, *, is_begun: bool) -> int:
         try:
             kind, *parts = unpacker.unpack()
         except (ValueError, TypeError, msgpack.UnpackException) as error:
-            raise ValueError("a block of a state is damaged") from error
+            raise ValueError("corrupt block in the KV snapshot") from error
         if not is_begun:
             _thaw_head(state, kind, parts)
             is_begun = True
@@ -168,17 +168,17 @@ def _thaw_few(state: State, block: bytes, at: int, *, is_begun: bool) -> int:
             (compacted,) = parts
             state.history = History(int(compacted))
         else:
-            raise ValueError(f"unknown row {kind!r} in a state")
+            raise ValueError(f"unknown row {kind!r} in the KV snapshot")
         end = at + unpacker.tell()
     return end
 
 
 def _thaw_head(state: State, kind: object, parts: list[Any]) -> None:
     if kind != "state" or len(parts) != 4 or parts[0] not in _FORMS_READ:
-        raise ValueError("not a state of this version")
+        raise ValueError("unsupported KV snapshot version")
     _, index, chain, time_ms = parts
     if not type(index) is type(time_ms) is int or type(chain) is not bytes or len(chain) != 16:
-        raise ValueError("the head of a state is damaged")
+        raise ValueError("corrupt KV snapshot header")
     state.applied_index, state.chain, state.time_ms = index, chain, time_ms
     state.leases = Leases()
     state.sessions = Sessions()
@@ -203,4 +203,4 @@ def _read_blocks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     if not ended and not pending and digest.digest() == blake2b(digest_size=16).digest():
         return
     if not ended or bytes(pending) != digest.digest():
-        raise ValueError("a state is cut short, or was changed on its way")
+        raise ValueError("the KV snapshot is truncated or fails its checksum")

@@ -55,7 +55,9 @@ async def change_members(
         async with asyncio.timeout(timeout_ms / 1_000):
             await driver.conditions.add(_make_end_test(driver, index), needs_leadership=True)
     except TimeoutError:
-        raise OutcomeUnknown(f"not in force within {timeout_ms} ms") from None
+        raise OutcomeUnknown(
+            f"the membership change was not committed within {timeout_ms} ms"
+        ) from None
     return driver.applier.control.correct_addresses(driver.node.configuration)
 
 
@@ -70,7 +72,7 @@ async def transfer_leadership(driver: Driver[Any], target: NodeId, timeout_ms: i
             )
     except TimeoutError:
         raise ReplicaTimeout(
-            f"node {target} does not lead after {timeout_ms} ms", timeout_ms=timeout_ms
+            f"node {target} did not become the leader within {timeout_ms} ms", timeout_ms=timeout_ms
         ) from None
 
 
@@ -127,8 +129,8 @@ def _check_changes(
         is_promotion = change.kind is ChangeKind.ADD_VOTER and change.node in before.learners
         if is_promotion and peers.get(change.node, -1) < goal:
             raise NotLevel(
-                f"node {change.node} has not caught up, so its vote would only be missing: start "
-                "it with `--join`, and wait until `ctl status` shows the leader's `applied_index`"
+                f"node {change.node} has not caught up and cannot be promoted yet: start it with "
+                "`--join`, and wait until `ctl status` shows the leader's `applied_index` for it"
             )
     if after.voters == before.voters:
         return
@@ -146,22 +148,22 @@ def _check_newcomer(before: Configuration, after: Configuration, change: Change)
     is_member = node in before.members()
     if not is_member and not change.address:
         raise InvalidChange(
-            f"node {node} is not a member; `ctl members add {node} RAFT-ADDRESS CLIENT-ADDRESS` "
-            "makes it one"
+            f"node {node} is not a member: add it with `ctl members add {node} RAFT-ADDRESS "
+            "CLIENT-ADDRESS`"
         )
     is_addition = change.kind is not ChangeKind.ADD_VOTER or bool(change.address)
     is_moved = bool(known and change.address) and change.address != known
     if is_member and ((is_addition and before.is_voter(node)) or is_moved):
         raise InvalidChange(
-            f"node {node} is a member already, at `{known}`: a new member, also one at another "
-            "address, needs an id that was never used"
+            f"node {node} is already a member, at `{known}`: a new member, or one that moves to "
+            "another address, needs an ID that was never used"
         )
     taken = set(change.address.split())
     for other, address in addresses.items():
         if other != node and not taken.isdisjoint(address.split()):
             raise InvalidChange(
-                f"node {other} has the address `{address}`; if node {node} takes its place there, "
-                f"remove it first: `ctl members remove {other}`"
+                f"the address `{address}` is already used by node {other}; to replace it with "
+                f"node {node}, remove it first: `ctl members remove {other}`"
             )
 
 
@@ -177,14 +179,14 @@ def _explain_loss(
 ) -> str:
     absent = sorted(set(voters).difference(level))
     new = [node for node in absent if not before.is_voter(node)]
-    remedy = f"bring back or remove first: {', '.join(map(str, absent))}"
+    remedy = f"first restart or remove these nodes: {', '.join(map(str, absent))}"
     if new:
         remedy = (
-            f"add node {new[0]} as a learner, which votes once it has caught up; a witness needs "
-            "two members with data that run"
+            f"add node {new[0]} as a learner, which becomes a voter once it has caught up; a "
+            "witness requires two running members that store data"
         )
     return (
-        f"the group would stop: {majority_count(len(voters))} of the voters "
-        f"{', '.join(map(str, sorted(voters)))} would be needed, and only "
-        f"{len(voters) - len(absent)} would be there; {remedy}"
+        f"the cluster would lose its quorum: it would need {majority_count(len(voters))} of the "
+        f"voters {', '.join(map(str, sorted(voters)))}, but only {len(voters) - len(absent)} "
+        f"would be available; {remedy}"
     )

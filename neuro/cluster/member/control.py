@@ -149,8 +149,8 @@ class Control:
     def _use_version(self, version: int) -> None:
         if version > self._known_version:
             raise BuildTooOld(
-                f"this group uses version {version}, and this build knows {self._known_version}: "
-                "start the build that the other members have"
+                f"the cluster uses version {version}, but this build supports only version "
+                f"{self._known_version}: run the same build as the other members"
             )
         self.version = max(self.version, version)
 
@@ -265,19 +265,19 @@ class Control:
         """Replaces everything by what a snapshot kept."""
         alarms = fields.get("alarms", [])
         if not isinstance(alarms, list):
-            raise ValueError("a snapshot's alarms are a list")
+            raise ValueError("invalid snapshot: `alarms` must be a list")
         gone = fields.get("gone", [])
         if not isinstance(gone, list):
-            raise ValueError("a snapshot's removed members are a list")
+            raise ValueError("invalid snapshot: the removed members must be a list")
         states, compared = fields.get("states", []), fields.get("compared", 0)
         if not isinstance(states, list) or not isinstance(compared, int):
-            raise ValueError("a snapshot's comparison is an index and a list")
+            raise ValueError("invalid snapshot: the hash check must be an index and a list")
         clients = fields.get("clients", [])
         if not isinstance(clients, list):
-            raise ValueError("a snapshot's addresses are a list")
+            raise ValueError("invalid snapshot: the client addresses must be a list")
         versions, version = fields.get("versions", []), fields.get("version", FIRST_VERSION)
         if not isinstance(versions, list) or not isinstance(version, int):
-            raise ValueError("a snapshot's versions are a list and a number")
+            raise ValueError("invalid snapshot: `versions` must be a list and `version` an integer")
         self._use_version(version)
         self.versions = {int(node): int(known) for node, known in versions}
         self.alarms = {Alarm(int(node), AlarmKind(kind)) for node, kind in alarms}

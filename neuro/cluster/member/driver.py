@@ -246,8 +246,8 @@ class Driver(Generic[ResultT]):
         self.is_over, self.failure = True, error
         reason = f"{type(error).__name__}: {error}"
         self.ended.set_result(reason)
-        stopped = ReplicaStopped(f"the member ended ({reason})", reason=reason)
-        unknown = OutcomeUnknown(f"the member ended ({reason})")
+        stopped = ReplicaStopped(f"the Raft member has stopped ({reason})", reason=reason)
+        unknown = OutcomeUnknown(f"the Raft member has stopped ({reason})")
         self.waiting.fail_all(unknown, stopped)
         self.intake.refuse(stopped)
         self.desk.close()
@@ -268,7 +268,8 @@ class Driver(Generic[ResultT]):
         self._check_serves()
         limit = self.options.entry_bytes_max
         if len(payload) > limit:
-            raise PayloadTooLarge(size_bytes=len(payload), bytes_max=limit)
+            text = f"write too large: {len(payload)} bytes, the limit is {limit}"
+            raise PayloadTooLarge(text, size_bytes=len(payload), bytes_max=limit)
         self.version.admit(payload)
         if not frees_space:
             self._check_space()
@@ -278,7 +279,7 @@ class Driver(Generic[ResultT]):
     def submit_puts(self, puts: Sequence[Put[Applied[ResultT]]]) -> None:
         """See `Replica.submit_puts`."""
         if self.is_over:
-            refuse_all(puts, ReplicaStopped(f"the member ended ({self.ended.result()})"))
+            refuse_all(puts, ReplicaStopped(f"the Raft member has stopped ({self.ended.result()})"))
             return
         # Looked at once for all that arrive in this turn of the loop.
         self.intake.puts += puts
@@ -369,7 +370,7 @@ class Driver(Generic[ResultT]):
     def check_runs(self) -> None:
         """Raises ReplicaStopped once the member has ended."""
         if self.is_over:
-            raise ReplicaStopped(f"the member ended ({self.ended.result()})")
+            raise ReplicaStopped(f"the Raft member has stopped ({self.ended.result()})")
 
     def _check_serves(self) -> None:
         self.check_runs()
@@ -377,7 +378,7 @@ class Driver(Generic[ResultT]):
             raise StateCorrupt(nodes=(self.node.id,))
         witnesses = self.node.configuration.witnesses
         if self.applier.is_blind or (witnesses and self.node.id in witnesses):
-            raise NotLeader("a witness keeps no data", leader=self.node.leader)
+            raise NotLeader("this member is a witness and stores no data", leader=self.node.leader)
 
     def _check_space(self) -> None:
         """Refuses growth while the leader, or so many voters that no quorum is left, are full."""
@@ -388,7 +389,7 @@ class Driver(Generic[ResultT]):
             full.add(self.node.id)
         node = self.node
         if blocks_growth(full, node.id, node.leader, node.configuration.voters):
-            raise NoSpace("too few members have room on their disks", nodes=tuple(sorted(full)))
+            raise NoSpace("too few members have free disk space", nodes=tuple(sorted(full)))
 
     # -- the pump
 
@@ -475,7 +476,7 @@ class Driver(Generic[ResultT]):
             self.conditions.check()
             self.waiting.lose_leadership()
             self.conditions.lose_leadership(
-                OutcomeUnknown("leadership was lost with the change under way")
+                OutcomeUnknown("leadership was lost during the membership change")
             )
         for listener in self.listeners:
             listener.on_leadership(leadership.term, leadership.leader, leadership.is_leader)

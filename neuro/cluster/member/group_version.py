@@ -40,7 +40,9 @@ class GroupVersion:
             Busy: all do, and the group is about to be told that it is used from now on.
         """
         if payload[:1] == _CONTROL_MARK:
-            raise ReplicaError("a command does not begin with the control mark")
+            raise ReplicaError(
+                "invalid command: it starts with the byte reserved for control entries"
+            )
         needed = find_needed(payload)
         driver, control = self._driver, self._driver.applier.control
         if needed <= control.version:
@@ -50,10 +52,13 @@ class GroupVersion:
         old = tuple([node for node in members if known.get(node, FIRST_VERSION) < needed])
         if old:
             names = ", ".join(map(str, old))
-            text = f"node {names} does not know this yet, or has not said so: upgrade it first"
+            text = (
+                f"node {names} does not support this operation, or has not reported its version "
+                "yet: upgrade it first"
+            )
             raise MembersTooOld(text, nodes=old)
         driver.propose_control(encode_version(needed))
-        text = f"the group begins with version {needed}, try again a little later"
+        text = f"the cluster is switching to version {needed}; try again shortly"
         raise Busy(text, bound="version", limit=control.version)
 
     def can_apply(self, payloads: Iterable[bytes]) -> bool:
@@ -79,8 +84,8 @@ class GroupVersion:
         needed = self._driver.applier.control.version
         if version < needed:
             raise BuildTooOld(
-                f"node {peer} runs a build that knows version {version}, and this group uses "
-                f"{needed}: upgrade it"
+                f"node {peer} runs a build that supports version {version}, but the cluster uses "
+                f"version {needed}: upgrade that node"
             )
         self._heard[peer] = version
 

@@ -104,4 +104,4 @@ class MachineClock:
                 await self._replica.propose(payload, frees_space=True)
             except NeuroCacheError as error:
                 # The next poll measures anew: time stands still meanwhile, nothing else is lost.
-                _logger.debug("the machine's time stands still: %s", error.message)
+                _logger.debug("clock tick not committed", extra={"reason": error.message})

@@ -126,7 +126,7 @@ class Messenger:
         """See `MemberReceiver.begin_snapshot`."""
         self._driver.check_runs()
         if not self._driver.node.heeds(offer.message):
-            raise ReplicaError("the snapshot is from nobody who could lead")
+            raise ReplicaError("snapshot rejected: its sender cannot be the leader")
         if violation := self._driver.node.find_violation(offer.message):
             _log_violation(offer.message, violation)
             raise ReplicaError(f"invalid snapshot offer: {violation}")

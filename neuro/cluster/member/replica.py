@@ -80,6 +80,7 @@ class StateCorrupt(ReplicaError):
     """This member's state is not that of most voters; it answers nothing until it is."""
 
     code = "state_corrupt"
+    default_message = "this member's state is corrupt; use another member"
     nodes: tuple[NodeId, ...] = ()
 
 

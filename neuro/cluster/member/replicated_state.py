@@ -162,7 +162,7 @@ def _read(
     try:
         _read_frames(frames, read_keys, metadata, keeps_entries=keeps_entries)
     except (TypeError, KeyError, IndexError, AttributeError, MemoryError) as error:
-        raise ValueError("the parts of a state do not fit together") from error
+        raise ValueError("inconsistent sections in the snapshot") from error
 
 
 def _read_frames(
@@ -183,10 +183,10 @@ def _read_frames(
 
     read_keys(key_pieces())
     if not following or following[0][0] != _HEAD:
-        raise ValueError("a state without the metadata's head")
+        raise ValueError("the snapshot has no metadata header")
     version, *fields = msgpack.unpackb(following[0][1], strict_map_key=True)
     if version != HEAD_VERSION:
-        raise ValueError("metadata of another version")
+        raise ValueError(f"unsupported metadata version {version} in the snapshot")
     metadata.restore_head(fields)
     number = 0
     for kind, data in frames:
@@ -199,22 +199,22 @@ def _read_frames(
             if not keeps_entries:
                 metadata.forget_entries()
         else:
-            raise ValueError("frames of a state are out of order")
+            raise ValueError("snapshot frames are out of order")
     if number != SHARD_COUNT:
-        raise ValueError("shards of a state are missing")
+        raise ValueError("the snapshot lacks some metadata shards")
 
 
 def _load_patterns(metadata: MetadataMachine, data: bytes) -> None:
     version, *fields = msgpack.unpackb(data)
     if version != PATTERNS_VERSION:
-        raise ValueError("access patterns of another version")
+        raise ValueError(f"unsupported access pattern version {version} in the snapshot")
     metadata.patterns = PatternRecord.from_fields(fields)
 
 
 def _load_secrets(metadata: MetadataMachine, data: bytes) -> None:
     version, *fields = msgpack.unpackb(data)
     if version != SECRETS_VERSION:
-        raise ValueError("secrets of another version")
+        raise ValueError(f"unsupported secret store version {version} in the snapshot")
     metadata.secrets = SecretRecord.from_fields(fields)
 
 
@@ -234,8 +234,8 @@ def _frames(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
             if kind == _END:
                 is_right = whole[_FRAME_HEAD_BYTES:] == digest.digest() and not pending
                 if not is_right or next(chunks, None) is not None:
-                    raise ValueError("a state was changed on its way")
+                    raise ValueError("snapshot checksum mismatch")
                 return
             digest.update(whole)
             yield kind, whole[_FRAME_HEAD_BYTES:]
-    raise ValueError("a state is cut short")
+    raise ValueError("the snapshot is truncated")

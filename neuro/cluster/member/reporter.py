@@ -25,10 +25,11 @@ LEADERLESS_ROUND_COUNT: Final = 5
 VOTELESS_ROUND_COUNT: Final = 15
 """Rounds after which an operator should know that a member has no vote."""
 _MEANING: Final = {
-    AlarmKind.NO_SPACE: "its disk is nearly full; puts are refused while this is so on the leader "
-    "or on most voters",
-    AlarmKind.CORRUPT: "it serves nothing: its state is not that of most voters, or no state is; "
-    "see docs/guides/cluster/cluster-operations.md, `A member is damaged`",
+    AlarmKind.NO_SPACE: "the member's disk is nearly full; puts are rejected while this applies "
+    "to the leader or to most voters",
+    AlarmKind.CORRUPT: "the member's state differs from that of most voters, or no majority "
+    "agrees, so it rejects KV requests; see `Repair a damaged member` in "
+    "docs/guides/cluster/cluster-operations.md",
 }
 _log = logging.getLogger("neuro.cluster")
 
@@ -106,25 +107,28 @@ class Reporter:
             if self._leaderless_rounds == LEADERLESS_ROUND_COUNT:
                 self._told_leader = (0, NOBODY)
                 _log.warning(
-                    "the store has no leader: too few voters run and reach each other, so nothing "
-                    "is written and only `--local` reads are answered",
-                    extra={"voters": node.configuration.voters},
+                    "no raft leader",
+                    extra={
+                        "voters": node.configuration.voters,
+                        "effect": "writes fail, and only `--local` reads are served",
+                        "fix": "make sure that a quorum of voters is running and connected",
+                    },
                 )
             return
         self._leaderless_rounds = 0
         if leader != self._told_leader:
             self._told_leader = leader
-            _log.info(
-                "the store has a new leader", extra={"leader": node.leader, "term": node.term}
-            )
+            _log.info("raft leader elected", extra={"leader": node.leader, "term": node.term})
 
     def _tell_alarms(self) -> None:
         alarms = self._driver.applier.control.alarms
         for alarm in sorted(alarms - self._told_alarms):
             meaning, kind = _MEANING[alarm.kind], str(alarm.kind)
-            _log.error("node %d raised an alarm: %s", alarm.node, meaning, extra={"alarm": kind})
+            _log.error(
+                "alarm raised", extra={"member": alarm.node, "alarm": kind, "reason": meaning}
+            )
         for alarm in sorted(self._told_alarms - alarms):
-            _log.info("an alarm of node %d is over", alarm.node, extra={"alarm": str(alarm.kind)})
+            _log.info("alarm cleared", extra={"member": alarm.node, "alarm": str(alarm.kind)})
         self._told_alarms = set(alarms)
 
     def _tell_removal(self) -> None:
@@ -132,10 +136,13 @@ class Reporter:
             return
         self._is_removal_told = True
         _log.error(
-            "node %d was removed from the group, and its id never comes back: stop it; to use the "
-            "machine again, empty its data directory, take a new id, `neurocache ctl members add` "
-            "it and start it with `--join`",
-            self._driver.node.id,
+            "node removed from cluster",
+            extra={
+                "member": self._driver.node.id,
+                "fix": "stop this node; its ID cannot be reused. To reuse the host, empty its "
+                "data directory, add it under a new ID with `neurocache ctl members add` "
+                "and start it with `--join`",
+            },
         )
 
     def _mind_vote(self) -> None:
@@ -150,17 +157,23 @@ class Reporter:
             return
         if not node.configuration.members():
             _log.warning(
-                "node %d is no member yet: no leader has sent it anything; add it with "
-                "`neurocache ctl members add`, and see that the members reach it",
-                node.id,
-                extra={"peers": sorted(peers)},
+                "node not a cluster member yet",
+                extra={
+                    "member": node.id,
+                    "peers": sorted(peers),
+                    "fix": "no leader has contacted this node: add it with `neurocache ctl "
+                    "members add`, and check that the members can reach it",
+                },
             )
             return
         _log.warning(
-            "node %d does not vote: its data directory was new, and neither were all founders "
-            "heard (missing: %s) nor could it catch up; a new group begins when all its founders "
-            "run and reach each other; if this disk was lost, it catches up as soon as the other "
-            "voters are a majority without it",
-            node.id,
-            ", ".join(map(str, driver.ballot.unheard)) or "none",
+            "node cannot vote yet",
+            extra={
+                "member": node.id,
+                "missing": list(driver.ballot.unheard),
+                "reason": "its data directory was empty, and it has neither reached all initial "
+                "members nor caught up with a leader",
+                "fix": "for a new cluster, start and connect all initial members; after a disk "
+                "loss, the node catches up once the other voters form a quorum",
+            },
         )

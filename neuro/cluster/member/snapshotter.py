@@ -100,7 +100,7 @@ class Snapshotter:
             except SnapshotCorrupt as error:
                 # The one before and the log stay: with them the member can start again.
                 self._resume_ms = self._driver.now_ms + VERIFY_PAUSE_MS
-                _log.error("a new snapshot can not be read back", extra={"reason": str(error)})
+                _log.error("new snapshot failed verification", extra={"reason": str(error)})
                 raise
             except Exception as error:
                 self._driver.fail(error)
@@ -143,7 +143,7 @@ class Snapshotter:
             except OSError as error:
                 driver.fail(error)
                 return
-            _log.error("the stored snapshot is damaged and made anew", extra={"file": latest.name})
+            _log.error("stored snapshot corrupt, replacing it", extra={"file": latest.name})
         is_possible = not (driver.is_over or driver.is_corrupt or driver.node.is_installing)
         if self._task is None and is_possible:
             self.begin()
@@ -159,19 +159,24 @@ class Snapshotter:
             await asyncio.wait([self._task])
         driver = self._driver
         if driver.is_over:
-            raise ReplicaStopped("the member ended")
+            raise ReplicaStopped("the Raft member has stopped")
         if driver.applier.applied_index == 0 or driver.node.is_installing:
-            raise ReplicaError("there is nothing to store yet")
+            raise ReplicaError(
+                "cannot take a snapshot yet: no entries are applied, or a snapshot is being "
+                "installed"
+            )
         if driver.is_corrupt:
-            raise StateCorrupt("a corrupt state is not stored", nodes=(driver.node.id,))
+            raise StateCorrupt(
+                "cannot take a snapshot: this member's state is corrupt", nodes=(driver.node.id,)
+            )
         try:
             return await asyncio.shield(self.begin(is_urgent=not keeps_tail, is_asked_for=True))
         except DiskFull as full:
-            raise NoSpace("no room for a snapshot", nodes=(driver.node.id,)) from full
+            raise NoSpace("not enough disk space for a snapshot", nodes=(driver.node.id,)) from full
         except SnapshotCorrupt as error:
-            raise ReplicaError(f"the snapshot can not be read back ({error})") from error
+            raise ReplicaError(f"the new snapshot failed verification ({error})") from error
         except OSError as error:
-            raise ReplicaStopped(f"the disk failed ({error})") from error
+            raise ReplicaStopped(f"disk I/O failed ({error})") from error
 
     def _compact(self, stored: StoredSnapshot, *, is_urgent: bool) -> None:
         driver = self._driver
@@ -251,13 +256,13 @@ class Snapshotter:
                     self._worker, self._store.verify_incoming, offer, verify
                 )
             except SnapshotCorrupt as damage:
-                raise ReplicaError(f"the snapshot arrived damaged ({damage})") from damage
+                raise ReplicaError(f"the received snapshot is corrupt ({damage})") from damage
             except OSError as error:
                 driver.fail(error)
         if driver.is_over:
-            raise ReplicaStopped("the member ended")
+            raise ReplicaStopped("the Raft member has stopped")
         if not offer.message.witness and not self._store.is_verified(offer):
-            raise ReplicaError("another snapshot took its place")
+            raise ReplicaError("the incoming snapshot was superseded by another one")
         driver.incoming[offer.message.snapshot] = offer
         try:
             driver.messenger.step(offer.message, driver.now_ms)
@@ -274,7 +279,7 @@ class Snapshotter:
             return action()
         except DiskFull as full:
             nodes = (self._driver.node.id,)
-            raise NoSpace("no room for an incoming snapshot", nodes=nodes) from full
+            raise NoSpace("not enough disk space for an incoming snapshot", nodes=nodes) from full
         except OSError as error:
             self._driver.fail(error)
-            raise ReplicaStopped(f"the disk failed ({error})") from error
+            raise ReplicaStopped(f"disk I/O failed ({error})") from error

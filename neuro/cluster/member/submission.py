@@ -70,10 +70,12 @@ class Submission(Generic[ResultT]):
     def expire(self) -> None:
         """Time ran out: a read has changed nothing, a command may yet take effect."""
         if self.payload is None:
-            text = f"no read index within {self.timeout_ms} ms"
+            text = f"the leader did not confirm the read within {self.timeout_ms} ms"
             self.set_exception(ReplicaTimeout(text, timeout_ms=self.timeout_ms))
         else:
-            self.set_exception(OutcomeUnknown(f"not applied within {self.timeout_ms} ms"))
+            self.set_exception(
+                OutcomeUnknown(f"the write was not applied within {self.timeout_ms} ms")
+            )
 
     def _end(self) -> None:
         self._is_done = True
@@ -101,7 +103,9 @@ class PutGroup:
     def expire(self) -> None:
         """Time ran out: they may yet take effect."""
         for put in self.puts:
-            put.set_exception(OutcomeUnknown(f"not applied within {self.timeout_ms} ms"))
+            put.set_exception(
+                OutcomeUnknown(f"the write was not applied within {self.timeout_ms} ms")
+            )
 
 
 class SubmissionDesk:
@@ -176,11 +180,11 @@ class SubmissionDesk:
 
     def _admit(self, payload: bytes) -> None:
         if self.command_count >= self._count_max:
-            text = f"{self._count_max} writes wait here already, try again a little later"
+            text = f"too many pending writes (limit {self._count_max}); try again shortly"
             raise Busy(text, bound="proposals_pending_max", limit=self._count_max)
         size_bytes = len(payload) + OVERHEAD_BYTES
         if self.command_bytes and self.command_bytes + size_bytes > self._bytes_max:
-            text = f"writes of {self._bytes_max} bytes wait here already, try again a little later"
+            text = f"too much pending write data (limit {self._bytes_max} bytes); try again shortly"
             raise Busy(text, bound="proposals_pending_bytes_max", limit=self._bytes_max)
         self.command_count += 1
         self.commands_taken += 1
@@ -193,7 +197,7 @@ class SubmissionDesk:
             Busy: there is no room.
         """
         if self.read_count >= self._count_max:
-            text = f"{self._count_max} reads wait here already, try again a little later"
+            text = f"too many pending reads (limit {self._count_max}); try again shortly"
             raise Busy(text, bound="reads_pending_max", limit=self._count_max)
         self.read_count += 1
         self.reads_taken += 1

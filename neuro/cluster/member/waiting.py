@@ -96,7 +96,13 @@ class Waiting(Generic[ResultT]):
                 term, result = self._recent[index]
                 _settle(index, term, result, state.term, is_local, future)
             else:
-                _fail(future, OutcomeUnknown("a snapshot covers the command"))
+                _fail(
+                    future,
+                    OutcomeUnknown(
+                        "the result of the write is unknown because a snapshot replaced its log "
+                        "entry"
+                    ),
+                )
 
     def note_applied(self, first: LogIndex, term: Term, results: Sequence[ResultT | None]) -> None:
         """Entries of one term took effect; the result is None for what is not a command."""
@@ -118,7 +124,13 @@ class Waiting(Generic[ResultT]):
         """A snapshot skipped entries: what became of those commands is not known here."""
         for placed in self._placed:
             for future in placed.waiters[: max(0, index + 1 - placed.first)]:
-                _fail(future, OutcomeUnknown("a snapshot covers the command"))
+                _fail(
+                    future,
+                    OutcomeUnknown(
+                        "the result of the write is unknown because a snapshot replaced its log "
+                        "entry"
+                    ),
+                )
         self._placed = [placed for placed in self._placed if placed.end > index + 1]
 
     def lose_leadership(self) -> None:
@@ -126,7 +138,7 @@ class Waiting(Generic[ResultT]):
         lost, self._placed = self._placed, []
         for placed in lost:
             for future in placed.waiters:
-                _fail(future, OutcomeUnknown("leadership changed with the command under way"))
+                _fail(future, OutcomeUnknown("leadership changed during the write"))
 
     # -- reads
 
@@ -144,7 +156,7 @@ class Waiting(Generic[ResultT]):
             return
         error: NeuroCacheError = NotLeader("leadership changed during the read", leader=leader)
         if state.code is Code.BUSY:
-            error = Busy("the leader has too many reads waiting", bound="reads_pending_max")
+            error = Busy("the leader has too many pending reads", bound="reads_pending_max")
         for future in futures:
             _fail(future, error)
 
@@ -225,12 +237,18 @@ def _settle(
     if term == expected and result is not None:
         future.set_result(Applied(index, term, result))
     elif term == expected:
-        future.set_exception(OutcomeUnknown("this member keeps no data"))
+        future.set_exception(
+            OutcomeUnknown("the result of the write is unknown because this member stores no data")
+        )
     elif is_local:
-        future.set_exception(NotLeader("another leader's entry took the place", leader=0))
+        future.set_exception(NotLeader("the write was discarded by a new leader", leader=0))
     else:
         # The network may have delivered the forwarded command twice.
-        future.set_exception(OutcomeUnknown("another entry took the place"))
+        future.set_exception(
+            OutcomeUnknown(
+                "the result of the write is unknown because another entry replaced it in the log"
+            )
+        )
 
 
 def _refusal(state: ProposalState) -> NeuroCacheError:
@@ -240,8 +258,8 @@ def _refusal(state: ProposalState) -> NeuroCacheError:
     what every leader refuses is certain.
     """
     if state.code is Code.TOO_LARGE:
-        return PayloadTooLarge("the leader takes no payload of this size")
-    return OutcomeUnknown(f"the leader did not take the command ({state.code.name.lower()})")
+        return PayloadTooLarge("the write exceeds the leader's maximum entry size")
+    return OutcomeUnknown(f"the leader did not accept the write ({state.code.name.lower()})")
 
 
 def _fail(future: Waiter[Any], error: NeuroCacheError) -> None:

@@ -38,7 +38,7 @@ def load_piece(entries: native.MetadataTable, number: int, data: bytes) -> int:
         count = int.from_bytes(data[at : at + 4], "little")
         end = at + 4 + count * native.ENTRY_BYTES
         if end > len(data):
-            raise ValueError("a shard of a state is cut")
+            raise ValueError("truncated metadata shard in the snapshot")
         entries.load_shard(number, data[at:end])
         number, at = number + 1, end
     return number

@@ -87,7 +87,7 @@ def weigh_message(message: Message) -> tuple[int, int]:
 
 
 def _refuse(reason: str) -> NoReturn:
-    raise MessageMalformed(f"a peer's message is malformed: {reason}", reason=reason)
+    raise MessageMalformed(f"malformed peer message: invalid {reason}", reason=reason)
 
 
 def _read_integer(value: Value) -> int:

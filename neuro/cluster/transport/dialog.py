@@ -29,6 +29,7 @@ from neuro.cluster.transport.frames import (
     decode_refusal,
     decode_welcome,
     encode_hello,
+    explain_refusal,
 )
 from neuro.cluster.transport.settings import TransportLimits
 from neuro.errors import FrameError
@@ -126,7 +127,7 @@ class Dialog:
 
     def channel_closed(self, reason: str) -> None:
         """The channel is over."""
-        self._finish(TransportError(f"the connection ended: {reason}"))
+        self._finish(TransportError(f"connection closed: {reason}"))
 
     def _take(self, frame: Frame) -> None:
         if self._welcome.done():
@@ -142,7 +143,8 @@ class Dialog:
         mine = self._hub.member
         if member.cluster_id != mine.cluster_id or member.node != self._peer:
             raise PeerRefused(
-                f"node {member.node} of another cluster or id answers for node {self._peer}",
+                f"expected node {self._peer} of cluster `{mine.cluster_id}`, but reached node "
+                f"{member.node} of cluster `{member.cluster_id}`",
                 reason="cluster_id",
                 peer=self._peer,
             )
@@ -152,7 +154,7 @@ class Dialog:
         reason = decode_refusal(frame)
         if reason is None:
             return None
-        text = f"node {self._peer} refuses this one: {reason}"
+        text = f"node {self._peer} rejected the connection: {explain_refusal(reason)}"
         return PeerRefused(text, reason=reason, peer=self._peer)
 
     def _finish(self, error: Exception) -> None:

@@ -190,12 +190,29 @@ class Sealer:
         return _encoder.encode({**self._mark, "done": True})
 
 
+_REFUSAL_HINTS: Final = {
+    "cluster_id": "the cluster names differ; check `--cluster-name`",
+    "another_group": "the nodes belong to different clusters with the same name",
+    "not_this_node": "the address belongs to another node ID; check `--peers`",
+    "node_id": "the node ID is invalid or used by both nodes; check `--id`",
+    "certificate": "the certificate is not accepted for this node ID",
+    "lane": "a witness may only send Raft messages",
+    "incarnation": "two nodes share an ID, or one started from an old copy of its data",
+    "version": "the protocol versions differ",
+}
+
+
+def explain_refusal(reason: str) -> str:
+    """Return a refusal code from the wire, followed by its explanation if there is one."""
+    return f"{reason} ({_REFUSAL_HINTS[reason]})" if reason in _REFUSAL_HINTS else reason
+
+
 def check_group(theirs: object, mine: str) -> None:
     """Raises PeerRefused when both logs belong to a group, and not to the same."""
     if theirs != mine and theirs and mine:
         raise PeerRefused(
-            "its log belongs to another group of this name; whichever is to join the "
-            "other starts with an empty directory and `--join`",
+            "its Raft log belongs to another cluster with the same name; start the node that "
+            "should join with an empty data directory and `--join`",
             reason="another_group",
         )
 
@@ -313,7 +330,7 @@ class FrameReader:
 
 
 def _refuse(reason: str) -> NoReturn:
-    raise MessageMalformed(f"a peer's frame is malformed: {reason}", reason=reason)
+    raise MessageMalformed(f"malformed peer frame: invalid {reason}", reason=reason)
 
 
 def _integer(value: object) -> int:

@@ -27,6 +27,7 @@ from neuro.cluster.transport.frames import (
     decode_part,
     encode_refusal,
     encode_welcome,
+    explain_refusal,
     read_version,
 )
 from neuro.errors import FrameError, NeuroCacheError
@@ -101,7 +102,7 @@ class Inbound:
         self._hello_timer.cancel()
         if self._finishing is not None:
             self._finishing.cancel()
-        _log.debug("a peer's channel ended", extra={"peer": self.peer, "reason": reason})
+        _log.debug("peer channel closed", extra={"peer": self.peer, "reason": reason})
         self._host.left(self)
 
     def _take(self, frame: Frame) -> None:
@@ -127,7 +128,10 @@ class Inbound:
     def _greet(self, hello: Hello) -> None:
         me = self._host.member
         if hello.version != PROTOCOL_VERSION:
-            raise PeerRefused(f"a peer speaks version {hello.version}", reason="version")
+            raise PeerRefused(
+                f"the peer uses protocol version {hello.version}, expected {PROTOCOL_VERSION}",
+                reason="version",
+            )
         peer = hello.member.node
         proven = self._channel.peer
         reason = ""
@@ -142,7 +146,9 @@ class Inbound:
         elif self._channel.is_witness and hello.lane is not Lane.MESSAGES:
             reason = "lane"
         if reason:
-            raise PeerRefused(f"node {peer} is refused: {reason}", reason=reason, peer=peer)
+            raise PeerRefused(
+                f"node {peer} was rejected: {explain_refusal(reason)}", reason=reason, peer=peer
+            )
         check_group(hello.group, self._host.sealer.group)
         self._host.admit(hello)
         self._hello_timer.cancel()
@@ -152,20 +158,24 @@ class Inbound:
     def _take_part(self, offer: SnapshotOffer, frame: Frame, peer: Member) -> None:
         part = decode_part(frame, peer)
         if self._finishing is not None:
-            raise MessageMalformed("more after the end", reason="part")
+            raise MessageMalformed(
+                "received snapshot data after the end of the transfer", reason="part"
+            )
         if part is None:
             if self._received != offer.size_bytes:
-                raise MessageMalformed("the transfer ended early", reason="part")
+                raise MessageMalformed("the snapshot transfer ended early", reason="part")
             loop = asyncio.get_running_loop()
             self._finishing = loop.create_task(self._finish(offer))
             return
         offset, data = part
         if offset != self._received or offset + len(data) > offer.size_bytes or not data:
-            raise MessageMalformed("parts come in a row", reason="part")
+            raise MessageMalformed(
+                "received a snapshot chunk that is out of order, empty or too long", reason="part"
+            )
         held = self._host.receiver.write_snapshot(offer, offset, data)
         self._received += len(data)
         if held < self._received:
-            raise PeerRefused("the receiver lost its part of the file", reason="snapshot_lost")
+            raise PeerRefused("the partly received snapshot file was lost", reason="snapshot_lost")
 
     async def _finish(self, offer: SnapshotOffer) -> None:
         try:
@@ -178,7 +188,7 @@ class Inbound:
 
     def _refuse(self, reason: str, error: TransportError | FrameError | NeuroCacheError) -> None:
         """Says why, if anybody listens, and ends the channel."""
-        _log.warning("a peer is refused", extra={"peer": self.peer, "reason": str(error)})
+        _log.warning("peer rejected", extra={"peer": self.peer, "reason": str(error)})
         self._is_over = True
         self._channel.write(encode_refusal(reason))
         self._channel.finish()

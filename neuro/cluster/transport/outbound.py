@@ -144,7 +144,7 @@ class PeerLink:
         except (OSError, FrameError, TransportError, UnitError) as error:
             # TimeoutError is an OSError.
             dialog.abort()
-            self._give_up(str(error) or "no answer in time")
+            self._give_up(str(error) or "connection timed out")
             return
         except asyncio.CancelledError:
             dialog.abort()
@@ -152,7 +152,7 @@ class PeerLink:
         self.state = DialState.OPEN
         self._backoff_ms = 0
         if self._last_reason:
-            _log.info("a peer is reachable again", extra={"peer": self._peer})
+            _log.info("peer reachable again", extra={"peer": self._peer})
             self._last_reason = ""
         self._flush()
 
@@ -183,7 +183,7 @@ class PeerLink:
         if reason != self._last_reason:
             # Once for each reason: a peer that is down for a day is one line, not 86,400.
             _log.warning(
-                "a peer is unreachable",
+                "peer unreachable",
                 extra={"peer": self._peer, "address": self.address, "reason": reason},
             )
             self._last_reason = reason

@@ -128,7 +128,7 @@ class QuicCarrier:
         """Closes the connection to that peer."""
         kept = self._pool.pop(peer, None)
         if kept is not None:
-            kept[1].end("not needed any more")
+            kept[1].end("connection no longer needed")
 
     async def close(self) -> None:
         """Ends every connection and stops listening."""
@@ -158,7 +158,7 @@ class QuicCarrier:
         """
         certificate = quic.tls._peer_certificate
         if certificate is None:
-            raise PeerRefused("the peer showed no certificate", reason="certificate")
+            raise PeerRefused("the peer presented no certificate", reason="certificate")
         try:
             tls.verify_certificate(
                 certificate=certificate,
@@ -169,11 +169,11 @@ class QuicCarrier:
             self._trust.check(der)
             identity, has_no_data = read_identity(der), is_witness(der)
         except (tls.Alert, CertificateError) as error:
-            raise PeerRefused(
-                f"the certificate is refused: {error}", reason="certificate"
-            ) from error
+            raise PeerRefused(f"certificate rejected: {error}", reason="certificate") from error
         if not identity.node:
-            raise PeerRefused("the certificate is a client's", reason="certificate")
+            raise PeerRefused(
+                "expected a node certificate, got a client certificate", reason="certificate"
+            )
         return identity.node, has_no_data
 
     async def _connect(self, address: Address, peer: NodeId) -> MemberConnection:
@@ -205,9 +205,9 @@ class QuicCarrier:
                 raise ConnectionError(reason or "the QUIC handshake failed") from error
         finally:
             if not is_ready:
-                protocol.end("not the peer that was wanted")
+                protocol.end("unexpected peer identity")
         if not is_ready:
-            text = protocol.refusal or f"the certificate is of node {protocol.peer}"
+            text = protocol.refusal or f"the certificate belongs to node {protocol.peer}"
             raise PeerRefused(
                 f"`{address}` is not node {peer}: {text}", reason="certificate", peer=peer
             )
@@ -365,9 +365,9 @@ class MemberConnection(QuicConnectionProtocol):
         elif isinstance(event, events.StreamDataReceived):
             self._take(event)
         elif isinstance(event, events.StreamReset | events.StopSendingReceived):
-            self._end_channel(event.stream_id, "the peer ended the stream")
+            self._end_channel(event.stream_id, "the peer reset the stream")
         elif isinstance(event, events.ConnectionTerminated):
-            self._terminate(event.reason_phrase or "the connection ended")
+            self._terminate(event.reason_phrase or "connection closed")
 
     def datagram_received(self, data: bytes | str, addr: Any) -> None:
         """Packets may acknowledge data and so make room."""
@@ -445,7 +445,7 @@ class MemberConnection(QuicConnectionProtocol):
         except PeerRefused as error:
             self.refusal = error.message
             self.is_stranger = True
-            _log.warning("a peer is refused", extra={"reason": error.message})
+            _log.warning("peer rejected", extra={"reason": error.message})
             self._quic.close(
                 error_code=QuicErrorCode.CONNECTION_REFUSED, reason_phrase="certificate"
             )

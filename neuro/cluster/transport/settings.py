@@ -77,11 +77,12 @@ class TransportSettings:
             return
         if self.carrier is CarrierKind.QUIC:
             raise InsecureTransport(
-                "QUIC always encrypts, so members need certificates",
-                hint="make them with `neurocache ctl ca init` and `neurocache ctl ca issue`",
+                "the QUIC transport requires cluster certificates because it always encrypts",
+                hint="create them with `neurocache ctl ca init` and `neurocache ctl ca issue`",
             )
         if not self.bind.is_loopback and not self.is_insecure:
             raise InsecureTransport(
-                f"members would talk in clear on `{self.bind}`",
-                hint="give certificates (`neurocache ctl ca init`), or allow it with `--insecure`",
+                f"Raft traffic on `{self.bind}` would be unencrypted",
+                hint="configure cluster certificates (`neurocache ctl ca init`), or allow "
+                "plaintext with `--insecure`",
             )

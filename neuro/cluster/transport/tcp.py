@@ -91,8 +91,10 @@ class TcpChannel(asyncio.Protocol):
             except CertificateError as error:
                 self.refusal = error.message
             if not self._peer:
-                self.refusal = self.refusal or "the certificate is a client's"
-                _log.warning("a peer is refused", extra={"reason": self.refusal})
+                self.refusal = (
+                    self.refusal or "expected a node certificate, got a client certificate"
+                )
+                _log.warning("peer rejected", extra={"reason": self.refusal})
                 self._transport.abort()
                 return
         self._owner = self._find_owner(self)
@@ -168,11 +170,11 @@ class TcpCarrier:
             )
         except ssl.SSLError as error:
             raise PeerRefused(
-                f"TLS with node {peer} failed: {error}", reason="certificate", peer=peer
+                f"TLS handshake with node {peer} failed: {error}", reason="certificate", peer=peer
             ) from error
         if channel.refusal or (channel.peer is not None and channel.peer != peer):
             channel.abort()
-            text = channel.refusal or f"the certificate is of node {channel.peer}"
+            text = channel.refusal or f"the certificate belongs to node {channel.peer}"
             raise PeerRefused(
                 f"`{address}` is not node {peer}: {text}", reason="certificate", peer=peer
             )

@@ -30,6 +30,7 @@ from neuro.cluster.transport.frames import (
     decode_done,
     decode_offset,
     decode_refusal,
+    explain_refusal,
 )
 from neuro.cluster.transport.inbound import Inbound
 from neuro.cluster.transport.outbound import DialState, PeerLink
@@ -140,12 +141,12 @@ class MemberTransport:
                 await self.carrier.admit_peers()
             except OSError as error:
                 _log.error(
-                    "no member can be heard: the port was taken meanwhile",
+                    "cannot listen on raft port",
                     extra={"address": str(self.address), "reason": error.strerror},
                 )
                 await asyncio.sleep(LISTEN_RETRY_S)
             else:
-                _log.info("members are heard from now on", extra={"address": str(self.address)})
+                _log.info("raft port listening", extra={"address": str(self.address)})
                 return
 
     async def close(self) -> None:
@@ -253,18 +254,19 @@ class MemberTransport:
         """
         peer, incarnation = hello.member.node, hello.member.incarnation
         if peer in self._shut_out:
-            text = f"the invitation of node {peer} was withdrawn"
+            text = f"the join token of node {peer} was revoked"
             raise PeerRefused(text, reason="certificate", peer=peer)
         self._forget_silent()
         if incarnation < self._incarnations.get(peer, 0):
             raise PeerRefused(
-                f"node {peer} was here in a later incarnation: two of them, or an old disk",
+                f"node {peer} connected with an older incarnation than before: two nodes share "
+                "this ID, or it started from an old copy of its data",
                 reason="incarnation",
                 peer=peer,
             )
         is_known = peer in self._addresses or peer in self._incarnations
         if not is_known and len(self._incarnations) >= self.limits.members_seen_max:
-            raise PeerRefused("too many members that are not known", reason="busy", peer=peer)
+            raise PeerRefused("too many unknown peers have connected", reason="busy", peer=peer)
         is_restarted = incarnation > self._incarnations.get(peer, incarnation)
         self._incarnations[peer] = incarnation
         for older in tuple(self._inbound):
@@ -379,8 +381,8 @@ class SnapshotSender:
             if isinstance(error, TimeoutError):
                 self._hub.carrier.forget(self._peer)
             _log.warning(
-                "a snapshot was not delivered",
-                extra={"peer": self._peer, "reason": str(error) or "no progress in time"},
+                "snapshot transfer failed",
+                extra={"peer": self._peer, "reason": str(error) or "timed out"},
             )
             return False
         return True
@@ -397,14 +399,14 @@ class SnapshotSender:
         receiver = await self._dialog.open(self._address, Lane.SNAPSHOT)
         channel = self._dialog.channel
         if channel is None:
-            raise TransportError("the connection ended")
+            raise TransportError("connection closed")
 
         channel.write(hub.sealer.offer(offer))
         offset = decode_offset(await self._answer(step_s), receiver)
         while offset < offer.size_bytes:
             data = self._source.read(offset, limits.snapshot_part_bytes)
             if not data:
-                raise TransportError("the snapshot file ended early")
+                raise TransportError("the snapshot file is truncated")
             channel.write(hub.sealer.part(offset, data))
             offset += len(data)
             await self._wait_for_room(channel, step_s)
@@ -419,10 +421,10 @@ class SnapshotSender:
         async with asyncio.timeout(timeout_s):
             frame = await self._answers.get()
         if frame is None:
-            raise self._dialog.end or TransportError("the connection ended")
+            raise self._dialog.end or TransportError("connection closed")
         reason = decode_refusal(frame)
         if reason is not None:
-            text = f"node {self._peer} refuses the snapshot: {reason}"
+            text = f"node {self._peer} rejected the snapshot: {explain_refusal(reason)}"
             raise PeerRefused(text, reason=reason, peer=self._peer)
         return frame
 
@@ -436,4 +438,4 @@ class SnapshotSender:
         if not self._answers.empty():
             # Only a refusal, or the end of the channel, comes before all parts were sent.
             await self._answer(timeout_s)
-            raise TransportError("an answer nobody asked for")
+            raise TransportError("unexpected response during the snapshot transfer")

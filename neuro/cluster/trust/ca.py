@@ -127,7 +127,7 @@ def issue_node(
         CertificateError: the authority can not be read, or a file exists already.
     """
     if not 1 <= node <= NODE_ID_MAX:
-        raise CertificateError(f"a node id is from 1 to {NODE_ID_MAX}, not {node}")
+        raise CertificateError(f"invalid node ID {node}: expected 1 to {NODE_ID_MAX}")
     return _issue(authority, Identity(IdentityKind.NODE, str(node)), hosts, out, days)
 
 
@@ -158,7 +158,7 @@ def issue_client(
         CertificateError: as for `issue_node`, or the name is not lower-case letters and digits.
     """
     if _CLIENT_NAME.fullmatch(name) is None:
-        raise CertificateError(f"`{name}` is not a client name: use a-z, 0-9, `.`, `_` and `-`")
+        raise CertificateError(f"invalid client name `{name}`: use a-z, 0-9, `.`, `_` and `-`")
     return _issue(authority, Identity(IdentityKind.CLIENT, name), (), out, days, role)
 
 
@@ -176,7 +176,7 @@ def read_role(der: bytes) -> ClientRole:
         roles = [text for unit in units if (text := str(unit.value)).startswith(_ROLE_PREFIX)]
         return ClientRole(roles[0].removeprefix(_ROLE_PREFIX)) if roles else ClientRole.ADMIN
     except ValueError as error:
-        raise CertificateError(f"the certificate's role is not known: {error}") from error
+        raise CertificateError(f"unknown role in the certificate: {error}") from error
 
 
 def is_witness(der: bytes) -> bool:
@@ -195,16 +195,20 @@ def read_identity(der: bytes) -> Identity:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         urns = names.get_values_for_type(x509.UniformResourceIdentifier)
     except (ValueError, x509.ExtensionNotFound) as error:
-        raise CertificateError("the certificate names no member and no client") from error
+        raise CertificateError("the certificate has no node or client identity") from error
     ours = [urn.removeprefix(URN_PREFIX) for urn in urns if urn.startswith(URN_PREFIX)]
     if len(ours) != 1:
-        raise CertificateError("the certificate names no member and no client, or several")
+        raise CertificateError(
+            f"the certificate must have exactly one node or client identity, found {len(ours)}"
+        )
     kind, _, name = ours[0].partition(":")
     if kind == IdentityKind.NODE and _NODE_NUMBER.fullmatch(name) and int(name) <= NODE_ID_MAX:
         return Identity(IdentityKind.NODE, name)
     if kind == IdentityKind.CLIENT and _CLIENT_NAME.fullmatch(name):
         return Identity(IdentityKind.CLIENT, name)
-    raise CertificateError(f"`{URN_PREFIX}{ours[0]}` is neither a member nor a client")
+    raise CertificateError(
+        f"invalid certificate identity `{URN_PREFIX}{ours[0]}`: expected a node or a client"
+    )
 
 
 def make_server_context(files: TlsFiles) -> ssl.SSLContext:
@@ -252,7 +256,7 @@ def _load(context: ssl.SSLContext, files: TlsFiles) -> ssl.SSLContext:
     except (OSError, ValueError) as error:
         where = f"`{files.ca}`, `{files.certificate}` or `{files.key}`"
         raise CertificateError(
-            f"{where} can not be used: {error}", path=str(files.certificate)
+            f"cannot load {where}: {error}", path=str(files.certificate)
         ) from error
     return context
 
@@ -371,17 +375,18 @@ def read_authority(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurveP
         key = serialization.load_pem_private_key(key_path.read_bytes(), password=None)
     except (OSError, ValueError, TypeError) as error:
         raise CertificateError(
-            f"the authority in `{directory}` can not be read: {error}", path=str(directory)
+            f"cannot read the CA in `{directory}`: {error}", path=str(directory)
         ) from error
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise CertificateError(
-            f"`{key_path}` is no elliptic curve key: expected an ECDSA key such as P-256; "
-            "RSA and Ed25519 CAs are not supported",
+            f"`{key_path}` is not an elliptic curve key: expected an ECDSA key such as P-256; RSA "
+            "and Ed25519 CAs are not supported",
             path=str(key_path),
         )
     if key.public_key() != certificate.public_key():
         raise CertificateError(
-            f"`{key_path}` does not belong to `{certificate_path}`", path=str(key_path)
+            f"the key `{key_path}` does not match the certificate `{certificate_path}`",
+            path=str(key_path),
         )
     return certificate, key
 
@@ -395,9 +400,9 @@ def read_key(path: Path) -> ec.EllipticCurvePrivateKey:
     try:
         key = serialization.load_pem_private_key(path.read_bytes(), password=None)
     except (OSError, ValueError, TypeError) as error:
-        raise CertificateError(f"`{path}` can not be read: {error}", path=str(path)) from error
+        raise CertificateError(f"cannot read `{path}`: {error}", path=str(path)) from error
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise CertificateError(f"`{path}` is no elliptic curve key", path=str(path))
+        raise CertificateError(f"`{path}` is not an elliptic curve key", path=str(path))
     return key
 
 
@@ -448,7 +453,7 @@ def _name(text: str, role: ClientRole | None = None) -> x509.Name:
             parts.append(x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, unit))
         return x509.Name(parts)
     except ValueError as error:
-        raise CertificateError(f"`{text}` can not name a certificate: {error}") from error
+        raise CertificateError(f"invalid certificate name `{text}`: {error}") from error
 
 
 def make_host(host: str) -> x509.GeneralName:
@@ -460,12 +465,14 @@ def make_host(host: str) -> x509.GeneralName:
     try:
         return x509.DNSName(host)
     except ValueError as error:
-        raise CertificateError(f"`{host}` is no host name and no address") from error
+        raise CertificateError(f"`{host}` is not a valid host name or IP address") from error
 
 
 def _check_days(days: int) -> None:
     if not 1 <= days <= AUTHORITY_DAYS:
-        raise CertificateError(f"a certificate is valid from 1 to {AUTHORITY_DAYS} days")
+        raise CertificateError(
+            f"invalid certificate lifetime: expected 1 to {AUTHORITY_DAYS} days, got {days}"
+        )
 
 
 def encode_key(key: ec.EllipticCurvePrivateKey) -> bytes:
@@ -489,7 +496,7 @@ def append_line(path: Path, line: str) -> None:
             stream.flush()
             os.fsync(stream.fileno())
     except OSError as error:
-        raise CertificateError(f"`{path}` can not be written: {error}", path=str(path)) from error
+        raise CertificateError(f"cannot write `{path}`: {error}", path=str(path)) from error
 
 
 def _write_new(path: Path, data: bytes, mode: int) -> None:
@@ -501,6 +508,6 @@ def _write_new(path: Path, data: bytes, mode: int) -> None:
             stream.flush()
             os.fsync(stream.fileno())
     except FileExistsError as error:
-        raise CertificateError(f"`{path}` exists already", path=str(path)) from error
+        raise CertificateError(f"`{path}` already exists", path=str(path)) from error
     except OSError as error:
-        raise CertificateError(f"`{path}` can not be written: {error}", path=str(path)) from error
+        raise CertificateError(f"cannot write `{path}`: {error}", path=str(path)) from error

@@ -68,7 +68,7 @@ class Trust:
             authorities = x509.load_pem_x509_certificates(self._ca.read_bytes())
         except (OSError, ValueError) as error:
             raise CertificateError(
-                f"`{self._ca}` can not be used: {error}", path=str(self._ca)
+                f"cannot load `{self._ca}`: {error}", path=str(self._ca)
             ) from error
         self._revoked = read_revoked(find_revoked(self._ca))
         self._authorities = authorities
@@ -81,7 +81,10 @@ class Trust:
             try:
                 self.check(_certificate_of(transport))
             except CertificateError as error:
-                _log.warning("a connection is ended", extra={"reason": error.message})
+                _log.warning(
+                    "connection closed, certificate no longer trusted",
+                    extra={"reason": error.message},
+                )
                 transport.abort()
 
     def check(self, der: bytes) -> None:
@@ -89,13 +92,13 @@ class Trust:
         try:
             certificate = x509.load_der_x509_certificate(der)
         except ValueError as error:
-            raise CertificateError(f"the certificate can not be read: {error}") from error
+            raise CertificateError(f"cannot parse the certificate: {error}") from error
         name = certificate.subject.rfc4514_string()
         if certificate.serial_number in self._revoked:
             raise CertificateError(f"the certificate of `{name}` is revoked")
         if not any(has_signed(authority, certificate) for authority in self._authorities):
             raise CertificateError(
-                f"the certificate of `{name}` is of an authority that is not trusted any more"
+                f"the certificate of `{name}` was issued by a CA that is no longer trusted"
             )
         is_member = self.is_member
         if is_member is not None and (node := read_identity(der).node) and not is_member(node):
@@ -137,7 +140,7 @@ def read_revoked(path: Path) -> frozenset[int]:
     except FileNotFoundError:
         return frozenset()
     except (OSError, ValueError) as error:
-        raise CertificateError(f"`{path}` can not be used: {error}", path=str(path)) from error
+        raise CertificateError(f"cannot load `{path}`: {error}", path=str(path)) from error
 
 
 def revoke(authority: Path, identity: Identity) -> list[int]:
@@ -152,8 +155,8 @@ def revoke(authority: Path, identity: Identity) -> list[int]:
         serials |= {read_certificate(stem).serial_number}
     if not serials:
         raise CertificateError(
-            f"no certificate of {identity.kind} {identity.name} is known in `{authority}`: "
-            "name its file"
+            f"no certificate for {identity.kind} {identity.name} found in `{authority}`: pass the "
+            "certificate file instead"
         )
     return _add(authority, identity, serials)
 
@@ -166,7 +169,7 @@ def revoke_file(authority: Path, certificate: Path) -> list[int]:
     """
     found = read_certificate(certificate)
     if not has_signed(read_certificate(authority / "ca.pem"), found):
-        raise CertificateError(f"`{certificate}` is not of this authority", path=str(certificate))
+        raise CertificateError(f"`{certificate}` was not issued by this CA", path=str(certificate))
     identity = read_identity(found.public_bytes(Encoding.DER))
     return _add(authority, identity, {found.serial_number})
 
@@ -185,7 +188,7 @@ def _read_issued(path: Path, identity: Identity) -> set[int]:
     except FileNotFoundError:
         return set()
     except (OSError, ValueError) as error:
-        raise CertificateError(f"`{path}` can not be used: {error}", path=str(path)) from error
+        raise CertificateError(f"cannot load `{path}`: {error}", path=str(path)) from error
 
 
 def read_certificate(path: Path) -> x509.Certificate:
@@ -197,7 +200,7 @@ def read_certificate(path: Path) -> x509.Certificate:
     try:
         return x509.load_pem_x509_certificate(path.read_bytes())
     except (OSError, ValueError) as error:
-        raise CertificateError(f"`{path}` can not be read: {error}", path=str(path)) from error
+        raise CertificateError(f"cannot read `{path}`: {error}", path=str(path)) from error
 
 
 def _certificate_of(transport: asyncio.Transport) -> bytes:

@@ -85,13 +85,13 @@ def renew(authority: Path, files: Sequence[Path] = ()) -> dict[Path, datetime]:
         chosen = {file: old for file, old in chosen.items() if old.serial_number not in revoked}
     if not chosen:
         raise CertificateError(
-            f"there is no certificate beside `{authority / 'ca.pem'}`: name files"
+            f"no certificates found next to `{authority / 'ca.pem'}`: pass the files to renew"
         )
     for file, old in chosen.items():
         if not has_signed(issuer, old):
-            raise CertificateError(f"`{file}` is not of this authority", path=str(file))
+            raise CertificateError(f"`{file}` was not issued by this CA", path=str(file))
         if old.serial_number in revoked:
-            raise CertificateError(f"`{file}` is revoked: issue another one", path=str(file))
+            raise CertificateError(f"`{file}` is revoked: issue a new certificate", path=str(file))
     ends = {}
     is_root = issuer.subject == issuer.issuer  # Only its own issuer can renew an intermediate.
     if not is_root and issuer.not_valid_after_utc < datetime.now(UTC):
@@ -132,7 +132,10 @@ def sign_again(
     """What `old` says, for so many days from now."""
     public = old.public_key()
     if not isinstance(public, ec.EllipticCurvePublicKey):
-        raise CertificateError(f"`{old.subject.rfc4514_string()}` has no elliptic curve key")
+        raise CertificateError(
+            f"the certificate of `{old.subject.rfc4514_string()}` does not have an elliptic curve "
+            "key"
+        )
     # The Subject Key Identifier of a CA must not change: issued certificates refer to it.
     builder = start_certificate(old.subject, issuer.subject, public, days, has_key_id=False)
     for extension in old.extensions:
@@ -153,4 +156,4 @@ def replace_certificates(file: Path, *certificates: x509.Certificate) -> None:
             os.fsync(stream.fileno())
         draft.replace(file)
     except OSError as error:
-        raise CertificateError(f"`{file}` can not be written: {error}", path=str(file)) from error
+        raise CertificateError(f"cannot write `{file}`: {error}", path=str(file)) from error

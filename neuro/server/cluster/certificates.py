@@ -34,7 +34,9 @@ if TYPE_CHECKING:
 
 POLL_S = 10.0
 RENEW: Final = "neurocache ctl ca renew ./ca"
-RENEW_ENROLLED: Final = "the group renews it: the log says why it has not"
+RENEW_ENROLLED: Final = (
+    "renewal is automatic; search the log for `member certificate renewal failed`"
+)
 _log = logging.getLogger("neuro.server")
 _Stamp = tuple[tuple[int, int, int], ...]
 
@@ -145,11 +147,11 @@ class CertificateWatch:
                 reload()
         except CertificateError as error:
             if error.message != self._fault:
-                _log.warning("new certificates are not used", extra={"reason": error.message})
+                _log.warning("cluster certificate reload failed", extra={"reason": error.message})
             self._fault = error.message
             return False
         self._fault = ""
-        _log.info("certificates were read again")
+        _log.info("cluster certificates reloaded")
         return True
 
     def _stamp(self) -> _Stamp:

@@ -44,8 +44,9 @@ class ContentDoor:
         is_secure = config.cluster.tls_certificate_file is not None or config.node.insecure
         if not bind.is_loopback and not is_secure:
             raise StartError(
-                f"nodes would exchange objects in clear on `{bind}`",
-                hint="give certificates (`neurocache ctl ca init`), or allow it with `--insecure`",
+                f"peer cache traffic on `{bind}` would be unencrypted",
+                hint="configure cluster certificates (`neurocache ctl ca init`), or allow "
+                "plaintext with `--insecure`",
             )
         self._config = config
         family = socket.AF_INET6 if ":" in bind.host else socket.AF_INET
@@ -107,10 +108,12 @@ def identify_node(trust: Trust | None, transport: asyncio.Transport) -> int:
         der = trust.admit(transport)
         node, has_no_data = read_identity(der).node, is_witness(der)
     except CertificateError as error:
-        _log.warning("a node is refused", extra={"reason": error.message})
+        _log.warning("peer cache connection rejected", extra={"reason": error.message})
         raise QuestionError(error.message) from error
     if not node:
-        raise QuestionError("the certificate is a client's: only nodes share content")
+        raise QuestionError(
+            "peer cache requests require a node certificate, got a client certificate"
+        )
     if has_no_data:
-        raise QuestionError("the certificate is a witness's, which gets no content")
+        raise QuestionError("peer cache requests are not allowed with a witness certificate")
     return node

@@ -126,13 +126,13 @@ class ControlPlane:
             raise
         except CertificateError as error:
             raise StartError(
-                error.message, hint="make certificates with `neurocache ctl ca issue`"
+                error.message, hint="issue the node's certificate with `neurocache ctl ca issue`"
             ) from error
         except DiskFull as error:
-            raise StartError(f"no room in `{directory}`: {error.message}") from error
+            raise StartError(f"cannot write to `{directory}`: {error.message}") from error
         except NeuroCacheError as error:
             raise StartError(
-                f"the data in `{directory}` can not be used: {error.message}",
+                f"cannot use the Raft data in `{directory}`: {error.message}",
                 hint=_find_remedy(error, directory, self._config),
             ) from error
         stack.push_async_callback(driver.close)
@@ -230,7 +230,10 @@ class ControlPlane:
         peers = find_peers_to_rejoin(self._config, founders)
         if peers is not None:
             self._is_joining, self._former_peers = True, peers
-            fix = "if no other member is left, restore a snapshot (docs/guides/operations/maintenance.md)"
+            fix = (
+                "if no other member is left, restore a snapshot "
+                "(docs/guides/cluster/backup-and-recovery.md)"
+            )
             _log.warning("raft log missing, rejoining", extra={"peers": sorted(peers), "fix": fix})
 
     async def _start_driver(self, disk: Disk, transport: MemberTransport) -> Driver[Outcome]:
@@ -263,7 +266,7 @@ class ControlPlane:
             bind = config.cluster.raft_bind
             if error.filename is None:
                 raise describe_bind_error(error, bind, "--raft-bind") from error
-            raise StartError(f"`{error.filename}` can not be used: {error.strerror}") from error
+            raise StartError(f"cannot access `{error.filename}`: {error.strerror}") from error
 
     def _founders(self) -> Configuration | None:
         """The configuration every founder begins with; it must be the same on each."""
@@ -300,9 +303,10 @@ class ControlPlane:
             return
         if cluster.join:
             raise StartError(
-                f"node {node} is a group of its own already and cannot join another one",
-                hint=f"if nothing in its store is needed, move `{directory}` away and start it "
-                "again; to go on alone, start it without `--join` and `--peers`",
+                f"node {node} already forms a single-node cluster and cannot join another cluster",
+                hint=f"if you do not need the data in its KV store, move `{directory}` away and "
+                "restart the node; to keep it standalone, start it without `--join` and "
+                "`--peers`",
             )
         names = ", ".join(map(str, sorted(strangers)))
         own = next((_address_of(peer) for peer in cluster.peers or () if peer.node == node), "")
@@ -311,15 +315,17 @@ class ControlPlane:
             name = f"{cluster.name}-2"
             # It began without a word on how others reach it: at an address of this machine alone.
             move = (
-                f"let others reach it with `neurocache ctl cluster force-new {directory} "
-                f"--cluster-id {name} --address '{own}' --yes`, give all `--cluster-name {name}`, "
+                f"make it reachable with `neurocache ctl cluster force-new {directory} "
+                f"--cluster-id {name} --address '{own}' --yes`, set `--cluster-name {name}` on "
+                "every node, "
             )
         raise StartError(
-            f"node {node} is a group of its own already and does not found another with `--peers`: "
-            f"these would wait for it in vain: {names}",
-            hint=f"if nothing in its store is needed, move `{directory}` away, and they found the "
-            f"group together; else {move}start it without `--peers`, add the others with "
-            "`neurocache ctl members add` and start them with `--join --peers ...`",
+            f"node {node} already forms a single-node cluster and cannot bootstrap a new one with "
+            f"`--peers`; these nodes would wait for it indefinitely: {names}",
+            hint=f"if you do not need the data in its KV store, move `{directory}` away so that "
+            f"the nodes bootstrap together; otherwise {move}start it without `--peers`, add "
+            "the other nodes with `neurocache ctl members add` and start them with `--join "
+            "--peers ...`",
         )
 
     def _settings(self, disk: Disk, tls: TlsFiles | None) -> TransportSettings:
@@ -350,11 +356,11 @@ class ControlPlane:
             except NeuroCacheError as error:
                 is_witness = driver.node.id in driver.node.configuration.witnesses
                 if not (is_witness and driver.node.leader):
-                    _log.debug("the store is starting: %s", error.message)
+                    _log.debug("kv store not ready yet", extra={"reason": error.message})
                     await asyncio.sleep(CATCH_UP_POLL_S)
                     continue
             status.has_caught_up = True
-            _log.info("the store serves", extra={"leader": driver.node.leader})
+            _log.info("kv store ready", extra={"leader": driver.node.leader})
             return
 
     async def _watch_failure(self, driver: Driver[Outcome]) -> None:
@@ -375,10 +381,10 @@ def _find_remedy(error: NeuroCacheError, directory: Path, config: Config) -> str
     if error.code not in _DAMAGE:
         return ""
     return (
-        f"see all of it with `neurocache ctl wal verify {directory}`; if the other members are "
-        "well, move the directory away and start again: this member gets all from them "
-        "(docs/guides/cluster/cluster-operations.md, `A member is damaged`); a node alone goes on from a backup "
-        "(`neurocache ctl snapshot restore`)"
+        f"list all damage with `neurocache ctl wal verify {directory}`; if the other members are "
+        "healthy, move the directory away and restart the node to copy the data from them "
+        "(`Repair a damaged member` in docs/guides/cluster/cluster-operations.md); restore a "
+        "standalone node from a backup (`neurocache ctl snapshot restore`)"
     )
 
 

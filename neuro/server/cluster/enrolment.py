@@ -43,8 +43,8 @@ class Enrolment:
         self._driver = driver
         trust.is_member = self._is_member
         self._tasks = [
-            keep_running(partial(keep_certificate, files, driver), "renew the certificate"),
-            keep_running(self._shut_out, "shut former members out"),
+            keep_running(partial(keep_certificate, files, driver), "member certificate renewal"),
+            keep_running(self._shut_out, "disconnect removed members"),
         ]
 
     def keep_door(self, api: ClientApi, secrets: GroupSecrets, config: ClusterConfig) -> None:
@@ -54,9 +54,9 @@ class Enrolment:
         api.requests.calls.update(invite=keeper.invite, uninvite=keeper.uninvite)
         api.side_doors[MARK] = keeper.answer
         self._tasks += [
-            keep_running(partial(self._bring_authority, keeper), "bring the authority"),
-            keep_running(keeper.admit_machines, "admit machines"),
-            keep_running(partial(self._shut_void_out, keeper), "shut withdrawn machines out"),
+            keep_running(partial(self._bring_authority, keeper), "replicate cluster CA"),
+            keep_running(keeper.admit_machines, "admit joining nodes"),
+            keep_running(partial(self._shut_void_out, keeper), "disconnect revoked joiners"),
         ]
 
     async def close(self) -> None:
@@ -87,5 +87,5 @@ class Enrolment:
             try:
                 return await keeper.bring_authority()
             except (ReplicaError, RaftError) as error:
-                _log.debug("the group does not take its authority yet: %s", error.message)
+                _log.debug("cluster CA not replicated yet", extra={"reason": error.message})
                 await asyncio.sleep(LOOK_S)

@@ -108,15 +108,16 @@ class EtcdControl:
                 tls = self.content_tls = ContentTls.make(files)
             except CertificateError as error:
                 raise StartError(
-                    error.message, hint="make certificates with `neurocache ctl ca issue`"
+                    error.message,
+                    hint="issue the node's certificate with `neurocache ctl ca issue`",
                 ) from error
             watch = watch_certificates(files, (context, tls.server, tls.client), [tls.trust.reload])
             stack.push_async_callback(watch.close)
             self._certificates.append(watch)
         bind = config.cluster.client_bind
         reason = (
-            f"node {config.node.id} has no key-value store: its group agrees in etcd "
-            f"({', '.join(map(str, config.cluster.control_plane))}); use `etcdctl` for keys, and "
+            f"node {config.node.id} has no key-value store because its cluster uses etcd "
+            f"({', '.join(map(str, config.cluster.control_plane))}); use `etcdctl` for keys and "
             "`neurocache ctl status` for nodes"
         )
         try:
@@ -135,7 +136,8 @@ class EtcdControl:
                 load()
             except CertificateError as error:
                 raise StartError(
-                    error.message, hint="see `--etcd-ca`, `--etcd-cert` and `--etcd-key`"
+                    error.message,
+                    hint="check the files given with `--etcd-ca`, `--etcd-cert` and `--etcd-key`",
                 ) from error
             files = (config.tls_ca_file, config.tls_certificate_file, config.tls_key_file)
             watch = CertificateWatch([file for file in files if file is not None], [load])
@@ -190,4 +192,4 @@ def _load_etcd_files(context: ssl.SSLContext, config: EtcdConfig) -> None:
         if config.tls_certificate_file is not None:
             context.load_cert_chain(config.tls_certificate_file, config.tls_key_file)
     except (OSError, ValueError) as error:
-        raise CertificateError(f"the certificates for etcd cannot be used: {error}") from error
+        raise CertificateError(f"cannot load the TLS certificates for etcd: {error}") from error

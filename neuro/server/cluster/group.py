@@ -52,8 +52,10 @@ class GroupHand:
     async def drain(self, *, is_drained: bool, by: str) -> None:
         """`/readyz` tells balancers to send nobody, and leadership is given away; or it is over."""
         self.is_drained = is_drained
-        where = "out of rotation" if is_drained else "in rotation again"
-        _log.warning("the node is %s", where, extra={"by": by})
+        if is_drained:
+            _log.warning("node drained", extra={"by": by})
+        else:
+            _log.warning("node back in rotation", extra={"by": by})
         control = self._find_member()
         if is_drained and control is not None:
             await control.resign()
@@ -66,12 +68,12 @@ class GroupHand:
     async def _ask(self, by: str, op: str, **arguments: Any) -> dict[str, Any]:
         control = self._find_member()
         if control is None:
-            raise GroupRefused("this node is no member of a replicated store", reason="no_store")
+            raise GroupRefused("this node is not a member of a Raft cluster", reason="no_store")
         try:
             async with control.open_client(TIMEOUT_MS) as client:
                 answer = await client.call(op, **arguments)
         except ClientError as error:
             reason, is_certain = error.remote_code or error.code, error.is_certain
             raise GroupRefused(error.message, reason=reason, is_certain=is_certain) from error
-        _log.warning("the group was changed", extra={"by": by, "op": op, **arguments})
+        _log.warning("cluster membership changed", extra={"by": by, "op": op, **arguments})
         return {name: item for name, item in answer.items() if name not in ("id", "ok")}

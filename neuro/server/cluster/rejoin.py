@@ -100,6 +100,6 @@ class MembershipRecorder:
         try:
             await finish_in_thread(partial(record.save, self._data_dir))
         except OSError as error:
-            _log.warning("cannot write the membership record", extra={"reason": str(error)})
+            _log.warning("membership record write failed", extra={"reason": str(error)})
             await asyncio.sleep(RETRY_S)
             self._is_outdated.set()

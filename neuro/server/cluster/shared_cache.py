@@ -184,7 +184,7 @@ class StartWait:
 
     def start(self) -> None:
         """Begins to count."""
-        self._task = keep_running(self._run, "wait for the group")
+        self._task = keep_running(self._run, "wait for the cluster")
 
     async def stop(self) -> None:
         """Ends. Idempotent."""
@@ -199,8 +199,11 @@ class StartWait:
             unheard_s = unheard_s + POLL_S if UNHEARD.intersection(faults) else 0.0
         if faults:
             _log.warning(
-                "the node serves without its group: what it held before the start is asked of the "
-                "origin again, until the group says what was purged",
-                extra={"reasons": list(faults)},
+                "serving without the cluster",
+                extra={
+                    "reasons": list(faults),
+                    "effect": "objects cached before the restart are fetched from the origin "
+                    "until missed purges are applied",
+                },
             )
         self.is_over = True

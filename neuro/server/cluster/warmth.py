@@ -58,7 +58,7 @@ class Warmth:
             pick=lambda block: demand.pick(block) if expects_others or not peers.is_alone() else b""
         )
         if self.is_due:
-            self._task = asyncio.create_task(self._warm(find_faults), name="warm the cache")
+            self._task = asyncio.create_task(self._warm(find_faults), name="cache warming")
 
     async def stop(self) -> None:
         """Ends. Idempotent."""

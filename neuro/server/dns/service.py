@@ -118,7 +118,7 @@ class DnsService:
                 return
             if not has_said:
                 has_said = True
-                _log.info("the node leaves the zone, and serves on", extra={"for_s": round(left_s)})
+                _log.info("leaving dns rotation", extra={"remaining_s": round(left_s)})
             await asyncio.sleep(TURN_S)
 
     async def close(self) -> None:
@@ -168,7 +168,10 @@ class DnsService:
         while late := self._find_late(text, revision):
             if self._now_s() > deadline_s:
                 nodes = ", ".join(map(str, late))
-                raise TimeoutError(f"node {nodes} gives no proof by DNS: `neurocache doctor` there")
+                raise TimeoutError(
+                    f"node {nodes} does not serve the DNS-01 challenge record: run `neurocache "
+                    "doctor` on that node"
+                )
             await asyncio.sleep(TURN_S / 5)
 
     async def clear(self) -> None:
@@ -201,7 +204,7 @@ class DnsService:
                 try:
                     await self._turn(config, config.zone.name)
                 except OSError as error:
-                    text = f"this machine's address is not known ({error}): set `dns.addresses`"
+                    text = f"cannot detect this host's IP address ({error}): set `dns.addresses`"
                     self._note_fault("listen", text)
             await asyncio.sleep(TURN_S)
 
@@ -246,7 +249,7 @@ class DnsService:
             )
         server, before = self._server, self._server.answers
         if before.zone.named != zone.named:
-            _log.info("the zone names other nodes", extra={"nodes": self._verdicts})
+            _log.info("dns rotation changed", extra={"nodes": self._verdicts})
         if (before.zone, before.find_region) != (zone, nearness.find_region):
             server.answers = Answers(zone, nearness.find_region)
         if self._faults["listen"] or not server.addresses:
@@ -262,7 +265,7 @@ class DnsService:
                 failed[address] = error
             else:
                 told = {"zone": server.answers.zone.name, "address": str(address)}
-                _log.info("the node answers for the zone", extra=told)
+                _log.info("dns server listening", extra=told)
         failures = [(address, error.errno) for address, error in failed.items()]
         if failures != self._failures or not failed:  # who has a port takes long to find
             self._failures = failures
@@ -283,11 +286,17 @@ class DnsService:
                 if file is not None:
                     geography = Geography(await asyncio.to_thread(file.read_bytes))
                 elif zone.countries or zone.continents:
-                    fault = "countries and continents are not known here: set `dns.geo_file`"
+                    fault = (
+                        "routing by country or continent requires a GeoIP database: set "
+                        "`dns.geo_file`"
+                    )
             except OSError as error:
-                fault = f"`{file}` cannot be read: {error.strerror}"
+                fault = f"cannot read `{file}`: {error.strerror}"
             except ValueError:
-                fault = f"`{file}` is no unpacked MaxMind DB of countries: mend `dns.geo_file`"
+                fault = (
+                    f"invalid `dns.geo_file` `{file}`: expected an uncompressed MaxMind DB "
+                    "(.mmdb) with country data"
+                )
             self._note_fault("geo", fault)
             places = dict(zone.countries), dict(zone.continents)
             self._near = (zone, changed_s), Nearness(zone.networks, *places, geography)
@@ -295,7 +304,7 @@ class DnsService:
 
     def _note_fault(self, kind: str, text: str) -> None:
         if text and text != self._faults[kind]:
-            _log.error("the name server has a fault", extra={"reason": text})
+            _log.error("dns server error", extra={"reason": text})
         self._faults[kind] = text
 
     # ------------------------------------------------------------- the group
@@ -369,5 +378,5 @@ class DnsService:
 def _describe_failure(address: Address, error: OSError) -> str:
     told = describe_bind_error(error, address, "--dns-bind")
     if error.errno == errno.EADDRINUSE:  # resolvers ask at no other port
-        return f"{told.message}; stop the other program, or let it listen on loopback alone"
+        return f"{told.message}; stop the other program, or bind it to loopback only"
     return f"{told.message}; {told.hint}"

@@ -122,7 +122,7 @@ class AcmeKeeper:
             state.told = failures.get(_name_file(name), b"")
         self._leave = self._vault.watch(self._note)
         self._note()
-        self._task = keep_running(self._run, "ask for certificates")
+        self._task = keep_running(self._run, "ACME issuer")
 
     async def retire(self) -> asyncio.Task[None] | None:
         """Asks no more, and gives the order under way: certificates are rationed, and the vault
@@ -180,7 +180,7 @@ class AcmeKeeper:
                 served = _load(pem, name, self._config.acme_directory)
             except ValueError as error:  # the disk, or somebody's hand: another one is asked for
                 reason = str(error).partition("\n")[0]
-                _log.warning("a certificate is damaged", extra={"host": name, "reason": reason})
+                _log.warning("stored certificate corrupt", extra={"host": name, "reason": reason})
                 continue
             state.pem = pem
             if state.served is None or state.served.served != served.served:
@@ -252,7 +252,7 @@ class AcmeKeeper:
             try:
                 return await self._vault.take_turn(TURN_S)
             except (OSError, NeuroCacheError) as error:
-                _log.debug("nobody's turn can be agreed on yet: %s", error)
+                _log.debug("acme lock unavailable", extra={"reason": str(error)})
                 await asyncio.sleep(_AGREE_AGAIN_S)
 
     async def _end_turn(self) -> None:
@@ -270,7 +270,7 @@ class AcmeKeeper:
     async def _ask(self, name: str, state: _Name) -> None:
         methods = (DNS_01, *METHODS) if is_in_zone(name, self._zone) else METHODS
         method = DNS_01 if name.startswith("*.") else methods[state.failure_count % len(methods)]
-        _log.info("a certificate is asked for", extra={"host": name, "method": method})
+        _log.info("certificate requested", extra={"host": name, "method": method})
         try:
             server = await self._find_server()
             loop = asyncio.get_running_loop()
@@ -286,7 +286,7 @@ class AcmeKeeper:
             if isinstance(error, AcmeFailed) and error.is_counted:
                 await self._tell_failure(name, state)
         else:
-            _log.info("a certificate was issued", extra={"host": name})
+            _log.info("certificate issued", extra={"host": name})
         finally:
             with contextlib.suppress(OSError, NeuroCacheError):  # the next order clears, too
                 await self._proofs.clear()
@@ -298,7 +298,7 @@ class AcmeKeeper:
             try:
                 await self._vault.put(place, value)
             except (OSError, NeuroCacheError) as error:
-                _log.warning("a certificate cannot be kept yet", extra={"reason": str(error)})
+                _log.warning("storing certificate failed, retrying", extra={"reason": str(error)})
                 await asyncio.sleep(_KEEP_AGAIN_S)
             else:
                 return
@@ -311,7 +311,7 @@ class AcmeKeeper:
         state.reason = str(error)
         is_expected = isinstance(error, NeuroCacheError | OSError)
         _log.warning(
-            "no certificate was issued",
+            "certificate issuance failed",
             extra={"host": name, "reason": str(error), "next_try_at": _format(state.not_before)},
             exc_info=None if is_expected else error,
         )
@@ -341,7 +341,7 @@ class AcmeKeeper:
             )
         )
         _log.info(
-            "there is an account at the ACME server, whose terms were agreed to",
+            "acme account ready, terms accepted",
             extra={"server": config.acme_directory, "terms": self._server.terms},
         )
         return self._server
@@ -360,7 +360,7 @@ class AcmeKeeper:
                 server = await self._find_server()
                 wish = await _run_aside(partial(server.find_renewal, served.served.chain_pem))
             except (AcmeFailed, OSError) as error:
-                _log.info("the server does not say when to renew", extra={"reason": str(error)})
+                _log.info("acme renewal information unavailable", extra={"reason": str(error)})
                 return
             if wish is not None:
                 state.renew_at = choose_renewal(

@@ -187,7 +187,10 @@ class AcmeServer:
         by_type = {each.chall.typ: each for each in offered}
         chosen = next((by_type[each] for each in (method, *METHODS) if each in by_type), None)
         if chosen is None:
-            raise AcmeFailed(f"the server takes no proof for `{name}` that a web server can give")
+            raise AcmeFailed(
+                f"the ACME server offers no supported challenge for `{name}`: expected http-01 or "
+                "tls-alpn-01"
+            )
         response, validation = chosen.chall.response_and_validation(self._key)
         token = chosen.chall.encode("token")
         if chosen.chall.typ != TLS_ALPN_01:
@@ -205,10 +208,11 @@ def _read_binding(file: Path) -> tuple[str, str]:
         if not decode_b64jose(hmac_key):
             raise ValueError
     except OSError as error:
-        raise AcmeFailed(f"`{file}` cannot be read: {error.strerror}") from error
+        raise AcmeFailed(f"cannot read `{file}`: {error.strerror}") from error
     except (ValueError, JoseError) as error:
         raise AcmeFailed(
-            f"`{file}` must hold two words: the key id and the HMAC key that the authority gave you"
+            f"invalid external account binding file `{file}`: expected two words, the key ID and "
+            "the base64url HMAC key from your CA"
         ) from error
     return key_id, hmac_key
 
@@ -262,8 +266,9 @@ class _Translated:
             raise AcmeFailed(text, is_counted=True) from error
         if isinstance(error, messages.Error) and error.code == "externalAccountRequired":
             raise AcmeFailed(
-                f"`{self._subject}`: the server wants to know whose account this is: get a key id "
-                "and an HMAC key there, write both into a file, and name it with `--tls-eab FILE`"
+                f"`{self._subject}`: the ACME server requires external account binding (EAB): get "
+                "a key ID and an HMAC key from the CA, write both to a file, and pass it with "
+                "`--tls-eab FILE`"
             ) from error
         if isinstance(error, messages.Error):
             text = f"`{self._subject}`: {error.detail or error.description or error.typ}"
@@ -271,7 +276,7 @@ class _Translated:
             raise AcmeFailed(text, is_limited=is_limited, is_counted=True) from error
         if isinstance(error, errors.TimeoutError):
             raise AcmeFailed(
-                f"`{self._subject}`: the server did not finish within {ORDER_S} s"
+                f"`{self._subject}`: the ACME server did not complete the order within {ORDER_S} s"
             ) from error
         if isinstance(error, requests.ConnectionError):
             raise AcmeFailed(f"`{self._subject}`: {_explain_connection(error)}") from error
@@ -295,11 +300,11 @@ def _explain_validation(error: errors.ValidationError) -> str:
     ]
     if any(reason.startswith(DNS_01) for reason in reasons):
         return (
-            f"the server did not find the proof in the DNS ({'; '.join(reasons)}); the zone must "
-            "be delegated to the nodes (`neurocache doctor`), and `_acme-challenge` of a name "
-            "outside it be a CNAME to `_acme-challenge` of the zone"
+            f"the ACME server did not find the DNS-01 challenge record ({'; '.join(reasons)}); "
+            "delegate the zone to the nodes (check with `neurocache doctor`); for a name outside "
+            "the zone, make its `_acme-challenge` a CNAME to the zone's `_acme-challenge`"
         )
     return (
-        f"the server could not reach this node by that name ({'; '.join(reasons)}); it must find "
-        "it in the DNS, on port 80 by http or on port 443 by https"
+        f"the ACME server could not reach this node under that name ({'; '.join(reasons)}); check "
+        "that the name resolves to this node and that port 80 (HTTP) or 443 (HTTPS) is reachable"
     )

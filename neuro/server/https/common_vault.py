@@ -62,7 +62,7 @@ class CommonVault:
 
     def start(self) -> None:
         """Goes to the group as soon as there is one."""
-        self._task = keep_running(self._run, "keep secrets with the group")
+        self._task = keep_running(self._run, "secret replication")
 
     async def close(self) -> None:
         """What there is can still be read."""
@@ -197,7 +197,10 @@ class CommonVault:
     def _leave_out(self, name: str) -> None:
         """Not offered again: each time would be an entry of the log, from every node."""
         if not self._left_out:
-            _log.warning("the group has no room for more secrets: each node keeps its own")
+            _log.warning(
+                "cluster secret store full",
+                extra={"effect": "each node stores further secrets locally"},
+            )
         self._left_out.add(name)
 
     async def _copy_down(self, values: Mapping[str, bytes]) -> bool:
@@ -209,7 +212,7 @@ class CommonVault:
                     await self._own.put(name, value)
                 except OSError as error:
                     reason = error.strerror
-                    _log.warning("a secret of the group is not copied", extra={"reason": reason})
+                    _log.warning("saving cluster secret to disk failed", extra={"reason": reason})
                     return False
                 await asyncio.sleep(0)  # each is written to the disk: others have their turn
         return True
@@ -221,5 +224,5 @@ async def _insist(work: Callable[[], Awaitable[None]]) -> None:
         try:
             return await work()
         except NeuroCacheError as error:
-            _log.debug("the group takes no secrets yet: %s", error.message)
+            _log.debug("secret not replicated yet", extra={"reason": error.message})
             await asyncio.sleep(_AGAIN_S)

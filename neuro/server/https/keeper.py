@@ -126,7 +126,7 @@ class CertificateKeeper:
         self._fault, self._refused = "", ()
         for certificate in prepared.certificates:
             for remark in certificate.remarks:
-                _log.warning("clients may refuse a certificate", extra={"reason": remark})
+                _log.warning("clients may reject certificate", extra={"reason": remark})
 
     def take_acme(self, certificates: Sequence[ServerCertificate]) -> None:
         """Serves with what the ACME server gave, before everything else."""
@@ -140,8 +140,8 @@ class CertificateKeeper:
     def start(self) -> None:
         """Begins to look after them."""
         self._tasks = [
-            keep_running(self._run, "keep certificates"),
-            keep_running(self._ask_authorities, "ask authorities"),
+            keep_running(self._run, "certificate reload"),
+            keep_running(self._ask_authorities, "OCSP stapling"),
         ]
 
     async def close(self) -> None:
@@ -173,7 +173,7 @@ class CertificateKeeper:
             served = [self._add_staple(each.served) for each in _without_superseded(self.served)]
             self._engine.set_certificates(served, self._current.clients)
         except ValueError as error:
-            text = f"a certificate cannot be served: {error}"
+            text = f"cannot load a certificate into the edge engine: {error}"
             raise ConfigError(text, faults=(text,)) from error
 
     def _add_staple(self, certificate: Certificate) -> Certificate:
@@ -240,14 +240,12 @@ class CertificateKeeper:
             self._refused = stamp
             if error.message != self._fault:
                 _log.warning(
-                    "new certificates are not used, the old ones serve on",
+                    "certificate reload failed, keeping current certificates",
                     extra={"reason": error.message},
                 )
             self._fault = error.message
             return
-        _log.info(
-            "certificates were renewed", extra={"names": [each.title for each in self.served]}
-        )
+        _log.info("certificates reloaded", extra={"names": [each.title for each in self.served]})
 
     def _describe_ends(self) -> Iterator[Mapping[str, Any]]:
         """Of what clients are shown, and of the authorities that they are checked by."""
@@ -281,7 +279,9 @@ def _refuse_older(old: Prepared, new: Prepared, now: datetime) -> None:
     lost = _find_valid_names(old, now) - _find_valid_names(new, now)
     for each in new.certificates:
         if lost.intersection(each.served.names):
-            text = f"`{each.place}` has expired on {each.not_after:%Y-%m-%d}: renew it"
+            text = (
+                f"the certificate in `{each.place}` expired on {each.not_after:%Y-%m-%d}: renew it"
+            )
             raise ConfigError(text, faults=(text,))
 
 
@@ -328,15 +328,18 @@ def _read_authorities(file: Path) -> list[x509.Certificate]:
             data = stream.read(FILE_BYTES_MAX)
         found = x509.load_pem_x509_certificates(data)
     except OSError as error:
-        raise _refuse(f"`{file}` cannot be read: {error.strerror}") from error
+        raise _refuse(f"cannot read `{file}`: {error.strerror}") from error
     except ValueError as error:
         raise _refuse(
-            f"`{file}` holds no certificate in PEM: name the one of the authority that signs your "
-            "clients' certificates"
+            f"no PEM certificate found in `{file}`: expected the certificate of the CA that signs "
+            "your client certificates"
         ) from error
     now = datetime.now(UTC)
     if all(each.not_valid_after_utc < now for each in found):
-        raise _refuse(f"every authority in `{file}` has expired: no client could get in")
+        raise _refuse(
+            f"every CA certificate in `{file}` has expired, so no client could connect: renew the "
+            "CA"
+        )
     return found
 
 

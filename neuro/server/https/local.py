@@ -76,7 +76,7 @@ def issue_local(data_dir: Path, names: Iterable[str]) -> ServerCertificate:
         )
     )
     certificate = ca.add_authority_key_id(builder, issuer).sign(issuer_key, hashes.SHA256())
-    return make_served([certificate], key, f"the authority in {authority.parent}")
+    return make_served([certificate], key, f"the local CA in {authority.parent}")
 
 
 def _find_machine_names() -> list[str]:

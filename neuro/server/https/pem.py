@@ -57,7 +57,7 @@ class ServerCertificate:
     @property
     def title(self) -> str:
         """Its first name."""
-        return self.served.names[0] if self.served.names else "without a name"
+        return self.served.names[0] if self.served.names else "(no host name)"
 
     def days_left(self, now: datetime) -> float:
         """Until it expires; below 0 afterwards."""
@@ -99,12 +99,10 @@ def read_certificates(paths: Sequence[Path]) -> list[ServerCertificate]:
             _read_file(file, found)
     served = _join(found) if not found.faults else []
     if not served and not found.faults:
-        found.faults.append(
-            f"there is no certificate of a server in `{', '.join(map(str, paths))}`"
-        )
+        found.faults.append(f"no server certificate found in `{', '.join(map(str, paths))}`")
     if found.faults:
         raise ConfigError(
-            "the certificates cannot be used: " + "; ".join(found.faults),
+            "cannot load the certificates: " + "; ".join(found.faults),
             faults=tuple(found.faults),
         )
     return served
@@ -157,10 +155,10 @@ def _list_files(path: Path, faults: list[str]) -> list[Path]:
         files = [file for file in inside if file.is_file()]
         files += [file for each in inside if each.is_dir() for file in sorted(each.iterdir())]
     except OSError as error:
-        faults.append(f"`{error.filename or path}` cannot be read: {error.strerror}")
+        faults.append(f"cannot read `{error.filename or path}`: {error.strerror}")
         return []
     if len(files) > FILE_COUNT_MAX:
-        faults.append(f"`{path}` holds more than {FILE_COUNT_MAX} files")
+        faults.append(f"`{path}` contains {len(files)} files: the limit is {FILE_COUNT_MAX}")
         return []
     return [file for file in files if file.suffix in _ENDINGS and file.is_file()]
 
@@ -171,11 +169,11 @@ def _read_file(file: Path, found: _Found) -> None:
             data = stream.read(FILE_BYTES_MAX + 1)
         is_public = bool(file.stat().st_mode & 0o004)
     except OSError as error:
-        hint = "; let the node's user read it" if isinstance(error, PermissionError) else ""
-        found.faults.append(f"`{file}` cannot be read: {error.strerror}{hint}")
+        hint = "; give the node's user read access" if isinstance(error, PermissionError) else ""
+        found.faults.append(f"cannot read `{file}`: {error.strerror}{hint}")
         return
     if len(data) > FILE_BYTES_MAX:
-        found.faults.append(f"`{file}` is larger than 1 MiB: that is no certificate")
+        found.faults.append(f"`{file}` is larger than 1 MiB: expected a PEM certificate or key")
         return
     count = 0
     for block in _split(file, data, found.faults, is_public=is_public):
@@ -183,7 +181,7 @@ def _read_file(file: Path, found: _Found) -> None:
         _read_block(block, found)
     if not count and not found.faults:
         found.faults.append(
-            f"`{file}` is not in PEM, which begins with `-----BEGIN`; turn DER into it with "
+            f"`{file}` is not in PEM format (no `-----BEGIN` line); convert a DER file with "
             f"`openssl x509 -inform der -in {file} -out NEW.pem`"
         )
 
@@ -195,7 +193,7 @@ def _split(file: Path, data: bytes, faults: list[str], *, is_public: bool) -> It
         stop = data.find(end, match.end())
         place = f"{file}:{line}"
         if stop < 0:
-            faults.append(f"`{place}`: the block has no end: `{end.decode()}` is missing")
+            faults.append(f"`{place}`: truncated PEM block: `{end.decode()}` is missing")
             return
         pem = data[match.start() : stop + len(end)] + b"\n"
         yield _Block(place, match[1].decode(), pem, is_public)
@@ -208,23 +206,26 @@ def _read_block(block: _Block, found: _Found) -> None:
         elif "PRIVATE KEY" in block.label:
             if b"ENCRYPTED" in block.pem:
                 found.faults.append(
-                    f"`{block.place}`: the key is encrypted, and nobody is there to type its "
-                    "passphrase; write it without one: `openssl pkey -in OLD.key -out NEW.key`"
+                    f"`{block.place}`: encrypted private keys are not supported; remove the "
+                    "passphrase with `openssl pkey -in OLD.key -out NEW.key`"
                 )
                 return
             key = _load_key(block.pem)
             if isinstance(key, rsa.RSAPrivateKey) and key.key_size < RSA_BITS_MIN:
                 found.faults.append(
                     f"`{block.place}`: an RSA key of {key.key_size} bits is too weak: get a new "
-                    f"certificate for one of {RSA_BITS_MIN} or more"
+                    f"certificate with a key of at least {RSA_BITS_MIN} bits"
                 )
             elif not isinstance(key, rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey):
-                found.faults.append(f"`{block.place}`: browsers take RSA and ECDSA keys only")
+                found.faults.append(
+                    f"`{block.place}`: unsupported key type: browsers accept only RSA and ECDSA "
+                    "keys"
+                )
             else:
                 found.keys.append((block, key))
     except (ValueError, TypeError) as error:
         reason = str(error).partition("\n")[0][:200]
-        found.faults.append(f"`{block.place}`: this {block.label.lower()} is damaged: {reason}")
+        found.faults.append(f"`{block.place}`: cannot parse this {block.label.lower()}: {reason}")
 
 
 def _read_certificate(block: _Block, found: _Found) -> None:
@@ -290,12 +291,12 @@ def _join(found: _Found) -> list[ServerCertificate]:
         one = make_served(chain, key, block.place)
         if key_block.is_public:
             file = key_block.file
-            text = f"the key in `{file}` can be read by everybody: run `chmod 600 {file}`"
+            text = f"the private key in `{file}` is world-readable: run `chmod 600 {file}`"
             one = replace(one, remarks=(*one.remarks, text))
         _add_newer(served.setdefault(name, []), hosts.setdefault(name, set()), one)
     for block, key in found.keys:
         if _name_key(key.public_key()) not in served and not found.faults:
-            found.faults.append(f"`{block.place}`: there is no certificate for this key")
+            found.faults.append(f"`{block.place}`: no certificate matches this private key")
     return [each for certificates in served.values() for each in certificates]
 
 
@@ -319,11 +320,11 @@ def _explain_missing_key(block: _Block, leaf: x509.Certificate, found: _Found) -
     title = ", ".join(find_names(leaf)[:3]) or leaf.subject.rfc4514_string()
     if len(found.keys) == 1:
         return (
-            f"the key in `{found.keys[0][0].place}` does not belong to the certificate in "
-            f"`{block.place}` ({title}): name the one it was made with"
+            f"the private key in `{found.keys[0][0].place}` does not match the certificate in "
+            f"`{block.place}` ({title}): use the key that the certificate was issued for"
         )
     return (
-        f"`{block.place}`: there is no key for this certificate ({title}): name its file, too, "
+        f"`{block.place}`: no private key matches this certificate ({title}): add the key file, "
         "as in `--tls CERTIFICATE,KEY`"
     )
 
@@ -389,17 +390,22 @@ def _find_remarks(
     """What makes browsers refuse a certificate that can be served nevertheless."""
     leaf, last, now = chain[0], chain[-1], datetime.now(UTC)
     if leaf.not_valid_after_utc <= now:
-        yield f"`{place}` has expired on {leaf.not_valid_after_utc:%Y-%m-%d}: renew it"
+        yield (
+            f"the certificate in `{place}` expired on {leaf.not_valid_after_utc:%Y-%m-%d}: renew it"
+        )
     elif leaf.not_valid_before_utc > now:
         begin = f"{leaf.not_valid_before_utc:%Y-%m-%d %H:%M} UTC"
-        yield f"`{place}` is not valid before {begin}: is this machine's clock right?"
+        yield f"the certificate in `{place}` is not valid before {begin}: check this host's clock"
     if not names:
-        yield f"`{place}` names no host as subjectAltName: browsers look for it only there"
+        yield (
+            f"the certificate in `{place}` has no host name in subjectAltName, which browsers "
+            "require"
+        )
     # Public authorities issue from intermediates, and say where those can be had.
     if len(chain) == 1 and _says_where_issuer_is(last):
         yield (
-            f"`{place}` comes without its chain, which some clients need: name the file that has "
-            "it, often called `fullchain.pem`"
+            f"the certificate in `{place}` lacks its intermediate chain, which some clients need: "
+            "use the file with the full chain, often called `fullchain.pem`"
         )
 
 

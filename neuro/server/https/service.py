@@ -166,8 +166,8 @@ def _open_own_vault(config: Config) -> FileVault:
         return FileVault(config.node.data_dir)
     except OSError as error:
         raise StartError(
-            f"the secrets of https in `{error.filename}` cannot be read: {error.strerror}",
-            hint="let the node's user read them, or move them away to have new ones made",
+            f"cannot read the HTTPS secrets in `{error.filename}`: {error.strerror}",
+            hint="give the node's user read access, or move the files away to generate new ones",
         ) from error
 
 
@@ -176,9 +176,11 @@ async def _tell_of_clear_ways(company: asyncio.Event | None) -> None:
     if company is not None:
         await company.wait()
     _log.warning(
-        "each node has its own certificates and ticket keys: the group can be reached in clear, "
-        "and keys are not sent that way",
-        extra={"remedy": "neurocache ctl ca"},
+        "certificates and ticket keys not shared",
+        extra={
+            "reason": "cluster traffic is not encrypted, so private keys are not replicated",
+            "fix": "set up cluster TLS with `neurocache ctl ca`",
+        },
     )
 
 

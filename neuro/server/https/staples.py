@@ -93,7 +93,7 @@ def _ask(certificate: Certificate, known: _Known | None, now: datetime) -> _Know
     except (OSError, HTTPException, ValueError, StapleRefused) as error:
         if known is None or known.response:  # told once
             _log.warning(
-                "an authority does not vouch for a certificate",
+                "ocsp stapling failed",
                 extra={"names": list(certificate.names), "responder": url, "reason": str(error)},
             )
         # A refusal ends what was said before; silence does not.
@@ -133,7 +133,7 @@ def fetch(url: str, certificate: x509.Certificate, issuer: x509.Certificate) -> 
     with urllib.request.urlopen(request, timeout=TIMEOUT_S) as answer:  # noqa: S310
         response: bytes = answer.read(RESPONSE_BYTES_MAX + 1)
     if len(response) > RESPONSE_BYTES_MAX:
-        raise StapleRefused(f"its answer has more than {RESPONSE_BYTES_MAX} bytes")
+        raise StapleRefused(f"the OCSP response is larger than {RESPONSE_BYTES_MAX} bytes")
     return response
 
 
@@ -148,17 +148,22 @@ def check(
     """
     said = ocsp.load_der_ocsp_response(response)
     if said.response_status != ocsp.OCSPResponseStatus.SUCCESSFUL:
-        raise StapleRefused(f"it answers `{said.response_status.name.lower()}`")
+        raise StapleRefused(f"the OCSP responder returned `{said.response_status.name.lower()}`")
     if said.serial_number != certificate.serial_number:
-        raise StapleRefused("it speaks of another certificate")
+        raise StapleRefused("the OCSP response is for another certificate")
     if said.certificate_status != ocsp.OCSPCertStatus.GOOD:
-        raise StapleRefused(f"the certificate is {said.certificate_status.name.lower()}")
+        raise StapleRefused(
+            f"the certificate's OCSP status is {said.certificate_status.name.lower()}"
+        )
     begins = said.this_update_utc
     ends = said.next_update_utc or begins + LIFETIME
     if not begins - CLOCKS_DIFFER <= now < ends:
-        raise StapleRefused(f"its answer is for {begins:%Y-%m-%d %H:%M} to {ends:%Y-%m-%d %H:%M}")
+        raise StapleRefused(
+            f"the OCSP response is only valid from {begins:%Y-%m-%d %H:%M} to "
+            f"{ends:%Y-%m-%d %H:%M} UTC"
+        )
     if not any(_has_signed(each, said) for each in (issuer, *_find_delegates(said, issuer))):
-        raise StapleRefused("its answer is not signed by the authority")
+        raise StapleRefused("the OCSP response is not signed by the issuing CA")
     return begins, ends
 
 

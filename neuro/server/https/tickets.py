@@ -108,7 +108,7 @@ class TicketKeys:
             await self._vault.put(_NAME, b"".join(_RECORD.pack(*each) for each in records))
         except (OSError, NeuroCacheError) as error:
             # A group that has no leader now. Its nodes agree as soon as it has one.
-            _log.debug("ticket keys cannot be kept yet: %s", error)
+            _log.debug("ticket keys not stored yet", extra={"reason": str(error)})
             return False
         self._spare = None
         self._note()

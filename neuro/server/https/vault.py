@@ -61,7 +61,7 @@ class Vault(Protocol):
 
 def check_name(name: str) -> None:
     """A name becomes a path: nobody from outside chooses one."""
-    check(_NAME.fullmatch(name) is not None, f"`{name}` is no name for a secret")
+    check(_NAME.fullmatch(name) is not None, f"`{name}` must be a valid secret name")
 
 
 class FileVault:

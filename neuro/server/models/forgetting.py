@@ -46,7 +46,7 @@ class Forgetting:
     def start(self) -> None:
         """Does what others are told from now on."""
         self._leave = self._vault.watch(self._has_changed.set)
-        self._task = keep_running(self._run, "forget with others")
+        self._task = keep_running(self._run, "sync forgotten URLs")
 
     async def stop(self) -> None:
         """Ends that."""
@@ -71,7 +71,7 @@ class Forgetting:
         try:
             await self._vault.put(_NAME, json.dumps(told).encode("utf-8"))
         except (OSError, NeuroCacheError) as error:
-            _log.warning("other nodes do not forget", extra={"reason": str(error)})
+            _log.warning("replicating forget request failed", extra={"reason": str(error)})
             are_told = False
         return None if found is None else {**found, "is_replicated": are_told}
 

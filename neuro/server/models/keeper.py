@@ -112,7 +112,7 @@ class ModelKeeper:
     def start(self) -> None:
         """Follows the group from now on."""
         self._leave = self._vault.watch(self._has_changed.set)
-        self._task = keep_running(self._run, "follow models")
+        self._task = keep_running(self._run, "model sync")
 
     async def stop(self) -> None:
         """Ends that."""
@@ -205,7 +205,7 @@ class ModelKeeper:
             fault = await self._follow(wanted)
             failures = failures + 1 if fault else 0
             if failures == TELLING_FAILURE:
-                _log.warning("a trained model is not used here yet", extra={"reason": fault})
+                _log.warning("model sync failed", extra={"reason": fault})
             self._fault = fault
             pause_s = min(AGAIN_S * 2**failures, AGAIN_S_MAX)
             try:
@@ -220,9 +220,9 @@ class ModelKeeper:
             if name and not await self._has(name):
                 data = await self._files.fetch(name, MODEL_BYTES_MAX)
                 if data is None:
-                    return f"no node has given the model `{name[:12]}`"
+                    return f"cannot download model `{name[:12]}` from any node"
                 await asyncio.to_thread(self._folder.add, data)
-                _log.info("a trained model has come", extra={"model": name[:12]})
+                _log.info("model downloaded", extra={"model": name[:12]})
             await asyncio.to_thread(self._folder.activate, name)
             if name and not self._files.is_offered(name):
                 await self._files.offer(name, await asyncio.to_thread(self._folder.read, name))
@@ -272,11 +272,11 @@ class ModelRecord:
         """
         start = start or self.in_use
         if not start:
-            raise ModelInvalid("no model is in use")
+            raise ModelInvalid("no model is active")
         found = [model for model in self.list_all() if model.name.startswith(start)]
         if len(found) != 1:
-            said = "no model begins" if not found else f"{len(found)} models begin"
-            raise ModelInvalid(f"{said} with `{start[:64]}`")
+            said = "no model name starts" if not found else f"{len(found)} model names start"
+            raise ModelInvalid(f"{said} with `{start[:64]}`: expected exactly one match")
         return found[0]
 
     @property
@@ -291,7 +291,10 @@ class ModelRecord:
         del facts["name"]
         value = json.dumps(facts, separators=(",", ":")).encode()
         if len(value) > REPORT_BYTES_MAX:
-            raise ModelInvalid(f"the report of a model has at most {REPORT_BYTES_MAX} bytes")
+            raise ModelInvalid(
+                f"the model's report is too large: {len(value)} bytes, the limit is "
+                f"{REPORT_BYTES_MAX}"
+            )
         known = [each for each in self.list_all() if each.name != model.name]
         wanted = self._read_earlier()
         for old in known[MODELS_MAX - 1 :]:
@@ -313,7 +316,7 @@ class ModelRecord:
         """
         earlier = self._read_earlier()[:-1]
         if not earlier:
-            raise ModelInvalid("nothing was in use before")
+            raise ModelInvalid("cannot roll back: no model was active before this one")
         await self._write_earlier(earlier)
 
     def _read_earlier(self) -> list[str]:

@@ -27,30 +27,37 @@ _DAYS_MIN: Final = 2.0
 
 _REASONS: Final = {
     "slab_closed": ("the cache is not open yet", "neurocache ctl health"),
-    "edge_not_listening": ("clients cannot connect yet", "neurocache ctl health"),
+    "edge_not_listening": ("the edge is not listening yet", "neurocache ctl health"),
     "store_starting": (
-        "the store has not caught up since the start; it gets what it missed from the leader",
+        "the KV store is still catching up with the leader after the restart",
         "neurocache ctl members list",
     ),
     "purges_replaying": (
-        "purges of the group are being caught up with; older objects are not served until then",
+        "missed purges are being applied; objects cached before the restart are not served yet",
         "neurocache ctl health",
     ),
-    "warming": ("what is asked for most is being copied from other nodes", "neurocache ctl health"),
+    "warming": (
+        "warming the cache with the most requested objects of other nodes",
+        "neurocache ctl health",
+    ),
     "config_missing": (
-        "the group's configuration has not arrived, so the node knows no site",
+        "the cluster configuration has not arrived yet, so this node has no sites",
         "neurocache ctl config history",
     ),
-    "purges_failing": ("the disk takes no purges", "neurocache ctl log --status 5xx"),
+    "purges_failing": (
+        "purges fail because the purge log cannot be written to disk",
+        "neurocache ctl log --status 5xx",
+    ),
     "drained": (
-        "the node is out of rotation until somebody undoes it",
+        "the node is drained and stays out of rotation until the drain is undone",
         "neurocache ctl drain --undo",
     ),
-    "draining": ("the node is stopping", "neurocache ctl health"),
+    "draining": ("the node is shutting down", "neurocache ctl health"),
 }
 _STORE_REASONS: Final = {
-    "store_no_leader": "the store has no leader: a majority of members has to run",
-    "store_corrupt": "this member's state is not that of most voters; it serves nothing",
+    "store_no_leader": "the KV store has no leader: a quorum of members must be running",
+    "store_corrupt": "this member's state differs from that of most voters, so it rejects KV "
+    "requests",
     "store_ended": "the Raft member of this node has failed, so the node misses purges: "
     "fix the cause given in its log, then restart the node",
     "store_removed": "this member was removed from the cluster",
@@ -74,7 +81,7 @@ def find_attention(
     for origin in status["origins"]:
         rows += _judge_origin(origin)
     if behind := (status.get("revision") or {}).get("error"):
-        text = f"the group's configuration is not in force here: {behind}"
+        text = f"this node cannot apply the cluster configuration: {behind}"
         rows.append(("error", text, "neurocache ctl config history"))
     if (dns := status.get("dns")) is not None:
         rows += _judge_dns(dns)
@@ -99,20 +106,23 @@ def _judge_https(https: Mapping[str, Any]) -> Iterator[Row]:
         yield "error", f"certificates: {https['error']}", "neurocache ctl config reload --dry-run"
     for order in https.get("acme") or ():
         if order["failures"] and not order["has_certificate"]:
-            text = f"{order['name']} has no certificate that browsers trust: {order['reason']}"
+            text = f"{order['name']} has no publicly trusted certificate: {order['reason']}"
             yield "error", text, "neurocache ctl status -o json"
     for certificate in https["certificates"]:
         if certificate["expiring_soon"]:
-            whose = f"the certificate of {', '.join(certificate['names'])}"
+            whose = f"the certificate for {', '.join(certificate['names'])}"
             yield _judge_end(whose, certificate["days_left"], "neurocache ctl status -o json")
 
 
 def _judge_dns(dns: Mapping[str, Any]) -> Iterator[Row]:
     if dns["error"]:
-        yield "error", f"the name server: {dns['error']}", "neurocache doctor"
+        yield "error", f"DNS server: {dns['error']}", "neurocache doctor"
     for node in dns["nodes"]:
         if node["state"] == "unreached":
-            text = f"node {node['node']} runs, but others cannot connect where its clients do"
+            text = (
+                f"node {node['node']} is running, but other nodes cannot connect to its public "
+                "address"
+            )
             yield "error", text, "neurocache doctor"
 
 
@@ -120,7 +130,7 @@ def _judge_end(whose: str, days_left: float, command: str) -> Row:
     if days_left <= 0:
         return "error", f"{whose} has expired", command
     left = f"{days_left:.0f} days" if days_left >= _DAYS_MIN else f"{24 * days_left:.0f} hours"
-    return "warning", f"{whose} ends in {left}", command
+    return "warning", f"{whose} expires in {left}", command
 
 
 def _judge_node(status: Mapping[str, Any]) -> Iterator[Row]:
@@ -131,17 +141,17 @@ def _judge_node(status: Mapping[str, Any]) -> Iterator[Row]:
         yield "error", text, command
     if (failures := status.get("failures")) and failures["last_ago_s"] < FAILURE_S:
         text = (
-            f"work of this node failed, {failures['count']} in all, last by `{failures['last']}`"
-            ": its log has the details, which are worth a bug report"
+            f"unhandled exceptions on this node: {failures['count']}, most recently "
+            f"`{failures['last']}`; see the log for details, and please report a bug"
         )
         yield "warning", text, "neurocache ctl status -o json"
     for trouble in status["slab"].get("warnings", ()):
         yield "warning", f"{trouble['text']}; {trouble['fix']}", "neurocache doctor"
     shared = status["shared"]
     if shared is not None and (fault := shared["control_plane"].get("error")):
-        yield "error", f"the control plane: {fault}", "neurocache ctl status"
+        yield "error", f"control plane: {fault}", "neurocache ctl status"
     if shared is not None and shared.get("purge_catchup") and status.get("ready"):
-        text = "what was stored before the start is not served until the group says what was purged"
+        text = "objects cached before the restart are not served until missed purges are applied"
         yield "warning", text, "neurocache ctl health"
 
 
@@ -149,23 +159,35 @@ def _judge_answers(minutes: Sequence[Mapping[str, float]]) -> Iterator[Row]:
     requests = sum(point["requests"] for point in minutes)
     errors = sum(point["errors"] for point in minutes)
     if requests >= REQUESTS_MIN and errors > ERRORS_SHARE_MAX * requests:
-        share = f"{100 * errors / requests:.1f} % of answers are server errors (5xx)"
+        share = f"{100 * errors / requests:.1f}% of responses are server errors (5xx)"
         yield "error", share, "neurocache ctl log --status 5xx"
 
 
 def _judge_line(line: Mapping[str, Any]) -> Row:
-    done = "requests stand in a line" if line["is_active"] else "the line only watches"
-    return "warning", f"{line['url']} has more to do than it can: {done}", "neurocache ctl line"
+    done = (
+        "requests are being queued"
+        if line["is_active"]
+        else "overload protection is in dry-run mode"
+    )
+    return "warning", f"origin {line['url']} is overloaded: {done}", "neurocache ctl overload"
 
 
 def _judge_origin(origin: Mapping[str, Any]) -> Iterator[Row]:
     url = origin["url"]
     if origin["state"] != "up":
-        yield "error", f"nothing is sent to {url}: it is {origin['state']}", "neurocache ctl status"
+        yield (
+            "error",
+            f"origin {url} receives no requests: its state is {origin['state']}",
+            "neurocache ctl status",
+        )
     elif origin["health"] == "failing":
-        yield "error", f"{url} answers nothing but errors", "neurocache ctl log --word ERROR"
+        yield (
+            "error",
+            f"origin {url} returns only errors",
+            "neurocache ctl log --cache-status ERROR",
+        )
     elif origin["health"] == "degraded":
-        yield "warning", f"{url} fails now and then", "neurocache ctl log --status 5xx"
+        yield "warning", f"origin {url} fails intermittently", "neurocache ctl log --status 5xx"
 
 
 def _judge_store(store: Mapping[str, Any]) -> Iterator[Row]:
@@ -177,16 +199,19 @@ def _judge_store(store: Mapping[str, Any]) -> Iterator[Row]:
         yield "error", text, "neurocache ctl alarm"
     for member in store["members"]:
         if (member["silent_s"] or 0.0) > SILENT_S_MAX:
-            text = f"node {member['node']} has been silent for {member['silent_s']:.0f} s"
+            text = f"node {member['node']} has not responded for {member['silent_s']:.0f} s"
             yield "error", text, f"neurocache ctl health --endpoints {member['client_address']}"
         elif (member["lag"] or 0) > LAG_MAX:
-            text = f"node {member['node']} is {member['lag']} entries behind"
+            text = f"node {member['node']} is {member['lag']} Raft entries behind the leader"
             yield "warning", text, "neurocache ctl status --cluster"
     newest = max((member["version"] for member in store["members"]), default=0)
     old = [str(member["node"]) for member in store["members"] if 0 < member["version"] < newest]
     if old:
-        text = f"an older build runs on node {', '.join(old)}: what is new waits for its upgrade"
+        text = (
+            f"node {', '.join(old)} runs an older build: new cluster features stay disabled until "
+            "it is upgraded"
+        )
         yield "warning", text, "neurocache ctl members list"
     if store["disk"]["sync_p99_s"] > SYNC_S_MAX:
-        text = f"the disk takes {1_000 * store['disk']['sync_p99_s']:.0f} ms to sync the log"
+        text = f"slow disk: WAL fsync takes {1_000 * store['disk']['sync_p99_s']:.0f} ms (p99)"
         yield "warning", text, "neurocache ctl status -o json"

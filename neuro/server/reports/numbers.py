@@ -70,8 +70,10 @@ class SiteNumbers:
             own = config.node.data_dir, "numbers"
             self._values = FileVault(*own) if self._plane is None else self._plane.secrets
         except OSError as error:
-            text = f"the numbers in `{error.filename}` cannot be read: {error.strerror}"
-            raise StartError(text, hint="let the node's user read them, or move them") from error
+            text = f"cannot read the analytics data in `{error.filename}`: {error.strerror}"
+            raise StartError(
+                text, hint="give the node's user read access, or move the files away"
+            ) from error
         self._told = b""  # the engine's counters, as far as the book has them
         self._telling: tuple[str, bytes, bytes] | None = None  # name, value, and those counters
         self._turn = asyncio.Lock()
@@ -79,7 +81,7 @@ class SiteNumbers:
 
     def start(self) -> None:
         """Writes at the end of each minute in which something was answered."""
-        self._task = keep_running(self._run, "count by site")
+        self._task = keep_running(self._run, "analytics rollup")
 
     async def stop(self) -> None:
         """Writes the running minute, if the group listens."""
@@ -111,7 +113,7 @@ class SiteNumbers:
                 await self._write(now_s - MINUTE_S // 2)
                 await self._tidy(now_s)
             except (OSError, NeuroCacheError) as error:
-                _log.debug("numbers by site wait: %s", error)
+                _log.debug("analytics write deferred", extra={"reason": str(error)})
 
     async def _write(self, time_s: int) -> None:
         if self._control is not None and self._control.find_faults():

@@ -76,10 +76,10 @@ class RoomWatch:
         self.troubles = found
         for word, text, fix in found:
             if word not in before:
-                facts = {"warning": word, "why": text, "to_mend_it": fix}
-                _log.warning("the cache needs attention", extra=facts)
+                facts = {"warning": word, "reason": text, "fix": fix}
+                _log.warning("cache warning raised", extra=facts)
         for word in before - {trouble.word for trouble in found}:
-            _log.info("a warning about the cache has ended", extra={"warning": word})
+            _log.info("cache warning cleared", extra={"warning": word})
 
     def describe(self) -> dict[str, Any]:
         """For `slab` of the status document."""
@@ -104,14 +104,14 @@ def judge_counters(samples: Samples) -> Iterator[Trouble]:
     if refused := _rise(samples, "disk_errors") + _rise(samples, "sync_failures"):
         yield Trouble(
             "disk_failing",
-            f"the disk has refused reads or writes of the cache, {refused} in the last minute",
-            "see why in `dmesg`; make room on it, or put `--data` on another",
+            f"cache disk I/O errors: {refused} in the last minute",
+            "check `dmesg` for the cause; free disk space, or move `--data` to another disk",
         )
     if (mean_s := find_read_mean_s(samples) or 0.0) > READ_S_MAX:
         yield Trouble(
             "disk_slow",
-            f"a read of the cache from the disk takes {1_000 * mean_s:.0f} ms",
-            "keep more of it in memory with `--memory`, or put `--data` on a faster disk",
+            f"cache reads from disk take {1_000 * mean_s:.0f} ms on average",
+            "raise `--memory` to keep more of the cache in RAM, or move `--data` to a faster disk",
         )
     taken = _rise(samples, "reclaimed_bytes")
     steps = sum(_rise(pair, "reclaimed_bytes") > 0 for pair in pairwise(samples))
@@ -120,9 +120,10 @@ def judge_counters(samples: Samples) -> Iterator[Trouble]:
     if steps >= RECLAIMED_STEPS_MIN and is_much:
         yield Trouble(
             "memory_reclaimed",
-            f"the kernel keeps taking the cache's memory, {format_size_rounded(taken)} in the last "
-            "minute, and hits may wait for the disk",
-            "leave more to other programs with less `--memory`; `--cache-size` keeps the size",
+            f"the kernel reclaimed {format_size_rounded(taken)} of cache memory in the last "
+            "minute, so hits may wait for the disk",
+            "lower `--memory` to leave more RAM for other programs; `--cache-size` can stay the "
+            "same",
         )
 
 

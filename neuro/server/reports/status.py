@@ -172,7 +172,9 @@ class NodeStatus:
         """
         asked = parse_document(document)
         if self._purger is None:
-            raise PurgeInvalid("a witness keeps no log of purges: ask a member with data")
+            raise PurgeInvalid(
+                "a witness has no purge log: send the purge to a member that stores data"
+            )
         if asked.is_dry_run:
             report = await self._purger.dry_run(asked.selectors, is_soft=asked.is_soft)
         else:

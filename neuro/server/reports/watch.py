@@ -68,7 +68,7 @@ class NodeWatch:
             data = b""
         if data and not self.history.restore(data, self._clock.wall_ms() / _MS_PER_S):
             _log.info(
-                "the history of another version is not shown", extra={"file": str(self._file)}
+                "dashboard history discarded, incompatible format", extra={"file": str(self._file)}
             )
         self._task = keep_running(lambda: self._run(edge), "watch")
 
@@ -106,7 +106,7 @@ class NodeWatch:
             draft.write_bytes(data)
             draft.replace(self._file)
         except OSError as error:
-            _log.warning("the history cannot be kept: %s", error.strerror)
+            _log.warning("dashboard history write failed", extra={"reason": error.strerror})
 
 
 # -- Whether an origin works, judged from real exchanges. Sends nothing by itself: an idle origin is

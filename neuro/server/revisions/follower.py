@@ -185,7 +185,7 @@ class Follower:
         self._is_expected = bool(state.stable or state.next)
         is_first = self._report.about != state.next and not self.is_current.is_set()
         if is_first and state.taster == self._node:
-            self._report = Report(about=state.next, fault="it was started anew while it tasted")
+            self._report = Report(about=state.next, fault="restarted during the canary phase")
         await self._end_taste(state)
         await self._take_stable(state)
         if state.stable or not (state.next or self._shared):
@@ -201,9 +201,11 @@ class Follower:
             await self._advance(version, state)
             await self._purge_everywhere()
         except NeuroCacheError as error:
-            _log.debug("the group hears nothing of revisions now: %s", error.message)
+            _log.debug("revision sync deferred", extra={"reason": error.message})
             if self._taste is not None and self._now_s() - self._heard_s > SILENCE_S:
-                self._report = replace(self._report, fault="it lost its group while it tasted")
+                self._report = replace(
+                    self._report, fault="lost contact with the cluster during the canary phase"
+                )
 
     # ------------------------------------------------------------- what is for all
 
@@ -225,7 +227,7 @@ class Follower:
             self._failed, fault = (entry.number, self._now_s()), _describe(error)
             if fault != self.behind:
                 facts = {"revision": entry.number, "reason": fault}
-                _log.error("the group's configuration cannot be put in force here", extra=facts)
+                _log.error("applying revision failed", extra=facts)
             self._report = replace(self._report, behind=fault)
             return
         if hosts:
@@ -258,7 +260,7 @@ class Follower:
     async def _keep(self, shared: SharedText, packed: bytes) -> None:
         """For the next start."""
         self._report = replace(self._report, behind="")
-        _log.info("a revision is in force", extra={"revision": shared.number})
+        _log.info("revision applied", extra={"revision": shared.number})
         file, data = (
             self._directory / revisions.KEPT_NAME,
             revisions.pack_kept(shared.number, packed),
@@ -266,7 +268,13 @@ class Follower:
         try:
             await asyncio.to_thread(replace_file, file, data)
         except OSError as error:
-            _log.error("a start without the group will have an older revision: %s", error)
+            _log.error(
+                "saving revision to disk failed",
+                extra={
+                    "reason": str(error),
+                    "effect": "a restart without the cluster will use an older revision",
+                },
+            )
             return
         revisions.remove_other_files(self._data_dir, shared)
 
@@ -306,7 +314,9 @@ class Follower:
         plain = maker.mark
         try:
             if stable is None or self.behind:
-                raise revisions.refuse("it does not run the revision before")
+                raise revisions.refuse(
+                    "cannot be the canary node because it does not run the previous revision"
+                )
             new, _ = await self._fetch(entry)
             changed = await self._pair(new)
             await self._doubts.note(changed)
@@ -319,7 +329,7 @@ class Follower:
             return
         self._doubts.hide([host for host, pair in changed.items() if tasting.asks_otherwise(*pair)])
         self._taste = _Taste(entry.number, name, stable)
-        _log.info("a revision is tasted", extra={"revision": entry.number})
+        _log.info("canary started", extra={"revision": entry.number})
 
     async def _end_taste(self, state: State) -> None:
         taste = self._taste
@@ -340,7 +350,7 @@ class Follower:
         self._parts.purger.refuse_rules(taste.name)
         self._doubts.condemn()
         reason = self._report.fault or (entry.verdict if entry else "")
-        _log.warning("a revision was taken back", extra={"revision": taste.number, "why": reason})
+        _log.warning("revision rolled back", extra={"revision": taste.number, "reason": reason})
 
     def _count(self, state: State) -> None:
         """Once a second, or each report would make another one."""
@@ -386,7 +396,7 @@ class Follower:
 
     async def _fetch(self, entry: Entry) -> tuple[SharedText, bytes]:
         if (packed := self.ledger.read_packed(entry)) is None:
-            raise revisions.refuse(f"revision {entry.number} is not whole: push it again")
+            raise revisions.refuse(f"revision {entry.number} is incomplete: push it again")
         name = f"revision {entry.number}"
         shared = await asyncio.to_thread(lambda: self._place(Revision.from_bytes(packed), name))
         return replace(shared, number=entry.number, digest=entry.digest), packed

@@ -48,8 +48,8 @@ async def following(parts: Parts) -> AsyncIterator[Orders]:
     """A node at work for its group's configuration."""
     orders = Orders(parts)
     tasks = [
-        keep_running(orders.follower.run, "follow revisions"),
-        keep_running(orders.found, "bring the first revision"),
+        keep_running(orders.follower.run, "revision reconciler"),
+        keep_running(orders.found, "create initial revision"),
     ]
     try:
         with contextlib.suppress(TimeoutError):
@@ -89,14 +89,14 @@ class Orders:
                         else gather_files(shared.text, shared.directory)
                     )
                     packed = self._pack(revision)
-                    entry = self._enter(packed, number=shared.number, note="the first one")
+                    entry = self._enter(packed, number=shared.number, note="initial revision")
                     await self._begin(version, state, entry, packed)
                     return
             except ConfigError as error:
-                _log.error("the group gets no first revision", extra={"reason": error.message})
+                _log.error("creating initial revision failed", extra={"reason": error.message})
                 return
             except NeuroCacheError as error:
-                _log.debug("the group takes no revision yet: %s", error.message)
+                _log.debug("initial revision deferred", extra={"reason": error.message})
             await asyncio.sleep(AGAIN_S)
 
     def describe(self) -> dict[str, Any]:
@@ -155,7 +155,7 @@ class Orders:
             return answer
         entry = self._enter(packed, note=order["note"], taste_s=taste_s, before=state.stable)
         number = await self._begin(version, state, entry, packed)
-        _log.warning("a revision was pushed", extra={"by": by, "revision": number})
+        _log.warning("revision pushed", extra={"by": by, "revision": number})
         return answer | {"number": number}
 
     async def stop(self, number: int, *, by: str) -> dict[str, Any]:
@@ -163,10 +163,10 @@ class Orders:
         version, state = await self._read_current()
         while number and state.next == number:
             if await self._swap(version, rollout.end(state, "stopped by an operator")):
-                _log.warning("a revision was stopped", extra={"by": by, "revision": number})
+                _log.warning("rollout stopped", extra={"by": by, "revision": number})
                 return {"number": number, "lines": [], "replay": []}
             version, state = self._ledger.read()
-        text = f"revision {number} is not on its way any more: see `neurocache ctl config history`"
+        text = f"revision {number} is no longer rolling out: see `neurocache ctl config history`"
         raise RevisionRefused(text)
 
     async def go_back(self, number: int, *, keeps_cache: bool, by: str) -> dict[str, Any]:
@@ -176,15 +176,20 @@ class Orders:
             raise await self._explain_conflict(state, state.stable)
         number = number or self._find(state, state.stable).before
         if number in (0, state.stable):
-            raise RevisionRefused(f"there is nothing to go back to from revision {state.stable}")
+            raise RevisionRefused(
+                f"cannot roll back from revision {state.stable}: no other revision to return to"
+            )
         old = self._find(state, number)
         if not old.was_in_force:
-            raise RevisionRefused(f"revision {number} was never in force: push its text")
+            raise RevisionRefused(
+                f"cannot roll back to revision {number} because it was never active: push it "
+                "instead"
+            )
         stable, revision = await self._read(state, state.stable), await self._read(state, number)
         packed = await asyncio.to_thread(revision.to_bytes)
-        entry = self._enter(packed, note=f"back to {number}", before=old.before)
+        entry = self._enter(packed, note=f"rollback to {number}", before=old.before)
         made = await self._begin(version, state, replace(entry, drops=not keeps_cache), packed)
-        _log.warning("the group goes back", extra={"by": by, "revision": made, "to": number})
+        _log.warning("rollback started", extra={"by": by, "revision": made, "to": number})
         lines = await asyncio.to_thread(tell_difference, stable, revision)
         return {"number": made, "lines": lines, "replay": []}
 
@@ -198,14 +203,15 @@ class Orders:
         secret = [name for name, is_secret in find_named_files(revision.text).items() if is_secret]
         if secret and not is_way_private(self._parts.reloader.loaded.config):
             raise refuse(
-                f"`{secret[0]}` holds a secret, and the group can be reached in clear: give its "
-                "nodes certificates with `neurocache ctl ca`"
+                f"`{secret[0]}` contains a secret, but cluster traffic is not encrypted: issue "
+                "certificates for the nodes with `neurocache ctl ca`"
             )
         packed = revision.to_bytes()
         if len(packed) > rollout.PACKED_BYTES_MAX:
             raise refuse(
-                f"packed with its files it has {len(packed) >> 10} KiB, and may have "
-                f"{rollout.PACKED_BYTES_MAX >> 10}: name fewer or smaller files"
+                f"the revision is too large: {len(packed) >> 10} KiB compressed, including its "
+                f"files; the limit is {rollout.PACKED_BYTES_MAX >> 10} KiB: reference fewer or "
+                "smaller files"
             )
         return packed
 
@@ -216,7 +222,10 @@ class Orders:
         try:
             await self._ledger.write_packed(begun.next, packed)
         except CommandRefused as error:
-            text = "the group has no room for it beside its certificates"
+            text = (
+                "no space for the revision in the cluster's secret store, which also holds the "
+                "certificates"
+            )
             version, state = self._ledger.read()
             if state.next == begun.next:
                 await self._swap(version, rollout.end(state, text))
@@ -237,26 +246,28 @@ class Orders:
             async with asyncio.timeout(CURRENT_WAIT_S):
                 await self._parts.plane.secrets.wait_current()
         except TimeoutError:
-            text = "no majority of the group answers: nothing was changed, and all serve on"
+            text = "the cluster has no quorum: nothing was changed, and all nodes keep serving"
             raise RevisionRefused(text, status=503) from None
         return self._ledger.read()
 
     async def _explain_conflict(self, state: State, base: int) -> RevisionRefused:
         newest = state.next or (state.entries[-1].number if base == state.stable else state.stable)
-        text = f"revision {newest} came first"
+        text = f"conflict: revision {newest} was pushed first"
         if state.next:
-            text += " and is on its way: wait, or stop it with `neurocache ctl config rollback`"
+            text += (
+                " and is still rolling out: wait, or stop it with `neurocache ctl config rollback`"
+            )
         else:
-            text += ": take its changes into yours (`neurocache ctl config get`), and push again"
+            text += ": merge its changes into yours (`neurocache ctl config get`) and push again"
         with contextlib.suppress(RevisionRefused):
             old, new = await self._read(state, base), await self._read(state, newest)
             lines = await asyncio.to_thread(tell_difference, old, new)
-            text = "\n".join([text, f"what it changes of revision {base}:", *lines])
+            text = "\n".join([text, f"its changes compared with revision {base}:", *lines])
         return RevisionRefused(text)
 
     def _find(self, state: State, number: int) -> Entry:
         if (entry := state.find(number)) is None:
-            text = f"there is no revision {number}: see `neurocache ctl config history`"
+            text = f"revision {number} not found: see `neurocache ctl config history`"
             raise RevisionRefused(text, status=404)
         return entry
 
@@ -266,12 +277,15 @@ class Orders:
             return Revision("")
         packed = await self._ledger.wait_for_packed(self._find(state, number), CURRENT_WAIT_S)
         if packed is None:
-            raise RevisionRefused(f"revision {number} has not arrived whole", status=404)
+            raise RevisionRefused(f"revision {number} has not been fully replicated", status=404)
         return await asyncio.to_thread(Revision.from_bytes, packed)
 
 
 def _doubt(error: NeuroCacheError) -> RevisionRefused:
-    text = f"no majority has confirmed it ({error.message}): see `neurocache ctl config history`"
+    text = (
+        f"a quorum did not confirm the change ({error.message}): check `neurocache ctl config "
+        "history` for the result"
+    )
     return RevisionRefused(text, status=503)
 
 
@@ -295,7 +309,7 @@ def tell_replay(rows: Iterable[tuple[str, str, int, int, str]]) -> list[str]:
     for kind, text, count, total, example in rows:
         if text:
             counts[kind, text] += count
-            examples[kind, text] = f", like {example}" if example else ""
+            examples[kind, text] = f", for example {example}" if example else ""
         else:
             totals[kind] += total
     told = [
@@ -303,5 +317,5 @@ def tell_replay(rows: Iterable[tuple[str, str, int, int, str]]) -> list[str]:
         for (kind, text), count in counts.most_common()
     ]
     if totals and not told:
-        return [f"none of the last {totals.total()} requests takes another way"]
+        return [f"none of the last {totals.total()} requests would be handled differently"]
     return told

@@ -25,7 +25,7 @@ ORIGINS_MAX: Final = 256
 CONCURRENCY: Final = 32
 DEADLINE_S: Final = 15.0
 """Half the time that nodes have for their check. An origin without a result by then passes."""
-_OVERRIDE: Final = "to push it anyway, add `--taste 0s`"
+_OVERRIDE: Final = "to push it anyway, add `--canary 0s`"
 _ERRORS_SHOWN_MAX: Final = 3
 
 

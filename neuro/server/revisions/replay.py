@@ -130,7 +130,7 @@ def replay(seen: Iterable[Seen], old: EdgeSettings, new: EdgeSettings) -> list[C
 
     def judge(site: SiteSettings | None, request: Seen) -> _Way:
         if site is None:
-            return _Way("have no site")
+            return _Way("would match no site")
         if id(site) not in made:
             made[id(site)] = make_rules(site)
         return _find_way(site, made[id(site)], request)
@@ -183,19 +183,23 @@ def _find_way(site: SiteSettings, rules: SiteRules, request: Seen) -> _Way:
     )
     denial = rules.may_ask(facts) if request.network else None
     if denial := denial or rules.find_denial(facts, fields, 0):
-        return _Way(f"are {'refused' if denial.text else 'answered'} with {denial.status}")
+        return _Way(
+            f"would be {'rejected' if denial.text else 'served'} with status {denial.status}"
+        )
     origins = [member.origin.url for member in site.all_origins.members]
     if request.method not in CACHEABLE_METHODS or rules.bypasses(facts, fields):
-        return _Way("become bypasses", None, rules.origin_target(facts, is_cached=False), origins)
+        return _Way(
+            "would bypass the cache", None, rules.origin_target(facts, is_cached=False), origins
+        )
     key, asked = (facts.key, rules.selection.names), rules.origin_target(facts, is_cached=True)
-    return _Way("may be answered from the cache", key, asked, origins)
+    return _Way("would become cacheable", key, asked, origins)
 
 
 def _compare(old: _Way, new: _Way) -> str:
     if old.end != new.end:
         return new.end
     if old.key != new.key:
-        return "get another key"
+        return "would get a different cache key"
     if old.asked != new.asked:
-        return "ask the origin for another path"
-    return "go to another origin" if old.origins != new.origins else ""
+        return "would request a different path from the origin"
+    return "would go to a different origin" if old.origins != new.origins else ""

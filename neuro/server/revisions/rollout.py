@@ -169,20 +169,20 @@ def advance(state: State, live: Mapping[int, Report], age_s: float) -> State:
     if len(heard) < len(live) and age_s <= CHECK_S:
         return state
     if not heard:
-        return end(state, "no node has checked it: it has not arrived whole")
+        return end(state, "no node validated the revision: it was not fully replicated")
     taster = max(heard, key=lambda node: heard[node].before.requests)  # the busiest tells soonest
     if not entry.taste_s or not state.stable:
         return end(state, "", is_taken=True)
     if len(heard) == 1 or not heard[taster].before.requests:
         lacking = "other node" if len(heard) == 1 else "request in the last minute"
-        return end(state, f"not tasted: there was no {lacking}", is_taken=True)
+        return end(state, f"canary phase skipped: there was no {lacking}", is_taken=True)
     return replace(state, step=TASTE, taster=taster)
 
 
 def _judge_taste(state: State, entry: Entry, heard: Mapping[int, Report], age_s: float) -> State:
     taster = heard.get(state.taster)
     if taster is None or age_s > entry.taste_s + CHECK_S:
-        return end(state, f"node {state.taster} fell silent while it tasted")
+        return end(state, f"canary node {state.taster} stopped reporting")
     others = [report for node, report in heard.items() if node != state.taster]
     is_over = taster.tasted_s >= entry.taste_s
     comparisons = _compare(taster, others)
@@ -195,7 +195,9 @@ def _judge_taste(state: State, entry: Entry, heard: Mapping[int, Report], age_s:
     told = total.describe(state.taster)
     baseline_requests = max(total.others.requests, total.before.requests)
     is_shown = min(total.canary.requests, baseline_requests) >= REQUESTS_MIN
-    return end(state, told if is_shown else f"{told}: too few to tell", is_taken=True)
+    return end(
+        state, told if is_shown else f"{told}: too few requests for a comparison", is_taken=True
+    )
 
 
 class _Comparison(NamedTuple):

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     Pair = tuple[SiteSettings | None, SiteSettings | None]
 
 NOTE_NAME: Final = "in-doubt"
-ACTOR: Final = "a revision that was taken back"
+ACTOR: Final = "revision rollback"
 
 
 def pair_changed(old: EdgeSettings, new: EdgeSettings) -> dict[str, Pair]:

@@ -81,7 +81,7 @@ async def test_ten_lines_of_any_language_can_talk_to_a_node() -> None:
         assert got["value"] == "grüße"
         assert raw["ok"] is True
         assert missing["error"] == {
-            "code": "not_found", "message": "there is no such key", "certain": True,
+            "code": "not_found", "message": "key not found", "certain": True,
         }  # fmt: skip
         (shown,) = await asyncio.to_thread(
             ask_by_hand, cluster.endpoints[0], {"id": 5, "op": "get", "key": "raw"}
@@ -93,24 +93,24 @@ async def test_ten_lines_of_any_language_can_talk_to_a_node() -> None:
 @pytest.mark.parametrize(
     ("request_", "code", "part"),
     [
-        ({"op": "put", "key": "", "value": "v"}, "invalid_key", "not empty"),
+        ({"op": "put", "key": "", "value": "v"}, "invalid_key", "must not be empty"),
         ({"op": "get", "key": "a\nb"}, "invalid_key", "control"),
         ({"op": "put", "key": "k"}, "invalid_request", "`value` is missing"),
         ({"op": "put", "key": "k", "value_b64": "%"}, "invalid_request", "base64"),
-        ({"op": "put", "key": "k", "value": 7}, "invalid_request", "text or bytes"),
+        ({"op": "put", "key": "k", "value": 7}, "invalid_request", "a string or bytes"),
         ({"op": "put", "key": "k", "value": "v", "lease": -1}, "invalid_request", "lease"),
         ({"op": "put", "key": "k", "value": "v", "lease": 9}, "lease_not_found", "lease"),
         ({"op": "nonsense"}, "invalid_request", "nonsense"),
         ({}, "invalid_request", "operation"),
         ({"op": "cas", "key": "k", "value": "v"}, "invalid_request", "expected"),
         ({"op": "scan", "limit": 0}, "invalid_request", "limit"),
-        ({"op": "scan", "revision": 99}, "compacted", "yet to come"),
+        ({"op": "scan", "revision": 99}, "compacted", "does not exist yet"),
         ({"op": "txn", "then": [{"op": "x"}]}, "invalid_request", "transaction"),
         ({"op": "txn", "then": "x"}, "invalid_request", "list"),
         ({"op": "delete", "key": "k", "prefix": 1}, "invalid_request", "true or false"),
         ({"op": "member_change", "changes": [{"kind": "x"}]}, "invalid_request", "add_voter"),
         ({"op": "lease_show", "lease": 5}, "lease_not_found", "lease"),
-        ({"op": "watch", "key": ""}, "invalid_key", "not empty"),
+        ({"op": "watch", "key": ""}, "invalid_key", "must not be empty"),
     ],
 )
 async def test_a_bad_request_is_refused_with_its_code(

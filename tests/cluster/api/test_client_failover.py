@@ -83,7 +83,7 @@ async def test_a_client_passes_over_a_silent_member(frozen: str) -> None:
 async def test_only_silent_members_are_a_timeout_without_effect(frozen: str) -> None:
     async with Client([frozen], timeout_ms=200) as client:
         for call in (client.put("k", b""), client.get("k"), client.call("put", key="k", value=b"")):
-            with pytest.raises(RequestTimeout, match="no sign of life"):
+            with pytest.raises(RequestTimeout, match="is unresponsive"):
                 await call
 
 
@@ -93,7 +93,7 @@ async def test_a_member_that_hangs_later_costs_a_write_of_a_session_only_time() 
         cluster.group.replicas[0].gate.clear()
         assert (await client.put("k", b"1"))["version"] == 2
         client._preferred = 0
-        with pytest.raises(OutcomeUnknown, match="has not answered"):
+        with pytest.raises(OutcomeUnknown, match="did not respond"):
             await client.call("put", key="k", value=b"2")
         assert not [1 for replica in cluster.group.replicas[1:] if len(replica.proposals) > 1]
         cluster.group.replicas[0].gate.set()

@@ -1,4 +1,4 @@
-"""The client against Debian's etcd: several members, users, certificates, and what is no etcd."""
+"""The client against Debian's etcd: several members, users, certificates, and what is not etcd."""
 
 from __future__ import annotations
 
@@ -93,15 +93,15 @@ async def test_a_write_in_doubt_is_not_repeated_at_another_member() -> None:
             await client.put(b"k", b"v")
         client.close()
     client = connect(Address("127.0.0.1", reserve_port()))
-    with pytest.raises(LogUnavailable, match="cannot be reached"):
+    with pytest.raises(LogUnavailable, match="cannot connect to etcd"):
         await client.put(b"k", b"v")
 
 
 @pytest.mark.parametrize(
     ("answer", "reason"),
     [
-        (b'{"etcdserver":"3.3.27","etcdcluster":"3.3.0"}', "is version 3.3.27"),
-        (b"<html>hello</html>", "is no etcd"),
+        (b'{"etcdserver":"3.3.27","etcdcluster":"3.3.0"}', "runs version 3.3.27"),
+        (b"<html>hello</html>", "is not etcd"),
     ],
 )
 async def test_what_cannot_serve_is_named(answer: bytes, reason: str) -> None:
@@ -152,8 +152,8 @@ async def test_a_user_needs_a_password_and_permission_and_keeps_both(server: Etc
         return EtcdLog(client, "test", 1, silence_s=10)
 
     for user, password, reason in (
-        ("", "", "wants a user and a password"),
-        ("cache", "wrong", "does not let the user `cache` in"),
+        ("", "", "requires a user name and a password"),
+        ("cache", "wrong", "authentication failed for user `cache`"),
         ("guest", "pass", "needs `readwrite` on the prefix `/neurocache/test/`"),
     ):
         log = log_of(user, password)
@@ -199,5 +199,5 @@ async def test_both_sides_show_certificates(tmp_path: Path) -> None:
 async def test_a_port_that_speaks_something_else_is_an_answer_like_none() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         client = connect(Address("127.0.0.1", listener.getsockname()[1]), timeout_s=0.2)
-        with pytest.raises(LogUnavailable, match="does not answer"):
+        with pytest.raises(LogUnavailable, match="does not respond"):
             await client.read(b"k")

@@ -74,7 +74,7 @@ async def test_a_command_that_some_node_may_not_know_is_refused(
 ) -> None:
     await start(group, 1)
     monkeypatch.setitem(FIRST_VERSIONS, make_command(Op.PURGE, 1, 0)[:HEAD_BYTES], VERSION)
-    with pytest.raises(PurgeRefused, match="do not tell each other"):
+    with pytest.raises(PurgeRefused, match="do not negotiate versions"):
         await group.planes[1].purges.append(purge_of(b"a"))
 
 
@@ -82,10 +82,10 @@ async def test_a_command_that_some_node_may_not_know_is_refused(
 async def test_a_node_may_begin_before_etcd(group: EtcdGroup) -> None:
     group.starts_server = False
     plane = await group.start(1)
-    await wait_for(lambda: "cannot be reached" in group.logs[1].fault)
+    await wait_for(lambda: "cannot connect to etcd" in group.logs[1].fault)
     assert plane.purges.identity == bytes(16)
     assert not plane.purges.is_current
-    with pytest.raises(PurgeRefused, match="cannot be reached"):
+    with pytest.raises(PurgeRefused, match="cannot connect to etcd"):
         await plane.purges.append(purge_of(b"a"))
     await asyncio.to_thread(group.server.start)
     await wait_for(lambda: plane.purges.is_current and plane.membership.own)
@@ -272,7 +272,7 @@ async def test_another_version_of_the_format_is_refused_by_name(group: EtcdGroup
     head = '{"version": 2, "identity": "00"}'
     await asyncio.to_thread(group.server.control, "put", "/neurocache/test/head", head)
     await group.start(1)
-    await wait_for(lambda: "has format 2, this program knows 1" in group.logs[1].fault)
+    await wait_for(lambda: "has format 2, but this build supports format 1" in group.logs[1].fault)
     assert not group.planes[1].purges.is_current
 
 

@@ -195,7 +195,7 @@ async def test_of_many_who_knock_at_once_at_several_members_one_gets_in(group: G
     takes = (machine.take(each) for machine, each in zip(machines, tokens, strict=True))
     outcomes = await asyncio.gather(*takes, return_exceptions=True)
     assert outcomes.count(3) == 1
-    assert sum("used by another machine" in str(each) for each in outcomes) == 5
+    assert sum("used by another host" in str(each) for each in outcomes) == 5
     assert await machines[outcomes.index(3)].take(token) == 3  # its answer may have been lost
     others = [await group.invite() for _ in range(4)]
     ids = await asyncio.gather(*(group.make_machine().take(each) for each in others))
@@ -231,7 +231,7 @@ async def test_neither_the_wire_nor_the_log_has_what_it_takes_to_join(group: Gro
         assert not await say(token.door, b"K" + b".".join(map(base64.b64encode, parts)) + b"\n")
     written = group.describe()["last_index"]
     for secret in (draw_secret(), None):
-        with pytest.raises(EnrolmentError, match="has ended, or was withdrawn"):
+        with pytest.raises(EnrolmentError, match="has expired or was revoked"):
             await ask_door(
                 token.door, write_knock({"op": "take"}, thief.key, secret), token.authority
             )
@@ -272,10 +272,10 @@ async def test_a_line_that_has_ended_or_was_withdrawn_lets_nobody_in(group: Grou
     withdrawn = await group.invite()
     short = await group.invite(valid_s=1)  # last: a new one clears away those that have ended
     await wait_for(lambda: int(time.time()) > short.ends_s)
-    with pytest.raises(EnrolmentError, match=r"has ended$"):
+    with pytest.raises(EnrolmentError, match=r"has expired$"):
         await group.make_machine().take(replace(short, ends_s=2**31))
     assert (await group.first.call(group.first, "uninvite"))["withdrawn"] >= 1
-    with pytest.raises(EnrolmentError, match="withdrawn"):
+    with pytest.raises(EnrolmentError, match="revoked"):
         await group.make_machine().take(withdrawn)
 
 
@@ -294,7 +294,7 @@ async def test_a_certificate_opens_the_store_only_while_it_is_a_members(group: G
         assert not await asyncio.wait_for(reader.read(), 60)
     assert not await member.is_let_in(first)
     for machine in (member, unseen):
-        with pytest.raises(EnrolmentError, match="no member"):
+        with pytest.raises(EnrolmentError, match="not a member"):
             await renew_at(str(first.door), machine.files)
 
 
@@ -325,7 +325,7 @@ async def test_a_witness_gets_neither_secrets_nor_content_nor_anybody_in(group: 
     witness = await group.grow(is_witness=True)
     await renew_at(str(group.first.door), witness.files)  # which must not make more of it
     for op in ("snapshot_save", "invite", "member_change", "put"):
-        with pytest.raises(ClientError, match="needs the role"):
+        with pytest.raises(ClientError, match="requires the role"):
             await witness.call(group.first, op)
     files = [file for file in witness.place.rglob("*") if file.is_file()]
     assert [file for file in files if b"PRIVATE KEY" in file.read_bytes()] == [witness.files.key]
@@ -361,7 +361,7 @@ async def test_a_witness_does_not_write_itself_an_invitation(group: Group) -> No
         with contextlib.closing(writer):
             assert (await reader.read()).endswith(encode_refusal("batch"))  # so it has read both
     await group.invite()  # behind it in the log
-    with pytest.raises(EnrolmentError, match="withdrawn"):
+    with pytest.raises(EnrolmentError, match="revoked"):
         await group.make_machine().take(token)
 
 
@@ -410,7 +410,7 @@ async def test_only_who_has_its_key_gets_a_certificate_renewed(group: Group) -> 
     ca.init_authority(thief.place)
     of_others = replace(ca.issue_node(thief.place, 1), ca=first.files.ca)
     for files in (stolen, client, of_others):
-        with pytest.raises(EnrolmentError, match="no member"):
+        with pytest.raises(EnrolmentError, match="not a member"):
             await renew_at(str(first.door), files)
     assert read_certificate(first.files.certificate) == before
 

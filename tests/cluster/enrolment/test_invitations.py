@@ -36,7 +36,7 @@ def test_a_letter_that_was_lost_or_changed_is_told_from_a_refusal() -> None:
     for at in range(len(text) - 1):  # the last one has bits to spare
         other = "A" if text[at] != "A" else "B"
         for wrong in (text[:at], text[:at] + text[at + 1 :], text[:at] + other + text[at + 1 :]):
-            with pytest.raises(EnrolmentError, match="no whole token"):
+            with pytest.raises(EnrolmentError, match="invalid or incomplete join token"):
                 Token.from_text(wrong)
 
 
@@ -70,7 +70,7 @@ def test_after_its_end_not_even_the_machine_that_took_it_gets_anything() -> None
     invitations = invite(THREE)
     taken = invitations.take("a", "key", NEW, THREE, 100)
     assert invitations.take("a", "key", "elsewhere:1 elsewhere:2", THREE, 100) == taken
-    with pytest.raises(EnrolmentError, match="has ended"):
+    with pytest.raises(EnrolmentError, match="has expired"):
         invitations.take("a", "key", NEW, THREE, 101)
     assert plan_changes(taken, THREE, 100 + KEPT_S)
     assert not plan_changes(taken, THREE, 101 + KEPT_S)
@@ -78,7 +78,7 @@ def test_after_its_end_not_even_the_machine_that_took_it_gets_anything() -> None
 
 def test_a_new_machine_does_not_vote_at_once_nor_take_a_members_address() -> None:
     invitations = invite(THREE)
-    with pytest.raises(EnrolmentError, match="node 2 has the address"):
+    with pytest.raises(EnrolmentError, match="already used by node 2"):
         invitations.take("a", "key", "m2:7001 m2:7002", THREE, 0)
     (after,) = walk(invitations.take("a", "key", NEW, THREE, 0), THREE)
     assert (after.voters, after.promotable) == ((1, 2, 3), (4,))
@@ -110,7 +110,7 @@ def test_whoever_waited_for_a_place_that_was_given_up_votes_all_the_same() -> No
 
 def test_nobody_is_invited_who_could_never_come() -> None:
     for group in (Configuration(voters=(1,)), WITH_WITNESS):
-        with pytest.raises(EnrolmentError, match="a witness needs"):
+        with pytest.raises(EnrolmentError, match="cannot add a witness"):
             invite(group, witness=1)
     with pytest.raises(EnrolmentError, match="node 9 is not a member"):
         invite(THREE, replaces=9)
@@ -123,7 +123,7 @@ def test_as_many_as_may_be_open_fit_into_the_log_and_ended_ones_make_room() -> N
         invitations.take(name, "k" * 66, f"{number:0260} {number:0260}", THREE, 0)
     assert len(invitations.to_bytes()) < SECRET_BYTES_MAX
     assert Invitations.from_bytes(invitations.to_bytes()) == invitations
-    with pytest.raises(EnrolmentError, match="are open"):
+    with pytest.raises(EnrolmentError, match="too many active join tokens"):
         invitations.add("more", Invitation(200), THREE, 100)
     invitations.add("more", Invitation(2 * KEPT_S), THREE, 101 + KEPT_S)
     assert list(invitations.known) == ["more"]

@@ -81,7 +81,7 @@ def test_a_created_file_is_empty_whatever_it_was(disk: Disk) -> None:
 
 def test_two_processes_can_not_use_one_directory(tmp_path: Path) -> None:
     first = RealDisk(tmp_path / "data")
-    with pytest.raises(StartError, match="another process uses"):
+    with pytest.raises(StartError, match="in use by another process"):
         RealDisk(tmp_path / "data")
     first.close()
     RealDisk(tmp_path / "data").close()
@@ -89,7 +89,7 @@ def test_two_processes_can_not_use_one_directory(tmp_path: Path) -> None:
 
 def test_a_directory_that_can_not_be_made_is_a_start_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(StartError, match="can not be opened"):
+    with pytest.raises(StartError, match="cannot open"):
         RealDisk(tmp_path / "file" / "data")
 
 

@@ -288,7 +288,7 @@ def test_force_new_leaves_one_voter_and_removes_the_others_for_ever() -> None:
     assert Configuration.from_bytes(opened.entries[-1].data) == configuration
     assert opened.hard_state == HardState(3, 1, 5)
     assert not storage.identity.is_voteless
-    with pytest.raises(offline.NotUsable, match="cluster id"):
+    with pytest.raises(offline.NotUsable, match="cluster ID"):
         offline.force_new(disk, "rescued")
 
 

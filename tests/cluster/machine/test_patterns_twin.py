@@ -83,7 +83,7 @@ def test_patterns_of_another_version_are_refused_by_name(monkeypatch: pytest.Mon
     monkeypatch.setattr(replicated_state, "PATTERNS_VERSION", 2)
     data = b"".join(state.snapshot())
     monkeypatch.undo()
-    with pytest.raises(ValueError, match="access patterns of another version"):
+    with pytest.raises(ValueError, match="unsupported access pattern version"):
         ReplicatedState().restore([data])
 
 

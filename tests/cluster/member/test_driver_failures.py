@@ -123,7 +123,7 @@ async def test_a_snapshot_that_no_restart_could_read_costs_nothing_but_room() ->
     with patch.object(type(machine), "verify", staticmethod(refuse)):
         for number in range(COMMAND_COUNT):
             await member.propose(b"%d" % number)
-        with pytest.raises(ReplicaError, match="can not be read back"):
+        with pytest.raises(ReplicaError, match="failed verification"):
             await member.take_snapshot()
         stored = member.status().snapshot
         assert stored is not None

@@ -329,7 +329,7 @@ async def test_two_founders_of_three_wait_and_say_for_whom(
     case = Case()
     await case.group.start(1)
     await case.group.start(2)
-    await wait_for(lambda: "missing: 3" in caplog.text)
+    await wait_for(lambda: any(vars(record).get("missing") == [3] for record in caplog.records))
     assert all(member.status().is_voteless for member in case.group.members.values())
     await case.group.start(3)
     await case.write(1)

@@ -118,7 +118,7 @@ async def test_a_build_that_is_too_old_says_so_and_applies_nothing(
     if has_snapshot:
         await group.members[2].take_snapshot()
     await group.stop(2)
-    said = f"uses version {VERSION}, and this build knows {OLD}"
+    said = f"uses version {VERSION}, but this build supports only version {OLD}"
     if has_snapshot:
         with pytest.raises(BuildTooOld, match=said):
             await group.start(2, version=OLD)
@@ -145,5 +145,5 @@ async def test_a_newcomer_that_is_too_old_gets_nothing_and_is_named(group: Group
     leader.version.hear = note  # type: ignore[method-assign]
     await group.start(4, joins=True, version=OLD)
     await wait_for(lambda: refused)
-    assert f"node 4 runs a build that knows version {OLD}" in refused[0]
+    assert f"node 4 runs a build that supports version {OLD}" in refused[0]
     assert group.items(4) == []

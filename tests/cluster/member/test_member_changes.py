@@ -92,8 +92,10 @@ def remove(node: NodeId) -> Change:
 async def test_a_lone_member_takes_no_voter_that_does_not_run(make_group: MakeGroup) -> None:
     leader = await start(make_group(1))
     await refuse(leader, "2 is not a member", promote(2))
-    await refuse(leader, "would stop", Change(ChangeKind.ADD_WITNESS, 2, address="node-2"))
-    await refuse(leader, "would stop", Change(ChangeKind.ADD_VOTER, 2, address="node-2"))
+    await refuse(
+        leader, "would lose its quorum", Change(ChangeKind.ADD_WITNESS, 2, address="node-2")
+    )
+    await refuse(leader, "would lose its quorum", Change(ChangeKind.ADD_VOTER, 2, address="node-2"))
     await leader.change_members([learn(2)])
     await refuse(leader, "not caught up", promote(2))
     replace = Change(ChangeKind.ADD_VOTER, 2, address="node-2")
@@ -116,14 +118,14 @@ async def test_who_is_a_member_is_not_added_again(make_group: MakeGroup) -> None
     own = leader.node.id
     other = next(node for node in (1, 2, 3) if node != own)
     await refuse(leader, "99 is not a member", promote(99))
-    await refuse(leader, "member already", learn(own))
-    await refuse(leader, "member already", learn(other, "elsewhere"))
+    await refuse(leader, "already a member", learn(own))
+    await refuse(leader, "already a member", learn(other, "elsewhere"))
     taking = Change(ChangeKind.ADD_VOTER, other, address="elsewhere")
-    await refuse(leader, "member already", taking, remove(own))
-    await refuse(leader, f"node {other} has the address", learn(4, f"node-{other}"))
+    await refuse(leader, "already a member", taking, remove(own))
+    await refuse(leader, f"already used by node {other}", learn(4, f"node-{other}"))
     await leader.change_members([learn(4)])
     await leader.change_members([learn(4)])
-    await refuse(leader, "member already", learn(4, "elsewhere"))
+    await refuse(leader, "already a member", learn(4, "elsewhere"))
 
 
 async def test_the_dead_are_removed_before_the_living(make_group: MakeGroup) -> None:
@@ -131,7 +133,7 @@ async def test_the_dead_are_removed_before_the_living(make_group: MakeGroup) -> 
     leader = await start(group)
     alive, dead = (node for node in (1, 2, 3) if node != leader.node.id)
     await group.stop(dead)
-    await refuse(leader, f"bring back or remove first: {dead}", remove(alive))
+    await refuse(leader, f"first restart or remove these nodes: {dead}", remove(alive))
     await leader.change_members([remove(dead)])
     await leader.change_members([remove(alive)])
     await leader.propose(b"alone")

@@ -38,20 +38,25 @@ async def three(disks: Disks, caplog: pytest.LogCaptureFixture) -> AsyncIterator
     await group.close()
 
 
+def find_members(caplog: pytest.LogCaptureFixture, event: str) -> list[int]:
+    """Return the `member` field of each record of this event."""
+    return [vars(record)["member"] for record in caplog.records if record.msg == event]
+
+
 @pytest.mark.slow
 async def test_a_leader_and_the_loss_of_the_quorum_are_told_once(
     three: Group, caplog: pytest.LogCaptureFixture
 ) -> None:
     leader = await three.leader()
-    await wait_for(lambda: caplog.text.count("new leader") == 3)
+    await wait_for(lambda: caplog.text.count("raft leader elected") == 3)
     caplog.clear()
     for node in (1, 2, 3):
         if node != leader.node.id:
             await three.stop(node)
-    await wait_for(lambda: "has no leader" in caplog.text)
+    await wait_for(lambda: "no raft leader" in caplog.text)
     await asyncio.sleep(10 * SETTINGS.housekeeping_ms / 1_000)
-    assert caplog.text.count("has no leader") == 1
-    assert "new leader" not in caplog.text
+    assert caplog.text.count("no raft leader") == 1
+    assert "raft leader elected" not in caplog.text
 
 
 async def test_an_alarm_is_told_when_it_is_raised_and_when_it_is_over(
@@ -63,11 +68,11 @@ async def test_an_alarm_is_told_when_it_is_raised_and_when_it_is_over(
     caplog.clear()
     for _ in range(3):
         reporter.look()
-    assert caplog.text.count("node 9 raised an alarm") == 1
+    assert find_members(caplog, "alarm raised") == [9]
     alarms.clear()
     for _ in range(3):
         reporter.look()
-    assert caplog.text.count("alarm of node 9 is over") == 1
+    assert find_members(caplog, "alarm cleared") == [9]
 
 
 @pytest.mark.parametrize("joins", [True, False])
@@ -81,10 +86,10 @@ async def test_a_removed_id_with_an_empty_directory_is_told_so(
     await leader.change_members([Change(ChangeKind.REMOVE, gone)])
     disks[gone] = FaultDisk()
     back = await three.start(gone, joins=joins)
-    await wait_for(lambda: f"node {gone} was removed" in caplog.text)
+    await wait_for(lambda: gone in find_members(caplog, "node removed from cluster"))
     assert back.status().is_removed
     assert back.status().is_voteless
-    assert "does not vote" not in caplog.text
+    assert "cannot vote" not in caplog.text
     await leader.propose(b"undisturbed")
 
 

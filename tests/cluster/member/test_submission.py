@@ -28,7 +28,7 @@ async def test_too_many_commands_are_refused_by_name_of_the_bound() -> None:
     desk = SubmissionDesk(2, 1 << 20)
     first = desk.enter_command(future(), b"a", 1_000)
     desk.enter_command(future(), b"b", 1_000)
-    with pytest.raises(Busy, match="2 writes wait here") as raised:
+    with pytest.raises(Busy, match=r"too many pending writes \(limit 2\)") as raised:
         desk.enter_command(future(), b"c", 1_000)
     assert (raised.value.code, raised.value.bound) == ("raft_busy", "proposals_pending_max")
     first.set_result(1)
@@ -39,7 +39,7 @@ async def test_too_many_commands_are_refused_by_name_of_the_bound() -> None:
 async def test_too_many_bytes_are_refused_and_come_back_with_the_answer() -> None:
     desk = SubmissionDesk(100, 2 * (1_000 + OVERHEAD_BYTES))
     commands = [desk.enter_command(future(), bytes(1_000), 1_000) for _ in range(2)]
-    with pytest.raises(Busy, match="writes of 2512 bytes wait"):
+    with pytest.raises(Busy, match="limit 2512 bytes"):
         desk.enter_command(future(), b"", 1_000)
     commands[0].set_exception(NotLeader("gone", leader=0))
     desk.enter_command(future(), bytes(1_000), 1_000)
@@ -70,7 +70,7 @@ async def test_too_many_reads_are_refused_by_name_of_the_bound() -> None:
     desk = SubmissionDesk(2, 1)
     first = desk.enter_read(future(), 1_000)
     desk.enter_read(future(), 1_000)
-    with pytest.raises(Busy, match="2 reads wait here") as raised:
+    with pytest.raises(Busy, match=r"too many pending reads \(limit 2\)") as raised:
         desk.enter_read(future(), 1_000)
     assert raised.value.bound == "reads_pending_max"
     first.set_result(1)

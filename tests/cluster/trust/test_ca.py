@@ -58,9 +58,9 @@ def test_a_client_certificate_is_no_node(authority: Path) -> None:
 def test_nothing_is_ever_overwritten(authority: Path) -> None:
     files = ca.issue_node(authority, 1)
     before = files.key.read_bytes(), (authority / "ca.key").read_bytes()
-    with pytest.raises(CertificateError, match="exists already"):
+    with pytest.raises(CertificateError, match="already exists"):
         ca.issue_node(authority, 1)
-    with pytest.raises(CertificateError, match="exists already"):
+    with pytest.raises(CertificateError, match="already exists"):
         ca.init_authority(authority)
     assert (files.key.read_bytes(), (authority / "ca.key").read_bytes()) == before
 
@@ -77,15 +77,15 @@ def test_validity_is_what_was_asked_for(authority: Path) -> None:
 def test_a_key_of_another_authority_is_noticed(authority: Path, tmp_path: Path) -> None:
     ca.init_authority(tmp_path / "other")
     (authority / "ca.key").write_bytes((tmp_path / "other" / "ca.key").read_bytes())
-    with pytest.raises(CertificateError, match="does not belong"):
+    with pytest.raises(CertificateError, match="does not match"):
         ca.issue_node(authority, 1)
 
 
 def test_a_missing_or_damaged_authority_is_told(authority: Path, tmp_path: Path) -> None:
-    with pytest.raises(CertificateError, match="can not be read"):
+    with pytest.raises(CertificateError, match="cannot read"):
         ca.issue_node(tmp_path / "nowhere", 1)
     (authority / "ca.pem").write_text("rubbish")
-    with pytest.raises(CertificateError, match="can not be read"):
+    with pytest.raises(CertificateError, match="cannot read"):
         ca.issue_node(authority, 1)
 
 
@@ -147,7 +147,7 @@ def test_contexts_ask_for_tls_1_3_and_for_a_certificate(authority: Path) -> None
 
 def test_a_key_that_does_not_fit_is_told(authority: Path) -> None:
     one, two = ca.issue_node(authority, 1), ca.issue_node(authority, 2)
-    with pytest.raises(CertificateError, match="can not be used"):
+    with pytest.raises(CertificateError, match="cannot load"):
         ca.make_server_context(ca.TlsFiles(one.ca, one.certificate, two.key))
-    with pytest.raises(CertificateError, match="can not be used"):
+    with pytest.raises(CertificateError, match="cannot load"):
         ca.make_client_context(ca.TlsFiles(one.ca / "x", one.certificate, one.key))

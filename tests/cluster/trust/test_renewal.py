@@ -67,7 +67,7 @@ def test_an_authority_that_ends_first_is_renewed_too_and_both_are_believed(tmp_p
 def test_what_was_taken_back_or_is_a_strangers_is_not_renewed(tmp_path: Path) -> None:
     ca.init_authority(tmp_path / "ca")
     ca.init_authority(tmp_path / "other")
-    with pytest.raises(CertificateError, match="name files"):
+    with pytest.raises(CertificateError, match="pass the files"):
         renew(tmp_path / "ca")
     good, bad = (ca.issue_node(tmp_path / "ca", node).certificate for node in (1, 2))
     identities.revoke(tmp_path / "ca", Identity(IdentityKind.NODE, "2"))
@@ -75,7 +75,7 @@ def test_what_was_taken_back_or_is_a_strangers_is_not_renewed(tmp_path: Path) ->
     with pytest.raises(CertificateError, match="revoked"):
         renew(tmp_path / "ca", [bad])
     strangers = ca.issue_node(tmp_path / "other", 1).certificate
-    with pytest.raises(CertificateError, match="not of this authority"):
+    with pytest.raises(CertificateError, match="not issued by this CA"):
         renew(tmp_path / "ca", [strangers])
 
 

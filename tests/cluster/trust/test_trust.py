@@ -47,7 +47,7 @@ def test_one_certificate_is_taken_back_by_its_file_once(tmp_path: Path) -> None:
     judge.check(der_of(kept))
     with pytest.raises(CertificateError, match="revoked"):
         judge.check(der_of(lost))
-    with pytest.raises(CertificateError, match="not of this authority"):
+    with pytest.raises(CertificateError, match="not issued by this CA"):
         trust.revoke_file(tmp_path / "two", lost.certificate)
 
 
@@ -58,7 +58,7 @@ def test_a_certificate_from_before_the_record_is_found_beside_the_authority(
     ca.issue_node(tmp_path, 3)
     (tmp_path / "issued").unlink()
     assert len(trust.revoke(tmp_path, Identity(IdentityKind.NODE, "3"))) == 1
-    with pytest.raises(CertificateError, match="name its file"):
+    with pytest.raises(CertificateError, match="pass the certificate file"):
         trust.revoke(tmp_path, Identity(IdentityKind.NODE, "5"))
 
 
@@ -70,7 +70,7 @@ def test_a_replaced_authority_is_trusted_as_long_as_its_certificate_is_there(
         ca.init_authority(directory)
     before, after = ca.issue_node(old, 1), ca.issue_node(new, 1)
     judge = trust.Trust(before)
-    with pytest.raises(CertificateError, match="not trusted any more"):
+    with pytest.raises(CertificateError, match="no longer trusted"):
         judge.check(der_of(after))
     both = before.ca.read_text() + after.ca.read_text()
     before.ca.write_text(both)
@@ -80,7 +80,7 @@ def test_a_replaced_authority_is_trusted_as_long_as_its_certificate_is_there(
     before.ca.write_text(after.ca.read_text())
     judge.reload()
     judge.check(der_of(after))
-    with pytest.raises(CertificateError, match="not trusted any more"):
+    with pytest.raises(CertificateError, match="no longer trusted"):
         judge.check(der_of(before))
 
 
