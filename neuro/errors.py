@@ -35,7 +35,7 @@ is the business of whoever catches. Broken invariants are not here: those go thr
     │   │   └── UploadBroken        upload_broken           is_slow
     │   └── UpstreamBusy            upstream_busy           limit
     │       ├── UpstreamOpen        upstream_open
-    │       └── TurnedAway          turned_away             claim
+    │       └── TurnedAway          overload_shed           claim
     ├── FrameError                  frame_error             reason, offset
     │   ├── FrameTooLarge           frame_too_large         size_bytes, bytes_max
     │   ├── FrameMalformed          frame_malformed

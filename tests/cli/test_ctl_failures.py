@@ -124,7 +124,10 @@ def test_what_is_too_large_is_not_sent_and_the_limit_is_named(
         for verb in (["put", "k", "-"], ["cas", "k", "-", "--absent"]):
             assert ctl.run(*verb, stdin=bytes(size_bytes)) == exit_codes.FAILED
             assert "the limit is 1 MiB" in ctl.error
-    for count, text in ((5, "transaction bytes, at most 4194304"), (9, "at most 8 MiB")):
+    for count, text in (
+        (5, "reached: transaction bytes (maximum 4194304)\n"),
+        (9, "at most 8 MiB"),
+    ):
         puts = [{"op": "put", "key": f"k{at}", "value": "x" * (1 << 20)} for at in range(count)]
         assert ctl.run("txn", stdin=json.dumps({"then": puts}).encode()) == exit_codes.FAILED
         assert text in ctl.error

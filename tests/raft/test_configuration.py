@@ -128,7 +128,7 @@ def test_addresses_travel_with_the_members() -> None:
         (
             Configuration(voters=(1, 2, 3), witnesses=(3,)),
             [Change(ChangeKind.REMOVE, 2), Change(ChangeKind.ADD_WITNESS, 4)],
-            "majority",
+            "quorum",
         ),
     ],
 )

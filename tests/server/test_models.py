@@ -84,7 +84,7 @@ async def test_the_group_remembers_its_models_and_the_way_back(tmp_path: Path) -
     await record.roll_back()
     assert record.in_use == names[0]
     for start in ("x", "0"):
-        with pytest.raises(ModelInvalid, match="begin"):
+        with pytest.raises(ModelInvalid, match="expected exactly one match"):
             record.find(start)
 
 

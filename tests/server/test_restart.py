@@ -63,7 +63,7 @@ def test_hits_go_on_and_removed_objects_stay_away(tmp_path: Path, number: signal
         with running(tmp_path, origin, "second") as node:
             line = wait_for_line(node, "cache restored")
             assert line["objects"] == 3
-            assert line["after"] == ("clean" if number == signal.SIGTERM else "killed")
+            assert line["previous_shutdown"] == ("clean" if number == signal.SIGTERM else "killed")
             assert fetch(node) == (200, BODY)
             assert origin.request_count == asked
             assert request(node, "GET", "/cache/kept") == (200, b"one")

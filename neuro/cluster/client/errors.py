@@ -121,7 +121,9 @@ def make_client_error(error: dict[str, Any]) -> ClientError:
     }
     message = str(error.get("message", code))
     if "maximum" in details and "limit" in details:
-        message = f"{message}: {details['limit']} (maximum {details['maximum']})"
+        # The member has already added this suffix if the error came over the wire.
+        suffix = f": {details['limit']} (maximum {details['maximum']})"
+        message = message.removesuffix(suffix) + suffix
     return _CLASSES.get(code, ClientError)(
         message,
         remote_code=code,
