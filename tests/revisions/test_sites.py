@@ -86,7 +86,7 @@ async def test_a_replay_tells_what_changes_and_keeps_no_values(origin: PathOrigi
     assert sorted(tell_replay(replay(seen, old, new))) == [
         "1 of 1 bypasses would become cacheable",
         "1 of 2 misses would be served with status 308",
-        "2 of 3 hits would be served with status 308, like site.test/a",
+        "2 of 3 hits would be served with status 308, for example site.test/a",
     ]
     assert tell_replay(replay(seen, old, old)) == [
         "none of the last 6 requests would be handled differently"

@@ -65,7 +65,7 @@ def test_a_secret_that_is_not_at_hand_is_kept_for_its_own_use_alone(name: str) -
     assert complete_files(f"{text}# again\n", {}, stable).files == stable.files
     page = site("b.test", f'[[site.error_page]]\nstatus = [404]\nfile = "{name}"\n')
     for shown in (page, text + page):
-        with pytest.raises(ConfigError, match="holds a secret"):
+        with pytest.raises(ConfigError, match="contains a secret"):
             complete_files(shown, {}, stable)
     assert complete_files(page, {name: b"sorry"}, stable).files == {name: b"sorry"}
 

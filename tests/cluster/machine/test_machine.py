@@ -388,7 +388,7 @@ def test_a_damaged_or_cut_snapshot_is_refused_and_the_state_stays(log: Log) -> N
         changed = bytearray(data)
         changed[at] ^= 0x20
         for wrong in (bytes(changed), data[:at] if at else b"\0", data + b"x"):
-            with pytest.raises(ValueError, match="state"):
+            with pytest.raises(ValueError, match="snapshot"):
                 other.restore([wrong])
     assert other.get("mine") is not None
     other.restore([])
