@@ -106,7 +106,7 @@ class EdgeService:
         self._clock = clock
         self._store = store
         self._engine = native.Engine(store.slab, settings.listen)
-        for host, port in settings.listen.also:
+        for host, port in settings.listen.extra_binds:
             self._engine.listen(host, port)
         self._tunnel_places = Places(settings.limits.tunnels_max, self._engine.abort)
         self._background = Background()

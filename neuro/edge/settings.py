@@ -240,7 +240,7 @@ class ListenSettings:
     proxy_protocol: bool = False  # spoken by the trusted proxies
     alt_svc_port: int = 0  # where clients find HTTP/3; 0: at the port bound
     buffer_bytes_max: int = 4 << 30  # for all connections; a node derives it from its memory limit
-    also: tuple[tuple[str, int], ...] = ()  # further addresses, served alike
+    extra_binds: tuple[tuple[str, int], ...] = ()  # copied by name from `EdgeConfig`
 
 
 @dataclass(frozen=True, slots=True)
