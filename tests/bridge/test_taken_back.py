@@ -26,7 +26,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def site(in_flight_max: int, counts: str = "all") -> SiteConfig:
-    limits = LimitsConfig(client_in_flight_max=in_flight_max, counts=counts)
+    limits = LimitsConfig(client_in_flight_max=in_flight_max, applies_to=counts)
     return SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), limits=limits)
 
 

@@ -78,7 +78,7 @@ CONSTANTS = {
     "config.sizes:ARENA_FILE_NAME": "arena",
     "edge.purge.log:PURGE_LOG_NAME": "purges",
     "predict.model_folder:DIRECTORY_NAME": "models",
-    "cli.machine.join:_TAKEN_NAME": "invitation",
+    "cli.machine.join:_REDEEMED_FILE_NAME": "invitation",
     # Format names
     "policy.advisers:FORMAT": "neurocache-adviser-2",
     "predict.model_card:CARD_NAME": "neurocache",

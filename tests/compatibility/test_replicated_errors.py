@@ -62,8 +62,11 @@ def collect_error_texts(file: str) -> set[str]:
     """Return the string arguments of the errors that a module below `neuro/cluster` creates."""
     texts = set()
     for node in ast.walk(ast.parse((ROOT / "neuro/cluster" / file).read_text())):
-        is_error = isinstance(node, ast.Call) and isinstance(node.func, ast.Name)
-        if is_error and node.func.id in ("Refusal", "ValueError", "invalid"):
+        if isinstance(node, ast.Call) and ast.unparse(node.func) in (
+            "Refusal",
+            "ValueError",
+            "invalid",
+        ):
             for argument in (*node.args, *(keyword.value for keyword in node.keywords)):
                 parts = argument.values if isinstance(argument, ast.JoinedStr) else [argument]
                 text = "".join(
