@@ -1,7 +1,7 @@
 """Where a configuration is looked for.
 
-Owns that list, whose twin is in zig/launcher/answer.zig. Never reads a file. It lies beside
-`neuro.config` because `ctl` must know whether there is one before it loads the schema.
+This module is outside `neuro.config` because `ctl` must know whether there is a file before it
+imports the schema.
 """
 
 from __future__ import annotations

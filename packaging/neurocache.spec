@@ -16,10 +16,13 @@ analysis = Analysis(
         *copy_metadata("neurocache"),
         (str(Path(SITE).parent / "dataclass_methods"), "."),
     ],
-    # Found by name only: the compiled modules through importlib, uvicorn's parts through its settings.
+    # Imported by name, so PyInstaller cannot see them: our compiled modules and subcommands, uvicorn's
+    # protocols, shellingham's module for this platform, and rich's Unicode width tables.
     hiddenimports=[
         *collect_submodules("neuro"),
         *collect_submodules("uvicorn"),
+        *collect_submodules("rich._unicode_data"),
+        "shellingham.posix",
         "uvloop",
     ],
     excludes=[

@@ -23,13 +23,8 @@ for other in 3.11 3.13; do
     "$program" -c 'import ast, pathlib, sys
 for file in (*pathlib.Path("neuro").rglob("*.py"), *pathlib.Path("build").glob("*.py")):
     compile(file.read_bytes(), str(file), "exec")'
-    # `ctl` needs no package: this runs it, and its reading of words, which differs between versions.
-    code=0
-    said=$("$program" -B -W error -m neuro.cli.main ctl --endpoints 127.0.0.1:1 --timeout 1s put -- k -x 2>&1) || code=$?
-    if [[ $code != 4 ]]; then
-        echo "$program: ctl exited with status $code: $said" >&2
-        exit 1
-    fi
-    "$program" -B -W error -m neuro.cli.main ctl help members add >/dev/null
-    echo "$program: the sources compile, and ctl runs"
+    # The help needs only pure-Python packages, so the other version can borrow ours.
+    PYTHONPATH=$("$python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))') \
+        "$program" -B -W error -m neuro.cli.main ctl help members add >/dev/null
+    echo "$program: the sources compile, and ctl prints its help"
 done

@@ -39,7 +39,7 @@ stop_node() {
 say "install"
 "${inside[@]}" dpkg --install /srv/try/neurocache.deb
 expect neurocache "${inside[@]}" getent passwd neurocache
-expect "NeuroCache" "${inside[@]}" sh -c 'zcat /usr/share/man/man1/neurocache-serve.1.gz | head -1'
+expect "_NEUROCACHE_COMPLETE" "${inside[@]}" cat /usr/share/bash-completion/completions/neurocache
 systemd-analyze verify --man=no --recursive-errors=no --root="$root" neurocache.service
 printf 'ok: systemd-analyze verify\n'
 

@@ -1,4 +1,6 @@
-"""The program `neurocache`: reads arguments, calls one thing, shows what came of it.
+"""The `neurocache` command line interface, built with typer.
 
-Owns texts, output formats and exit codes. Never holds logic that another program would need.
+`main` defines the root command and `ctl.command` the `ctl` group. Both list their subcommands in a
+table, and import a subcommand's module only when it is used. Each such module has an `app`; see
+`neuro.cli.app`. This package contains only argument handling, output formats and exit codes.
 """

@@ -1,15 +1,17 @@
-"""One request to a node's admin port, over a plain socket.
+"""The HTTP client for a node's admin API.
 
-Owns just enough HTTP for that. It exists because `http.client` loads ssl and email, which would
-take longer than the whole command; the admin port is plain HTTP/1.1 with Content-Length.
+It uses `http.client`, because importing requests takes longer than the rest of a command. It never
+follows redirects or uses a proxy, so a token goes only to the address that the operator chose.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
-import socket
+import math
 import time
 from dataclasses import dataclass
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from neuro.cli.own_token import read_own_token, read_token
@@ -17,15 +19,16 @@ from neuro.errors import AdminError, AdminRefused, AdminTimeout, AdminUnreachabl
 from neuro.units import Address, format_duration_ms
 
 if TYPE_CHECKING:
+    import http.client
+    import socket
     from collections.abc import Iterator
 
-ANSWER_BYTES_MAX = 32 << 20  # the text of a configuration is the longest
-_READ_BYTES = 65_536
-_OK: Final = 200
-_INVALID: Final = 400
-_FORBIDDEN: Final = (401, 403)
+RESPONSE_BYTES_MAX: Final = 32 << 20
+"""The largest response is the text of a configuration."""
+_READ_BYTES: Final = 65_536
+_DENIED: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 _FOLLOW_SILENCE_S: Final = 30.0
-"""A node says something every ten seconds, if only that nothing happened."""
+"""A node sends a keepalive on a stream every 10 seconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +57,16 @@ class AdminClient:
         token = read_token(self.token_file)
         return fetch(self.address, path, timeout_ms=self.timeout_ms, method=method, token=token)
 
+    def fetch_json(self, path: str, *statuses: int, method: str = "GET") -> dict[str, Any]:
+        """Return the JSON response, which must have one of the given statuses."""
+        status, body = self.fetch(path, method)
+        document = _parse_document(body)
+        if status in statuses and document is not None:
+            return document
+        if status in _DENIED:
+            _raise_rejection(status, document, self.address, path)
+        raise _not_an_admin_port(self.address, path, f"status {status}")
+
     def follow(self, path: str, deadline_s: float | None = None) -> Iterator[str]:
         """Yield the lines of a streaming response, until a monotonic deadline if one is given."""
         token = read_token(self.token_file)
@@ -71,80 +84,53 @@ def fetch(
     body: bytes = b"",
     token: str | None = None,
 ) -> tuple[int, bytes]:
-    """Status and body; each request says that no web page has made it.
-
-    Args:
-        address: The node's admin address.
-        path: What to ask for, from the first slash.
-        timeout_ms: For everything together.
-        body: JSON of a POST.
-        token: What the node asks of whoever may do this.
+    """Send one request and return the status and body of the response.
 
     Raises:
-        AdminUnreachable: nobody listens there.
-        AdminTimeout: no complete answer in time.
-        AdminError: the answer is not what an admin port gives.
+        AdminUnreachable: The connection failed.
+        AdminTimeout: The response was not complete within `timeout_ms`.
+        AdminError: The server is not a node's admin API.
     """
-    url = f"http://{address}{path}"
     deadline_s = time.monotonic() + timeout_ms / 1_000
-    try:
-        with socket.create_connection(address, timeout=timeout_ms / 1_000) as connection:
-            fields = f"Host: {address}\r\nConnection: close\r\nX-NeuroCache-Action: 1\r\n"
-            if method != "GET":
-                fields += f"Content-Length: {len(body)}\r\n"
-            if token is not None:
-                fields += f"Authorization: Bearer {token}\r\n"
-            head = f"{method} {path} HTTP/1.1\r\n{fields}\r\n"
-            connection.sendall(head.encode("ascii") + body)
-            return _read_answer(connection, deadline_s, url)
-    except TimeoutError as error:
-        text = format_duration_ms(timeout_ms)
-        raise AdminTimeout(
-            f"no answer from `{address}` within {text}", url=url, timeout_ms=timeout_ms
-        ) from error
-    except OSError as error:
-        reason = error.strerror or str(error)
-        raise AdminUnreachable(f"no node answers at `{address}`: {reason}", url=url) from error
+    with _request(address, method, path, body, token, timeout_ms) as (sock, response):
+        data = bytearray()
+        while block := _read_block(sock, response, deadline_s):
+            data += block
+            if len(data) > RESPONSE_BYTES_MAX:
+                raise _not_an_admin_port(address, path, "response too large")
+        if response.length:
+            raise AdminError(f"incomplete response from `{address}`", url=path)
+        return response.status, bytes(data)
 
 
 def ask(
     address: Address, path: str, *, timeout_ms: int, body: bytes | None, token: str | None
 ) -> dict[str, Any]:
-    """The document that the JSON API gives for a POST, or without a body for a GET.
+    """Send a POST request, or a GET request if `body` is None; return the JSON response.
 
-    Where a node on this machine wants its own token, and this user may read that, it gets it.
+    If a node on this host requires a token and the user can read its token file, retry with that.
 
     Raises:
-        AdminRefused: the node says why it does not answer.
-        AdminError: and the errors of `fetch`.
+        AdminRefused: The node rejected the request.
+        AdminError: See also `fetch`.
     """
-    status, answer = _ask_once(address, path, timeout_ms, body, token)
+
+    def send(bearer: str | None) -> tuple[int, bytes]:
+        method = "GET" if body is None else "POST"
+        return fetch(
+            address, path, timeout_ms=timeout_ms, method=method, body=body or b"", token=bearer
+        )
+
+    status, data = send(token)
     # The response may name a `token_file`. Never use it: the server may be a remote one.
-    if token is None and status in _FORBIDDEN and (own := read_own_token(address)) is not None:
-        status, answer = _ask_once(address, path, timeout_ms, body, own)
-    if status != _OK:
-        _raise_refusal(status, answer, address, path)
-    if answer is None:
-        raise AdminError(f"`{address}` gave no answer of a node", url=path)
-    return answer
-
-
-def _ask_once(
-    address: Address, path: str, timeout_ms: int, body: bytes | None, token: str | None
-) -> tuple[int, dict[str, Any] | None]:
-    method = "GET" if body is None else "POST"
-    status, data = fetch(
-        address, path, timeout_ms=timeout_ms, method=method, body=body or b"", token=token
-    )
-    return status, _read_document(data)
-
-
-def _read_document(data: bytes) -> dict[str, Any] | None:
-    try:
-        answer = json.loads(data)
-    except ValueError:
-        return None
-    return answer if isinstance(answer, dict) else None
+    if token is None and status in _DENIED and (own := read_own_token(address)) is not None:
+        status, data = send(own)
+    document = _parse_document(data)
+    if status != HTTPStatus.OK:
+        _raise_rejection(status, document, address, path)
+    if document is None:
+        raise _not_an_admin_port(address, path, "the response is not a JSON object")
+    return document
 
 
 def follow(
@@ -155,95 +141,91 @@ def follow(
     token: str | None,
     deadline_s: float | None = None,
 ) -> Iterator[str]:
-    """The lines of an answer that has no end, until a monotonic deadline if there is one.
-
-    Asked for with HTTP/1.0, so that the body is not in chunks.
+    """Yield the lines of a streaming response, until a monotonic deadline if one is given.
 
     Raises:
-        AdminRefused: the node says why it does not answer.
-        AdminError: and the errors of `fetch`.
+        AdminRefused: The node rejected the request.
+        AdminError: See also `fetch`.
     """
+    with _request(address, "GET", path, b"", token, timeout_ms) as (sock, response):
+        if response.status != HTTPStatus.OK:
+            document = _parse_document(response.read(_READ_BYTES))
+            _raise_rejection(response.status, document, address, path)
+        pending = b""
+        while True:
+            silence_ends_s = time.monotonic() + _FOLLOW_SILENCE_S
+            try:
+                block = _read_block(sock, response, min(silence_ends_s, deadline_s or math.inf))
+            except TimeoutError as error:
+                if deadline_s is not None:
+                    return
+                raise AdminTimeout(f"`{address}` has stopped responding", url=path) from error
+            if not block:
+                raise AdminError("the node closed the connection", url=path)
+            *lines, pending = (pending + block).split(b"\n")
+            yield from (line.decode("utf-8") for line in lines)
+
+
+@contextlib.contextmanager
+def _request(
+    address: Address, method: str, path: str, body: bytes, token: str | None, timeout_ms: int
+) -> Iterator[tuple[socket.socket, http.client.HTTPResponse]]:
+    """Send a request; translate errors, including those raised while the body is read."""
+    import http.client  # noqa: PLC0415 (20 ms that the key-value commands do not need)
+
     url = f"http://{address}{path}"
-    fields = f"Host: {address}\r\nX-NeuroCache-Action: 1\r\n"
+    # A web page cannot send the custom header without permission, which prevents CSRF.
+    headers = {"Host": str(address), "Connection": "close", "X-NeuroCache-Action": "1"}
     if token is not None:
-        fields += f"Authorization: Bearer {token}\r\n"
+        headers["Authorization"] = f"Bearer {token}"
+    connection = http.client.HTTPConnection(*address, timeout=timeout_ms / 1_000)
     try:
-        with socket.create_connection(address, timeout=timeout_ms / 1_000) as connection:
-            connection.sendall(f"GET {path} HTTP/1.0\r\n{fields}\r\n".encode("ascii"))
-            data = b""
-            while b"\r\n\r\n" not in data:
-                data += _receive(connection, url)
-            head, _, data = data.partition(b"\r\n\r\n")
-            status = int(head.split(b" ", 2)[1])
-            if status != _OK:
-                while block := connection.recv(_READ_BYTES):
-                    data += block
-                _raise_refusal(status, _read_document(data), address, path)
-            yield from _read_lines(connection, data, url, deadline_s)
+        with contextlib.closing(connection):
+            connection.request(method, path, body or None, headers)
+            sock = connection.sock
+            with connection.getresponse() as response:
+                yield sock, response
     except TimeoutError as error:
-        raise AdminTimeout(f"`{address}` has fallen silent", url=url) from error
+        text = f"no response from `{address}` within {format_duration_ms(timeout_ms)}"
+        raise AdminTimeout(text, url=url, timeout_ms=timeout_ms) from error
+    except http.client.IncompleteRead as error:
+        raise AdminError("the node closed the connection", url=url) from error
+    except http.client.HTTPException as error:
+        raise _not_an_admin_port(address, url, "invalid HTTP response") from error
     except OSError as error:
         reason = error.strerror or str(error)
-        raise AdminUnreachable(f"no node answers at `{address}`: {reason}", url=url) from error
+        raise AdminUnreachable(f"cannot connect to `{address}`: {reason}", url=url) from error
 
 
-def _read_lines(
-    connection: socket.socket, data: bytes, url: str, deadline_s: float | None
-) -> Iterator[str]:
-    while True:
-        *lines, data = data.split(b"\n")
-        yield from (line.decode("utf-8") for line in lines)
-        wait_s = _FOLLOW_SILENCE_S
-        if deadline_s is not None:
-            wait_s = min(wait_s, deadline_s - time.monotonic())
-            if wait_s <= 0:
-                return
-        connection.settimeout(wait_s)
-        try:
-            data += _receive(connection, url)
-        except TimeoutError:
-            if deadline_s is None:
-                raise
-            return
+def _read_block(
+    sock: socket.socket, response: http.client.HTTPResponse, deadline_s: float
+) -> bytes:
+    """Return the next part of the body as soon as it arrives; empty at its end."""
+    if response.isclosed():
+        return b""
+    if (left_s := deadline_s - time.monotonic()) <= 0:
+        raise TimeoutError
+    sock.settimeout(left_s)
+    return response.read1(_READ_BYTES)
 
 
-def _receive(connection: socket.socket, url: str) -> bytes:
-    block = connection.recv(_READ_BYTES)
-    if not block:
-        raise AdminError("the node ended the connection", url=url)
-    return block
+def _parse_document(data: bytes) -> dict[str, Any] | None:
+    try:
+        document = json.loads(data)
+    except ValueError:
+        return None
+    return document if isinstance(document, dict) else None
 
 
-def _raise_refusal(
-    status: int, answer: dict[str, Any] | None, address: Address, path: str
+def _not_an_admin_port(address: Address, url: str, reason: str) -> AdminError:
+    return AdminError(f"`{address}` is not a node's admin port ({reason})", url=url)
+
+
+def _raise_rejection(
+    status: int, document: dict[str, Any] | None, address: Address, path: str
 ) -> NoReturn:
-    if answer is None:
-        raise AdminError(f"`{address}` refused (status {status})", url=path)
-    text = str(answer.get("error", f"status {status}"))
-    hint = "give the node's token with `--token-file FILE`" if status in _FORBIDDEN else ""
-    raise AdminRefused(text, url=path, is_question=status == _INVALID, hint=hint)
-
-
-def _read_answer(connection: socket.socket, deadline_s: float, url: str) -> tuple[int, bytes]:
-    data = bytearray()
-    while True:
-        left_s = deadline_s - time.monotonic()
-        if left_s <= 0:
-            raise TimeoutError
-        connection.settimeout(left_s)
-        block = connection.recv(_READ_BYTES)
-        if not block:
-            break
-        data += block
-        if len(data) > ANSWER_BYTES_MAX:
-            raise AdminError("the answer is larger than a node's", url=url)
-    head, found, body = bytes(data).partition(b"\r\n\r\n")
-    first, *fields = head.split(b"\r\n")
-    words = first.split(b" ", 2)
-    if not found or len(words) < 2 or not words[0].startswith(b"HTTP/1.") or len(words[1]) != 3:
-        raise AdminError("what listens there is not a node's admin port", url=url)
-    for field in fields:
-        name, _, value = field.partition(b":")
-        if name.lower() == b"content-length" and int(value) != len(body):
-            raise AdminError("the answer was cut short", url=url)
-    return int(words[1]), body
+    if document is None:
+        raise AdminError(f"`{address}` rejected the request (status {status})", url=path)
+    text = str(document.get("error", f"status {status}"))
+    hint = "pass the node's token with `--token-file FILE`" if status in _DENIED else ""
+    raise AdminRefused(text, url=path, is_question=status == HTTPStatus.BAD_REQUEST, hint=hint)

@@ -7,6 +7,7 @@ share, options in front of the subcommand, and deprecated spellings that still w
 from __future__ import annotations
 
 import contextlib
+import difflib
 import functools
 import importlib
 import inspect
@@ -33,6 +34,12 @@ def fail(message: str, hint: str = "", code: int = exit_codes.USAGE) -> NoReturn
     """Print an error and its fix on stderr, and exit with `code`."""
     print_error(message, hint)
     raise typer.Exit(code)
+
+
+def require_one_of(options: Mapping[str, object]) -> None:
+    """Fail unless exactly one of the options is set, that is, neither None nor False."""
+    if sum(value is not None and value is not False for value in options.values()) != 1:
+        fail("expected exactly one of " + ", ".join(f"`{name}`" for name in options))
 
 
 def warn_deprecated(old: str, new: str) -> None:
@@ -97,9 +104,13 @@ def _prepare_help(command: TyperCommand | TyperGroup) -> None:
         parameter.help = _escape_markup(parameter.help)
 
 
+def _find_closest(name: str, known: Sequence[str], cutoff: float = 0.6) -> str | None:
+    return next(iter(difflib.get_close_matches(name, known, n=1, cutoff=cutoff)), None)
+
+
 def format_examples(examples: Sequence[str]) -> str:
     """Format command lines, given without the program's name, for the end of a help page."""
-    return "\n".join(["Examples:", *(f"  neurocache {example}" for example in examples)])
+    return "\n".join(["Examples:", *(f"$ neurocache {example}" for example in examples)])
 
 
 class Command(TyperCommand):
@@ -118,11 +129,10 @@ class Command(TyperCommand):
             return super().parse_args(ctx, args)
         takes_value = {
             name: not option.is_flag
-            for option in self.params
+            for option in self.get_params(ctx)
             if isinstance(option, TyperOption)
             for name in (*option.opts, *option.secondary_opts)
         }
-        renamed = {**getattr(ctx.parent and ctx.parent.command, "renamed", {}), **self.renamed}
         options, arguments, rest = list[str](), list[str](), iter(args)
         warnings = {}
         for arg in rest:
@@ -133,9 +143,12 @@ class Command(TyperCommand):
             elif arg == "-" or not arg.startswith("-") or is_number:
                 arguments.append(arg)
             else:
-                if name not in takes_value and renamed.get(name) in takes_value:
-                    warnings[name] = renamed[name]
-                    name = renamed[name]
+                if name in self.renamed:
+                    warnings[name] = self.renamed[name]
+                    name = self.renamed[name]
+                is_short = not arg.startswith("--") and arg[:2] in takes_value  # `-ojson`
+                if name not in takes_value and not is_short:
+                    self._reject_option(ctx, name)
                 options.append(name + equals + value)
                 if takes_value.get(name) and not equals:
                     if (following := next(rest, None)) is None:
@@ -144,6 +157,20 @@ class Command(TyperCommand):
         for old, new in warnings.items():
             warn_deprecated(old, new)
         return super().parse_args(ctx, [*options, "--", *arguments] if arguments else options)
+
+    def _reject_option(self, ctx: Any, name: str) -> NoReturn:
+        known = [each for option in self.params for each in option.opts if each.startswith("-")]
+        hint = _find_closest(name, known, cutoff=0.7)
+        if name == "--endpoints" and "--admin" in known:
+            hint = "`--admin HOST:PORT`: this command uses the admin API of one node"
+        elif name == "--admin" and "--endpoints" in known:
+            hint = "`--endpoints HOST:PORT,...`: this command uses the key-value API"
+        elif hint is None:
+            hint = f"{ctx.command_path} --help"
+            if any(option.param_type_name == "argument" for option in self.params):
+                hint += f", or `-- {name}` if it is an argument"
+        with escaping_output():
+            fail(f"unknown option `{name}` for `{ctx.command_path}`", hint)
 
     def invoke(self, ctx: Any) -> Any:
         """Run the command; text from a server must not be able to control the terminal."""
@@ -163,8 +190,6 @@ class Group(TyperGroup):
     aliases: ClassVar[Mapping[str, str]] = {}
     deprecated_aliases: ClassVar[Mapping[str, str]] = {}
     """Old spelling -> new one. Both may have several words."""
-    renamed: ClassVar[Mapping[str, str]] = {}
-    """Deprecated option names of all subcommands."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -180,15 +205,10 @@ class Group(TyperGroup):
         for panel, modules in self.lazy.items():
             if cmd_name in modules and cmd_name not in self.commands:
                 module = importlib.import_module(f"neuro.cli.{modules[cmd_name]}")
-                if not hasattr(module, "app"):
-                    return importlib.import_module("neuro.cli.legacy").wrap(module, cmd_name)
                 command = module.app.build(cmd_name)
                 command.rich_help_panel = panel
                 self.add_command(command)
-        command = self.commands.get(cmd_name)
-        if isinstance(command, Group):
-            command.renamed = self.renamed or command.renamed  # type: ignore[misc]
-        return command
+        return self.commands.get(cmd_name)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Move leading options behind the subcommand, and resolve aliases."""
@@ -198,12 +218,20 @@ class Group(TyperGroup):
         while rest and rest[0].startswith("-"):
             leading.append(option := rest.pop(0))
             has_value = "=" in option or (len(option) > 2 and not option.startswith("--"))
-            if rest and not has_value and rest[0] not in names and not rest[0].startswith("-"):
+            if has_value or option in ("--", "--json", *ctx.help_option_names):
+                continue
+            if rest and rest[0] not in names and not rest[0].startswith("-"):
                 leading.append(rest.pop(0))
         if rest[:1] == ["help"]:
-            leading, rest = [*leading, "--help"], rest[1:]
+            return self.parse_args(ctx, [*leading, *rest[1:], "--help"])
         if not rest:
-            return super().parse_args(ctx, leading)
+            own = {name for option in self.get_params(ctx) for name in option.opts}
+            if not ctx.resilient_parsing and not own & set(leading):
+                # Keep stdout clean: a script that omits the subcommand must not read help as data.
+                with contextlib.redirect_stdout(sys.stderr):
+                    typer.echo(ctx.get_help())
+                raise typer.Exit(exit_codes.USAGE)
+            return super().parse_args(ctx, [option for option in leading if option in own])
         rest = self._resolve_alias(ctx, rest)
         leading = [option for option in leading if option != "--"]
         return super().parse_args(ctx, [rest[0], *leading, *rest[1:]])
@@ -225,10 +253,11 @@ class Group(TyperGroup):
 
     def suggest(self, ctx: Any, name: str) -> str:
         """Return the command line that was probably meant by an unknown subcommand."""
-        import difflib  # noqa: PLC0415 (only needed after a typo)
-
-        close = difflib.get_close_matches(name, self.list_commands(ctx), n=1)
-        return f"{ctx.command_path} {close[0] if close else '--help'}"
+        names = self.list_commands(ctx)
+        if (closest := _find_closest(name, names)) is not None:
+            return f"{ctx.command_path} {closest}"
+        groups = [g for g in names if name in getattr(self.get_command(ctx, g), "commands", ())]
+        return f"{ctx.command_path} {f'{groups[0]} {name}' if len(groups) == 1 else '--help'}"
 
 
 class App(typer.Typer):
@@ -266,7 +295,7 @@ class App(typer.Typer):
 
     def group(self, name: str, help: str, **settings: Any) -> App:  # noqa: A002
         """Add a group of subcommands and return it."""
-        group = App(help=help, no_args_is_help=True, **settings)
+        group = App(help=help, **settings)
         self.add_typer(group, name=name)
         return group
 

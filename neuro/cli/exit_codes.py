@@ -1,7 +1,4 @@
-"""What the program's exit code says. Scripts depend on these: a meaning never changes.
-
-Owns the table; `neurocache --help` prints it.
-"""
+"""Exit codes. Scripts depend on them, so a meaning never changes."""
 
 from __future__ import annotations
 
@@ -18,14 +15,15 @@ UNKNOWN: Final = 7
 TIMEOUT: Final = 8
 
 MEANINGS: Final = {
-    OK: "done",
-    FAILED: "failed, see the message",
-    USAGE: "wrong arguments or configuration",
-    NOT_FOUND: "what was asked for does not exist",
-    UNREACHABLE: "the node does not answer",
-    UNHEALTHY: "the node answers, and says that it is not ready",
-    COMPARE_FAILED: "a comparison failed: nothing was written but by the `else` of a `txn`",
-    UNKNOWN: "the command may have had its effect, or may yet have it",
-    TIMEOUT: "the node answered too slowly",
-    130: "ended by a second SIGINT; 143: by a second SIGTERM",
+    OK: "Success",
+    FAILED: "Failure; see the error message",
+    USAGE: "Invalid arguments or configuration",
+    NOT_FOUND: "The key, lease or other item does not exist",
+    UNREACHABLE: "Cannot connect to the node",
+    UNHEALTHY: "The node responds, but is not ready or has an alarm",
+    COMPARE_FAILED: "A comparison failed; nothing was written, except by `else` in a `txn`",
+    UNKNOWN: "Outcome unknown: the command may have been applied, or still may be",
+    TIMEOUT: "Timed out",
+    130: "Interrupted by SIGINT (`serve`: by a second SIGINT)",
+    143: "`serve` was stopped by a second SIGTERM",
 }

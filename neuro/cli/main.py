@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import gc
 import sys
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 import typer
 from typer.main import get_command
 
 import neuro
 from neuro.cli import exit_codes
-from neuro.cli.app import App, Group, format_examples
+from neuro.cli.app import App, Group, fail, format_examples, warn_deprecated
 from neuro.cli.messages import escaping_output, print_error
 
 if TYPE_CHECKING:
@@ -52,8 +52,17 @@ class _RootGroup(Group):
             "info": "local.info",
             "test": "test.command",
         },
-        "About": {"licenses": "pages.licenses"},
+        "About": {"licenses": "licenses"},
     }
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        # `neurocache --origin URL` was probably meant for `serve`.
+        own = {name for option in self.get_params(ctx) for name in option.opts}
+        is_known = set(args) & {"help", *own, *self.list_commands(ctx)}
+        if args and args[0].startswith("-") and not is_known and not ctx.resilient_parsing:
+            with escaping_output():
+                fail("missing command", f"neurocache serve {args[0]}")
+        return super().parse_args(ctx, args)
 
     def suggest(self, ctx: Any, name: str) -> str:
         if name in _SUGGESTIONS:
@@ -71,7 +80,7 @@ app = App(
         [
             format_examples(_EXAMPLES),
             "\nExit codes:",
-            *(f"  {code:>3}  {meaning}" for code, meaning in exit_codes.MEANINGS.items()),
+            *(f"{code:<3}  {meaning}" for code, meaning in exit_codes.MEANINGS.items()),
         ]
     ),
 )
@@ -81,6 +90,21 @@ app = App(
 def print_version() -> None:
     """Print the version."""
     print(f"neurocache {neuro.__version__}")
+
+
+@app.command("completion", hidden=True)
+def print_completion(shell: Literal["bash", "zsh", "fish"]) -> None:
+    """Deprecated: use `neurocache --show-completion`."""
+    warn_deprecated("completion", "--show-completion")
+    print(render_completion(shell))
+
+
+def render_completion(shell: str) -> str:
+    """Return typer's completion script for a shell."""
+    from typer._completion_shared import get_completion_script  # noqa: PLC0415
+
+    variable = "_NEUROCACHE_COMPLETE"
+    return get_completion_script(prog_name="neurocache", complete_var=variable, shell=shell)
 
 
 def _exit_with_version(is_set: bool) -> None:

@@ -63,11 +63,3 @@ def print_warnings(warnings: Iterable[str]) -> None:
     """Writes a line for each thing that does no harm and should be known."""
     for text in warnings:
         print(f"warning: {text}", file=sys.stderr)
-
-
-def suggest(word: str, known: Iterable[str], *, prefix: str) -> str:
-    """The command that was probably meant, or the help."""
-    import difflib  # noqa: PLC0415 (only for who has mistyped)
-
-    near = difflib.get_close_matches(word, list(known), n=1)
-    return f"{prefix} {near[0]}" if near else f"{prefix} --help"

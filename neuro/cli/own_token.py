@@ -26,7 +26,7 @@ def read_token(file: str | None) -> str | None:
         with open(file, encoding="ascii") as stream:  # noqa: PTH123  (pathlib is slow to load)
             token = stream.read(TOKEN_BYTES_MAX).strip()
     except (OSError, UnicodeDecodeError) as error:
-        text = f"the token file `{file}` cannot be read"
+        text = f"cannot read the token file `{file}`"
         raise AdminRefused(text, url=file, is_question=True) from error
     if not token.isprintable():
         text = f"invalid token file `{file}`: expected one line of printable ASCII"

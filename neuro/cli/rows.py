@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from neuro.cli.store_link import get_bytes
+from neuro.cluster.api.values import take_bytes
 
 Row = dict[str, Any]
 FORMATS: Final = ("plain", "table", "json", "jsonl")
@@ -50,10 +50,12 @@ def print_json(output: str, document: object) -> None:
 def show_cell(row: Row, name: str) -> str:
     """One cell as text that stays on its line."""
     if name not in row and f"{name}_b64" in row:
-        return escape(get_bytes(row, name))
+        return escape(take_bytes(row, name) or b"")
     value = row.get(name, "")
     if isinstance(value, bool):
         return "yes" if value else "no"
+    if isinstance(value, bytes):
+        return escape(value)
     if isinstance(value, str):
         return escape(value.encode())
     return json.dumps(value)

@@ -1,177 +1,256 @@
-"""`neurocache serve`: one flag for each option of the schema, then a node.
+"""`neurocache serve`: run a node.
 
-Owns the help and what is printed when a start fails. Both the flags and their help come from
-`neuro.config.OPTIONS`: an option added there needs no line here.
+The options and their help come from `neuro.config.OPTIONS`, so a new setting needs no change here.
+Their values are passed on as text. The configuration loader parses them, merges them with the
+environment and the file, and reports all errors together.
 """
-
-from __future__ import annotations
 
 import contextlib
 import functools
 import gc
-import itertools
 import os
-import shutil
+import re
 import sys
-import textwrap
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Annotated, Any, Final
+
+import typer
+from typer.core import TyperOption
 
 import neuro
 from neuro.cli import exit_codes
+from neuro.cli.app import App, Command, fail
 from neuro.cli.messages import print_detail, print_error, print_warnings
-from neuro.cli.serve_words import arrange
 from neuro.config import EXTRA_FLAGS, OPTIONS, LoadedConfig, Option, load_config
-from neuro.config.kinds import BOOLEAN
+from neuro.config.kinds import BOOLEAN, ORIGIN_URL
+from neuro.config.load import EffectiveValue
 from neuro.config.option import COMMON
-from neuro.errors import ConfigError, NativeMissing, NeuroCacheError, StartError
+from neuro.errors import ConfigError, NativeMissing, NeuroCacheError, StartError, UnitError
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+_SETTINGS: Final = "neurocache.settings"
+"""Key in `ctx.meta`: the text of each schema option on the command line, by flag."""
+_METAVAR_LENGTH_MAX: Final = 14
+"""Longer ones move into the description; rich would shorten the flags to make room for them."""
 
-    from neuro.config.load import EffectiveValue
-
-_HELP: Final = """\
-usage: neurocache serve [OPTIONS]
-
-Run a node: a cache in front of an origin, and an object store below /cache/
-
-The object store is served on hosts that have no origin, and on those in `--object-hosts`.
-
-Stop it with Ctrl-C: requests in flight are finished, a second Ctrl-C ends it at once.
-
-Each option can also stand in the environment (`NEUROCACHE_` and the flag in capitals) and in a
-`neurocache.toml`; flags win, then the environment, then the file.
-
-"""
-EXAMPLES: Final = """\
-examples:
-  neurocache serve --origin http://127.0.0.1:9000
-  neurocache serve --id 2 --origin https://example.org --data /var/lib/neurocache
-  neurocache serve --origin https://example.org --cache-size 100GiB --memory 4GiB
-  neurocache serve --config neurocache.toml --check-config
-"""
-OWN_OPTIONS: Final = (
-    ("-c, --config FILE", "Configuration file; must exist"),
-    ("-t, --check-config", "Check the configuration, show it with its sources, and exit"),
-    ("-h, --help", "Show what most people need"),
-    ("--help-all", "Show every option"),
-    ("-V, --version", "Print the version"),
-)
-"""Beside those of the schema."""
-_HELP_COLUMN: Final = 30
-_HELP_WIDTH_MAX: Final = 100
+app = App()
 
 
-def main(words: Sequence[str]) -> int:
-    """Runs the command; the exit code."""
-    try:
-        arranged = arrange(words)
-    except SystemExit as end:
-        return end.code if isinstance(end.code, int) else exit_codes.FAILED
-    if "--help" in arranged or "--help-all" in arranged:
-        columns = shutil.get_terminal_size().columns
-        print(render_help(columns, wants_all="--help-all" in arranged), end="")
-        return exit_codes.OK
-    if "--version" in arranged:
-        print(f"neurocache {neuro.__version__}")
-        return exit_codes.OK
-    flags, config_file, check_only = read_flags(arranged)
-    return serve(flags, config_file=config_file, check_only=check_only)
+class SchemaOption(TyperOption):
+    """An option of the configuration schema. Its text is collected in `ctx.meta`."""
+
+    def __init__(
+        self, flag: str, *, is_switch: bool, choices: Sequence[str] = (), **settings: Any
+    ) -> None:
+        name = flag.removeprefix("--")
+        super().__init__(
+            param_decls=[name.replace("-", "_"), f"{flag}/--no-{name}" if is_switch else flag],
+            is_flag=is_switch or None,
+            default=None,
+            expose_value=False,
+            callback=self._collect,
+            autocompletion=(lambda *_: list(choices)) if choices else None,
+            **settings,
+        )
+
+    def _collect(self, ctx: Any, _option: Any, value: str | bool | None) -> None:
+        if value is not None and ctx.get_parameter_source(self.name).name == "COMMANDLINE":
+            text = value if isinstance(value, str) else str(value).lower()
+            ctx.meta.setdefault(_SETTINGS, {})[self.opts[0]] = text
 
 
-def read_flags(arranged: Sequence[str]) -> tuple[dict[str, str], Path | None, bool]:
-    """What `arrange` gave, as texts by flag; the file that was named; whether only to check."""
-    flags, rest = dict[str, str](), arrange(arranged)
-    takes_value = {option.flag for option in OPTIONS if option.kind is not BOOLEAN}
-    takes_value |= {"--config", *(extra.flag for extra in EXTRA_FLAGS if not extra.is_switch)}
-    switches = {option.flag for option in OPTIONS if option.kind is BOOLEAN}
-    switches |= {extra.flag for extra in EXTRA_FLAGS if extra.is_switch}
-    while rest:
-        name = rest.pop(0)
-        if name in takes_value:
-            flags[name] = rest.pop(0)
-        elif name in switches or name == "--check-config":
-            flags[name] = "true"
-        else:
-            flags[name.replace("--no-", "--", 1)] = "false"
-    config_file = flags.pop("--config", None)
-    check_only = flags.pop("--check-config", "") == "true"
-    return flags, None if config_file is None else Path(config_file), check_only
+def _make_option(option: Option, panel: str, *, is_common: bool) -> SchemaOption:
+    metavar, text = option.kind.metavar, f"{option.help.removesuffix('.')}."
+    if len(metavar) > _METAVAR_LENGTH_MAX:
+        metavar, text = "VALUE", f"{text} Format: {metavar}."
+    text += f" Default: {option.default_text or option.format(option.default)}."
+    if option.variable:
+        text += f" Environment variable: {option.variable}"
+    is_switch = option.kind is BOOLEAN
+    return SchemaOption(
+        option.flag,
+        is_switch=is_switch,
+        choices=option.kind.choices,
+        metavar=None if is_switch else metavar,
+        help=text,
+        hidden=not is_common,
+        rich_help_panel=panel,
+    )
 
 
-def render_help(columns: int, *, wants_all: bool) -> str:
-    """The help, no wider than the terminal, nor than reads well."""
-    width = max(60, min(columns, _HELP_WIDTH_MAX))
-    lines = list[str]()
-    for title, rows in _group_options(wants_all=wants_all):
-        lines += ["", f"{title}:"]
-        for names, text in rows:
-            wrapped = textwrap.wrap(
-                text, width - _HELP_COLUMN, break_long_words=False, break_on_hyphens=False
-            )
-            if len(names) > _HELP_COLUMN - 4:
-                lines.append(f"  {names}")
-                names = ""
-            lines += [f"  {names}".ljust(_HELP_COLUMN) + wrapped[0]]
-            lines += [" " * _HELP_COLUMN + line for line in wrapped[1:]]
-    return _HELP + EXAMPLES + "\n".join(lines) + "\n"
-
-
-def _group_options(*, wants_all: bool) -> Iterator[tuple[str, Sequence[tuple[str, str]]]]:
-    """Ours, then what people need, then perhaps the others by their sections."""
-    extras = [(f"{each.flag} {each.metavar}", each.help) for each in EXTRA_FLAGS if each.help]
-    yield "options", [*OWN_OPTIONS, *extras]
-    known = {option.path: option for option in OPTIONS}
+def _make_options() -> Iterator[SchemaOption]:
+    """Yield the common options by topic, then the others by section."""
+    rest = {option.path: option for option in OPTIONS}
     for title, paths in COMMON.items():
-        yield title, [_describe(known.pop(path)) for path in paths]
-    if wants_all:
-        for section, options in itertools.groupby(known.values(), lambda option: option.section):
-            yield f"[{section}]", [_describe(option) for option in options]
+        for path in paths:
+            yield _make_option(rest.pop(path), title, is_common=True)
+    for extra in EXTRA_FLAGS:
+        yield SchemaOption(
+            extra.flag,
+            is_switch=extra.is_switch,
+            metavar=extra.metavar,
+            help=extra.help and f"{extra.help}.",
+            hidden=not extra.help,
+            rich_help_panel=next(iter(COMMON)),
+        )
+    for option in rest.values():
+        yield _make_option(option, f"Section \\[{option.section}]", is_common=False)
 
 
-def _describe(option: Option) -> tuple[str, str]:
-    """`--name VALUE`, and what it does."""
-    # Where the flag in capitals is another's, somebody has to say so.
-    name = f"; environment: {option.variable}" if option.variable else ""
-    text = f"{option.help} (default: {describe_default(option)}{name})"
-    return _name_with_value(option), text
+class _ServeCommand(Command):
+    allow_extra_args = True  # Rejected below, with a suggestion.
+
+    def __init__(self, name: str | None, *, params: list[Any], **settings: Any) -> None:
+        super().__init__(name, params=[*params, *_make_options()], **settings)
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        if ctx.resilient_parsing:  # Shell completion
+            _show_all_options(ctx)
+        switches = {each.opts[0] for each in self.params if each.secondary_opts}
+        rest = super().parse_args(ctx, [_spell_option(arg, switches) for arg in args])
+        if rest and not ctx.resilient_parsing:
+            fail(f"unexpected argument `{rest[0]}`", _suggest_option(rest[0]))
+        return rest
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        # A column of `--no-` names would leave no room for the descriptions.
+        for option in self.params:
+            option.secondary_opts = []
+        super().format_help(ctx, formatter)
 
 
-def describe_default(option: Option) -> str:
-    """The default in words where it depends on others."""
-    return option.default_text or option.format(option.default)
+def _spell_option(arg: str, switches: set[str]) -> str:
+    """Accept `--access_log` for `--access-log`, and `--insecure=false` for `--no-insecure`."""
+    name, equals, value = arg.partition("=")
+    if not name.startswith("--"):
+        return arg
+    name = name.replace("_", "-")
+    if name not in switches or not equals:
+        return name + equals + value
+    try:
+        return name if BOOLEAN.parse(value) else f"--no-{name.removeprefix('--')}"
+    except UnitError as error:
+        fail(f"invalid value for `{name}`: {error.message}", name)
 
 
-def _name_with_value(option: Option) -> str:
-    if option.kind is BOOLEAN:
-        return f"{option.flag} | --no-{option.flag.removeprefix('--')}"
-    return f"{option.flag} {option.kind.metavar}"
+def _suggest_option(argument: str) -> str:
+    if re.fullmatch(r".+\.(toml|conf|ya?ml|json)", argument):
+        return f"neurocache serve --config {argument}"
+    try:
+        return f"neurocache serve --origin {ORIGIN_URL.parse(argument)}"
+    except UnitError:
+        return "neurocache serve --help"
 
 
-def serve(flags: Mapping[str, str], *, config_file: Path | None, check_only: bool) -> int:
-    """Loads the configuration, then runs a node or shows what it would run with."""
-    directory = Path.cwd()
+def _show_all_options(ctx: typer.Context) -> None:
+    for option in ctx.command.params:
+        if isinstance(option, SchemaOption) and option.help:
+            option.hidden = False
+
+
+def _exit_with_full_help(ctx: typer.Context, is_set: bool) -> None:
+    if is_set:
+        _show_all_options(ctx)
+        typer.echo(ctx.get_help())
+        raise typer.Exit
+
+
+def _exit_with_version(is_set: bool) -> None:
+    if is_set:
+        print(f"neurocache {neuro.__version__}")
+        raise typer.Exit
+
+
+@app.command(
+    "serve",
+    cls=_ServeCommand,
+    examples=[
+        "serve --origin http://127.0.0.1:9000",
+        "serve --id 2 --origin https://example.org --data /var/lib/neurocache",
+        "serve --origin https://example.org --cache-size 100GiB --memory 4GiB",
+        "serve --config neurocache.toml --check-config",
+    ],
+)
+def serve(
+    *,
+    ctx: typer.Context,
+    config_file: Annotated[
+        str | None,
+        typer.Option("--config", "-c", metavar="FILE", help="Configuration file; it must exist."),
+    ] = None,
+    check_only: Annotated[
+        bool,
+        typer.Option(
+            "--check-config",
+            "-t",
+            help="Check the configuration, print each value with its source, and exit.",
+        ),
+    ] = False,
+    _help_all: Annotated[
+        bool,
+        typer.Option(
+            "--help-all",
+            is_eager=True,
+            callback=_exit_with_full_help,
+            help="Show all options, not only the common ones, and exit.",
+        ),
+    ] = False,
+    _version: Annotated[
+        bool,
+        typer.Option(
+            "--version", "-V", callback=_exit_with_version, help="Print the version and exit."
+        ),
+    ] = False,
+) -> None:
+    """Run a node: a caching reverse proxy in front of your origin.
+
+    The node also serves the object API under /cache/, on hosts that have no origin and on those in
+    `--object-hosts`. Ctrl-C stops it after the requests in flight have finished; a second Ctrl-C
+    stops it immediately.
+
+    You can also set each option in the environment (`--cache-size` is `NEUROCACHE_CACHE_SIZE`) or
+    in `neurocache.toml`. Flags override the environment, which overrides the file. To turn a switch
+    off, add `no-` to its name, as in `--no-access-log`.
+    """
     load = functools.partial(
-        load_config, flags, dict(os.environ), config_file=config_file, directory=directory
+        load_config,
+        ctx.meta.get(_SETTINGS, {}),
+        dict(os.environ),
+        config_file=None if config_file is None else Path(config_file),
+        directory=Path.cwd(),
     )
     try:
         loaded = load()
     except ConfigError as error:
         print_error(error.message)
-        for fault in error.faults:
-            print_detail(str(fault))
-        return exit_codes.USAGE
+        for detail in error.faults:
+            print_detail(str(detail))
+        raise typer.Exit(exit_codes.USAGE) from error
     if check_only:
         print_warnings(loaded.warnings)
-        _print_effective(loaded)
-        return exit_codes.OK
-    return _run(loaded, load)
+        print(render_effective(loaded, is_terminal=sys.stdout.isatty()))
+    else:
+        raise typer.Exit(_run(loaded, load))
+
+
+def read_flags(args: Sequence[str]) -> tuple[dict[str, str], Path | None, bool]:
+    """Parse the options of `serve` for another command that accepts them.
+
+    Returns:
+        The text of each schema option by flag, the value of `--config`, and `--check-config`.
+    """
+    ctx = app.build("serve").make_context("neurocache serve", list(args))
+    file = ctx.params["config_file"]
+    return (
+        ctx.meta.get(_SETTINGS, {}),
+        None if file is None else Path(file),
+        ctx.params["check_only"],
+    )
 
 
 @contextlib.contextmanager
 def _loading() -> Iterator[None]:
-    """Modules stay until the end: to look for garbage among them takes a twentieth of a start."""
+    """Pause garbage collection, which would take 1/20 of the start time and free nothing."""
     gc.disable()
     try:
         yield
@@ -198,22 +277,17 @@ def _run(loaded: LoadedConfig, load: Callable[[], LoadedConfig]) -> int:
     return exit_codes.FAILED
 
 
-def _print_effective(loaded: LoadedConfig) -> None:
-    print(render_effective(loaded, is_terminal=sys.stdout.isatty()))
-
-
 def render_effective(
     loaded: LoadedConfig,
     values: Sequence[EffectiveValue] | None = None,
     *,
     is_terminal: bool = False,
 ) -> str:
-    """`OK`, then each option with its value and where that comes from, in aligned columns.
-
-    On a terminal what somebody has set is bold, defaults are not.
+    """Format `OK`, then each option with its value and source, in aligned columns.
 
     Args:
-        values: Those to show; all of them when None.
+        values: The options to show; all if None.
+        is_terminal: Print the options that are not at their default in bold.
     """
     rows = [
         (value.option.path, value.option.format(value.value), value.source)

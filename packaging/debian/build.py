@@ -5,7 +5,6 @@ Owns: where its files go, and its control file. Never: how it runs, that is the 
 
 from __future__ import annotations
 
-import gzip
 import platform
 import shutil
 import subprocess
@@ -14,8 +13,7 @@ import tempfile
 from pathlib import Path
 
 import neuro
-from neuro.cli.pages.completion import render
-from neuro.cli.pages.manual import render_pages
+from neuro.cli.main import render_completion
 
 HERE = Path(__file__).resolve().parent
 UNIT = HERE.parents[1] / "neuro/cli/machine/neurocache.service"
@@ -69,7 +67,7 @@ def build(folder: Path = FROZEN, target: Path = ROOT / "dist") -> Path:
         (documents / NOTICES).symlink_to(f"../../../lib/neurocache/{NOTICES}")
         shutil.copy(UNIT, tree / "usr/lib/systemd/system")
         shutil.copy(HERE / "neurocache.toml", tree / CONFIGURATION)
-        write_pages(tree)
+        write_completions(tree)
         for name in SCRIPTS:
             shutil.copy(HERE / name, tree / "DEBIAN")
             (tree / "DEBIAN" / name).chmod(0o755)
@@ -87,14 +85,15 @@ def build(folder: Path = FROZEN, target: Path = ROOT / "dist") -> Path:
     return package
 
 
-def write_pages(tree: Path) -> None:
-    """Completions and manual pages, from the program's own parsers; equal ones are equal bytes."""
-    files = {path: render(shell).encode() for shell, path in COMPLETIONS.items()}
-    for name, text in render_pages().items():
-        files[f"usr/share/man/man1/{name}.gz"] = gzip.compress(text.encode(), mtime=0)
-    for name, content in files.items():
+def write_completions(tree: Path) -> None:
+    """Write typer's completion scripts, which call the program to get the candidates."""
+    for shell, name in COMPLETIONS.items():
+        script = render_completion(shell) + "\n"
+        if shell == "zsh":
+            # zsh runs this file as the completion function at the first Tab.
+            script += '_neurocache_completion "$@"\n'
         (tree / name).parent.mkdir(parents=True, exist_ok=True)
-        (tree / name).write_bytes(content)
+        (tree / name).write_text(script)
         (tree / name).chmod(0o644)
 
 

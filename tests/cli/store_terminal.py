@@ -64,10 +64,7 @@ class Terminal:
 
     def run(self, *words: str, stdin: bytes = b"") -> int:
         self._patch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(stdin)))
-        try:
-            code = main(["ctl", *words])
-        except SystemExit as end:
-            code = int(str(end.code))
+        code = main(["ctl", *words])
         captured = self._capture.readouterr()
         self.raw, self.error = captured.out, captured.err.decode()
         return code

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shlex
 import socket
 import threading
 from typing import TYPE_CHECKING
@@ -12,21 +11,20 @@ import pytest
 
 import neuro
 from neuro.cli import admin_client, exit_codes
-from neuro.cli.ctl.command import _parse
-from neuro.cli.ctl.examples import EXAMPLES, describe_examples
-from neuro.cli.main import COMMANDS, main
+from neuro.cli.main import main
 from neuro.cli.serve import render_effective
 from neuro.config import OPTIONS, load_config
 from neuro.config.option import COMMON_PATHS
 from neuro.errors import AdminError
 from neuro.units import Address
+from tests.cli.parsing import unwrap
 from tests.ports import reserve_port
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-ALL = [example for examples in EXAMPLES.values() for example in examples]
+COMMANDS = ("serve", "up", "join", "ctl", "config", "doctor", "info", "test", "licenses", "version")
 
 
 @pytest.fixture(autouse=True)
@@ -79,8 +77,8 @@ def draining_node() -> Iterator[OneAnswer]:
 def test_help_lists_every_command_and_exit_code(capsys: pytest.CaptureFixture[str]) -> None:
     assert main([]) == main(["--help"]) == exit_codes.OK
     text = capsys.readouterr().out
-    assert all(f"\n  {command} " in text for command in COMMANDS)
-    assert all(meaning in text for meaning in exit_codes.MEANINGS.values())
+    assert all(f"\n│ {command} " in text for command in COMMANDS)
+    assert all(meaning in unwrap(text) for meaning in exit_codes.MEANINGS.values())
 
 
 @pytest.mark.parametrize("words", [["version"], ["--version"], ["-V"]])
@@ -105,7 +103,7 @@ def test_every_option_has_its_flag_in_the_help(capsys: pytest.CaptureFixture[str
 def test_the_short_help_has_the_few_that_people_need(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["serve", "--help"]) == exit_codes.OK
     text = capsys.readouterr().out
-    shown = {option.path for option in OPTIONS if f"\n  {option.flag} " in text}
+    shown = {option.path for option in OPTIONS if f"\n│ {option.flag} " in text}
     assert shown == set(COMMON_PATHS)
     assert len(COMMON_PATHS) == 21
 
@@ -172,11 +170,7 @@ def test_a_faulty_configuration_lists_all_faults(capsys: pytest.CaptureFixture[s
     "words", [["serve", "--bogus"], ["serve", "extra"], ["ctl", "--bogus"], ["ctl", "nothing"]]
 )
 def test_wrong_usage_exits_with_2(words: list[str]) -> None:
-    try:
-        code: object = main(words)
-    except SystemExit as end:
-        code = end.code
-    assert code == exit_codes.USAGE
+    assert main(words) == exit_codes.USAGE
 
 
 def test_health_speaks_by_its_exit_code(
@@ -205,7 +199,7 @@ def test_nobody_listening_is_unreachable(capsys: pytest.CaptureFixture[str]) -> 
     address = Address("127.0.0.1", reserve_port())
     assert main(["ctl", "health", "--admin", str(address)]) == exit_codes.UNREACHABLE
     shown = capsys.readouterr()
-    assert shown.err.startswith(f"error: no node answers at `{address}`")
+    assert shown.err.startswith(f"error: cannot connect to `{address}`")
     assert "\n  try: " in shown.err
 
 
@@ -223,7 +217,7 @@ def test_a_silent_port_times_out(capsys: pytest.CaptureFixture[str]) -> None:
     [
         b"SSH-2.0-x\r\n",
         b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nabc",
-        b"HTTP/1.1 200 OK\r\n\r\n" + b"x" * (admin_client.ANSWER_BYTES_MAX + 1),
+        b"HTTP/1.1 200 OK\r\n\r\n" + b"x" * (admin_client.RESPONSE_BYTES_MAX + 1),
     ],
 )
 def test_another_kind_of_server_is_told_apart(data: bytes) -> None:
@@ -242,37 +236,3 @@ def test_a_page_that_is_not_json_is_an_error(capsys: pytest.CaptureFixture[str])
     finally:
         server.close()
     assert "is not a node's admin port" in capsys.readouterr().err
-
-
-# -- The examples in `--help`: each is a command that the parser takes, and each verb has one.
-
-
-def words_of(example: str) -> list[str]:
-    """Without what belongs to the shell."""
-    words = shlex.split(example)
-    ends = [at for at, word in enumerate(words) if word in ("<", ">", "|", "<<<")]
-    return words[: min(ends, default=len(words))]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("example", ALL)
-def test_an_example_is_a_command(example: str) -> None:
-    assert callable(_parse(words_of(example)).run)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("verb", sorted(EXAMPLES))
-def test_help_ends_with_the_examples(verb: str, capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as ended:
-        _parse([*verb.split(), "--help"])
-    assert ended.value.code == 0
-    assert describe_examples(verb) in capsys.readouterr().out
-
-
-def test_a_wrong_word_is_answered_with_the_right_one(capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as ended:
-        _parse(["membres"])
-    assert ended.value.code == 2
-    said = capsys.readouterr().err
-    assert "there is no `membres`" in said
-    assert "try: neurocache ctl members" in said

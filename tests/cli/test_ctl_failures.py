@@ -87,7 +87,7 @@ def test_a_wrong_certificate_is_told_from_none_and_from_a_wrong_port(
         (endpoint, "", "requires TLS", "--tls CA,CERT,KEY"),
         (endpoint, mixed, "rejected the client certificate", "ca issue"),
         (endpoint, f"{theirs.ca},{ours.certificate},{ours.key}", "is not trusted", "ca.pem"),
-        (running.cluster.endpoints[0], mixed, "does not use TLS", "leave out `--tls`"),
+        (running.cluster.endpoints[0], mixed, "does not use TLS", "omit `--tls`"),
     ):
         for verb in (["get", "k"], ["put", "k", "v"], ["watch", "k"]):
             words = [*verb, "--endpoints", address, "--tls", files]
@@ -113,7 +113,7 @@ def test_a_watch_outlives_the_restart_of_its_only_member(ctl: Terminal, running:
     words = ["watch", "k", "--from", "1", "--count", "2", "-o", "jsonl"]
     assert ctl.run(*words, "--endpoints", cluster.endpoints[0]) == exit_codes.OK
     assert [json.loads(line)["value"] for line in ctl.out.splitlines()] == ["1", "2"]
-    assert "goes on when a member answers" in ctl.error
+    assert "resumes when a member responds" in ctl.error
     restarting.result(10)
 
 
@@ -172,7 +172,7 @@ def test_a_full_disk_under_the_answer_is_a_failure_with_a_sentence(
                 stdout=full, stderr=subprocess.PIPE, text=True, check=False,
             )  # fmt: skip
         assert done.returncode == exit_codes.FAILED
-        assert done.stderr == "error: the answer can not be written: No space left on device\n"
+        assert done.stderr == "error: cannot write the output: No space left on device\n"
 
 
 def test_a_file_in_the_place_of_a_directory_is_a_failure_with_a_sentence(
@@ -181,7 +181,7 @@ def test_a_file_in_the_place_of_a_directory_is_a_failure_with_a_sentence(
     file = tmp_path / "file"
     file.touch()
     assert ctl.run("ca", "init", str(file)) == exit_codes.FAILED
-    assert ctl.error == f"error: `{file}` can not be used: File exists\n"
+    assert ctl.error == f"error: cannot access `{file}`: File exists\n"
     ctl.run("ca", "init", str(tmp_path))
     assert ctl.run("ca", "issue", str(tmp_path), "--node", "9", "--out", str(file)) == 1
     assert str(file) in ctl.error

@@ -203,7 +203,7 @@ def test_an_old_member_leaves_when_the_new_one_has_everything(
     assert (group.configuration.voters, group.configuration.learners) == ((1, 2, 3), (4,))
     group.peers = [PeerPosition(4, ProgressState.PROBE, 0, 9_000)]
     assert ctl.run(*words, "--wait", "100ms") == exit_codes.TIMEOUT
-    assert "no sign of life" in ctl.error
+    assert "it is not responding" in ctl.error
     assert group.configuration.voters == (1, 2, 3)
     group.peers = [PeerPosition(4, ProgressState.REPLICATE, group.index, 0)]
     assert ctl.run(*words) == exit_codes.OK
@@ -294,14 +294,14 @@ def test_certificates_made_by_ctl_open_a_port_that_asks_for_them(
 @pytest.mark.parametrize("words", [["--help"], ["cas", "--help"], ["members", "add", "--help"]])
 def test_help_tells_of_every_verb(ctl: Terminal, words: list[str]) -> None:
     assert ctl.run(*words) == exit_codes.OK
-    assert "usage: neurocache ctl" in ctl.out
+    assert "Usage: neurocache ctl" in ctl.out
     if words == ["--help"]:
         for verb in (
             "put", "get", "del", "cas", "txn", "scan", "watch", "lease", "status", "health",
             "members", "snapshot", "alarm", "ca", "compact",
             "wal", "cluster",
         ):  # fmt: skip
-            assert f"\n    {verb} " in ctl.out
+            assert f"\n│ {verb} " in ctl.out
 
 
 @pytest.mark.slow

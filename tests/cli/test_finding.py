@@ -64,7 +64,7 @@ def test_the_node_of_the_file_is_asked_with_its_certificate_and_shows_its_group(
         monkeypatch.chdir(tmp_path / "ca")
         assert ctl.run("get", "k", "--config", str(file), *PATIENT) == exit_codes.OK
         assert ctl.run("config", "reload", "-c", str(file), *PATIENT) == exit_codes.USAGE
-        assert "the old one stays in force" in ctl.error
+        assert "the old one stays active" in ctl.error
 
 
 def test_a_named_file_that_cannot_be_read_does_not_lead_to_another_node(ctl: Terminal) -> None:

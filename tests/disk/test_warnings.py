@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from neuro.cli.ctl.command import _print_remarks
+from neuro.cli.ctl.status import _print_remarks
 from neuro.cli.local.findings import CheckResult, check_cache
 from neuro.cli.main import main
 from neuro.config import load_config, sizes

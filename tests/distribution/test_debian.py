@@ -36,9 +36,8 @@ def test_package_has_program_unit_and_configuration(tmp_path: Path) -> None:
     assert "Depends: libc6 (>= 2." in (tree / "DEBIAN/control").read_text()
     for name in ("postinst", "prerm", "postrm"):
         subprocess.run(["sh", "-n", tree / "DEBIAN" / name], check=True)
-    pages = {path.name for path in (tree / "usr/share/man/man1").iterdir()}
-    assert {"neurocache.1.gz", "neurocache-serve.1.gz", "neurocache-ctl.1.gz"} <= pages
-    assert (tree / "usr/share/bash-completion/completions/neurocache").stat().st_size > 1_000
+    completion = (tree / "usr/share/bash-completion/completions/neurocache").read_text()
+    assert "_NEUROCACHE_COMPLETE=complete_bash" in completion
     left = {path.name for path in (tmp_path / "dist").iterdir()}
     assert left == {package.name}, "no folder is left over"
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from neuro.cli.ctl.command import _parse
+from tests.cli.parsing import parse
 from tests.telemetry.samples import collect_all, make_metrics
 from tests.tidy.repository import ROOT
 
@@ -49,7 +49,7 @@ def test_every_command_of_an_alert_can_be_given() -> None:
     commands = re.findall(r"command: neurocache ctl (.*)", (PROMETHEUS / "rules.yml").read_text())
     assert len(commands) > 5
     for command in commands:
-        assert _parse(command.replace("'", "").split()).run is not None
+        assert parse(["ctl", *command.replace("'", "").split()])
 
 
 @pytest.mark.needs("promtool")

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import dataclasses
-import json
 import marshal
 import os
 import shutil
-import socket
 import subprocess
 import tempfile
-import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import launcher
@@ -314,69 +310,6 @@ def test_the_part_that_learns_is_unpacked_when_it_is_asked_for(
         assert status == 0
         assert (Path(out) / "packages" / "torch.py").read_text() == "answer = 42"
     assert run(program, cache, "unpack-learning")[:2] == (3, ""), "this one has no such part"
-
-
-@contextmanager
-def listen_as_member(answer: bytes) -> Iterator[tuple[str, list[dict[str, object]]]]:
-    """Answers one question of the client API; gives the address, and what was asked."""
-    asked: list[dict[str, object]] = []
-    with socket.create_server(("127.0.0.1", 0)) as server:
-
-        def serve() -> None:
-            connection, _ = server.accept()
-            with connection:
-                size = int.from_bytes(connection.recv(4, socket.MSG_WAITALL), "big")
-                asked.append(json.loads(connection.recv(size, socket.MSG_WAITALL)))
-                if answer:
-                    connection.sendall(len(answer).to_bytes(4, "big") + answer)
-
-        thread = threading.Thread(target=serve)
-        thread.start()
-        yield f"127.0.0.1:{server.getsockname()[1]}", asked
-        thread.join()
-
-
-@pytest.mark.parametrize(
-    ("answer", "said"),
-    [
-        (b'{"id":1,"ok":true,"key":"k","value":"bl\\u00fce\\n","version":1}', "blüe\n"),
-        (b'{"id":1,"ok":true,"key":"k","value_b64":"YgBj"}', "b\0c"),
-        (b'{"id":1,"ok":false,"error":{"code":"not_found"}}', None),
-        (b"[]", None),
-        (b"", None),
-    ],
-)
-def test_the_launcher_gives_a_value_itself_and_leaves_all_else_to_the_program(
-    program: Path, tmp_path: Path, answer: bytes, said: str | None
-) -> None:
-    key = 'k"\n\u00fc'
-    cache = tmp_path / "cache"
-    with listen_as_member(answer) as (where, asked):
-        status, out, _ = run(program, cache, "ctl", "get", key, NEUROCACHE_ENDPOINTS=where)
-    assert (asked[0]["op"], asked[0]["key"]) == ("get", key)
-    if said is None:
-        assert status == 7, "the program asks again, and explains"
-    else:
-        assert (status, out) == (0, said)
-        assert not cache.exists()
-
-
-def test_a_value_that_has_left_in_part_is_not_said_again(program: Path, tmp_path: Path) -> None:
-    answer = json.dumps({"id": 1, "ok": True, "value": "x" * 200_000}).encode()
-    reader, writer = os.pipe()
-    os.set_blocking(writer, False)  # as some programs leave it to those that they start
-    with os.fdopen(reader, "rb") as out, listen_as_member(answer) as (where, _):
-        ended = subprocess.run(
-            [program, "ctl", "get", "k"],
-            env={"NEUROCACHE_CACHE_DIR": str(tmp_path / "cache"), "NEUROCACHE_ENDPOINTS": where},
-            stdout=writer,
-            stderr=subprocess.PIPE,
-            check=False,
-        )
-        os.close(writer)
-        assert set(out.read()) == set(b"x")
-    assert ended.returncode == 1
-    assert b"cannot write the value: Resource temporarily unavailable" in ended.stderr
 
 
 def test_dataclasses_take_methods_that_came_compiled_and_compile_the_others(

@@ -6,7 +6,6 @@ import struct
 from pathlib import Path
 from typing import Any
 
-from neuro.cli.ctl.command import _parse
 from neuro.config import Config, load_config
 from neuro.http.fields import Fields
 from neuro.server.cluster.certificates import RENEW
@@ -27,6 +26,7 @@ from neuro.store.head import SECONDS_MAX
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
 from neuro.telemetry.ranking import NAMES_MAX, WINDOW_S, WINDOWS
+from tests.cli.parsing import parse
 from tests.manual_clock import ManualClock
 from tests.telemetry.samples import engine_stats, slab_stats, upstream_stats
 
@@ -204,7 +204,7 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
     for row in rows:
         program, verb, *words = row["command"].split()
         assert (program, verb) == ("neurocache", "ctl")
-        assert _parse(words).run is not None
+        assert parse(["ctl", *words])
 
 
 def test_a_few_requests_prove_nothing() -> None:

@@ -8,16 +8,11 @@ import shlex
 from typing import TYPE_CHECKING
 
 import pytest
+import typer
 
-from neuro.cli.ctl import command as ctl
-from neuro.cli.local import config, doctor, info
-from neuro.cli.machine import up
-from neuro.cli.main import COMMANDS
 from neuro.cli.serve import read_flags
-from neuro.cli.serve_words import arrange as arrange_serve
-from neuro.cli.test import command as test
-from neuro.cli.words import Habits, arrange
 from neuro.config import OPTIONS
+from tests.cli.parsing import parse_context
 from tests.tidy.repository import ROOT, name_of
 
 if TYPE_CHECKING:
@@ -37,7 +32,6 @@ INLINE = re.compile(r"`((?:\./dist/)?neurocache [^`\n]+)`")
 PROGRAM = re.compile(r"(?:\./dist/)?neurocache")
 BEFORE = re.compile(r"sudo|do|then|[A-Z_]+=.*")
 SHELL = {"&", "&&", "|", "||", ";", "<", ">", "(", ")", "2>", "<<<"}
-USAGES = {"doctor": doctor.USAGE, "info": info.USAGE, "up": up.USAGE}
 
 
 def find_commands(document: Path) -> Iterator[tuple[list[str], bool]]:
@@ -76,27 +70,18 @@ def _split(line: str) -> list[list[str]]:
 
 
 def check(words: list[str]) -> None:
-    """Reads a command as the program does, and runs nothing.
+    """Parse a command as the program does, without running it.
 
     Raises:
-        SystemExit: it has said what is wrong.
-        UnitError: a value is.
+        typer.TyperException: The arguments are invalid.
+        typer.Exit: The parser has printed the help or an error.
+        UnitError: A value is invalid.
     """
-    command, *rest = words
-    if command.startswith("-"):
+    if words[0].startswith("-"):
         return
-    assert command in COMMANDS, f"there is no `{command}`"
-    if command == "ctl" and rest:
-        ctl._parse(rest)
-    elif command == "test" and rest:
-        parser = test.make_parser()
-        parser.parse_args(arrange(parser, rest, Habits()))
-    elif command == "config" and rest:
-        assert rest[0] in config.VERBS
-    elif command in ("serve", "doctor", "info", "up"):
-        if command != "serve":
-            _, rest = USAGES[command].take(rest)
-        flags, _, _ = read_flags(arrange_serve(rest))
+    ctx = parse_context(words)
+    if words[0] == "serve" or ctx.ignore_unknown_options:
+        flags, _, _ = read_flags(words[1:] if words[0] == "serve" else ctx.args)
         for option in OPTIONS:
             text = flags.get(option.flag)
             if text is not None and not re.fullmatch(r"[A-Z_,]+", text):
@@ -112,11 +97,12 @@ def test_the_program_takes_every_command(
     for words, is_named_only in find_commands(document):
         try:
             check(words)
-        except SystemExit:
-            said = capsys.readouterr().err
-            lacks = is_named_only and "arguments are required" in said
-            if said.startswith("error:") and not lacks:
+        except typer.Exit:
+            if (said := capsys.readouterr().err).startswith("error:"):
                 wrong.append(f"{' '.join(words)}: {said.splitlines()[0]}")
+        except typer.TyperException as error:
+            if not (is_named_only and error.format_message().startswith("Missing")):
+                wrong.append(f"{' '.join(words)}: {error.format_message()}")
         except (AssertionError, ValueError) as error:
             wrong.append(f"{' '.join(words)}: {error}")
     assert not wrong

@@ -5,8 +5,9 @@ from __future__ import annotations
 import tomllib
 from typing import TYPE_CHECKING
 
-import docs_site
 import pytest
+
+import docs_site
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -7,7 +7,6 @@
 const std = @import("std");
 const libc = @import("libc.zig");
 const folder = @import("folder.zig");
-const answer = @import("answer.zig");
 
 const program_magic = "neurocache file1";
 const learning_magic = "neurocache learn";
@@ -29,7 +28,6 @@ const Part = struct { offset: u64, size: u64, id: [32]u8 };
 const starts_max = 3;
 
 pub export fn main(_: c_int, arguments: [*:null]const ?[*:0]const u8) callconv(.c) c_int {
-    if (answer.isAnswered(arguments)) return 0;
     const own = libc.open("/proc/self/exe", libc.O_RDONLY | libc.O_CLOEXEC);
     if (own < 0) libc.fail("cannot read this file: {s}", .{libc.reason(libc.errno())}, "");
     const end: u64 = @intCast(libc.lseek(own, 0, libc.SEEK_END));

@@ -27,9 +27,11 @@ _PANELS: Final = {
         "status": "ctl.status",
         "health": "ctl.status",
         "drain": "ctl.node",
-        "members": "ctl.cluster",
-        "alarm": "ctl.cluster",
-        "ca": "ctl.cluster",
+        "cluster": "ctl.recovery",
+        "members": "ctl.members",
+        "join-token": "ctl.join_tokens",
+        "alarm": "ctl.members",
+        "ca": "ctl.ca",
     },
     "Configuration": {"config": "ctl.config"},
     "Prediction": {
@@ -41,7 +43,7 @@ _PANELS: Final = {
     "Key-value store": dict.fromkeys(
         ("put", "get", "del", "cas", "txn", "scan", "watch", "compact", "lease"), "ctl.store"
     ),
-    "Recovery": {"snapshot": "ctl.offline", "wal": "ctl.offline", "cluster": "ctl.offline"},
+    "Recovery": {"snapshot": "ctl.recovery", "wal": "ctl.recovery"},
 }
 _EXAMPLES: Final = (
     "ctl status",
@@ -58,58 +60,68 @@ _STORE_FAILURES: Final = {
     "compare_failed": (exit_codes.COMPARE_FAILED, "neurocache ctl get KEY -o json"),
     "compacted": (
         exit_codes.FAILED,
-        "read what is there now (`neurocache ctl scan`), and go on from that revision",
+        "read the current state with `neurocache ctl scan`, then continue from that revision",
     ),
     "members_too_old": (exit_codes.FAILED, "neurocache ctl members list"),
     "change_invalid": (exit_codes.FAILED, "neurocache ctl members list"),
     "not_caught_up": (exit_codes.TIMEOUT, ""),
     "transfer_invalid": (exit_codes.FAILED, "neurocache ctl members list"),
-    "no_space": (exit_codes.FAILED, "neurocache ctl alarm, and make room; `del` still works"),
+    "no_space": (
+        exit_codes.FAILED,
+        "run `neurocache ctl alarm`, then free some space; `del` still works",
+    ),
     "forbidden": (exit_codes.FAILED, "neurocache ctl ca issue DIR --client NAME --role ROLE"),
     "no_store": (exit_codes.FAILED, "neurocache ctl status"),
     "invalid_key": (exit_codes.USAGE, ""),
     "invalid_request": (exit_codes.USAGE, "neurocache ctl --help"),
     "cluster_unreachable": (
         exit_codes.UNREACHABLE,
-        "name the members' client addresses with `--endpoints HOST:PORT,...`",
+        "pass the members' client addresses with `--endpoints HOST:PORT,...`",
     ),
     "tls_missing": (
         exit_codes.UNREACHABLE,
-        "`--tls CA,CERT,KEY`, and the port that `--client-bind` names (3000 + the node's id)",
+        "`--tls CA,CERT,KEY`, and the port of `--client-bind` (3000 + the node ID)",
     ),
     "tls_unwanted": (
         exit_codes.UNREACHABLE,
-        "leave out `--tls` and $NEUROCACHE_TLS*, or name the client port (3000 + the node's id)",
+        "omit `--tls` and $NEUROCACHE_TLS*, or use the client port (3000 + the node ID)",
     ),
     "node_untrusted": (
         exit_codes.UNREACHABLE,
-        "`--tls` with the `ca.pem` of this cluster, and the name that the node's certificate has",
+        "`--tls` with the `ca.pem` of this cluster, and a host name that is in the node's certificate",
     ),
     "certificate_refused": (
         exit_codes.UNREACHABLE,
         "a certificate of this cluster: `neurocache ctl ca issue DIR --client NAME`",
     ),
-    "member_removed": (exit_codes.UNREACHABLE, "name other members with `--endpoints`"),
-    "member_silent": (exit_codes.UNREACHABLE, "try another member with `--endpoints`"),
-    "connection_lost": (exit_codes.UNREACHABLE, "try another member with `--endpoints`"),
+    "member_removed": (exit_codes.UNREACHABLE, "select other members with `--endpoints`"),
+    "member_silent": (exit_codes.UNREACHABLE, "select another member with `--endpoints`"),
+    "connection_lost": (exit_codes.UNREACHABLE, "select another member with `--endpoints`"),
     "no_leader": (
         exit_codes.TIMEOUT,
-        "start the members that are missing: a majority has to run and reach each other",
+        "start the missing members: a majority must be running and connected (quorum)",
     ),
     "not_leader": (exit_codes.UNHEALTHY, "neurocache ctl health --endpoints HOST:PORT,..."),
     "request_timeout": (
         exit_codes.TIMEOUT,
-        "name other members with `--endpoints`, or wait longer with `--timeout 30s`",
+        "select other members with `--endpoints`, or wait longer with `--timeout 30s`",
     ),
-    "outcome_unknown": (exit_codes.UNKNOWN, "look first: the command may have been done"),
+    "outcome_unknown": (
+        exit_codes.UNKNOWN,
+        "check before you retry: the command may have been applied",
+    ),
 }
-"""Code of a failure: exit code, and what to try."""
+"""Error code of the key-value store -> exit code and suggested fix."""
 
 
 class _CtlGroup(Group):
     lazy = _PANELS
     aliases = {"prefetch": "predict"}
-    deprecated_aliases = {"line": "overload"}
+    deprecated_aliases = {
+        "line": "overload",
+        "members invite": "join-token create",  # dialect: ok
+        "members uninvite": "join-token revoke",  # dialect: ok
+    }
 
     def invoke(self, ctx: Any) -> None:
         try:

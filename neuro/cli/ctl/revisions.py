@@ -1,243 +1,255 @@
-"""`neurocache ctl config push | get | history | diff | rollback`: one configuration for all nodes.
+"""The `neurocache ctl config` commands for the cluster configuration and its revisions.
 
-Owns their words and output. Any node of the group may be asked. The group carries a push through
-by itself: whoever stops watching changes nothing.
+Any node accepts them. The cluster completes a rollout by itself, so interrupting a command does not
+stop it.
 """
 
-from __future__ import annotations
-
-import argparse
 import base64
-import json
-import sys
+import dataclasses
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Annotated, Any, Final
+
+import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.ctl.asking import add_looking_options, ask_node, look_at_node
-from neuro.cli.ctl.words import duration_ms, whole_number
-from neuro.cli.messages import print_detail, print_error
-from neuro.cli.rows import print_rows
+from neuro.cli.admin_client import AdminClient
+from neuro.cli.app import App, fail
+from neuro.cli.ctl.options import Node, Output
+from neuro.cli.messages import print_detail, print_error, print_warnings
+from neuro.cli.parsers import duration_ms, whole_number
+from neuro.cli.rows import print_json, print_rows
 from neuro.errors import ConfigError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from neuro.cli.ctl.words import Verbs
 
 PATH: Final = "/api/v1/config/"
 POLL_S: Final = 0.1
-ORDER_MS: Final = 60_000
-"""The node checks a text before it answers, and thousands of new sites take seconds."""
-SILENCE_S: Final = 90.0
-"""Longer than the group waits for anybody: it has no majority."""
+SUBMIT_TIMEOUT_MS: Final = 60_000
+"""The node validates a revision before it responds, and thousands of new sites take seconds."""
+STALL_S: Final = 90.0
+"""Longer than any timeout of a rollout. After that, the cluster has probably lost quorum."""
+_JSON: Final = ("json", "jsonl")
 _MS_PER_S: Final = 1_000
 
-
-def add_verbs(config: Verbs) -> None:
-    """Adds them to the group `config`."""
-
-    def add(
-        name: str, run: Callable[[argparse.Namespace], int], text: str, epilog: str = ""
-    ) -> argparse.ArgumentParser:
-        verb = config.add(name, run, text, is_local=True, epilog=epilog)
-        add_looking_options(verb)
-        return verb
-
-    push = add(
-        "push",
-        run_push,
-        "put a file with sites, https, origin, cache and policy in force on all nodes",
-        "Every node checks it, the busiest one tastes it, then all take it. Where that node does\n"
-        "worse than the others, it goes back by itself, and the exit code is 1.",
-    )
-    push.add_argument("file", type=Path, help="the files that it names are taken along")
-    push.add_argument("--dry-run", action="store_true", help="only say what would change")
-    push.add_argument("--note", default="", metavar="TEXT", help="for the history")
-    push.add_argument(
-        "--taste",
-        metavar="DURATION",
-        type=duration_ms,
-        help="duration of the canary phase; 0s skips it and the connection check of new origins "
-        "(default: 30s)",
-    )
-    push.add_argument(
-        "--base", metavar="N", type=whole_number, help="refuse unless revision N is still in force"
-    )
-    get = add("get", run_get, "print a revision of the configuration for all nodes")
-    get.add_argument("number", nargs="?", type=whole_number, help="(default: the one in force)")
-    add("history", run_history, "list the revisions, and what became of each")
-    diff = add("diff", run_diff, "show how two revisions differ")
-    diff.add_argument("old", nargs="?", type=whole_number, help="(default: the one before)")
-    diff.add_argument("new", nargs="?", type=whole_number, help="(default: the one in force)")
-    back = add(
-        "rollback",
-        run_rollback,
-        "stop the revision that is on its way, or go back to an earlier one",
-        "Going back makes a new revision, which is not tasted. Sites that stored otherwise under\n"
-        "the one in force are purged.",
-    )
-    back.add_argument("number", nargs="?", type=whole_number, help="(default: the one before)")
-    back.add_argument("--keep-cache", action="store_true", help="purge nothing")
+commands = App()
 
 
-def run_push(options: argparse.Namespace) -> int:
-    """`config push FILE`; exit code 2 for faults in it, 1 where the group does not take it."""
-    from neuro.config.revision import gather_files, read_text  # noqa: PLC0415 (loads the schema)
+def _revision_argument(metavar: str, text: str) -> Any:
+    return typer.Argument(metavar=metavar, parser=whole_number, help=text, show_default=False)
 
-    base = _look(options, "history")["stable"] if options.base is None else options.base
+
+@commands.command(
+    "push",
+    examples=["ctl config push site.toml --dry-run", "ctl config push site.toml --canary 2m"],
+    renamed={"--taste": "--canary"},  # dialect: ok
+)
+def push(
+    *,
+    file: Annotated[
+        Path,
+        typer.Argument(metavar="FILE", help="Configuration file. Files it refers to are included."),
+    ],
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only print what would change.")
+    ] = False,
+    note: Annotated[str, typer.Option("--note", metavar="TEXT", help="Note for the history.")] = "",
+    canary_ms: Annotated[
+        int | None,
+        typer.Option(
+            "--canary",
+            metavar="DURATION",
+            parser=duration_ms,
+            help="Duration of the canary phase. `0s` skips it, and also the connection check of "
+            "new origins. Default: 30s.",
+        ),
+    ] = None,
+    base: Annotated[
+        int | None,
+        typer.Option(
+            "--base", metavar="N", parser=whole_number, help="Fail unless revision N is active."
+        ),
+    ] = None,
+    node: Node,
+    output: Output,
+) -> None:
+    """Roll out a configuration (sites, HTTPS, origin, cache and policy) to all nodes.
+
+    Every node validates it. The busiest node then runs it as a canary, before all nodes activate
+    it. If the canary performs worse than the other nodes, the revision is rolled back and the exit
+    code is 1. An invalid file gives exit code 2.
+    """
+    from neuro.config.revision import gather_files, read_text  # noqa: PLC0415 (slow to import)
+
+    base = node.get(PATH + "history")["stable"] if base is None else base
     try:
-        revision = gather_files(read_text(options.file), options.file.parent)
+        revision = gather_files(read_text(file), file.parent)
     except ConfigError as error:
-        print_error(f"{options.file}: {error.message}")
-        return exit_codes.USAGE
-    order = {
+        fail(f"{file}: {error.message}")
+    request = {
         "text": revision.text,
-        "name": str(options.file),
+        "name": str(file),
         "files": {name: base64.b64encode(data).decode() for name, data in revision.files.items()},
         "base": base,
-        "note": options.note,
-        "dry_run": options.dry_run,
+        "note": note,
+        "dry_run": dry_run,
     }
-    if options.taste is not None:
-        order["canary_s"] = -(-options.taste // _MS_PER_S)
-    answer = _order(options, "push", order)
-    if answer["number"]:
-        return _follow(options, answer["number"])
-    if _is_for_programs(options):
-        _print_document(options, answer)
-    elif options.dry_run:
-        print(*answer["replay"], "dry run: nothing was put in force", sep="\n")
+    if canary_ms is not None:
+        request["canary_s"] = -(-canary_ms // _MS_PER_S)
+    response = _submit(node, output, "push", request)
+    if response["number"]:
+        _follow_rollout(node, output, response["number"])
+    elif output in _JSON:
+        print_json(output, response)
+    elif dry_run:
+        print(*response["replay"], "dry run: nothing was applied", sep="\n")
     else:
-        print(f"nothing has changed: revision {base} stays in force")
-    return exit_codes.OK
+        print(f"nothing has changed: revision {base} stays active")
 
 
-def run_rollback(options: argparse.Namespace) -> int:
-    """`config rollback [N]`."""
-    order = {"to": options.number or 0, "keep_cache": options.keep_cache}
-    stop = 0 if options.number else _look(options, "history")["next"]
-    number = _order(options, "rollback", {"stop": stop} if stop else order)["number"]
-    return _follow(options, number, is_stopped=bool(stop))
-
-
-def run_get(options: argparse.Namespace) -> int:
-    """`config get [N]`."""
-    answer = _look(options, f"revision?number={options.number or 0}")
-    if _is_for_programs(options):
-        _print_document(options, answer)
+@commands.command("get", examples=["ctl config get > site.toml", "ctl config get 16"])
+def get(
+    *,
+    number: Annotated[int, _revision_argument("[N]", "Revision. Default: the active one.")] = 0,
+    node: Node,
+    output: Output,
+) -> None:
+    """Print a revision of the cluster configuration."""
+    revision = node.get(f"{PATH}revision?number={number}")
+    if output in _JSON:
+        print_json(output, revision)
     else:
-        print(answer["text"], end="")
-    return exit_codes.OK
+        print(revision["text"], end="")
 
 
-def run_diff(options: argparse.Namespace) -> int:
-    """`config diff [OLD [NEW]]`."""
-    answer = _look(options, f"diff?old={options.old or 0}&new={options.new or 0}")
-    if _is_for_programs(options):
-        _print_document(options, answer)
-    else:
-        heads = (f"--- revision {answer['old']}", f"+++ revision {answer['new']}")
-        print(*heads, *answer["lines"], sep="\n")
-    return exit_codes.OK
-
-
-def run_history(options: argparse.Namespace) -> int:
-    """`config history`."""
-    history = _look(options, "history")
-    if _is_for_programs(options):
-        _print_document(options, history)
-        return exit_codes.OK
+@commands.command("history", examples=["ctl config history"])
+def show_history(*, node: Node, output: Output) -> None:
+    """List the revisions of the cluster configuration and their states."""
+    history = node.get(PATH + "history")
+    if output in _JSON:
+        print_json(output, history)
+        return
     rows = [
         {
             **row,
             "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(row["at"])),
             "run_by": ",".join(
-                str(node["node"]) for node in history["nodes"] if node["revision"] == row["number"]
+                str(each["node"]) for each in history["nodes"] if each["revision"] == row["number"]
             ),
         }
         for row in history["revisions"]
     ]
-    print_rows(options.output, ("number", "state", "run_by", "at", "note", "decision"), rows)
-    _warn_of_nodes(history)
-    return exit_codes.OK
+    print_rows(output, ("number", "state", "run_by", "at", "note", "decision"), rows)
+    _warn_about_nodes(history)
 
 
-def _follow(options: argparse.Namespace, number: int, *, is_stopped: bool = False) -> int:
-    """Tells of each step until all nodes run one revision."""
-    is_told = is_stopped or _is_for_programs(options)
+@commands.command("diff", examples=["ctl config diff", "ctl config diff 16 17"])
+def diff(
+    *,
+    old: Annotated[int, _revision_argument("[OLD]", "Revision. Default: the previous one.")] = 0,
+    new: Annotated[int, _revision_argument("[NEW]", "Revision. Default: the active one.")] = 0,
+    node: Node,
+    output: Output,
+) -> None:
+    """Show the differences between two revisions."""
+    found = node.get(f"{PATH}diff?old={old}&new={new}")
+    if output in _JSON:
+        print_json(output, found)
+    else:
+        print(
+            f"--- revision {found['old']}\n+++ revision {found['new']}", *found["lines"], sep="\n"
+        )
+
+
+@commands.command(
+    "rollback", examples=["ctl config rollback", "ctl config rollback 12 --keep-cache"]
+)
+def roll_back(
+    *,
+    number: Annotated[int, _revision_argument("[N]", "Revision. Default: the previous one.")] = 0,
+    keep_cache: Annotated[
+        bool, typer.Option("--keep-cache", help="Do not purge anything.")
+    ] = False,
+    node: Node,
+    output: Output,
+) -> None:
+    """Abort the rollout in progress, or roll back to an earlier revision.
+
+    A rollback creates a new revision, which has no canary phase. Sites whose caching rules differ
+    from those of the active revision are purged.
+    """
+    stop = 0 if number else node.get(PATH + "history")["next"]
+    request = {"stop": stop} if stop else {"to": number, "keep_cache": keep_cache}
+    created = _submit(node, output, "rollback", request)["number"]
+    _follow_rollout(node, output, created, is_stopped=bool(stop))
+
+
+def _submit(node: AdminClient, output: str, action: str, request: object) -> dict[str, Any]:
+    patient = dataclasses.replace(node, timeout_ms=max(node.timeout_ms, SUBMIT_TIMEOUT_MS))
+    response = patient.post(PATH + action, request)
+    if response["lines"] and output not in _JSON:
+        print(*response["lines"], sep="\n", flush=True)
+    return response
+
+
+def _follow_rollout(
+    node: AdminClient, output: str, number: int, *, is_stopped: bool = False
+) -> None:
+    """Print the progress of a rollout until all nodes run the same revision."""
+    is_reported = is_stopped or output in _JSON
     last, deadline_s = None, 0.0
     while True:
-        history = _look(options, "history")
+        history = node.get(PATH + "history")
         row = next(each for each in history["revisions"] if each["number"] == number)
         is_over = history["next"] != number
-        if not is_told and (is_over or history["canary_node"]):
-            is_told = True
+        if not is_reported and (is_over or history["canary_node"]):
+            is_reported = True
             for line in history["replay"] if row is history["revisions"][0] else ():
                 print(line, flush=True)
             if not is_over:
-                print(f"node {history['canary_node']} tastes it for {row['canary_s']}s", flush=True)
-        have_it = (
-            node["revision"] == history["stable"] or node["error"] for node in history["nodes"]
-        )
-        if is_over and (history["next"] or all(have_it)):
-            return _tell_end(options, history, row, is_stopped=is_stopped)
+                canary = history["canary_node"]
+                print(f"node {canary} runs it as a canary for {row['canary_s']}s", flush=True)
+        done = (each["revision"] == history["stable"] or each["error"] for each in history["nodes"])
+        if is_over and (history["next"] or all(done)):
+            _report_result(output, history, row, is_stopped=is_stopped)
+            return
         if history != last:
-            last, deadline_s = history, time.monotonic() + SILENCE_S
+            last, deadline_s = history, time.monotonic() + STALL_S
         if time.monotonic() > deadline_s:
-            text = f"revision {number} does not move on: the group may have no majority"
-            print_error(text, "neurocache ctl config history")
-            return exit_codes.FAILED
+            text = f"the rollout of revision {number} has stalled: the cluster may have no quorum"
+            fail(text, "neurocache ctl config history", exit_codes.FAILED)
         time.sleep(POLL_S)
 
 
-def _tell_end(
-    options: argparse.Namespace, history: dict[str, Any], row: dict[str, Any], *, is_stopped: bool
-) -> int:
-    number, is_taken = row["number"], row["state"] != "aborted"
-    if _is_for_programs(options):
-        _print_document(options, history)
-    elif is_taken:
+def _report_result(
+    output: str, history: dict[str, Any], row: dict[str, Any], *, is_stopped: bool
+) -> None:
+    number, is_accepted = row["number"], row["state"] != "aborted"
+    if output in _JSON:
+        print_json(output, history)
+    elif is_accepted:
         if row["decision"]:
             print(row["decision"])
         count = sum(node["revision"] >= number for node in history["nodes"])
-        print(f"revision {number} is in force on {count} of {len(history['nodes'])} nodes")
+        print(f"revision {number} is active on {count} of {len(history['nodes'])} nodes")
     elif is_stopped:
-        print(f"revision {number} was stopped, {history['stable']} stays in force")
+        print(f"revision {number} was stopped; revision {history['stable']} stays active")
     else:
-        print_error(f"revision {number} was given up, {history['stable']} stays in force")
+        print_error(f"revision {number} was aborted; revision {history['stable']} stays active")
         print_detail(row["decision"])
         if "requests failed" in row["decision"]:
-            print_detail("if they are meant to be refused, push with `--taste 0s`")
-    _warn_of_nodes(history)
-    return exit_codes.OK if is_taken or is_stopped else exit_codes.FAILED
+            print_detail("if the revision is meant to reject them, push with `--canary 0s`")
+    _warn_about_nodes(history)
+    if not (is_accepted or is_stopped):
+        raise typer.Exit(exit_codes.FAILED)
 
 
-def _warn_of_nodes(history: dict[str, Any]) -> None:
-    for node in history["nodes"]:
-        if node["error"]:
-            print(f"warning: node {node['node']} is behind: {node['error']}", file=sys.stderr)
-    for node in history["unmanaged_nodes"]:
-        text = "takes no revisions: start it with this version and `--shared-config`"
-        print(f"warning: node {node} {text}", file=sys.stderr)
-
-
-def _order(options: argparse.Namespace, name: str, order: object) -> dict[str, Any]:
-    patient = argparse.Namespace(**vars(options) | {"timeout": max(options.timeout, ORDER_MS)})
-    answer = ask_node(patient, PATH + name, order)
-    if answer["lines"] and not _is_for_programs(options):
-        print(*answer["lines"], sep="\n", flush=True)
-    return answer
-
-
-def _look(options: argparse.Namespace, name: str) -> dict[str, Any]:
-    return look_at_node(options, PATH + name)
-
-
-def _is_for_programs(options: argparse.Namespace) -> bool:
-    return options.output in ("json", "jsonl")
-
-
-def _print_document(options: argparse.Namespace, document: object) -> None:
-    print(json.dumps(document, indent=2 if options.output == "json" else None))
+def _warn_about_nodes(history: dict[str, Any]) -> None:
+    print_warnings(
+        f"node {node['node']} is behind: {node['error']}"
+        for node in history["nodes"]
+        if node["error"]
+    )
+    print_warnings(
+        f"node {node} does not use the cluster configuration: "
+        "start it with this version and `--shared-config`"
+        for node in history["unmanaged_nodes"]
+    )

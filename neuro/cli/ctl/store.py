@@ -1,197 +1,247 @@
-"""`neurocache ctl` verbs of the key-value store: keys, transactions, watches, leases.
+"""The key-value commands of `neurocache ctl`: keys, transactions, watches and leases."""
 
-Owns their words and output. Never knows the protocol beyond the names of its operations.
-"""
-
-from __future__ import annotations
-
+import itertools
 import json
 import sys
-import time
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Annotated, Any, Final
+
+import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.ctl.words import Verbs, duration_ms, open_link, whole_number
+from neuro.cli.app import App, require_one_of
+from neuro.cli.ctl.cluster_options import Cluster, ClusterOptions
+from neuro.cli.ctl.options import JsonOption, Output, OutputOption, choose_output
 from neuro.cli.messages import print_error
+from neuro.cli.parsers import duration_ms, whole_number
 from neuro.cli.rows import print_one, print_rows
-from neuro.cli.store_link import get_bytes, put_bytes
 from neuro.cluster.api.request_limits import check_value
-from neuro.cluster.client.errors import (
-    ClusterUnreachable,
-    InvalidRequest,
-    KeyNotFound,
-    RequestTimeout,
-)
-from neuro.cluster.client.retrying import WATCH_SILENCE_S, ConnectionLost, WatchPlace
-
-if TYPE_CHECKING:
-    import argparse
-    from collections.abc import Iterator
+from neuro.cluster.api.values import take_bytes
+from neuro.cluster.client.errors import ClientError, InvalidRequest, KeyNotFound
 
 PAGE_SIZE: Final = 500
-RESUME_PAUSE_S: Final = 0.1
 RECORD: Final = ("key", "value", "mod_revision", "version", "lease")
 WRITTEN: Final = ("revision",)
 
 
-def add_verbs(verbs: Verbs) -> None:
-    """Adds the verbs to the command line."""
-    put = verbs.add("put", run_put, "set a key; without a value, or with `-`, from stdin")
-    put.add_argument("key")
-    put.add_argument("value", nargs="?")
-    put.add_argument("--lease", type=whole_number, default=0, help="the key ends with this lease")
-    get = verbs.add("get", run_get, "print a value; raw bytes unless `-o` says otherwise")
-    get.set_defaults(output="plain")
-    get.add_argument("key")
-    get.add_argument("--local", action="store_true", help="what this member has, maybe old")
-    get.add_argument("--prefix", action="store_true", help="all keys that begin with it, as `scan`")
-    _add_scan_options(get)
-    delete = verbs.add("del", run_delete, "delete a key, or all keys with a prefix")
-    delete.add_argument("key")
-    delete.add_argument("--prefix", action="store_true", help="all keys that begin with it")
-    cas = verbs.add("cas", run_cas, "set a key if it is as expected; exit code 6 if not")
-    cas.add_argument("key")
-    cas.add_argument("value")
-    expected = cas.add_mutually_exclusive_group(required=True)
-    expected.add_argument("--expect", metavar="VALUE", help="its value now")
-    expected.add_argument("--revision", type=whole_number, help="its `mod_revision` now")
-    expected.add_argument("--absent", action="store_true", help="it does not exist")
-    cas.add_argument("--lease", type=whole_number, default=0)
-    txn = verbs.add("txn", run_txn, "a transaction from a JSON file, or stdin for `-`")
-    txn.add_argument("file", nargs="?", default="-")
-    scan = verbs.add("scan", run_scan, "keys with a prefix, in order, all of one moment")
-    scan.add_argument("prefix", nargs="?", default="")
-    _add_scan_options(scan)
-    watch = verbs.add("watch", run_watch, "print changes as they happen")
-    watch.add_argument("key")
-    watch.add_argument("--prefix", action="store_true", help="all keys that begin with it")
-    watch.add_argument("--from", dest="first", type=whole_number, default=0, metavar="REVISION")
-    watch.add_argument("--count", type=whole_number, default=0, help="end after so many changes")
-    compact = verbs.add("compact", run_compact, "forget the history up to a revision")
-    compact.add_argument("revision", type=whole_number)
-    lease = verbs.add_group("lease", "grant, keep, show, list and revoke leases")
-    grant = lease.add("grant", run_lease_grant, "a new lease, like `lease grant 30s`")
-    grant.add_argument("ttl", type=duration_ms, metavar="DURATION")
-    for name, text in (
-        ("keepalive", "start its time anew"),
-        ("revoke", "end it, and delete its keys"),
-        ("show", "time left and keys"),
-    ):
-        lease.add(name, run_lease, text).add_argument("lease", type=whole_number)
-    lease.add("list", run_lease_list, "all leases")
+def _number_option(name: str, metavar: str, text: str) -> Any:
+    return typer.Option(name, metavar=metavar, parser=whole_number, help=text, show_default=False)
 
 
-def _add_scan_options(verb: argparse.ArgumentParser) -> None:
-    verb.add_argument("--limit", type=whole_number, default=0, help="at most so many")
-    verb.add_argument("--keys", action="store_true", help="without values")
-    verb.add_argument("--revision", type=whole_number, default=0, help="as of this revision")
+Key = Annotated[str, typer.Argument(metavar="KEY", help="Key, as UTF-8 text.")]
+LeaseId = Annotated[int, typer.Argument(metavar="LEASE", parser=whole_number, help="Lease ID.")]
+IsPrefix = Annotated[bool, typer.Option("--prefix", help="Select all keys that start with KEY.")]
+KeysOnly = Annotated[bool, typer.Option("--keys", help="List only the keys, without values.")]
+Lease = Annotated[int, _number_option("--lease", "ID", "Delete the key when this lease ends.")]
+Limit = Annotated[int, _number_option("--limit", "N", "List at most N keys. Default: all.")]
+Revision = Annotated[
+    int, _number_option("--revision", "N", "Read the state at revision N. Default: the latest.")
+]
+
+app = App()
 
 
 def _read_value(text: str | None) -> bytes:
     if text == "-":
         return check_value(sys.stdin.buffer.read())
     if text is None:
-        # An empty value is meant only where it is said: `''`, or `-` with nothing on stdin.
+        # An empty value must be explicit: `''`, or `-` with nothing on stdin.
         data = b"" if sys.stdin.isatty() else sys.stdin.buffer.read()
         if not data:
-            raise InvalidRequest("there is no value: write it behind the key, or give it on stdin")
+            raise InvalidRequest("missing value: pass it after the key, or on stdin")
         return check_value(data)
     return check_value(text.encode(errors="surrogateescape"))
 
 
-def run_put(options: argparse.Namespace) -> int:
-    """`put KEY VALUE`."""
-    value = put_bytes("value", _read_value(options.value))
-    answer = open_link(options).write("put", key=options.key, lease=options.lease, **value)
-    print_one(options.output, WRITTEN, answer)
-    return exit_codes.OK
+@app.command(
+    "put",
+    examples=[
+        "ctl put config/color blue",
+        "ctl put photo - < photo.jpg",
+        "ctl put lock/a me --lease 83",
+    ],
+)
+def put(
+    *,
+    key: Key,
+    value: Annotated[
+        str | None,
+        typer.Argument(metavar="[VALUE]", help="Value. If it is `-` or omitted, read stdin."),
+    ] = None,
+    lease: Lease = 0,
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Set a key and print the new revision."""
+    response = cluster.connect().call("put", key=key, lease=lease, value=_read_value(value))
+    print_one(output, WRITTEN, response)
 
 
-def run_get(options: argparse.Namespace) -> int:
-    """`get KEY`; of many keys, or of the past, it is a scan."""
-    key = options.key
-    if options.prefix:
-        options.prefix = key
-        return run_scan(options)
-    if options.revision:
-        # The key itself comes before all that begin with it.
-        options.prefix, options.limit = key, 1
-        record = next(_scan(options), {})
+@app.command(
+    "get",
+    examples=["ctl get config/color", "ctl get photo > copy.jpg", "ctl get config/color --json"],
+)
+def get(
+    *,
+    key: Key,
+    local: Annotated[
+        bool, typer.Option("--local", help="Read the member's own state, which may be stale.")
+    ] = False,
+    is_prefix: IsPrefix = False,
+    limit: Limit = 0,
+    keys_only: KeysOnly = False,
+    revision: Revision = 0,
+    cluster: Cluster,
+    output_format: OutputOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Print the value of a key.
+
+    Prints the raw bytes, even on a terminal, unless you choose an output format. With `--prefix`,
+    it works like `scan`. Exits with code 3 if the key does not exist.
+    """
+    output = choose_output(output_format=output_format or "plain", as_json=as_json)
+    if is_prefix:
+        _print_records(output, _scan(cluster, key, limit, revision, keys_only=keys_only), keys_only)
+        return
+    if revision:
+        # A key sorts before all other keys that start with it.
+        record = next(_scan(cluster, key, 1, revision, keys_only=keys_only), {})
         if record.get("key") != key:
-            raise KeyNotFound("there was no such key", remote_code="not_found")
+            raise KeyNotFound(f"key not found at revision {revision}", remote_code="not_found")
     else:
-        record = open_link(options).read("get", key=key, local=options.local)
-    if options.output in ("json", "jsonl", "table"):
-        print_one(options.output, RECORD, record)
-        return exit_codes.OK
-    sys.stdout.flush()
-    sys.stdout.buffer.write(get_bytes(record, "value"))
+        record = cluster.connect().call("get", key=key, local=local)
+    if output != "plain":
+        print_one(output, RECORD, record)
+        return
+    sys.stdout.buffer.write(take_bytes(record, "value") or b"")
     if sys.stdout.isatty():
         sys.stdout.buffer.write(b"\n")
-    sys.stdout.buffer.flush()
-    return exit_codes.OK
 
 
-def run_delete(options: argparse.Namespace) -> int:
-    """`del KEY`."""
-    link, deleted, has_more = open_link(options), 0, True
-    answer: dict[str, Any] = {}
+@app.command("del", examples=["ctl del config/color", "ctl del config/ --prefix"])
+def delete(*, key: Key, is_prefix: IsPrefix = False, cluster: Cluster, output: Output) -> None:
+    """Delete a key, or all keys with a prefix."""
+    client, deleted, has_more = cluster.connect(), 0, True
+    response: dict[str, Any] = {}
     while has_more:
-        answer = link.write("delete", key=options.key, prefix=options.prefix)
-        deleted += answer["deleted"]
-        has_more = answer["more"]
-    row = {"deleted": deleted, "revision": answer["revision"]}
-    print_one(options.output, ("deleted", "revision"), row)
-    return exit_codes.OK
+        response = client.call("delete", key=key, prefix=is_prefix)
+        deleted += response["deleted"]
+        has_more = response["more"]
+    row = {"deleted": deleted, "revision": response["revision"]}
+    print_one(output, ("deleted", "revision"), row)
 
 
-def run_cas(options: argparse.Namespace) -> int:
-    """`cas KEY VALUE`."""
-    arguments = put_bytes("value", _read_value(options.value))
-    if options.expect is not None:
-        arguments |= put_bytes("expected", options.expect.encode(errors="surrogateescape"))
+@app.command(
+    "cas",
+    examples=[
+        "ctl cas lock/a me --absent",
+        "ctl cas config/color red --expect blue",
+        "ctl cas config/color red --revision 7",
+    ],
+)
+def compare_and_swap(
+    *,
+    key: Key,
+    value: Annotated[str, typer.Argument(metavar="VALUE", help="New value; `-` reads stdin.")],
+    expect: Annotated[
+        str | None, typer.Option("--expect", metavar="VALUE", help="Expect this current value.")
+    ] = None,
+    revision: Annotated[
+        int | None, _number_option("--revision", "N", "Expect this `mod_revision`.")
+    ] = None,
+    absent: Annotated[
+        bool, typer.Option("--absent", help="Expect that the key does not exist.")
+    ] = False,
+    lease: Lease = 0,
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Set a key only if it is in the expected state (compare-and-swap).
+
+    Pass exactly one of `--expect`, `--revision` and `--absent`. Exits with code 6 if the comparison
+    fails.
+    """
+    require_one_of({"--expect": expect, "--revision": revision, "--absent": absent})
+    arguments: dict[str, Any] = {"value": _read_value(value)}
+    if expect is not None:
+        arguments["expected"] = expect.encode(errors="surrogateescape")
     else:
-        arguments["expected_revision"] = 0 if options.absent else options.revision
-    answer = open_link(options).write("cas", key=options.key, lease=options.lease, **arguments)
-    print_one(options.output, WRITTEN, answer)
-    return exit_codes.OK
+        arguments["expected_revision"] = revision or 0
+    print_one(output, WRITTEN, cluster.connect().call("cas", key=key, lease=lease, **arguments))
 
 
-def run_txn(options: argparse.Namespace) -> int:
-    """`txn FILE`: `{"compares": [...], "then": [...], "else": [...]}`."""
+@app.command(
+    "txn",
+    examples=[
+        "ctl txn transfer.json",
+        """ctl txn - <<< '{"then": [{"op": "put", "key": "a", "value": "1"}]}'""",
+    ],
+)
+def transaction(
+    *,
+    file: Annotated[
+        str, typer.Argument(metavar="[FILE]", help="JSON file; `-` reads stdin.")
+    ] = "-",
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Run a transaction from a JSON file.
+
+    The file contains an object with the lists `compares`, `then` and `else`; see
+    docs/reference/kv-api.md. Exits with code 6 if a comparison fails, after running `else`.
+    """
     try:
-        text = sys.stdin.read() if options.file == "-" else Path(options.file).read_text()
-        document = json.loads(text)
+        document = json.loads(sys.stdin.read() if file == "-" else Path(file).read_text())
     except (OSError, ValueError) as error:
-        raise InvalidRequest(f"`{options.file}` is no transaction: {error}") from error
+        raise InvalidRequest(f"cannot read a transaction from `{file}`: {error}") from error
     if not isinstance(document, dict) or set(document) - {"compares", "then", "else"}:
-        raise InvalidRequest("a transaction is an object of `compares`, `then` and `else`")
-    answer = open_link(options).write("txn", **document)
-    if options.output in ("json", "jsonl"):
-        print_one(options.output, (), answer)
+        raise InvalidRequest(
+            "invalid transaction: expected a JSON object with `compares`, `then` and `else`"
+        )
+    response = cluster.connect().call("txn", **document)
+    if output in ("json", "jsonl"):
+        print_one(output, (), response)
     else:
-        print("then" if answer["succeeded"] else "else", answer["revision"])
-        print_rows(options.output, ("exists", "value", "deleted", "version"), answer["results"])
-    return exit_codes.OK if answer["succeeded"] else exit_codes.COMPARE_FAILED
+        print("then" if response["succeeded"] else "else", response["revision"])
+        print_rows(output, ("exists", "value", "deleted", "version"), response["results"])
+    if not response["succeeded"]:
+        raise typer.Exit(exit_codes.COMPARE_FAILED)
 
 
-def run_scan(options: argparse.Namespace) -> int:
-    """`scan PREFIX`."""
-    columns: tuple[str, ...] = ("key",) if options.keys else RECORD
-    if options.output == "plain" and not options.keys:
-        columns = ("key", "value")
-    print_rows(options.output, columns, _scan(options))
-    return exit_codes.OK
+@app.command(
+    "scan",
+    examples=["ctl scan config/ -o table", "ctl scan --keys", "ctl scan --limit 10 -o jsonl"],
+)
+def scan(
+    *,
+    prefix: Annotated[
+        str, typer.Argument(metavar="[PREFIX]", help="Key prefix. Default: all keys.")
+    ] = "",
+    limit: Limit = 0,
+    keys_only: KeysOnly = False,
+    revision: Revision = 0,
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """List the keys with a prefix, in order and at a single revision."""
+    _print_records(output, _scan(cluster, prefix, limit, revision, keys_only=keys_only), keys_only)
 
 
-def _scan(options: argparse.Namespace) -> Iterator[dict[str, Any]]:
-    link = open_link(options)
-    after, revision, left = "", options.revision, options.limit or sys.maxsize
+def _print_records(output: str, records: Iterator[dict[str, Any]], keys_only: bool) -> None:
+    columns = ("key", "value") if output == "plain" else RECORD
+    print_rows(output, ("key",) if keys_only else columns, records)
+
+
+def _scan(
+    cluster: ClusterOptions, prefix: str, limit: int, revision: int, *, keys_only: bool
+) -> Iterator[dict[str, Any]]:
+    client, after, left = cluster.connect(), "", limit or sys.maxsize
     while left:
-        page = link.read(
-            "scan", prefix=options.prefix, after=after, limit=min(left, PAGE_SIZE),
-            revision=revision, keys_only=options.keys,
+        page = client.call(
+            "scan", prefix=prefix, after=after, limit=min(left, PAGE_SIZE), revision=revision,
+            keys_only=keys_only,
         )  # fmt: skip
         yield from page["items"]
         left -= len(page["items"])
@@ -200,74 +250,88 @@ def _scan(options: argparse.Namespace) -> Iterator[dict[str, Any]]:
         revision, after = page["revision"], page["items"][-1]["key"]
 
 
-def run_watch(options: argparse.Namespace) -> int:
-    """`watch KEY`, until it is interrupted or has seen `--count` changes."""
+@app.command(
+    "watch", examples=["ctl watch config/ --prefix", "ctl watch config/color --from 7 -o jsonl"]
+)
+def watch(
+    *,
+    key: Key,
+    is_prefix: IsPrefix = False,
+    first: Annotated[
+        int, _number_option("--from", "N", "Start at revision N. Default: the next change.")
+    ] = 0,
+    count: Annotated[
+        int, _number_option("--count", "N", "Exit after N changes. Default: run until Ctrl-C.")
+    ] = 0,
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Print changes to a key as they happen.
+
+    If a member fails, the watch resumes on another one without losing or repeating a change.
+    """
+
+    def report(error: ClientError) -> None:
+        print_error(f"{error.message}; the watch resumes when a member responds")
+
+    changes = cluster.connect().watch(key, prefix=is_prefix, from_revision=first, on_outage=report)
+    streaming = "jsonl" if output in ("json", "jsonl") else "plain"
     columns = ("revision", "kind", "key", "value")
-    output = "jsonl" if options.output == "json" else options.output
-    output = "plain" if output == "table" else output
-    print_rows(output, columns, _watch(options))
-    return exit_codes.OK
+    print_rows(streaming, columns, itertools.islice(changes, count or None))
 
 
-def _watch(options: argparse.Namespace) -> Iterator[dict[str, Any]]:
-    """Fails when no member answers at first; once it has begun, it waits for one to come back."""
-    link, place, left = open_link(options), WatchPlace(options.first), options.count or sys.maxsize
-    has_begun = is_told = False
-    while True:
-        events = link.stream(
-            "watch", silence_s=WATCH_SILENCE_S, key=options.key, prefix=options.prefix,
-            from_revision=place.next_revision,
-        )  # fmt: skip
-        try:
-            for event in events:
-                has_begun, is_told = True, False
-                for change in place.take(event):
-                    yield change
-                    left -= 1
-                    if not left:
-                        return
-        except ConnectionLost:
-            pass  # Another member goes on at the next revision.
-        except (ClusterUnreachable, RequestTimeout) as error:
-            if not has_begun:
-                raise
-            if not is_told:
-                print_error(f"{error.message}; the watch goes on when a member answers")
-                is_told = True
-        place.resume()
-        time.sleep(RESUME_PAUSE_S)
+@app.command("compact", examples=["ctl compact 1000"])
+def compact(
+    *,
+    revision: Annotated[
+        int,
+        typer.Argument(metavar="REVISION", parser=whole_number, help="Revision to compact up to."),
+    ],
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Discard the history of changes up to a revision."""
+    print_one(output, ("compacted",), cluster.connect().call("compact", revision=revision))
 
 
-def run_compact(options: argparse.Namespace) -> int:
-    """`compact REVISION`."""
-    answer = open_link(options).write("compact", revision=options.revision)
-    print_one(options.output, ("compacted",), answer)
-    return exit_codes.OK
+leases = app.group("lease", "Manage leases, which delete their keys when they expire.")
 
 
-def run_lease_grant(options: argparse.Namespace) -> int:
-    """`lease grant DURATION`."""
-    answer = open_link(options).write("lease_grant", ttl_ms=options.ttl)
-    columns = ("lease",) if options.output == "plain" else ("lease", "ttl_ms")
-    print_one(options.output, columns, answer)
-    return exit_codes.OK
+@leases.command("grant", examples=["ctl lease grant 30s"])
+def grant_lease(
+    *,
+    ttl_ms: Annotated[
+        int, typer.Argument(metavar="DURATION", parser=duration_ms, help="TTL, such as `30s`.")
+    ],
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Create a lease and print its ID."""
+    columns = ("lease",) if output == "plain" else ("lease", "ttl_ms")
+    print_one(output, columns, cluster.connect().call("lease_grant", ttl_ms=ttl_ms))
 
 
-def run_lease(options: argparse.Namespace) -> int:
-    """`lease keepalive|revoke|show ID`."""
-    link = open_link(options)
-    if options.subverb == "show":
-        answer = link.read("lease_show", lease=options.lease)
-        columns: tuple[str, ...] = ("lease", "ttl_ms", "left_ms", "keys")
-    else:
-        answer = link.write(f"lease_{options.subverb}", lease=options.lease)
-        columns = ("lease", "deleted") if options.subverb == "revoke" else ("lease", "ttl_ms")
-    print_one(options.output, columns, answer)
-    return exit_codes.OK
+@leases.command("keepalive", examples=["ctl lease keepalive 83"])
+def renew_lease(*, lease: LeaseId, cluster: Cluster, output: Output) -> None:
+    """Renew a lease once, for its full TTL."""
+    print_one(output, ("lease", "ttl_ms"), cluster.connect().call("lease_keepalive", lease=lease))
 
 
-def run_lease_list(options: argparse.Namespace) -> int:
-    """`lease list`."""
-    leases = open_link(options).read("lease_list")["leases"]
-    print_rows(options.output, ("lease",), [{"lease": lease} for lease in leases])
-    return exit_codes.OK
+@leases.command("revoke", examples=["ctl lease revoke 83"])
+def revoke_lease(*, lease: LeaseId, cluster: Cluster, output: Output) -> None:
+    """End a lease and delete its keys."""
+    print_one(output, ("lease", "deleted"), cluster.connect().call("lease_revoke", lease=lease))
+
+
+@leases.command("show", examples=["ctl lease show 83 --json"])
+def show_lease(*, lease: LeaseId, cluster: Cluster, output: Output) -> None:
+    """Show the remaining time and the keys of a lease."""
+    columns = ("lease", "ttl_ms", "left_ms", "keys")
+    print_one(output, columns, cluster.connect().call("lease_show", lease=lease))
+
+
+@leases.command("list", examples=["ctl lease list"])
+def list_leases(*, cluster: Cluster, output: Output) -> None:
+    """List all leases."""
+    found = cluster.connect().call("lease_list")["leases"]
+    print_rows(output, ("lease",), [{"lease": lease} for lease in found])

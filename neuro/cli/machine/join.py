@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.cli import exit_codes
 from neuro.cli.app import App, fail
-from neuro.cli.ctl.inviting import describe_end
+from neuro.cli.ctl.join_tokens import format_expiry
 from neuro.cli.local.loading import ACCEPT_SERVE_OPTIONS
 from neuro.cli.machine import home as homes
 from neuro.cli.machine.home import PORT, PORT_COUNT, AddressOption, Home, PortOption
@@ -158,7 +158,7 @@ def _send_join_request(token: Token, key: ec.EllipticCurvePrivateKey, **fields: 
     except NoAnswer as error:
         if time.time() <= token.ends_s:
             raise
-        text = f"the join token expired at {describe_end(token)}, and {error.message}"
+        text = f"the join token expired at {format_expiry(token)}, and {error.message}"
         raise EnrolmentError(text, hint=INVITE) from error
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from neuro.cli.app import App, fail
-from neuro.cli.ctl.inviting import describe_end, invite
+from neuro.cli.ctl.join_tokens import create_token, format_expiry
 from neuro.cli.local.loading import ACCEPT_SERVE_OPTIONS
 from neuro.cli.machine import home as homes
 from neuro.cli.machine.home import (
@@ -28,7 +28,7 @@ from neuro.cli.machine.home import (
 )
 from neuro.cli.machine.service import Service, stop_idle_node
 from neuro.cli.messages import print_warnings
-from neuro.cli.store_link import StoreLink
+from neuro.cluster.client.blocking import BlockingClient
 from neuro.cluster.enrolment.doorkeeper import MEMBER_DAYS
 from neuro.cluster.log.membership_record import MembershipRecord
 from neuro.cluster.trust import ca
@@ -145,14 +145,14 @@ def _print_join_commands(service: Service, count: int) -> None:
         return
     names = ("ca", "certificate", "key")
     tls = ca.make_client_context(ca.TlsFiles(*(values[f"cluster.tls_{n}_file"] for n in names)))
-    link = StoreLink([values["cluster.client_bind"]], timeout_ms=_LINK_MS, tls=tls)
-    tokens = [invite(link) for _ in range(count)]
+    client = BlockingClient([values["cluster.client_bind"]], timeout_ms=_LINK_MS, tls=tls)
+    tokens = [create_token(client) for _ in range(count)]
     own = homes.find_own_address(values)
     print(
         f"\nOther nodes reach this host at {own.host}. Open TCP ports {own.port} to "
         f"{own.port + PORT_COUNT - 1} between all nodes.\n"
         "Run one of these commands on each new host. Each join token admits one node and expires\n"
-        f"at {describe_end(tokens[0])}. Treat it like a password.\n"
+        f"at {format_expiry(tokens[0])}. Treat it like a password.\n"
         "To create more tokens, run `neurocache ctl join-token create`.\n"
     )
     # If this node needed `--insecure` to listen, the others need it too.

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from neuro.cluster.api.request_limits import check_value
@@ -26,12 +26,14 @@ from neuro.cluster.client.errors import (
 )
 from neuro.cluster.client.retrying import (
     PAUSE_MS_MAX,
+    PAUSE_MS_MIN,
     TIMEOUT_MS,
     WATCH_SILENCE_S,
     Attempts,
     ConnectionLost,
     MemberSilent,
     WatchPlace,
+    check_serves,
 )
 from neuro.units import Address, parse_address
 
@@ -44,6 +46,8 @@ WRITES_IN_FLIGHT_MAX: Final = 100
 READS: Final = frozenset(
     {"get", "scan", "lease_list", "lease_show", "status", "health", "members", "alarms"}
 )
+_WITHOUT_LEADER: Final = frozenset({"status", "alarms", "snapshot_take"})
+"""Operations that a member runs by itself."""
 
 
 class Client:
@@ -55,6 +59,7 @@ class Client:
         *,
         timeout_ms: int = TIMEOUT_MS,
         tls: ssl.SSLContext | None = None,
+        fails_fast: bool = False,
     ) -> None:
         """Connects at the first request.
 
@@ -62,7 +67,10 @@ class Client:
             endpoints: Client addresses of members, one or more.
             timeout_ms: For each call with all its repetitions.
             tls: For members that ask for certificates.
+            fails_fast: For short-lived programs. Give up as soon as no endpoint accepts
+                connections, and check that a member has a leader before sending it a request.
         """
+        self._fails_fast = fails_fast
         self._endpoints = [
             item if isinstance(item, Address) else parse_address(item) for item in endpoints
         ]
@@ -152,6 +160,8 @@ class Client:
                 if attempts.share_s(left_s) == left_s and attempts.says_nothing_new(error, left_s):
                     break
                 self._judge(attempts, error, is_read=is_read)
+                if self._fails_fast and attempts.is_hopeless:
+                    break
             else:
                 self._prefer(attempts.endpoint)
                 return answer
@@ -165,6 +175,9 @@ class Client:
         try:
             async with asyncio.timeout(attempts.share_s(left_s)) as limit:
                 connection = await self._connect(endpoint)
+                is_local = message["op"] in _WITHOUT_LEADER or message.get("local")
+                if self._fails_fast and not is_local:
+                    check_serves(endpoint, await connection.request({"op": "status"}))
                 if not attempts.is_repeatable:
                     await connection.greet()
                     limit.reschedule(deadline_s)
@@ -260,8 +273,33 @@ class Client:
                 return
             revision, after = page["revision"], page["items"][-1]["key"]
 
+    async def stream(self, op: str, *, silence_s: float) -> AsyncIterator[Message]:
+        """Yield the events of a streaming operation from the first member that responds.
+
+        Raises:
+            ConnectionLost: The connection ended, or no event arrived for `silence_s`.
+        """
+        await self.call("status")
+        endpoint = self._endpoints[self._preferred]
+        try:
+            async with asyncio.timeout(silence_s):
+                connection = await self._connect(endpoint)
+            number = connection.open_stream({"op": op})
+            while True:
+                async with asyncio.timeout(silence_s):
+                    event = await connection.next_event(number)
+                yield event
+        except TimeoutError:
+            raise MemberSilent(f"`{endpoint}` has stopped responding") from None
+
     async def watch(
-        self, key: str, *, prefix: bool = False, from_revision: int = 0, previous: bool = False
+        self,
+        key: str,
+        *,
+        prefix: bool = False,
+        from_revision: int = 0,
+        previous: bool = False,
+        on_outage: Callable[[ClientError], None] | None = None,
     ) -> AsyncIterator[Message]:
         """Changes in order, each once, over lost connections and members.
 
@@ -270,6 +308,7 @@ class Client:
             prefix: Whether `key` is a prefix.
             from_revision: The first revision to report; 0 for whatever comes next.
             previous: Whether to tell what was there before.
+            on_outage: Called once each time that no member can continue the watch.
 
         Raises:
             Compacted: the changes wanted are forgotten; read anew and go on from there.
@@ -277,7 +316,7 @@ class Client:
         message = {"op": "watch", "key": key, "prefix": prefix, "previous": previous}
         place = WatchPlace(from_revision)
         attempts = Attempts(self._endpoints, self._preferred, is_repeatable=True)
-        has_begun = False
+        has_begun = is_reported = False
         while True:
             endpoint = attempts.endpoint
             try:
@@ -291,7 +330,7 @@ class Client:
                     while True:
                         async with asyncio.timeout(WATCH_SILENCE_S):
                             event = await connection.next_event(number)
-                        has_begun = True
+                        has_begun, is_reported = True, False
                         for change in place.take(event):
                             yield change
                         attempts = Attempts(
@@ -306,6 +345,9 @@ class Client:
                     raise
             if not has_begun and attempts.is_hopeless:
                 raise attempts.explain(self._timeout_ms, is_read=True)
+            if on_outage is not None and not is_reported and attempts.pause_ms > PAUSE_MS_MIN:
+                is_reported = True
+                on_outage(attempts.explain(self._timeout_ms, is_read=True))
             place.resume()
             await asyncio.sleep(max(attempts.pause_ms, PAUSE_MS_MAX // 10) / 1_000)
 

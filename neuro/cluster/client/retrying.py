@@ -8,6 +8,7 @@ share of the time, so that the others are asked as well.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -225,6 +226,8 @@ def make_unreachable(endpoint: Address, error: OSError) -> ClusterUnreachable:
     """The failure to connect: nothing was sent."""
     # Those of TLS are told by their attributes: a client without TLS does not load `ssl`.
     reason, code = error.strerror or str(error), "cluster_unreachable"
+    if error.errno and reason.startswith("Connect call failed"):  # asyncio hides the cause
+        reason = os.strerror(error.errno)
     text = f"cannot connect to `{endpoint}`: {reason}"
     if untrusted := getattr(error, "verify_message", ""):
         text = f"the certificate of `{endpoint}` is not trusted: {untrusted}"

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cli.store_link import StoreLink
 from neuro.cluster.api.permissions import ClientRole, Forbidden, check_allowed
 from neuro.cluster.api.requests import Requests
 from neuro.cluster.api.server import ClientApi, refuse_clients
 from neuro.cluster.api.stream import Streams
+from neuro.cluster.client.blocking import BlockingClient
 from neuro.cluster.client.client import Client
 from neuro.cluster.client.errors import ClientError
 from neuro.cluster.trust import ca
@@ -101,9 +101,9 @@ async def test_whatever_is_asked_is_refused_with_the_reason_and_certainly() -> N
                     await call
                 assert caught.value.remote_code == "no_store"
                 assert caught.value.is_certain
-        link = StoreLink([address], timeout_ms=5_000)
+        blocking = BlockingClient([address], timeout_ms=5_000)
         with pytest.raises(ClientError, match="there is none here"):
-            await asyncio.to_thread(link.write, "put", key="k", value="v")
+            await asyncio.to_thread(blocking.call, "put", key="k", value="v")
         reader, writer = await asyncio.open_connection(*address)
         writer.write(b"\xff\xff\xff\xff nonsense")
         assert await reader.read() == b"", "what is no frame ends the connection"

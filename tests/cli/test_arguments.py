@@ -1,15 +1,16 @@
-"""The command line takes the order and the spellings that people bring from other programs."""
+"""Argument order, deprecated spellings, and the suggestions after a mistake."""
 
 from __future__ import annotations
+
+from pathlib import Path
 
 import pytest
 
 from neuro.cli import exit_codes
-from neuro.cli.ctl.command import _parse
-from neuro.cli.ctl.habits import HABITS
 from neuro.cli.main import main
-from neuro.cli.serve_words import arrange
+from neuro.cli.serve import read_flags
 from neuro.units import Address
+from tests.cli.parsing import parse, parse_context, unwrap
 from tests.cli.store_terminal import Running, Terminal
 
 
@@ -21,45 +22,64 @@ def test_options_may_stand_anywhere(ctl: Terminal, running: Running) -> None:
         [f"--endpoints={endpoints}", "--timeout", "5s", "put", "a", "b"],
         ["put", "--endpoints", endpoints, "a", "b"],
         ["put", "a", "--endpoints", endpoints, "b"],
-        ["-endpoints", endpoints, "put", "a", "b"],
         ["--lease", "0", "put", "a", "b"],
     ):
         assert ctl.run(*words) == exit_codes.OK, words
-    for words in (["-o", "json", "get", "a"], ["get", "-ojson", "a"], ["get", "a", "-o=json"]):
+    for words in (["-o", "json", "get", "a"], ["get", "-ojson", "a"], ["--json", "get", "a"]):
         assert ctl.run(*words) == exit_codes.OK
         assert ctl.document["value"] == "b"
     assert ctl.run("members", "-o", "json", "list") == exit_codes.OK
     assert len(ctl.document) == 3
 
 
-def test_the_words_of_etcdctl_work(ctl: Terminal, running: Running) -> None:
+def test_get_reads_prefixes_and_past_revisions(ctl: Terminal, running: Running) -> None:
     url = f"http://{running.cluster.endpoints[0]}"
     assert ctl.run("put", "a/1", stdin=b"one") == ctl.run("put", "a/2", "two") == exit_codes.OK
     assert ctl.run("get", "--prefix", "a/") == exit_codes.OK
     assert ctl.out == "a/1\tone\na/2\ttwo\n"
-    assert ctl.run("get", "a/", "--prefix", "--keys-only", "--limit=1") == exit_codes.OK
+    assert ctl.run("get", "a/", "--prefix", "--keys", "--limit=1") == exit_codes.OK
     assert ctl.out == "a/1\n"
     ctl.run("put", "a/1", "uno")
-    assert ctl.run("get", "a/1", "--rev=1") == exit_codes.OK
+    assert ctl.run("get", "a/1", "--revision=1") == exit_codes.OK
     assert ctl.raw == b"one"
-    assert ctl.run("get", "a/", "--rev=1") == exit_codes.NOT_FOUND
-    for words in (["member", "list", "-w", "json"], ["-w", "json", "endpoint", "health"]):
+    assert ctl.run("get", "a/", "--revision=1") == exit_codes.NOT_FOUND
+    for words in (["members", "list", "--json"], ["-o", "json", "health"]):
         assert ctl.run(*words) == exit_codes.OK
         assert len(ctl.document) == 3
-    assert ctl.run("endpoint", "status", "--endpoints", url, "--write-out=json") == exit_codes.OK
+    assert ctl.run("status", "--endpoints", url, "--output=json") == exit_codes.OK
     assert len(ctl.document) == 1
-    assert ctl.run("alarm", "list", "-w", "simple") == exit_codes.OK
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", sorted(HABITS.verbs))
-def test_each_word_of_another_program_leads_to_a_verb(
-    name: str, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("ctl line", "ctl overload"),
+        ("ctl members invite --witness", "ctl join-token create --witness"),
+        ("ctl --json members uninvite", "ctl join-token revoke --json"),
+        ("ctl join-token create --valid 5m --valid=6m", "ctl join-token create --ttl 6m"),
+        ("ctl members replace 3 --valid 5m", "ctl members replace 3 --ttl 5m"),
+        (
+            "ctl config push f --taste 2m --note --taste",
+            "ctl config push f --canary 2m --note=--taste",
+        ),
+    ],
+)  # dialect: ok
+def test_a_deprecated_spelling_works_and_warns_once(
+    old: str, new: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with pytest.raises(SystemExit) as ended:
-        _parse([*name.split(), "--help"])
-    assert ended.value.code == 0
-    assert "usage: neurocache ctl " in capsys.readouterr().out
+    current = parse_context(new.split())
+    assert capsys.readouterr().err == ""
+    deprecated = parse_context(old.split())
+    assert (deprecated.command_path, deprecated.params) == (current.command_path, current.params)
+    (warning,) = capsys.readouterr().err.splitlines()
+    assert "is deprecated; use" in warning
+
+
+def test_prefetch_is_an_alias_without_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    assert parse_context(["ctl", "prefetch", "status"]).command_path.startswith(
+        "neurocache ctl predict"
+    )
+    assert capsys.readouterr().err == ""
 
 
 def test_a_value_may_begin_with_a_dash(ctl: Terminal) -> None:
@@ -80,7 +100,7 @@ def test_a_value_may_begin_with_a_dash(ctl: Terminal) -> None:
         (["promote", "3"], "neurocache ctl members promote"),
         (["config", "unset"], "neurocache ctl config --help"),
         (["get", "a", "--prefx"], "--prefix"),
-        (["get", "a", "--cacert", "x"], "--tls-cert FILE"),
+        (["get", "a", "--tls-ca", "x"], "--tls-cert FILE"),
         (["purge", "--endpoints", "h:1", "http://h/"], "`--admin HOST:PORT`"),
         (["qqq"], "neurocache ctl --help"),
     ],
@@ -88,9 +108,7 @@ def test_a_value_may_begin_with_a_dash(ctl: Terminal) -> None:
 def test_an_unknown_word_is_answered_with_the_nearest_one(
     words: list[str], hint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with pytest.raises(SystemExit) as ended:
-        main(["ctl", *words])
-    assert ended.value.code == exit_codes.USAGE
+    assert main(["ctl", *words]) == exit_codes.USAGE
     error, *rest = capsys.readouterr().err.splitlines()
     assert len(error) < 80
     assert len(rest) == 1
@@ -104,11 +122,7 @@ def test_an_unknown_word_is_answered_with_the_nearest_one(
 def test_help_is_given_wherever_it_is_asked_for(
     words: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    try:
-        code: object = main(words)
-    except SystemExit as end:
-        code = end.code
-    assert code == exit_codes.OK
+    assert main(words) == exit_codes.OK
     assert "usage: neurocache" in capsys.readouterr().out.lower()
 
 
@@ -116,37 +130,35 @@ def test_help_is_given_wherever_it_is_asked_for(
 def test_a_missing_verb_is_answered_with_all_of_them(
     words: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with pytest.raises(SystemExit) as ended:
-        main(words)
-    assert ended.value.code == exit_codes.USAGE
+    assert main(words) == exit_codes.USAGE
     shown = capsys.readouterr()
     assert shown.out == ""
-    assert shown.err.startswith(f"usage: neurocache {words[0]}")
+    assert unwrap(shown.err).startswith(f"Usage: neurocache {words[0]}")
 
 
 def test_admin_addresses_are_read_as_they_are_copied() -> None:
     for text in (":9001", "9001", "http://127.0.0.1:9001", "http://127.0.0.1:9001/"):
-        assert _parse(["--admin", text, "config", "show"]).admin == Address("127.0.0.1", 9001)
+        assert parse(["ctl", "--admin", text, "config", "show"])["admin"] == Address(
+            "127.0.0.1", 9001
+        )
 
 
-def test_a_node_of_this_machine_is_named_by_its_number() -> None:
-    for verb in ("status", "health", "stat", "purge", "log"):
-        assert _parse([verb, "--node", "2"]).admin == Address("127.0.0.1", 9002)
+def test_node_selects_a_local_node_by_its_id(capsys: pytest.CaptureFixture[str]) -> None:
+    for command in (["status"], ["health"], ["stat"], ["purge", "--all"], ["log"]):
+        assert main(["ctl", *command, "--node", "987"]) == exit_codes.UNREACHABLE
+        assert "`127.0.0.1:9987`" in capsys.readouterr().err
 
 
-def test_serve_takes_options_as_other_servers_do() -> None:
-    given = ["-c", "a.toml", "-origin=:9000", "--access_log", "--insecure=false", "--memory=4G"]
-    assert arrange(given) == [
-        *("--config", "a.toml", "--origin", ":9000", "--access-log", "--no-insecure"),
-        *("--memory", "4G"),
-    ]
+def test_serve_accepts_underscores_and_values_for_switches() -> None:
+    given = ["-c", "a.toml", "--origin=:9000", "--access_log", "--insecure=false", "--memory=4G"]
+    flags = {"--origin": ":9000", "--access-log": "true", "--insecure": "false", "--memory": "4G"}
+    assert read_flags(given) == (flags, Path("a.toml"), False)
 
 
 @pytest.mark.parametrize(
     ("words", "hint"),
     [
         (["--orign", "x"], "--origin"),
-        (["--port", "80"], "--edge"),
         (["http://localhost:9000"], "neurocache serve --origin http://localhost:9000"),
         (["site.toml"], "neurocache serve --config site.toml"),
         (["--origin"], "neurocache serve --help"),

@@ -1,0 +1,84 @@
+"""`neurocache ctl join-token`: create and revoke the tokens that admit new nodes.
+
+The secret is generated here and printed only on stdout. No member ever stores it.
+"""
+
+import sys
+import time
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from neuro.cli.app import App
+from neuro.cli.ctl.cluster_options import Cluster
+from neuro.cli.ctl.options import Output
+from neuro.cli.parsers import duration, duration_ms
+from neuro.cli.rows import print_one
+from neuro.units import parse_address
+
+if TYPE_CHECKING:
+    from neuro.cluster.client.blocking import BlockingClient
+    from neuro.cluster.enrolment.token import Token
+
+DEFAULT_TTL_MS: Final = duration("1h")
+RENAMED: Final = {"--valid": "--ttl"}  # dialect: ok
+
+Ttl = Annotated[
+    int,
+    typer.Option(
+        "--ttl", metavar="DURATION", parser=duration_ms, help="How long the join token is valid."
+    ),
+]
+Witness = Annotated[
+    bool, typer.Option("--witness", help="Add a witness, which votes but does not store data.")
+]
+
+app = App()
+tokens = app.group("join-token", "Create and revoke tokens that let new nodes join the cluster.")
+
+
+def create_token(client: "BlockingClient", **arguments: int) -> "Token":
+    """Register a new join token; `arguments` are those of the `invite` operation."""
+    from neuro.cluster.enrolment import token  # noqa: PLC0415 (imports cryptography)
+
+    secret = token.draw_secret()
+    made = client.call("invite", invitation=token.name_invitation(secret), **arguments)
+    endpoint, ca_digest = parse_address(made["door"]), bytes.fromhex(made["authority"])
+    return token.Token(endpoint, ca_digest, secret, made["ends_s"])
+
+
+def format_expiry(token: "Token") -> str:
+    """Format the time at which a token expires."""
+    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(token.ends_s))
+
+
+def print_join_command(output: str, token: "Token") -> None:
+    """Print the command for the new host on stdout, and the instructions on stderr."""
+    if output in ("json", "jsonl"):
+        print_one(output, (), {"token": token.to_text(), "ends_s": token.ends_s})
+        return
+    print(
+        f"Run this on the new host. It works once, until {format_expiry(token)}. "
+        "Treat it like a password:",
+        file=sys.stderr,
+    )
+    print(f"neurocache join {token.to_text()}")
+
+
+@tokens.command(
+    "create",
+    examples=["ctl join-token create", "ctl join-token create --witness --ttl 10m"],
+    renamed=RENAMED,
+)
+def create(
+    *, witness: Witness = False, ttl_ms: Ttl = DEFAULT_TTL_MS, cluster: Cluster, output: Output
+) -> None:
+    """Print a join command that adds one host to the cluster."""
+    token = create_token(cluster.connect(), witness=witness, replaces=0, valid_s=ttl_ms // 1_000)
+    print_join_command(output, token)
+
+
+@tokens.command("revoke", examples=["ctl join-token revoke"])
+def revoke(*, cluster: Cluster, output: Output) -> None:
+    """Revoke all join tokens that have not added a member yet."""
+    print_one(output, ("withdrawn",), cluster.connect().call("uninvite"))

@@ -1,0 +1,291 @@
+"""`neurocache ctl members` and `alarm`: list and change the members of the cluster."""
+
+import json
+import sys
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from neuro.cli import exit_codes
+from neuro.cli.admin_client import fetch
+from neuro.cli.app import App, fail
+from neuro.cli.ctl import join_tokens
+from neuro.cli.ctl.cluster_options import Cluster, ClusterOptions
+from neuro.cli.ctl.options import Output
+from neuro.cli.parsers import duration, duration_ms, whole_number
+from neuro.cli.rows import print_one, print_rows
+from neuro.cluster.client.errors import ClientError
+from neuro.errors import AdminError
+from neuro.units import parse_address
+
+if TYPE_CHECKING:
+    from neuro.cluster.client.blocking import BlockingClient
+
+MEMBER: Final = ("node", "role", "leader", "raft_address", "client_address", "version")
+POLL_S: Final = 0.5
+REPORT_INTERVAL_S: Final = 5.0
+SILENT_S: Final = 3.0
+"""A running member responds to the leader several times per second."""
+TRANSIENT: Final = frozenset(
+    {
+        *("change_pending", "not_leader", "outcome_unknown", "request_timeout"),
+        *("cluster_unreachable", "raft_busy", "raft_transferring", "replica_timeout"),
+    }
+)
+"""Errors that an election or a membership change in progress can cause."""
+_RAFT_HELP: Final = "Address at which the other members reach the new member."
+
+NodeId = Annotated[int, typer.Argument(metavar="ID", parser=whole_number, help="Node ID.")]
+ClientAddress = Annotated[
+    str,
+    typer.Argument(metavar="[CLIENT-ADDRESS]", help="Address at which clients reach the member."),
+]
+
+app = App()
+members = app.group("members", "List, add, remove, promote and replace cluster members.")
+
+
+@members.command("list", examples=["ctl members list -o table"])
+def list_members(*, cluster: Cluster, output: Output) -> None:
+    """List the members of the cluster."""
+    print_rows(output, MEMBER, cluster.connect().call("members")["members"])
+
+
+def _change(cluster: ClusterOptions, output: str, **change: Any) -> None:
+    print_rows(output, MEMBER, cluster.connect().call("member_change", changes=[change])["members"])
+
+
+@members.command(
+    "add",
+    examples=[
+        "ctl members add 4 10.0.0.4:7004 10.0.0.4:3004",
+        "ctl members add 5 10.0.0.5:7005 --witness",
+    ],
+)
+def add(
+    *,
+    node: NodeId,
+    raft_address: Annotated[str, typer.Argument(metavar="RAFT-ADDRESS", help=_RAFT_HELP)],
+    client_address: ClientAddress = "",
+    learner: Annotated[
+        bool, typer.Option("--learner", help="Do not promote the member automatically.")
+    ] = False,
+    witness: join_tokens.Witness = False,
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Add a member by its addresses.
+
+    The member starts as a learner. It becomes a voter when it has caught up, unless the cluster
+    already has 7 voters.
+    """
+    if learner and witness:
+        fail("`--learner` and `--witness` cannot be combined")
+    _change(
+        cluster,
+        output,
+        kind="add_witness" if witness else "add_learner",
+        node=node,
+        promote=not (learner or witness),
+        address=f"{raft_address} {client_address}".rstrip(),
+    )
+
+
+@members.command("remove", examples=["ctl members remove 3"])
+def remove(*, node: NodeId, cluster: Cluster, output: Output) -> None:
+    """Remove a member. Its ID can never be used again."""
+    _warn_about_delegation(cluster, node)
+    _change(cluster, output, kind="remove", node=node)
+
+
+@members.command("promote", examples=["ctl members promote 4"])
+def promote(*, node: NodeId, cluster: Cluster, output: Output) -> None:
+    """Make a learner a voter."""
+    _change(cluster, output, kind="add_voter", node=node)
+
+
+@members.command(
+    "replace",
+    examples=["ctl members replace 3", "ctl members replace 3 4 10.0.0.4:7004 10.0.0.4:3004"],
+    renamed=join_tokens.RENAMED,
+)
+def replace(
+    *,
+    old: Annotated[
+        int, typer.Argument(metavar="OLD", parser=whole_number, help="ID of the member to replace.")
+    ],
+    new: Annotated[
+        int | None,
+        typer.Argument(metavar="[NEW]", parser=whole_number, help="ID of the new member."),
+    ] = None,
+    raft_address: Annotated[
+        str | None, typer.Argument(metavar="[RAFT-ADDRESS]", help=_RAFT_HELP)
+    ] = None,
+    client_address: ClientAddress = "",
+    ttl_ms: join_tokens.Ttl = join_tokens.DEFAULT_TTL_MS,
+    wait_ms: Annotated[
+        int,
+        typer.Option(
+            "--wait",
+            metavar="DURATION",
+            parser=duration_ms,
+            help="How long to wait for the new member to catch up.",
+        ),
+    ] = duration("10m"),
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Replace a member with a new one, as soon as the new one has caught up.
+
+    With only OLD, print a join command for the new host. The cluster then does the rest.
+
+    With NEW and its addresses, add the new member as a learner. Start it before or during this
+    command, with `neurocache serve --id NEW --join --peers ...`. When it has the complete state, it
+    replaces the old member in one step.
+
+    If it does not catch up in time, the exit code is 8 and the old member stays. Repeat the command
+    to continue, or cancel with `neurocache ctl members remove NEW`.
+    """
+    _warn_about_delegation(cluster, old)
+    client = cluster.connect()
+    if new is None:
+        valid_s = ttl_ms // 1_000
+        token = join_tokens.create_token(client, witness=False, replaces=old, valid_s=valid_s)
+        join_tokens.print_join_command(output, token)
+        return
+    if raft_address is None:
+        fail("missing RAFT-ADDRESS of the new member", "neurocache ctl members replace --help")
+    address = f"{raft_address} {client_address}".rstrip()
+    replacement = _Replacement(client, old, new, address, time.monotonic() + wait_ms / 1_000)
+    print_rows(output, MEMBER, replacement.run()["members"])
+
+
+@members.command("transfer", examples=["ctl members transfer 2"])
+def transfer(*, node: NodeId, cluster: Cluster, output: Output) -> None:
+    """Transfer leadership to a member."""
+    print_one(output, ("leader",), cluster.connect().call("transfer", target=node))
+
+
+@app.command("alarm", examples=["ctl alarm", "ctl alarm -o jsonl"])
+def list_alarms(*, cluster: Cluster, output: Output) -> None:
+    """List the active alarms of members, such as a full disk.
+
+    Exits with code 5 if there is an alarm. An alarm clears itself when its cause is gone.
+    """
+    alarms = cluster.connect().call("alarms")["alarms"]
+    print_rows(output, ("node", "kind"), alarms)
+    if alarms:
+        raise typer.Exit(exit_codes.UNHEALTHY)
+
+
+def _warn_about_delegation(cluster: ClusterOptions, leaving: int) -> None:
+    """Warn if the leaving member is a name server of the local node's DNS zone."""
+    if (admin := cluster.find_own_admin_address()) is None:
+        return
+    try:
+        _, body = fetch(admin, "/api/v1/status", timeout_ms=cluster.timeout_ms)
+        nodes = json.loads(body)["dns"]["nodes"]
+    except (AdminError, ValueError, KeyError, TypeError):
+        return
+    for node in nodes:
+        if node["node"] == leaving and node["is_server"]:
+            print(
+                f"In the parent zone, remove the name server {node['name']} (it may have another "
+                f"name there) before you release its address {', '.join(node['addresses'])}. "
+                "Otherwise, the next owner of that address could answer for your zone. "
+                "`neurocache doctor` lists the records to add.",
+                file=sys.stderr,
+            )
+
+
+class NotCaughtUp(ClientError):
+    """The new member does not have the complete log yet."""
+
+    code = "not_caught_up"
+    hint: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class _Replacement:
+    """Moves a vote to a new member only after it has the log. Every step is safe to repeat."""
+
+    client: "BlockingClient"
+    old: int
+    new: int
+    address: str
+    deadline_s: float
+
+    def run(self) -> dict[str, Any]:
+        """Retry through elections until the deadline; return the response to the last change.
+
+        Raises:
+            NotCaughtUp: The deadline has passed, and the old member is still in the cluster.
+        """
+        last: ClientError | None = None
+        while True:
+            try:
+                return self._run_remaining_steps(is_retry=last is not None)
+            except ClientError as error:
+                codes = {error.code, error.remote_code}
+                is_transient = bool(codes & TRANSIENT) or "passes" in error.details
+                if not is_transient or time.monotonic() >= self.deadline_s:
+                    raise
+                if last is None or error.message != last.message:
+                    print(f"trying again: {error.message}", file=sys.stderr, flush=True)
+                last = error
+            time.sleep(POLL_S)
+
+    def _run_remaining_steps(self, *, is_retry: bool) -> dict[str, Any]:
+        known = self.client.call("members")
+        roles = {member["node"]: member["role"] for member in known["members"]}
+        if self.old not in roles:
+            if is_retry and roles.get(self.new) == "voter":
+                return known  # The last change was applied, but its response was lost.
+            raise ClientError(f"node {self.old} is not a member", remote_code="change_invalid")
+        joining = {"node": self.new, "promote": False, "address": self.address}
+        if self.new not in roles:
+            self.client.call("member_change", changes=[{"kind": "add_learner", **joining}])
+        if roles.get(self.new, "learner") == "learner":
+            self._wait_until_caught_up()
+        changes = [{"kind": "add_voter", **joining}, {"kind": "remove", "node": self.old}]
+        return self.client.call("member_change", changes=changes)
+
+    def _wait_until_caught_up(self) -> None:
+        """Return when the new member has all entries that the leader had at the previous poll."""
+        node, reported, report_s = self.new, "", time.monotonic()
+        needed: int | None = None
+        while True:
+            leader = self._get_leader_status()
+            peer = next((peer for peer in leader.get("peers", ()) if peer["node"] == node), None)
+            if peer is None:
+                progress = "no leader responds"
+            elif needed is not None and peer["match_index"] >= needed:
+                return
+            else:
+                needed = leader["last_index"]
+                progress = f"it has {peer['match_index']} of {needed} entries"
+                if peer["silent_s"] > SILENT_S:
+                    progress = "it is not responding"
+            if progress != reported and time.monotonic() >= report_s:
+                print(f"waiting for node {node}: {progress}", file=sys.stderr, flush=True)
+                reported, report_s = progress, time.monotonic() + REPORT_INTERVAL_S
+            if time.monotonic() >= self.deadline_s:
+                raise NotCaughtUp(
+                    f"node {node} has not caught up: it is a learner now, and node {self.old} is "
+                    "still a member",
+                    hint=f"start it with `neurocache serve --id {node} --join --peers ...` and "
+                    f"repeat this command, or cancel with `neurocache ctl members remove {node}`",
+                )
+            time.sleep(POLL_S)
+
+    def _get_leader_status(self) -> dict[str, Any]:
+        """Return the status that includes each member's progress; empty without a leader."""
+        try:
+            status = self.client.call("status")
+            if status["role"] != "leader" and status["leader_address"]:
+                status = self.client.at(parse_address(status["leader_address"])).call("status")
+        except ClientError:
+            return {}
+        return status

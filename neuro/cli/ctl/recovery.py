@@ -1,0 +1,244 @@
+"""The backup and recovery commands of `neurocache ctl`: `snapshot`, `wal` and `cluster force-new`.
+
+Except for `snapshot take` and `save`, they work on the directory of a stopped member. The
+directory's lock keeps them away from a running one.
+"""
+
+# The log modules load the native library, which `--help` does not need.
+# ruff: noqa: PLC0415
+
+import os
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, Final
+
+import typer
+
+from neuro.cli.app import App, fail
+from neuro.cli.ctl import status
+from neuro.cli.ctl.cluster_options import Cluster, ClusterOptions
+from neuro.cli.ctl.options import Output
+from neuro.cli.parsers import whole_number
+from neuro.cli.rows import escape, print_one, print_rows
+from neuro.cluster.api.values import take_bytes
+from neuro.cluster.client.errors import ClientError
+from neuro.errors import NeuroCacheError
+from neuro.units import format_size_rounded
+
+if TYPE_CHECKING:
+    from neuro.cluster.log.disk import RealDisk
+
+DUMPED: Final = ("file", "offset", "kind", "index", "term", "size_bytes", "preview")
+VERIFIED: Final = (
+    "cluster_id", "node", "first_index", "last_index", "segment_count", "torn_bytes",
+    "snapshot_index", "snapshot_bytes",
+)  # fmt: skip
+SNAPSHOT_SILENCE_S: Final = 30.0
+"""Long enough for a member to read the next chunk from a busy disk."""
+_CLUSTER_ID: Final = re.compile(r"[0-9A-Za-z][0-9A-Za-z._-]{0,63}", re.ASCII)
+
+
+def _parse_cluster_id(text: str) -> str:
+    if _CLUSTER_ID.fullmatch(text) is None:
+        raise typer.BadParameter(f"expected 1 to 64 letters, digits, `.`, `_` or `-`, got `{text}`")
+    return text
+
+
+Directory = Annotated[
+    Path,
+    typer.Argument(metavar="DIRECTORY", help="The `raft` directory in the node's data directory."),
+]
+ClusterId = Annotated[
+    str,
+    typer.Option(
+        "--cluster-id", metavar="NAME", parser=_parse_cluster_id, help="ID of the new cluster."
+    ),
+]
+RaftAddress = Annotated[
+    str,
+    typer.Option(
+        "--address", metavar="HOST:PORT", help="Address at which future members reach this member."
+    ),
+]
+
+app = App()
+snapshots = app.group("snapshot", "Back up and restore the key-value store.")
+wal = app.group("wal", "Inspect the write-ahead log (WAL) of a stopped member.")
+clusters = app.group("cluster", "Show all members, or recover from the loss of quorum.")
+clusters.command("status", examples=["ctl cluster status"])(status.show_cluster_status)
+
+
+@snapshots.command("take", examples=["ctl snapshot take"])
+def take(*, cluster: Cluster, output: Output) -> None:
+    """Make the member write a snapshot to its own disk and truncate its log."""
+    print_one(output, ("index", "term", "size_bytes"), cluster.connect().call("snapshot_take"))
+
+
+@snapshots.command(
+    "save",
+    examples=["ctl snapshot save backup.snap", "ctl snapshot save - | ssh vault 'cat > b.snap'"],
+)
+def save(
+    *,
+    file: Annotated[str, typer.Argument(metavar="FILE", help="Output file; `-` for stdout.")],
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Save the member's state to a file.
+
+    The file appears only when it is complete. It can contain private keys, so only you can read it.
+    """
+    if file == "-":
+        _download(cluster, sys.stdout.buffer)
+        return
+    partial = Path(f"{file}.partial")
+    try:
+        with open(partial, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as stream:
+            size_bytes = _download(cluster, stream)
+            stream.flush()
+            os.fsync(stream.fileno())
+        partial.replace(file)
+    except OSError as error:
+        raise ClientError(f"cannot write `{file}`: {error.strerror}") from error
+    finally:
+        partial.unlink(missing_ok=True)
+    if output == "table":
+        print(f"Saved a snapshot of {format_size_rounded(size_bytes)} to {file}")
+    else:
+        print_one(output, ("size_bytes",), {"size_bytes": size_bytes, "file": file})
+
+
+def _download(cluster: ClusterOptions, stream: BinaryIO) -> int:
+    size_bytes = 0
+    for event in cluster.connect().stream("snapshot_save", silence_s=SNAPSHOT_SILENCE_S):
+        if event.get("event") == "end":
+            return size_bytes
+        data = take_bytes(event, "data") or b""
+        size_bytes += len(data)
+        stream.write(data)
+    raise ClientError("the snapshot is incomplete")
+
+
+@snapshots.command(
+    "restore", examples=["ctl snapshot restore backup.snap data/raft --cluster-id new --node 1"]
+)
+def restore(
+    *,
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="File from `snapshot save`.")],
+    directory: Directory,
+    cluster_id: ClusterId,
+    node: Annotated[
+        int, typer.Option("--node", metavar="ID", parser=whole_number, help="ID of the member.")
+    ],
+    address: RaftAddress = "",
+    output: Output,
+) -> None:
+    """Create a new single-member cluster from a saved snapshot.
+
+    DIRECTORY must be empty or not exist.
+    """
+    from neuro.cluster.log import offline
+
+    if node == 0:
+        fail("invalid `--node`: expected an ID of 1 or more, got 0")
+    try:
+        with closing(_open_disk(directory, must_exist=False)) as disk:
+            index = offline.restore(disk, file, cluster_id, node, address)
+            _purge_all(directory)
+    except OSError as error:
+        raise NeuroCacheError(f"cannot restore `{file}`: {error}") from error
+    _give_to_owner(directory)
+    if output == "table":
+        print(f"Restored {file} to {directory} as node {node}, at log index {index}")
+    else:
+        print_one(output, ("index",), {"index": index, "node": node})
+
+
+@wal.command("dump", examples=["ctl wal dump data/raft -o table"])
+def dump(*, directory: Directory, output: Output) -> None:
+    """Print every record of the log, in order."""
+    from neuro.cluster.log import offline
+
+    def read_rows(disk: "RealDisk") -> Iterator[dict[str, Any]]:
+        for record in offline.dump(disk):
+            row = {name: getattr(record, name) for name in DUMPED}
+            # The other formats escape bytes themselves.
+            yield row | {"preview": escape(record.preview)} if output.startswith("json") else row
+
+    with closing(_open_disk(directory)) as disk:
+        print_rows(output, DUMPED, read_rows(disk))
+
+
+@wal.command("verify", examples=["ctl wal verify data/raft --json"])
+def verify(*, directory: Directory, output: Output) -> None:
+    """Check the entire log and snapshot for corruption.
+
+    If there is any, print its position and exit with code 1.
+    """
+    from neuro.cluster.log import offline
+
+    with closing(_open_disk(directory)) as disk:
+        found = offline.verify(disk)
+    print_one(output, VERIFIED, {name: getattr(found, name) for name in VERIFIED})
+
+
+@clusters.command(
+    "force-new", examples=["ctl cluster force-new data/raft --cluster-id rescued --yes"]
+)
+def force_new(
+    *,
+    directory: Directory,
+    cluster_id: ClusterId,
+    address: RaftAddress = "",
+    is_confirmed: Annotated[
+        bool, typer.Option("--yes", help="Confirm. Without this option, nothing is changed.")
+    ] = False,
+    output: Output,
+) -> None:
+    """UNSAFE: Make a stopped member the only member of a new cluster.
+
+    Writes that only the other members had are lost, and those members can never rejoin. The node's
+    cache is purged, because the node may have missed purges.
+    """
+    from neuro.cluster.log import offline
+
+    if not is_confirmed:
+        fail("this discards all writes that only other members have", "add `--yes` to confirm")
+    with closing(_open_disk(directory)) as disk:
+        configuration = offline.force_new(disk, cluster_id, address)
+        _purge_all(directory)
+    row = {"cluster_id": cluster_id, "node": configuration.voters[0]}
+    print_one(output, ("cluster_id", "node"), row)
+
+
+def _open_disk(directory: Path, *, must_exist: bool = True) -> "RealDisk":
+    from neuro.cluster.log.disk import RealDisk
+
+    if must_exist and not directory.is_dir():
+        raise ClientError(f"`{directory}` is not a directory")
+    try:
+        return RealDisk(directory)
+    except OSError as error:
+        reason = error.strerror or error
+        raise ClientError(f"cannot open `{directory}`; it may be in use: {reason}") from error
+
+
+def _purge_all(directory: Path) -> None:
+    """Purge the node's cache, which may hold responses that were purged on other nodes."""
+    from neuro.edge.purge.log import PURGE_LOG_NAME, LocalPurgeLog
+
+    path = directory.resolve().parent / PURGE_LOG_NAME
+    if path.exists():
+        with closing(LocalPurgeLog(path)) as log:
+            log.purge_all("the cluster lost its log")
+
+
+def _give_to_owner(directory: Path) -> None:
+    """If running as root, give the files to the owner of the data directory, who runs the node."""
+    if os.geteuid() == 0:
+        owner = directory.resolve().parent.stat()
+        for path in (directory, *directory.iterdir()):
+            os.chown(path, owner.st_uid, owner.st_gid)

@@ -1,0 +1,97 @@
+"""A blocking interface to `Client`, for commands that make a few calls and then exit.
+
+Each call has its own event loop and connection. Responses are returned in their JSON form: bytes
+are text if they are valid UTF-8, and otherwise base64 in a field named `NAME_b64`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cluster.api.values import make_json_ready
+from neuro.cluster.client.client import Client
+from neuro.cluster.client.errors import InvalidKey
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+
+    from neuro.cluster.client.connection import Message
+    from neuro.cluster.client.errors import ClientError
+    from neuro.units import Address
+
+_CLOSE_TIMEOUT_S: Final = 1.0
+"""A hung member never completes the TLS shutdown."""
+
+
+@dataclass(frozen=True, slots=True)
+class BlockingClient:
+    """The key-value store behind some endpoints. Every method can raise a `ClientError`."""
+
+    endpoints: Sequence[Address]
+    timeout_ms: int
+    tls: ssl.SSLContext | None = None
+
+    def at(self, endpoint: Address) -> BlockingClient:
+        """Return a client for only one member."""
+        return replace(self, endpoints=[endpoint])
+
+    def call(self, op: str, **arguments: Any) -> Message:
+        """Run one operation. A write is retried only if it certainly had no effect.
+
+        Raises:
+            OutcomeUnknown: A write may have been applied.
+        """
+        _check_keys(arguments)
+        with self._open() as (runner, client):
+            response = runner.run(client.call(op, timeout_ms=self.timeout_ms, **arguments))
+        result = {name: item for name, item in response.items() if name not in ("id", "ok")}
+        return dict(make_json_ready(result))
+
+    def stream(self, op: str, *, silence_s: float) -> Iterator[Message]:
+        """Yield the events of a streaming operation, with bytes as bytes; see `Client.stream`."""
+        with self._open() as (runner, client):
+            yield from _iterate(runner, client.stream(op, silence_s=silence_s))
+
+    def watch(
+        self, key: str, *, on_outage: Callable[[ClientError], None], **arguments: Any
+    ) -> Iterator[Message]:
+        """Yield changes, see `Client.watch`. Fail only if no member responds at the start."""
+        _check_keys(key)
+        with self._open() as (runner, client):
+            runner.run(client.call("status"))
+            changes = client.watch(key, on_outage=on_outage, **arguments)
+            yield from map(make_json_ready, _iterate(runner, changes))
+
+    @contextlib.contextmanager
+    def _open(self) -> Iterator[tuple[asyncio.Runner, Client]]:
+        client = Client(self.endpoints, timeout_ms=self.timeout_ms, tls=self.tls, fails_fast=True)
+        with asyncio.Runner() as runner:
+            try:
+                yield runner, client
+            finally:
+                with contextlib.suppress(TimeoutError):
+                    runner.run(asyncio.wait_for(client.close(), _CLOSE_TIMEOUT_S))
+
+
+def _iterate(runner: asyncio.Runner, events: AsyncIterator[Message]) -> Iterator[Message]:
+    async def get_next() -> Message | None:
+        return await anext(events, None)
+
+    while (event := runner.run(get_next())) is not None:
+        yield event
+
+
+def _check_keys(value: object) -> None:
+    """Reject surrogates, which Python uses for command line arguments that are not UTF-8."""
+    if isinstance(value, dict | list):
+        for item in value.values() if isinstance(value, dict) else value:
+            _check_keys(item)
+    elif isinstance(value, str):
+        try:
+            value.encode()
+        except UnicodeEncodeError as error:
+            raise InvalidKey("invalid key: expected valid Unicode, encoded as UTF-8") from error
