@@ -23,7 +23,7 @@ COMP_WORDS=({line}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1))
 _neurocache_completion neurocache; printf '%s\\n' "${{COMPREPLY[@]}}"
 """,
     "zsh": """compdef() {{ :; }}
-_arguments() {{ print -r -- "$1" | grep -oE '(^|\\(\\()"[^"]+"' | tr -d '("'; }}
+_arguments() {{ print -r -- "$1" | grep -oE '[( ]"[-a-z]+"' | tr -d '( "'; }}
 {script}
 words=({line}); CURRENT=$#words
 _neurocache_completion

@@ -138,7 +138,7 @@ app.group(
     "ctl",
     "Inspect and control a running node or cluster.\n\n"
     "Connection and output options (`--admin`, `--endpoints`, `--json`, ...) work before or after "
-    "the subcommand. Run `neurocache ctl COMMAND --help` to see them.",
+    "the subcommand. The help of each subcommand lists them.",
     cls=_CtlGroup,
     epilog=format_examples(_EXAMPLES),
 )

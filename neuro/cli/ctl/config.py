@@ -113,8 +113,7 @@ def _print_report(report: Mapping[str, Any], *, is_dry_run: bool) -> None:
     "sign-url",
     examples=[
         "ctl sign-url http://cdn.example.org/video.mp4 --key-id k1 --key-file k1.key",
-        "ctl sign-url http://cdn.example.org/hls/42/index.m3u8 --prefix /hls/42/ "
-        "--key-id k1 --key-file k1.key --expires 6h",
+        "ctl sign-url http://example.org/hls/a.m3u8 --prefix /hls/ --key-id k1 --key-file k1.key",
     ],
 )
 def sign_url(

@@ -92,6 +92,6 @@ def find_tls_files(
     }
     missing = [option for option, file in files.items() if not file]
     if 0 < len(missing) < len(files):
-        text = "incomplete TLS options: expected a CA certificate, a client certificate and its key"
+        text = "incomplete TLS options: expected a CA, a certificate and its key"
         fail(text, f"{missing[0]} FILE")
     return [Path(file) for file in files.values() if file]

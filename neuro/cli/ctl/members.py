@@ -146,7 +146,7 @@ def replace(
     replaces the old member in one step.
 
     If it does not catch up in time, the exit code is 8 and the old member stays. Repeat the command
-    to continue, or cancel with `neurocache ctl members remove NEW`.
+    to continue, or cancel with `ctl members remove NEW`.
     """
     _warn_about_delegation(cluster, old)
     client = cluster.connect()
