@@ -62,7 +62,7 @@ class SchemaOption(TyperOption):
 def _make_option(option: Option, panel: str, *, is_common: bool) -> SchemaOption:
     metavar, text = option.kind.metavar, f"{option.help.removesuffix('.')}."
     if len(metavar) > _METAVAR_LENGTH_MAX:
-        metavar, text = "VALUE", f"{text} Format: {metavar}."
+        metavar, text = "VALUE", f"{text} Format: {metavar.replace('|', ' | ')}."
     text += f" Default: {option.default_text or option.format(option.default)}."
     if option.variable:
         text += f" Environment variable: {option.variable}"
@@ -113,7 +113,10 @@ class _ServeCommand(Command):
         return rest
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
-        # A column of `--no-` names would leave no room for the descriptions.
+        from typer import rich_utils  # noqa: PLC0415 (imports rich)
+
+        # Fit the longest flags into 80 columns: less padding, and no column of `--no-` names.
+        rich_utils.STYLE_OPTIONS_TABLE_PADDING = (0, 1, 0, 0)  # type: ignore[assignment]
         for option in self.params:
             option.secondary_opts = []
         super().format_help(ctx, formatter)

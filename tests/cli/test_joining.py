@@ -1,4 +1,4 @@
-"""`up`, `join` and `ctl members invite`, with machines that are folders and ports of this one.
+"""`up`, `join` and `ctl join-token create`, with machines that are folders and ports of this one.
 
 `make soak-join` has machines with networks of their own, https, and the words of the guide.
 """
@@ -112,7 +112,7 @@ def test_a_cdn_begins_with_two_machines_and_a_witness_and_outlives_the_first(
         second.get("/page")
         assert "; hit" in second.get("/before")
 
-        (token,) = find_tokens(second.run("ctl", "members", "invite", "--witness"))
+        (token,) = find_tokens(second.run("ctl", "join-token", "create", "--witness"))
         assert "node 3 is a witness" in witness.run("join", token)
         assert "witness" in witness.run("ctl", "purge", "--all", code=2)
         first.kill()

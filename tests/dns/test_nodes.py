@@ -121,7 +121,7 @@ def test_a_group_names_who_serves_and_proves_a_wildcard_at_all_of_them(tmp_path:
         wait_for_one_serial(port, (1, 2, 3))
 
         text += f'[https]\ncertificates = "acme"\nacme_directory = "{ca.directory_url}"\n'
-        assert group.push(1, text + f'acme_ca_file = "{ca.ca_file}"\n', "--taste", "0s") == 0
+        assert group.push(1, text + f'acme_ca_file = "{ca.ca_file}"\n', "--canary", "0s") == 0
         pages = partial(map, lambda node: node.get("/api/v1/status", admin=True)[2], nodes)
         wait_until(lambda: all(b'"has_certificate":true' in page for page in pages()), "acme")
         assert (

@@ -54,7 +54,7 @@ def test_an_origin_that_is_down_blocks_neither_a_forced_push_nor_a_rollback(
     text = read_text(group)
     assert group.push(1, text + "# An unrelated change.\n", "--dry-run") == exit_codes.OK
     other = make_site("other.test", f"http://127.0.0.1:{reserve_port()}")
-    assert group.push(1, other, "--taste", "0s") == exit_codes.OK
+    assert group.push(1, other, "--canary", "0s") == exit_codes.OK
     assert group.ctl(1, "rollback") == exit_codes.OK
     assert read_text(group) == text
 

@@ -82,29 +82,29 @@ def push_with_a_file(group: RevisionGroup, capsys: Capture) -> None:
     (group.directory / "gone.html").write_text("so sorry")
     rules = '[[site.bypass]]\npath = ["/q*"]\n'
     rules += '[[site.error_page]]\nstatus = [404]\nfile = "gone.html"\nreplace_origin = true\n'
-    assert group.push(2, group.origin.site(rules), "--taste", "1s") == exit_codes.OK
+    assert group.push(2, group.origin.site(rules), "--canary", "1s") == exit_codes.OK
     said = capsys.readouterr().out
     assert "+[[site.bypass]]" in said and "+file gone.html" in said
     assert f" hits become bypasses, like {HOST}/q" in said
-    assert "tastes it for 1s" in said or "requests failed on node" in said
-    assert "revision 2 is in force on 3 of 3 nodes" in said
+    assert "runs it as a canary for 1s" in said or "requests failed on node" in said
+    assert "revision 2 is active on 3 of 3 nodes" in said
     assert {group.get(node, "/wrong-page") for node in group.nodes} == {(404, "so sorry")}
     assert group.origin.asked["/wrong-page"] == 1, "they share, though each has the page elsewhere"
 
     assert group.push(3, "[edge]\nthreads = 2\n") == exit_codes.USAGE
     assert "site.toml:2: edge.threads: not allowed in the cluster" in capsys.readouterr().err
-    assert group.push(3, group.origin.site(), "--taste", "0s") == exit_codes.OK
+    assert group.push(3, group.origin.site(), "--canary", "0s") == exit_codes.OK
 
 
 def push_what_breaks_half_the_pages(group: RevisionGroup, capsys: Capture) -> None:
     """All of them are in every cache, and would be for an hour."""
     with visitors(group) as wrong:
-        code = group.push(1, group.origin.site(BREAKS_HALF), "--taste", "60s")
+        code = group.push(1, group.origin.site(BREAKS_HALF), "--canary", "60s")
         group.wait_for(3)
     said = capsys.readouterr()
     assert code == exit_codes.FAILED
     assert "hits would request a different path from the origin" in said.out
-    assert "revision 4 was given up, 3 stays in force" in said.err
+    assert "revision 4 was aborted; revision 3 stays active" in said.err
     (taster,) = wrong
     assert f"requests failed on node {taster}, 0 of" in said.err
     assert not find_wrong(group)
@@ -129,11 +129,11 @@ def push_twice_at_once(group: RevisionGroup) -> None:
 
 def go_back_by_hand(group: RevisionGroup, capsys: Capture) -> None:
     assert group.ctl(1, "rollback") == exit_codes.OK
-    assert "revision 6 is in force on 3 of 3 nodes" in capsys.readouterr().out
+    assert "revision 6 is active on 3 of 3 nodes" in capsys.readouterr().out
     assert {group.get(node, "/p-new") for node in group.nodes} == {(200, "/p-new")}
     assert group.ctl(2, "diff", "3", "4") == group.ctl(2, "history") == exit_codes.OK
     said = capsys.readouterr().out
-    assert '+to = "/wrong"' in said and "6\tin force\t1,2,3\t" in said and "4\tgiven up" in said
+    assert '+to = "/wrong"' in said and "6\tactive\t1,2,3\t" in said and "4\taborted" in said
     assert group.ctl(3, "get") == exit_codes.OK
     assert capsys.readouterr().out == group.origin.site()
 

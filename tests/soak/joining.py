@@ -143,7 +143,7 @@ def drill(machines: Machines, third: str) -> dict[str, Any]:
     machines.read(2, "/page/1")
     machines.type(3, third)  # the same line starts a node again
     machines.type(2, "neurocache ctl members remove 4 --timeout 30s")
-    (line,) = find_lines(machines.type(3, "neurocache ctl members invite --witness"))
+    (line,) = find_lines(machines.type(3, "neurocache ctl join-token create --witness"))
     machines.type(5, line)
     before = machines.read(3, "/page/1")
     machines.kill(2)

@@ -156,7 +156,7 @@ def test_each_node_has_the_sums_of_all_access_logs(
                 group.nodes[1 + turn % 2].edge, "GET", path, headers={"Host": chance.choice(asked)}
             )
             if turn == 60:  # sites keep their counts where they change their places
-                assert group.push(1, "".join(reversed(sites)), "--taste", "0s") == 0
+                assert group.push(1, "".join(reversed(sites)), "--canary", "0s") == 0
         second = group.nodes[2]
         wait_until(lambda: b"no_leader" not in second.get("/readyz", admin=True)[2], "a leader")
         second.signal(signal.SIGTERM)  # it tells its last minute, unless there is an election
