@@ -212,7 +212,7 @@ def flip_a_byte(directory: Path) -> Path:
 async def test_a_damaged_member_refuses_loudly_and_is_brought_back_as_documented(
     tmp_path: Path,
 ) -> None:
-    """docs/guides/cluster/cluster-operations.md, "A member is damaged": emptied under its own id."""
+    """docs/guides/cluster/cluster-operations.md, "Repair a damaged member"."""
     async with running(tmp_path) as cluster:
         async with cluster.client() as client:
             for number in range(30):

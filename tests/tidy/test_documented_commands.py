@@ -27,6 +27,7 @@ LEFT_OUT = {
     "ctl stat": "follows until it is ended",
     "ctl top": "follows, or looks for ten seconds",
     "ctl members": "needs other machines",
+    "ctl join-token": "needs a cluster with a managed CA; tests/cli/test_joining.py runs it",
     **{
         f"ctl config {verb}": "needs a configuration for all; tests/revisions carries it out"
         for verb in ("get", "push", "history", "diff", "rollback")
@@ -60,7 +61,7 @@ done
 
 
 def list_commands() -> list[list[str]]:
-    """Each once, in the order of the documents."""
+    """Return each command once, in document order, except that the CA is created first."""
     found = {
         " ".join(words): words
         for document in DOCUMENTS
@@ -68,7 +69,8 @@ def list_commands() -> list[list[str]]:
         if words[0] == "ctl" and not is_named_only
     }
     left_out = tuple(f"{start} " for start in LEFT_OUT)
-    return [words for text, words in found.items() if not f"{text} ".startswith(left_out)]
+    commands = [words for text, words in found.items() if not f"{text} ".startswith(left_out)]
+    return sorted(commands, key=lambda words: words[1:3] not in (["ca", "init"], ["ca", "issue"]))
 
 
 def carry_out(words: list[str]) -> tuple[int, str]:

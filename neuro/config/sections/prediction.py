@@ -54,7 +54,7 @@ class PatternsConfig:
         BOOLEAN,
         "Record in the replicated KV store which public URLs clients request in sequence",
         reason="the records exclude client addresses, logged-in requests and URLs that only a few "
-        "clients request; see docs/guides/cluster/manual-cluster-setup.md",
+        "clients request; see docs/guides/prefetch/prediction.md",
         default=True,
         flag="--patterns",
     )
