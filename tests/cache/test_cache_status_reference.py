@@ -1,0 +1,41 @@
+"""docs/reference/cache-status.md is current and lists every value that a node sends."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from neuro import errors
+from neuro.cache.explaining.reasons import REASONS
+from neuro.cache.explaining.reference import ORIGIN_ERRORS, OTHER_DETAILS, render_page
+
+ROOT = Path(__file__).parents[2]
+
+
+def find_in_sources(directory: str, files: str, pattern: str) -> set[str]:
+    sources = (path.read_text(encoding="utf-8") for path in (ROOT / directory).rglob(files))
+    found = {value for source in sources for value in re.findall(pattern, source)}
+    assert found, f"{pattern} no longer matches anything in {directory}"
+    return found
+
+
+def test_the_page_is_up_to_date() -> None:
+    page = "docs/reference/cache-status.md"
+    hint = f"run: python -m neuro.cache.explaining.reference > {page}"
+    assert (ROOT / page).read_text(encoding="utf-8") == render_page(), hint
+
+
+def test_every_literal_detail_is_documented() -> None:
+    sent = find_in_sources("neuro", "*.py", r'(?:detail ?= ?b|exchange\.reason = )"([a-z-]+)"')
+    sent |= find_in_sources("zig/src", "*.zig", r"; detail=([a-z-]+)")
+    assert sent - {*REASONS, *OTHER_DETAILS} == set()
+
+
+def test_every_origin_error_is_documented() -> None:
+    codes = {
+        kind.code
+        for kind in vars(errors).values()
+        if isinstance(kind, type) and issubclass(kind, errors.UpstreamError)
+    }
+    # A shed request gets the response of overload protection, which has its own details.
+    assert codes - {errors.TurnedAway.code} == set(ORIGIN_ERRORS)

@@ -1,0 +1,13 @@
+"""Queue cookies that an older node issued must not make a request uncacheable."""
+
+from __future__ import annotations
+
+from neuro.http.fields import Fields
+from neuro.http.proxying.cookie_names import HarmlessCookies, without_own_cookies
+
+
+def test_former_queue_cookies_are_ignored_and_not_forwarded() -> None:
+    cookies = b"neurocache_line=1.2.3; neurocache_line_run=4"  # dialect: ok
+    headers = Fields([(b"Cookie", cookies)])
+    assert HarmlessCookies().are_all_of(headers)
+    assert b"cookie" not in without_own_cookies(headers)
