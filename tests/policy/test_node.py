@@ -72,7 +72,7 @@ def look(node: ServedNode) -> dict[str, Any]:
 
 
 def find_own(node: ServedNode) -> dict[str, Any]:
-    return next((each for each in look(node)["advisers"] if each["name"] == "saboteur"), {})
+    return next((each for each in look(node)["learned_policies"] if each["name"] == "saboteur"), {})
 
 
 @pytest.mark.slow
@@ -119,9 +119,9 @@ def test_a_trained_adviser_is_kept_also_after_a_restart(tmp_path: Path) -> None:
             assert ask_adviser(node)["name"] == "ppo"
             with ThreadPoolExecutor(8) as at_once:
                 list(at_once.map(ask_adviser, [node] * 40, [make_saboteur().encode()] * 40))
-            assert look(node)["advisers"][0]["name"] == "trained"
+            assert look(node)["learned_policies"][0]["name"] == "trained"
         with served(tmp_path, "--origin", origin.url) as node:
-            assert look(node)["advisers"][0]["name"] == "trained"
+            assert look(node)["learned_policies"][0]["name"] == "trained"
             assert ask_adviser(node) == trained
 
 

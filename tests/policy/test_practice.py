@@ -275,9 +275,9 @@ async def test_a_node_with_a_budget_learns_on_and_no_other(
     with running_origin() as origin:
         await run(budget, 1)
         state = await run('[[site.stale]]\noutdated_max = "1/100"\n', 2)
-        assert [each["name"] for each in state["advisers"]] == ["ppo", "learned"]
+        assert [each["name"] for each in state["learned_policies"]] == ["ppo", "learned"]
         assert "\nonline learning (PPO): 2 updates, " in "\n".join(describe(state))
         for text in ("", budget + "online_learning = false\n"):
             state = await run(text, None)
-            assert (state["learning"]["is_on"], len(state["advisers"])) == (False, 1)
+            assert (state["learning"]["is_on"], len(state["learned_policies"])) == (False, 1)
     assert json.loads((tmp_path / "data" / "learned.json").read_text())["made"]["updates"] == 2

@@ -64,7 +64,7 @@ def test_a_histogram_is_cumulative_and_ends_at_infinity() -> None:
     native = ("served_by", "native")
 
     def bucket(bound: str) -> float:
-        return values[f"{name}_bucket", (native, ("le", bound))]
+        return values[f"{name}_bucket", (("le", bound), native)]
 
     assert bucket("4e-06") == 0
     assert bucket("8e-06") == 5

@@ -58,7 +58,7 @@ _FIXES: Final = {
     "store_removed": "stop the node; to rejoin, start it with `--join`, an empty data directory "
     "and an ID that has never been used",
     "draining": "none needed: the node is draining before it stops",
-    "purges_refused": "free up space on the disk that holds the data directory",
+    "purges_failing": "free up space on the disk that holds the data directory",
 }
 
 
