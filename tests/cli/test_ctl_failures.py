@@ -41,7 +41,7 @@ def test_only_silent_members_are_a_timeout_without_effect(ctl: Terminal, frozen:
     words = ["--endpoints", frozen, "--timeout", "200ms"]
     for verb in (["put", "k", "v"], ["get", "k"], ["watch", "k"], ["snapshot", "save", "-"]):
         assert ctl.run(*verb, *words) == exit_codes.TIMEOUT
-        assert f"`{frozen}` gives no sign of life" in ctl.error
+        assert f"`{frozen}` is unresponsive" in ctl.error
 
 
 def test_a_write_that_was_sent_is_not_sent_to_another_member(
@@ -50,7 +50,7 @@ def test_a_write_that_was_sent_is_not_sent_to_another_member(
     gate = running.cluster.group.replicas[0].gate
     running.loop.call_soon_threadsafe(gate.clear)
     assert ctl.run("put", "k", "v", "--timeout", "500ms") == exit_codes.UNKNOWN
-    assert "has not answered" in ctl.error
+    assert "did not respond" in ctl.error
     assert ctl.run("scan", "--timeout", "1s") == exit_codes.OK
     assert not running.cluster.group.replicas[1].proposals
 
@@ -126,7 +126,7 @@ def test_what_is_too_large_is_not_sent_and_the_limit_is_named(
             assert "the limit is 1 MiB" in ctl.error
     for count, text in (
         (5, "reached: transaction bytes (maximum 4194304)\n"),
-        (9, "at most 8 MiB"),
+        (9, "the limit is 8 MiB"),
     ):
         puts = [{"op": "put", "key": f"k{at}", "value": "x" * (1 << 20)} for at in range(count)]
         assert ctl.run("txn", stdin=json.dumps({"then": puts}).encode()) == exit_codes.FAILED

@@ -166,7 +166,7 @@ class EtcdLog:
         if await self._write(key, [has_lease(key, self._lease)], beat) is None:
             _log.warning(
                 "duplicate node id",
-                extra={"node_id": self.node, "fix": "give each node its own `--id`"},
+                extra={"member": self.node, "fix": "give each node its own `--id`"},
             )
             raise LeaseLost(f"another node uses the same node ID ({self.node})")
         return {}
