@@ -85,7 +85,7 @@ def push_with_a_file(group: RevisionGroup, capsys: Capture) -> None:
     assert group.push(2, group.origin.site(rules), "--canary", "1s") == exit_codes.OK
     said = capsys.readouterr().out
     assert "+[[site.bypass]]" in said and "+file gone.html" in said
-    assert f" hits become bypasses, like {HOST}/q" in said
+    assert f" hits would bypass the cache, for example {HOST}/q" in said
     assert "runs it as a canary for 1s" in said or "requests failed on node" in said
     assert "revision 2 is active on 3 of 3 nodes" in said
     assert {group.get(node, "/wrong-page") for node in group.nodes} == {(404, "so sorry")}
@@ -201,7 +201,7 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
 
         text = f'[cache]\nnegative_ttl = "2s"\n{https}{group.origin.site()}'
         assert group.push(1, text) == exit_codes.FAILED
-        both = "node 2: revision 2:2: cache.negative_ttl: is set in neurocache.toml:4 as well"
+        both = "node 2: revision 2:2: cache.negative_ttl: also set in neurocache.toml:4"
         assert both in capsys.readouterr().err
 
         # A group that has lost its log gets back what its nodes ran.
