@@ -152,7 +152,7 @@ def test_what_a_crash_left_behind_makes_room_for_a_new_start(shell: Shell) -> No
     (shell.place / "crashed" / "cluster.json").write_text(json.dumps(state))
     shell.run("start", "-n", "1", "--name", "crashed", "--auto-ports", "--memory", "16MiB")
     assert not Path(f"/proc/{origin_pid}/cwd").exists()
-    assert "is running" in shell.run("start", "--name", "crashed", "--auto-ports", code=1)
+    assert "is already running" in shell.run("start", "--name", "crashed", "--auto-ports", code=1)
     assert shell.run("logs", "1", "--name", "crashed", "-n", "50").count('"event":"ready"') == 1
     shell.run("stop", "--name", "crashed")
     shell.run("stop", "--name", "crashed", code=3)
