@@ -41,6 +41,8 @@ LEFT_OUT = {
     "ctl wal": "needs a member that is stopped",
 }
 """By their first words, and why."""
+CLI_REFERENCE = ROOT / "docs/reference/cli.md"
+"""Its examples are only parsed: they need other hosts or files, or run until interrupted."""
 INPUTS = {
     "ctl purge -": "http://example.org/a\n",
     "ctl txn -": '{"then": [{"op": "put", "key": "result", "value": "done"}]}',
@@ -65,6 +67,7 @@ def list_commands() -> list[list[str]]:
     found = {
         " ".join(words): words
         for document in DOCUMENTS
+        if document != CLI_REFERENCE
         for words, is_named_only in find_commands(document)
         if words[0] == "ctl" and not is_named_only
     }
