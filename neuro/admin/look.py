@@ -68,7 +68,7 @@ def list_site_operations(view: LookView) -> Iterator[Operation]:
     async def show_site(call: Call) -> Response:
         name = call.values["name"]
         if (found := view.describe_site(name)) is None:
-            return fault(404, "no_site", f"site `{name}` not found on this node")
+            return fault(404, "no_site", f"site `{name}` does not exist on this node")
         return JSONResponse(found)
 
     yield Operation(

@@ -194,7 +194,7 @@ def test_each_node_has_the_sums_of_all_access_logs(
         assert (idle["node"], idle["requests"]) == (3, 0)
         with pytest.raises(SystemExit):
             show("--site", "a.wild.test")
-        assert "site `a.wild.test` not found" in capsys.readouterr().err
+        assert "site `a.wild.test` does not exist" in capsys.readouterr().err
         for row in busy:
             compare(row, [x for x in lines if (x["host"], x["node"]) == (hosts[-1], row["node"])])
         count = sum(line["host"] == hosts[0] for line in read_log(1))
