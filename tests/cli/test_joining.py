@@ -45,10 +45,7 @@ class Machine:
 
     def run(self, *words: str, code: int = 0) -> str:
         own = ["--config", str(self.file)] if words[0] == "ctl" else self.words
-        try:
-            found = main([*words, *own])
-        except SystemExit as end:
-            found = int(end.code or 0)
+        found = main([*words, *own])
         said = "".join(self._capsys.readouterr())
         assert found == code, said
         return said

@@ -40,10 +40,7 @@ def free_ports() -> list[str]:
 
 
 def run(capsys: pytest.CaptureFixture[str], *words: str) -> tuple[int, str]:
-    try:
-        code = main(words)
-    except SystemExit as end:
-        code = int(end.code or 0)
+    code = main(words)
     return code, capsys.readouterr().out
 
 

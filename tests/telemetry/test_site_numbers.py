@@ -192,8 +192,8 @@ def test_each_node_has_the_sums_of_all_access_logs(
                 compare(by_name[name], [line for line in lines if line["host"] == host])
         *busy, idle = json.loads(show("--site", hosts[-1], "-o", "json"))["nodes"]
         assert (idle["node"], idle["requests"]) == (3, 0)
-        with pytest.raises(SystemExit):
-            show("--site", "a.wild.test")
+        unknown = ["--admin", str(group.nodes[1].admin), "--site", "a.wild.test"]
+        assert main(["ctl", "top", "--all", *unknown]) == 2
         assert "site `a.wild.test` does not exist" in capsys.readouterr().err
         for row in busy:
             compare(row, [x for x in lines if (x["host"], x["node"]) == (hosts[-1], row["node"])])
