@@ -1,7 +1,7 @@
 import { defineConfig } from "vite";
 
-// Relative addresses, so that the pages also work behind a proxy's path. Nothing is inlined: the
-// content security policy of the admin port allows files of its own only.
+// Asset URLs are relative, so that the dashboard also works under a path prefix of a proxy. Nothing
+// is inlined because the admin port's Content-Security-Policy only allows same-origin files.
 export default defineConfig({
   base: "./",
   build: {

@@ -1,4 +1,4 @@
-"""The configuration for all in a real browser: edit, compare, push, go back."""
+"""Browser test of the Configuration page: edit, preview, push, compare and roll back."""
 
 from __future__ import annotations
 
@@ -24,25 +24,25 @@ async def test_an_operator_changes_the_configuration_and_goes_back(tmp_path: Pat
         async with open_browser() as browser:
             page = await open_page(browser, make_link(group.nodes[1]))
             await page.get_by_role("link", name="Configuration").click()
-            text = page.get_by_label("Text, from revision 1")
+            text = page.get_by_label("Configuration, based on revision 1")
             await text.fill(group.origin.site("wrong = 1\n"))
-            await page.get_by_role("button", name="Show what would change").click()
+            await page.get_by_role("button", name="Preview changes").click()
             await page.get_by_text("line:4: unknown key").wait_for()
 
             await text.fill(group.origin.site('[[site.rewrite]]\npath = "/*"\nto = "/b"\n'))
-            await page.get_by_role("button", name="Show what would change").click()
+            await page.get_by_role("button", name="Preview changes").click()
             await page.get_by_text(
                 "1 of 1 hits would request a different path from the origin"
             ).wait_for()
             assert not await find_barriers(page)
             await page.get_by_role("button", name="Push to all nodes").click()
-            await page.get_by_text("Revision 2 is in force on 1 of 1 nodes").wait_for()
+            await page.get_by_text("Revision 2 is active on 1 of 1 nodes").wait_for()
             assert group.get(1, "/c") == (200, "/b")
 
             await page.get_by_role("button", name="Compare 1").click()
             await page.get_by_text('-to = "/b"').wait_for()
-            await page.get_by_role("button", name="Go back to 1").click()
-            await page.get_by_role("button", name="Go back now").click()
-            await page.get_by_text("Revision 3 is in force on 1 of 1 nodes").wait_for()
-            await page.get_by_label("Text, from revision 3").wait_for()
+            await page.get_by_role("button", name="Roll back to 1").click()
+            await page.get_by_role("button", name="Roll back now").click()
+            await page.get_by_text("Revision 3 is active on 1 of 1 nodes").wait_for()
+            await page.get_by_label("Configuration, based on revision 3").wait_for()
             assert group.get(1, "/c") == (200, "/c")

@@ -1,6 +1,6 @@
-"""The dashboard in a real browser, in front of a real node: what an operator does in a first minute.
+"""Browser test of the dashboard against a running node, covering an operator's first tasks.
 
-One node and one browser for all of it, because both take seconds to start.
+All steps share one node and one browser because both take seconds to start.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 
 
 def make_link(node: ServedNode) -> str:
-    """What `neurocache ctl dashboard` prints."""
+    """Return a login link from `neurocache ctl dashboard`."""
     words = ("ctl", "dashboard", "--admin", str(node.admin))
     command = [sys.executable, "-m", "neuro.cli.main", *words]
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
@@ -40,63 +40,66 @@ async def test_an_operator_finds_what_is_needed(tmp_path: Path) -> None:
             assert node.get("/fresh")[0] == 200
         async with open_browser() as browser:
             page = await open_page(browser, root)
-            faults: list[str] = []
-            page.on("pageerror", lambda error: faults.append(str(error)))
+            errors: list[str] = []
+            page.on("pageerror", lambda error: errors.append(str(error)))
             page.on(
-                "console", lambda line: faults.append(line.text) if line.type == "error" else None
+                "console", lambda line: errors.append(line.text) if line.type == "error" else None
             )
 
-            # Is it healthy, and what is it worth?
-            await page.get_by_text("Nothing needs attention").wait_for()
-            await page.get_by_role("cell", name="80.0 %").first.wait_for()
+            # Check health and hit ratio.
+            await page.get_by_text("No active alerts").wait_for()
+            await page.get_by_role("cell", name="80.0%").first.wait_for()
 
             await page.get_by_text("now 0/s").wait_for()
             tiles = page.locator(".tiles > div")
             await tiles.first.get_by_text(re.compile("^[1-5]$")).wait_for()  # from rounded rates
-            assert "\N{EN DASH}" not in await tiles.filter(has_text="Half answered").inner_text()
+            assert "\N{EN DASH}" not in await tiles.filter(has_text="Latency p50").inner_text()
 
-            # Why was it (not) a miss?
+            # Explain the cache status of a request.
             await page.get_by_role("link", name="Explain").click()
-            await page.get_by_role("table", name="The last misses").get_by_text("/fresh").wait_for()
+            await page.get_by_role("table", name="Recent misses").get_by_text("/fresh").wait_for()
             await page.get_by_role("link", name="Requests").click()
-            await page.get_by_text("Waiting for a request").wait_for()
-            await page.get_by_role("link", name="ask by its URL").wait_for()
+            await page.get_by_label("Cache status").select_option("HIT")
+            await page.get_by_text("ctl log --cache-status 'HIT'").wait_for()
+            await page.get_by_label("Cache status").select_option("")
+            await page.get_by_text("Waiting for requests").wait_for()
+            await page.get_by_role("link", name="look up its URL").wait_for()
             line = page.get_by_role("link", name="/fresh").first
             async with asyncio.timeout(DEADLINE_S):
-                while not await line.is_visible():  # the page may be about to listen
+                while not await line.is_visible():  # the page may not be subscribed yet
                     node.get("/fresh")
                     await asyncio.sleep(0.5)
             await line.click()
             await page.get_by_text("The cached response is fresh").wait_for()
-            await page.get_by_text("accept-encoding: identity", exact=True).wait_for()  # as it came
+            await page.get_by_text("accept-encoding: identity", exact=True).wait_for()  # as sent
 
-            # Who decides what is fetched ahead, and how does a second node join?
+            # Find the active prefetch policy and the commands that add a second node.
             await page.get_by_role("link", name="Prediction").click()
-            await page.get_by_text("Who decides how much is fetched ahead: the rule").wait_for()
+            await page.get_by_text("Active prefetch policy: baseline").wait_for()
             await page.get_by_role("link", name="Learning", exact=True).click()
-            await page.get_by_text("Nobody was spared a wait yet").wait_for()
-            budgets = page.get_by_role("table", name="Expired copies")
+            await page.get_by_text("No misses avoided yet").wait_for()
+            budgets = page.get_by_role("table", name="Staleness budgets")
             assert not await budgets.is_visible()
-            await page.get_by_text("How it decides").click()
-            await budgets.get_by_text("none; with 1 in 1,000").wait_for()
+            await page.get_by_text("Policy details").click()
+            await budgets.get_by_text("not set; projected for 1 in 1,000").wait_for()
             await page.get_by_role("link", name="Cluster").click()
             await page.get_by_text("neurocache ctl members add 2").wait_for()
             await page.goto(f"{root}#/explain?url={site}/fresh")
 
-            # How do I purge it? Only with a link from somebody who has the node's token.
-            await page.get_by_role("link", name="Purge it").click()
-            assert await page.get_by_role("button", name="Show what would go").is_disabled()
+            # Purging requires a login link.
+            await page.get_by_role("link", name="Purge this URL").click()
+            assert await page.get_by_role("button", name="Dry run").is_disabled()
             await page.goto(make_link(node))
             await page.goto(f"{root}#/purge?kind=urls&value={site}/fresh")
-            await page.get_by_role("button", name="Show what would go").click()
+            await page.get_by_role("button", name="Dry run").click()
             await page.get_by_role("button", name="Purge 1 object").click()
-            await page.get_by_text("is in force").wait_for()
+            await page.get_by_text(re.compile("applied.*: 1 object")).wait_for()
             count = origin.request_count
             node.get("/fresh")
             assert origin.request_count == count + 1
 
-            assert not faults
+            assert not errors
 
-            # And when the node is gone, nothing old is taken for new.
+            # After the node stops, the page marks its data as old.
             node.signal(signal.SIGTERM)
             await page.get_by_text("old").first.wait_for()

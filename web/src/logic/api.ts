@@ -1,7 +1,7 @@
-// How the admin port is asked. What it says stands in documents.ts, which is made from the node's own code.
+// Client for the admin API. The request and response types are generated into documents.ts.
 
-/** What the node answered instead of what was asked for. */
-export class Refused extends Error {
+/** An error response from the admin API. */
+export class ApiError extends Error {
   readonly status: number;
   readonly code: string;
 
@@ -12,48 +12,58 @@ export class Refused extends Error {
   }
 }
 
-/** Nodes behind one proxy share an origin, and have paths of their own. */
-const nameProof = () => `proof ${new URL(".", document.baseURI).pathname}`;
+/** The key includes the path because nodes behind one proxy share a web origin. */
+const proofStorageKey = () => `proof ${new URL(".", document.baseURI).pathname}`;
 
-/** The half of a session's secret that no other port of this host is sent: see neuro/admin/sessions.py. */
-export function keepProof(proof: string): void {
-  localStorage.setItem(nameProof(), proof);
+/**
+ * Store the half of the session secret that is not in the cookie. Browsers send cookies to every
+ * port of a host, so the cookie alone is not sufficient; see neuro/admin/sessions.py.
+ */
+export function storeSessionProof(proof: string): void {
+  localStorage.setItem(proofStorageKey(), proof);
 }
 
-/** No page of another site can send this field without being allowed to, and none is. */
-function makeFields(): Record<string, string> {
-  return { "X-NeuroCache-Action": localStorage.getItem(nameProof()) ?? "1" };
+/**
+ * Build the CSRF header. Other sites cannot send it without CORS permission, which is never given.
+ */
+function makeHeaders(): Record<string, string> {
+  return { "X-NeuroCache-Action": localStorage.getItem(proofStorageKey()) ?? "1" };
 }
 
-export async function ask<T>(path: string, body?: unknown): Promise<T> {
+/** Send a GET request, or a POST if `body` is given. Throws `ApiError` for a non-2xx response. */
+export async function callApi<T>(path: string, body?: unknown): Promise<T> {
   const isPost = body !== undefined;
   const response = await fetch(`api/v1/${path}`, {
     method: isPost ? "POST" : "GET",
-    headers: { ...makeFields(), ...(isPost ? { "Content-Type": "application/json" } : {}) },
+    headers: { ...makeHeaders(), ...(isPost ? { "Content-Type": "application/json" } : {}) },
     ...(isPost ? { body: JSON.stringify(body) } : {}),
     signal: AbortSignal.timeout(30_000),
   });
   if (response.status === 204) return undefined as T;
-  const answer = await response.json().catch(() => null);
+  const payload = await response.json().catch(() => null);
   if (!response.ok) {
-    const text = answer?.error ?? `the node answered with status ${response.status}`;
-    throw new Refused(response.status, answer?.code ?? "", text);
+    const text = payload?.error ?? `request failed with status ${response.status}`;
+    throw new ApiError(response.status, payload?.code ?? "", text);
   }
-  return answer as T;
+  return payload as T;
 }
 
-/** Server-sent events without end. EventSource can send no field, and does not notice silence. */
-export async function* follow(
-  path: string, silence_ms: number, signal: AbortSignal,
+/**
+ * Yield server-sent events, and null for each keep-alive comment. The stream is aborted after
+ * `idleTimeoutMs` without data. EventSource is not used because it cannot send custom headers and
+ * has no idle timeout.
+ */
+export async function* streamEvents(
+  path: string, idleTimeoutMs: number, signal: AbortSignal,
 ): AsyncGenerator<{ name: string; data: string } | null> {
-  const ended = new AbortController();
-  signal.addEventListener("abort", () => ended.abort());
-  let timer = setTimeout(() => ended.abort(), silence_ms);
+  const controller = new AbortController();
+  signal.addEventListener("abort", () => controller.abort());
+  let timer = setTimeout(() => controller.abort(), idleTimeoutMs);
   try {
-    const response = await fetch(`api/v1/${path}`, { headers: makeFields(), signal: ended.signal });
+    const response = await fetch(`api/v1/${path}`, { headers: makeHeaders(), signal: controller.signal });
     if (!response.ok || response.body === null) {
-      const answer = await response.json().catch(() => null);
-      throw new Refused(response.status, answer?.code ?? "", answer?.error ?? "no answer");
+      const payload = await response.json().catch(() => null);
+      throw new ApiError(response.status, payload?.code ?? "", payload?.error ?? `cannot open the event stream (status ${response.status})`);
     }
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let text = "";
@@ -61,20 +71,20 @@ export async function* follow(
       const { done, value } = await reader.read();
       if (done) return;
       clearTimeout(timer);
-      timer = setTimeout(() => ended.abort(), silence_ms);
+      timer = setTimeout(() => controller.abort(), idleTimeoutMs);
       text += value;
       const events = text.split("\n\n");
       text = events.pop()!;
-      for (const event of events) yield readEvent(event);
+      for (const event of events) yield parseEvent(event);
     }
   } finally {
     clearTimeout(timer);
-    ended.abort();
+    controller.abort();
   }
 }
 
-/** Null for a comment, by which the other side shows that it is there. */
-function readEvent(text: string): { name: string; data: string } | null {
+/** Parse one event. Returns null if it has no data, as in a keep-alive comment. */
+function parseEvent(text: string): { name: string; data: string } | null {
   let name = "message";
   const data: string[] = [];
   for (const line of text.split("\n")) {

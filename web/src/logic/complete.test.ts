@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { completeUrl } from "./complete.ts";
 
-test("a path is one of the site that is asked for most, a host speaks as it does", () => {
+test("a missing host or scheme is taken from the most requested URLs", () => {
   const known = ["an-object", "https://www.a.test/", "http://b.test/x"];
   assert.equal(completeUrl(" /x?a=http://c ", known), "https://www.a.test/x?a=http://c");
   assert.equal(completeUrl("/x", known), "https://www.a.test/x");

@@ -1,6 +1,9 @@
-// A URL from what somebody typed: a path, or one without its scheme. What is missing comes from the
-// URLs that the node is asked for most, so that the answer is about real requests.
+// URL completion for the Explain form.
 
+/**
+ * Turn a path or a URL without a scheme into an absolute URL. The missing parts come from `known`,
+ * the most requested URLs in descending order, so that the result matches real traffic.
+ */
 export function completeUrl(typed: string, known: string[]): string {
   const text = typed.trim();
   if (!text || /^\w+:\/\//.test(text)) return text;

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import * as format from "./format.ts";
 
-// Figures and units hold together; the tests read better with plain spaces.
+// Replace non-breaking spaces so that the expected strings are readable.
 const plain = <T extends unknown[]>(make: (...given: T) => string) =>
   (...given: T) => make(...given).replaceAll("\u00a0", " ");
 const { rate, tick } = format;
@@ -10,15 +10,15 @@ const [age, bytes, count, latency, percent] = [
   plain(format.age), plain(format.bytes), plain(format.count), plain(format.latency), plain(format.percent),
 ];
 
-test("nearly all is not all, and a few are not none", () => {
-  assert.equal(percent(0.99999), "99.9 %");
-  assert.equal(percent(1), "100 %");
-  assert.equal(percent(0.0001), "< 0.1 %");
-  assert.equal(percent(0), "0.0 %");
+test("percentages are never rounded to 100% or 0%", () => {
+  assert.equal(percent(0.99999), "99.9%");
+  assert.equal(percent(1), "100%");
+  assert.equal(percent(0.0001), "< 0.1%");
+  assert.equal(percent(0), "0.0%");
   assert.equal(percent(null), "–");
 });
 
-test("figures keep three digits and their unit", () => {
+test("numbers have three significant digits and a unit", () => {
   assert.equal(count(999_999), "999,999");
   assert.equal(count(1_234_567), "1.23 M");
   assert.equal(rate(0.25), "0.3");

@@ -1,20 +1,20 @@
-// Figures as people read them: three digits that matter, and the unit.
+// Number and time formatting, usually with three significant digits and a unit.
 
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
-const WHOLE = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+const INTEGER = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 
 export const NONE = "–";
-/** Between a figure and its unit, so that no line breaks there. */
-const SP = "\u00a0";
+/** Separates a number from its unit without allowing a line break. */
+const NBSP = "\u00a0";
 
-/** A number of things: all digits up to a million, then three and a word. */
+/** Format a count: exact below one million, otherwise three digits and M or G. */
 export function count(value: number): string {
   const rounded = Math.round(value);
-  if (rounded < 1e6) return WHOLE.format(rounded);
-  return rounded < 1e9 ? `${digits(value / 1e6)}${SP}M` : `${digits(value / 1e9)}${SP}G`;
+  if (rounded < 1e6) return INTEGER.format(rounded);
+  return rounded < 1e9 ? `${threeDigits(value / 1e6)}${NBSP}M` : `${threeDigits(value / 1e9)}${NBSP}G`;
 }
 
-/** A rate: small ones with a digit after the point. */
+/** Format a rate, with one decimal below 10. */
 export function rate(value: number): string {
   return value > 0 && value < 10 ? value.toFixed(1) : count(value);
 }
@@ -26,52 +26,53 @@ export function bytes(value: number): string {
     rest /= 1024;
     index += 1;
   }
-  return `${index === 0 ? Math.round(rest) : digits(rest)}${SP}${UNITS[index]}`;
+  return `${index === 0 ? Math.round(rest) : threeDigits(rest)}${NBSP}${UNITS[index]}`;
 }
 
-/** A share of 1 as a percentage; null where there is nothing to share. */
+/** Format a ratio (0 to 1) as a percentage, or as a dash if it is null or NaN. */
 export function percent(ratio: number | null): string {
   if (ratio === null || Number.isNaN(ratio)) return NONE;
-  // Nearly all is not all, and a few errors are not none.
-  if (ratio > 0 && ratio < 0.0005) return `<${SP}0.1${SP}%`;
+  // Never round to 100% or 0%: that would hide a small number of misses or errors.
+  if (ratio > 0 && ratio < 0.0005) return `<${NBSP}0.1%`;
   const value = ratio < 1 ? Math.min(99.9, 100 * ratio) : 100;
-  return `${value.toFixed(value === 100 ? 0 : 1)}${SP}%`;
+  return `${value.toFixed(value === 100 ? 0 : 1)}%`;
 }
 
-/** A figure beside an axis: without the zeros that say how exact it is. */
+/** Remove an all-zero fraction from an axis label: "1.00 ms" becomes "1 ms". */
 export function tick(text: string): string {
   return text.replace(/\.0+(?=\D|$)/, "");
 }
 
-/** Seconds of waiting: microseconds to minutes. */
+/** Format a latency in the best-fitting unit, or as a dash if it is 0. */
 export function latency(seconds: number): string {
   if (seconds <= 0) return NONE;
-  if (seconds < 1e-3) return `${digits(seconds * 1e6)}${SP}µs`;
-  if (seconds < 1) return `${digits(seconds * 1e3)}${SP}ms`;
-  return seconds < 60 ? `${digits(seconds)}${SP}s` : age(seconds);
+  if (seconds < 1e-3) return `${threeDigits(seconds * 1e6)}${NBSP}µs`;
+  if (seconds < 1) return `${threeDigits(seconds * 1e3)}${NBSP}ms`;
+  return seconds < 60 ? `${threeDigits(seconds)}${NBSP}s` : age(seconds);
 }
 
-/** Seconds that went by, in the two largest units. */
+/** Format an elapsed time in at most two units. */
 export function age(seconds: number): string {
-  const whole = Math.max(0, Math.floor(seconds));
-  if (whole < 60) return `${whole}${SP}s`;
-  const minutes = Math.floor(whole / 60);
-  if (minutes < 60) return `${minutes}${SP}min`;
+  const totalSeconds = Math.max(0, Math.floor(seconds));
+  if (totalSeconds < 60) return `${totalSeconds}${NBSP}s`;
+  const minutes = Math.floor(totalSeconds / 60);
+  if (minutes < 60) return `${minutes}${NBSP}min`;
   const hours = Math.floor(minutes / 60);
-  if (hours >= 48) return `${Math.floor(hours / 24)}${SP}d`;
-  return minutes % 60 ? `${hours}${SP}h${SP}${minutes % 60}${SP}min` : `${hours}${SP}h`;
+  if (hours >= 48) return `${Math.floor(hours / 24)}${NBSP}d`;
+  return minutes % 60 ? `${hours}${NBSP}h${NBSP}${minutes % 60}${NBSP}min` : `${hours}${NBSP}h`;
 }
 
+/** Format a Unix time as the local time of day. */
 export function clock(seconds: number): string {
   return new Date(1000 * seconds).toLocaleTimeString("en-GB");
 }
 
-/** Of UTC, by which days and months are counted. */
+/** Format a Unix time as a date in UTC, the time zone of the daily and monthly rollups. */
 export function day(seconds: number): string {
   return new Date(1000 * seconds).toLocaleDateString("en-GB", { day: "numeric", month: "short", timeZone: "UTC" });
 }
 
-function digits(value: number): string {
-  if (value >= 100) return WHOLE.format(value);
+function threeDigits(value: number): string {
+  if (value >= 100) return INTEGER.format(value);
   return value >= 10 ? value.toFixed(1) : value.toFixed(2);
 }

@@ -1,55 +1,58 @@
-// The access log as the requests page keeps it: the newest lines, and how many were left out.
+// The access log stream for the Requests page: the most recent entries and a count of dropped ones.
 
 import { useEffect, useRef, useState } from "react";
-import { Refused, follow } from "./api.ts";
+import { ApiError, streamEvents } from "./api.ts";
 import type { LogLine } from "./documents.ts";
 
 export const LINES_MAX = 100;
-const SILENCE_MS = 25_000;
-const SHOW_MS = 500;
-const AGAIN_MS = 2_000;
+const IDLE_TIMEOUT_MS = 25_000;
+const RENDER_INTERVAL_MS = 500;
+const RETRY_DELAY_MS = 2_000;
 
 export interface Row extends LogLine {
   id: number;
 }
 
-interface Lines {
+interface LogState {
   rows: Row[];
-  /** All that came since the page was opened, also those that are not kept. */
+  /** Entries received since the filters last changed, including those no longer in `rows`. */
   seen: number;
   lost: number;
-  fault: string;
+  errorText: string;
 }
 
-const NOTHING: Lines = { rows: [], seen: 0, lost: 0, fault: "" };
+const EMPTY: LogState = { rows: [], seen: 0, lost: 0, errorText: "" };
 
-/** Follows while the page is visible: the node notes texts of requests only for those who look. */
-export function useRequests(query: string, isPaused: boolean): Lines {
-  const [lines, setLines] = useState<Lines>(NOTHING);
+/**
+ * Stream the entries that match `query`. Streaming stops while the tab is hidden or paused, because
+ * the node only records request details while a client is subscribed.
+ */
+export function useRequests(query: string, isPaused: boolean): LogState {
+  const [lines, setLines] = useState<LogState>(EMPTY);
   const isHidden = useHidden();
-  const fresh = useRef<Row[]>([]);
-  useEffect(() => setLines(NOTHING), [query]);
+  const pending = useRef<Row[]>([]);
+  useEffect(() => setLines(EMPTY), [query]);
   useEffect(() => {
     if (isPaused || isHidden) return undefined;
-    const ended = new AbortController();
+    const controller = new AbortController();
     let lost = 0;
     let id = 0;
     const run = async () => {
-      while (!ended.signal.aborted) {
+      while (!controller.signal.aborted) {
         try {
-          for await (const event of follow(`log?${query}`, SILENCE_MS, ended.signal)) {
+          for await (const event of streamEvents(`log?${query}`, IDLE_TIMEOUT_MS, controller.signal)) {
             if (event?.name === "lost") lost += (JSON.parse(event.data) as { lost: number }).lost;
-            else if (event) fresh.current.push({ ...(JSON.parse(event.data) as LogLine), id: id++ });
+            else if (event) pending.current.push({ ...(JSON.parse(event.data) as LogLine), id: id++ });
           }
         } catch (error) {
-          if (error instanceof Refused) setLines((old) => ({ ...old, fault: error.message }));
+          if (error instanceof ApiError) setLines((old) => ({ ...old, errorText: error.message }));
         }
-        await new Promise((resolve) => setTimeout(resolve, AGAIN_MS));
+        await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
       }
     };
     void run();
     const timer = setInterval(() => {
-      const rows = fresh.current.splice(0);
+      const rows = pending.current.splice(0);
       if (rows.length === 0) return;
       const lostNow = lost;
       lost = 0;
@@ -57,11 +60,11 @@ export function useRequests(query: string, isPaused: boolean): Lines {
         rows: [...rows.slice(-LINES_MAX).reverse(), ...old.rows].slice(0, LINES_MAX),
         seen: old.seen + rows.length,
         lost: old.lost + lostNow,
-        fault: "",
+        errorText: "",
       }));
-    }, SHOW_MS);
+    }, RENDER_INTERVAL_MS);
     return () => {
-      ended.abort();
+      controller.abort();
       clearInterval(timer);
     };
   }, [query, isPaused, isHidden]);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { makeHref, parseRoute } from "./route.ts";
 
-test("a URL in the address keeps its query, typed or made", () => {
+test("a URL parameter keeps its own query string, encoded or not", () => {
   const url = "http://a.test/p?x=1";
   for (const hash of [`#/purge?kind=urls&value=${url}`, makeHref("purge", { value: url })]) {
     assert.equal(parseRoute(hash).query.get("value"), url);

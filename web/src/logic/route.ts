@@ -1,4 +1,5 @@
-// The address is the state: `#/requests?status=5xx` can be kept, sent and gone back from.
+// Hash-based routing. View state lives in the URL, such as `#/requests?status=5xx`, so that views
+// can be bookmarked and shared and the back button works.
 
 import { useSyncExternalStore } from "react";
 
@@ -9,11 +10,14 @@ export interface Route {
 
 export function parseRoute(hash: string): Route {
   const [path = "", ...query] = hash.replace(/^#\/?/, "").split("?");
-  // A URL among the values may have a question mark of its own.
+  // A parameter value can be a URL that contains an unencoded question mark.
   return { page: path, query: new URLSearchParams(query.join("?")) };
 }
 
-/** The chosen site goes along with every link that does not name another, or none. */
+/**
+ * Build a link to a page. It keeps the selected site unless `query` sets `site`; empty values are
+ * omitted.
+ */
 export function makeHref(page: string, query: Record<string, string> = {}): string {
   const site = parseRoute(globalThis.location?.hash ?? "").query.get("site") ?? "";
   const given = Object.entries({ site, ...query }).filter(([, value]) => value !== "");
@@ -30,7 +34,7 @@ export function useRoute(): Route {
   return parseRoute(useSyncExternalStore(subscribe, () => location.hash));
 }
 
-/** Puts a filter into the address without another step for the back button. */
+/** Update query parameters without adding a browser history entry. */
 export function setQuery(changes: Record<string, string>): void {
   const { page, query } = parseRoute(location.hash);
   const next = makeHref(page, { ...Object.fromEntries(query), ...changes });

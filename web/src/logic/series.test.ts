@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { History } from "./documents.ts";
-import { append, findLone, pick, quantile, spared, total } from "./series.ts";
+import { append, findIsolatedPoints, selectSeries, quantile, offloadRatio, total } from "./series.ts";
 
 const columns = [
   "time", "requests", "lookups", "hits", "errors", "sent_bytes", "origin_requests", "origin_bytes",
@@ -17,33 +17,33 @@ function make(...times: number[]): History {
   };
 }
 
-test("a point that is known already is not added again, and old ones leave", () => {
+test("append skips duplicate points and drops expired ones", () => {
   const history = make(1000, 1001);
   assert.equal(append(history, [point(1001), null, null]).tiers[0]!.points.length, 2);
   const later = append(history, [point(1301), null, null]).tiers[0]!.points;
   assert.deepEqual(later.map((each) => each[0]), [1001, 1301]);
 });
 
-test("a stop of the node is a gap in the line", () => {
-  const [times, values] = pick(make(1000, 1001, 1050), "5m", (value) => value("requests"));
+test("node downtime becomes a gap in the series", () => {
+  const [times, values] = selectSeries(make(1000, 1001, 1050), "5m", (value) => value("requests"));
   assert.deepEqual(times, [1000, 1001, 1002, 1050]);
   assert.deepEqual(values, [10, 10, null, 10]);
 });
 
-test("a minute with requests between quiet ones is seen", () => {
-  assert.deepEqual(findLone([0.5, null, 0.4, 0.6, null, 0, null, 1]), [0, 5, 7]);
-  assert.deepEqual(findLone([null]), []);
+test("values between two gaps are reported as isolated", () => {
+  assert.deepEqual(findIsolatedPoints([0.5, null, 0.4, 0.6, null, 0, null, 1]), [0, 5, 7]);
+  assert.deepEqual(findIsolatedPoints([null]), []);
 });
 
-test("rates count for the length of their interval", () => {
+test("totals weight each rate by its interval", () => {
   const found = total(make(1000, 1010), "1h");
   assert.equal(found.sums.requests, 200);
   assert.equal(found.hitRatio, 0.5);
   assert.equal(found.byteRatio, 0.9);
-  assert.equal(found.sparedRequests, 160);
+  assert.equal(found.offloadedRequests, 160);
 });
 
-test("durations are those of all answers of a range, not of its last second", () => {
+test("quantiles cover the whole range, not only the last point", () => {
   const timed = (requests: number, s: number) => [0, requests, 0, 0, 0, 0, 0, 0, s, 1.5 * s, 2 * s];
   const find = (share: number, ...points: number[][]) =>
     quantile({ ...make(), tiers: [{ interval_s: 1, points }] }, "5m", share);
@@ -54,7 +54,7 @@ test("durations are those of all answers of a range, not of its last second", ()
   assert.equal(find(0.99, ...mixed).toFixed(2), "1.00");
 });
 
-test("what was fetched ahead of clients spares nothing yet, and costs no more than all", () => {
-  assert.equal(spared(100, 250), 0);
-  assert.equal(spared(0, 0), null);
+test("offload is 0 if more was fetched than sent, and null without traffic", () => {
+  assert.equal(offloadRatio(100, 250), 0);
+  assert.equal(offloadRatio(0, 0), null);
 });

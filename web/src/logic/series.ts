@@ -1,4 +1,4 @@
-// The node's history as the pages use it: points by column, sums over a range, gaps kept as gaps.
+// Time series helpers for the node's history: column selection, totals and quantile estimates.
 
 import type { History } from "./documents.ts";
 
@@ -13,20 +13,20 @@ export interface Totals {
   seconds: number;
   sums: Record<Column, number>;
   hitRatio: number | null;
-  /** Bytes that clients got and no origin sent, as a share. */
+  /** Share of the bytes sent to clients that were not fetched from an origin. */
   byteRatio: number | null;
   errorRatio: number | null;
-  sparedRequests: number;
-  sparedBytes: number;
+  offloadedRequests: number;
+  offloadedBytes: number;
 }
 
-/** The history with the newest points added where they are new. */
+/** Return the history with the newest point of each tier added and expired points removed. */
 export function append(history: History, newest: (number[] | null)[]): History {
   const tiers = history.tiers.map((tier, index) => {
     const point = newest[index];
     const last = tier.points.at(-1);
     if (!point || (last && last[0]! >= point[0]!)) return tier;
-    const oldest = point[0]! - LENGTHS_S[index]!;
+    const oldest = point[0]! - RETENTION_S[index]!;
     const points = [...tier.points, point];
     const first = points.findIndex((each) => each[0]! >= oldest);
     return { ...tier, points: first > 0 ? points.slice(first) : points };
@@ -34,10 +34,10 @@ export function append(history: History, newest: (number[] | null)[]): History {
   return { ...history, tiers };
 }
 
-const LENGTHS_S = [300, 3600, 86_400];
+const RETENTION_S = [300, 3600, 86_400];
 
-/** A column's values; null where the node did not run, so that no line crosses the gap. */
-export function pick(
+/** Return timestamps and computed values. Downtime becomes a null, which charts draw as a gap. */
+export function selectSeries(
   history: History, range: Range, make: (value: (column: Column) => number) => number | null,
 ): [number[], (number | null)[]] {
   const tier = history.tiers[RANGES[range]]!;
@@ -55,14 +55,16 @@ export function pick(
   return [times, values];
 }
 
-/** Values between two gaps: no line leads to them, so they are drawn as dots. */
-export function findLone(values: readonly (number | null | undefined)[]): number[] {
+/** Return the indexes of values with a gap on both sides, which charts must draw as dots. */
+export function findIsolatedPoints(values: readonly (number | null | undefined)[]): number[] {
   return values.flatMap((value, index) =>
     value != null && values[index - 1] == null && values[index + 1] == null ? [index] : [],
   );
 }
 
-/** Sums over a range; rates are per second, so that each counts for its interval. */
+/**
+ * Sum each column over a range. Points are per-second rates, so each is weighted by its interval.
+ */
 export function total(history: History, range: Range): Totals {
   const tier = history.tiers[RANGES[range]]!;
   const sums = {} as Record<Column, number>;
@@ -76,16 +78,16 @@ export function total(history: History, range: Range): Totals {
     seconds: tier.points.length * tier.interval_s,
     sums,
     hitRatio: ratio(sums.hits, sums.lookups),
-    byteRatio: spared(sums.sent_bytes, sums.origin_bytes),
+    byteRatio: offloadRatio(sums.sent_bytes, sums.origin_bytes),
     errorRatio: ratio(sums.errors, sums.requests),
-    sparedRequests: Math.max(0, sums.requests - sums.origin_requests),
-    sparedBytes: Math.max(0, sums.sent_bytes - sums.origin_bytes),
+    offloadedRequests: Math.max(0, sums.requests - sums.origin_requests),
+    offloadedBytes: Math.max(0, sums.sent_bytes - sums.origin_bytes),
   };
 }
 
 /**
- * Seconds within which this share of all answers of a range came; 0 without any. An estimate: a
- * point has three quantiles, between which its answers are taken to lie evenly, as on a log scale.
+ * Estimate a response time quantile over a range, in seconds; 0 if there were no requests. Each
+ * point only has p50, p95 and p99, so response times are assumed to be log-uniform between them.
  */
 export function quantile(history: History, range: Range, share: number): number {
   const at = (["requests", "p50_s", "p95_s", "p99_s"] as const).map((name) => history.columns.indexOf(name));
@@ -98,27 +100,30 @@ export function quantile(history: History, range: Range, share: number): number 
   let [low, high] = [Math.log(1e-7), Math.log(1e5)];
   while (high - low > 1e-4) {
     const middle = (low + high) / 2;
-    const within = points.reduce((sum, { requests, marks }) => sum + requests * findShare(marks, middle), 0);
+    const within = points.reduce((sum, { requests, marks }) => sum + requests * interpolateCdf(marks, middle), 0);
     if (within < wanted) low = middle;
     else high = middle;
   }
   return Math.exp(high);
 }
 
-const SHARES = [0, 0.5, 0.95, 0.99, 1];
+const CUMULATIVE_SHARES = [0, 0.5, 0.95, 0.99, 1];
 
-function findShare(marks: number[], value: number): number {
+function interpolateCdf(marks: number[], value: number): number {
   const above = marks.findIndex((mark) => mark > value);
   if (above <= 0) return above === 0 ? 0 : 1;
   const part = (value - marks[above - 1]!) / (marks[above]! - marks[above - 1]!);
-  return SHARES[above - 1]! + part * (SHARES[above]! - SHARES[above - 1]!);
+  return CUMULATIVE_SHARES[above - 1]! + part * (CUMULATIVE_SHARES[above]! - CUMULATIVE_SHARES[above - 1]!);
 }
 
 export function ratio(part: number, whole: number): number | null {
   return whole > 0 ? part / whole : null;
 }
 
-/** Never below nothing: what is fetched ahead of clients is not yet sent to them. */
-export function spared(sent: number, fetched: number): number | null {
+/**
+ * Return the share of `sent` that was not fetched from an origin, or null if nothing was sent. The
+ * result is clamped to 0 because prefetching can fetch more than has been sent.
+ */
+export function offloadRatio(sent: number, fetched: number): number | null {
   return sent > 0 ? Math.max(0, 1 - fetched / sent) : null;
 }

@@ -1,40 +1,41 @@
-// Who looks, and whether he may change something. A link of `neurocache ctl dashboard` carries a code
-// behind the `#`, where no log and no other site sees it; it is exchanged once, for a cookie and a proof.
+// The browser's session and permissions. A login link from `neurocache ctl dashboard` has a
+// single-use code in its fragment, which is not sent to logs or other sites. The code is exchanged
+// for a session cookie and a second secret, `proof`.
 
 import { useSyncExternalStore } from "react";
-import { ask, keepProof } from "./api.ts";
+import { callApi, storeSessionProof } from "./api.ts";
 import type { Opened, Session } from "./documents.ts";
 
 export interface SessionState extends Session {
-  /** Why a link did not work. */
-  fault: string;
+  /** Why the login link was rejected; empty if there was no error. */
+  errorText: string;
 }
 
 let state: SessionState = {
-  can_read: true, can_purge: false, can_operate: false, is_local: true, fault: "",
+  can_read: true, can_purge: false, can_operate: false, is_local: true, errorText: "",
 };
 const listeners = new Set<() => void>();
 
 const CODE = /^#code=([\w-]+)$/;
 
-// A link may also be opened in a tab that shows the dashboard already.
+// A login link can also be opened in a tab that already shows the dashboard.
 addEventListener("hashchange", () => {
   if (CODE.test(location.hash)) void openSession();
 });
 
 export async function openSession(): Promise<void> {
   const code = CODE.exec(location.hash)?.[1];
-  let fault = "";
+  let errorText = "";
   if (code !== undefined) {
     location.replace("#/");
     try {
-      keepProof((await ask<Opened>("session", { code })).proof);
+      storeSessionProof((await callApi<Opened>("session", { code })).proof);
     } catch (error) {
-      fault = (error as Error).message;
+      errorText = (error as Error).message;
     }
   }
-  const session = await ask<Session>("session").catch(() => state);
-  state = { ...session, fault };
+  const session = await callApi<Session>("session").catch(() => state);
+  state = { ...session, errorText };
   for (const listener of listeners) listener();
 }
 

@@ -1,11 +1,11 @@
-// Words of a shell, from texts that visitors may have chosen.
+// Shell quoting for the commands that the dashboard shows.
 
-/** One word, whatever is in it: a URL that somebody asked for must never become a command. */
+/** Quote untrusted text as one shell argument, so that a requested URL cannot inject a command. */
 export function quote(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`;
 }
 
-/** What narrows a command to a site, behind its other words. */
-export function nameSite(name = ""): string {
+/** Return ` --site NAME` to append to a command, or an empty string if no site is selected. */
+export function siteFlag(name = ""): string {
   return name && ` --site ${quote(name)}`;
 }

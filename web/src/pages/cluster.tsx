@@ -1,46 +1,46 @@
-// The group: who leads, who is behind, who holds objects; and what may be changed of it.
+// The Cluster page: leader, replication lag, shared cache nodes and membership actions.
 
 import { useState } from "react";
 import type { Member, Store } from "../logic/documents.ts";
 import { age, bytes, count, latency, NONE } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
 import { Command } from "../parts/command.tsx";
-import { type Order, OrderForm } from "../parts/order.tsx";
-import { Joining } from "../parts/joining.tsx";
+import { type Action, ActionForm } from "../parts/order.tsx";
+import { JoinInstructions } from "../parts/joining.tsx";
 import { Table } from "../parts/table.tsx";
-import { Terms } from "../parts/terms.tsx";
+import { LeaderHistory } from "../parts/terms.tsx";
 import { Tile } from "./objects.tsx";
 import type { PageProps } from "./index.ts";
 
 export function Cluster({ live }: PageProps) {
   const { store, shared, reasons } = live.status;
-  const [order, setOrder] = useState<Order | null>(null);
+  const [action, setAction] = useState<Action | null>(null);
   const [done, setDone] = useState("");
   const { can_operate } = useSession();
-  const choose = (next: Order) => { setDone(""); setOrder(next); };
+  const choose = (next: Action) => { setDone(""); setAction(next); };
   return (
     <>
       <div className="heading">
         <h1>Cluster</h1>
         <Command text="neurocache ctl members list" />
       </div>
-      {store && <StoreFigures store={store} />}
-      {store && <Members store={store} isDrained={reasons.includes("drained")} onOrder={can_operate ? choose : null} />}
-      {store?.members.length === 1 && <Joining first={store.members[0]!} origin={live.status.origins[0]?.url} />}
+      {store && <StoreTiles store={store} />}
+      {store && <Members store={store} isDrained={reasons.includes("drained")} onAction={can_operate ? choose : null} />}
+      {store?.members.length === 1 && <JoinInstructions first={store.members[0]!} origin={live.status.origins[0]?.url} />}
       <p className={done ? "notice" : "hidden"} role="status">{done}</p>
-      {order && <OrderForm key={order.title} order={order} onEnd={(text) => { setOrder(null); setDone(text); }} />}
+      {action && <ActionForm key={action.title} action={action} onEnd={(text) => { setAction(null); setDone(text); }} />}
       {store && !can_operate && (
         <p className="notice">
-          To change the group from here, open the link that this command prints: <Command text="neurocache ctl dashboard" />
+          To manage the cluster here, open the login link that this command prints: <Command text="neurocache ctl dashboard" />
         </p>
       )}
       <div className="columns">
-        {store && <Terms terms={store.terms} now={live.now} />}
+        {store && <LeaderHistory terms={store.terms} now={live.now} />}
         {shared && shared.nodes.length > 0 && (
           <section className="card">
             <Table
-              caption={`Shared cache: ${count(shared.entries)} objects known, ${count(shared.purge_last - shared.purge_position)} purges to carry out`}
-              columns={["Node", "Gives objects at", "Load"]} texts={[1]} empty=""
+              caption={`Shared cache: ${count(shared.entries)} directory entries, ${count(shared.purge_last - shared.purge_position)} purges pending`}
+              columns={["Node", "Peer address", "Load"]} textColumns={[1]} empty=""
               rows={shared.nodes.map(({ node, content_address, load }) => ({
                 key: String(node),
                 cells: [`node ${node}`, content_address || "–", `${Math.round(load / 10)} %`],
@@ -53,15 +53,15 @@ export function Cluster({ live }: PageProps) {
   );
 }
 
-function StoreFigures({ store }: { store: Store }) {
+function StoreTiles({ store }: { store: Store }) {
   const leader = store.leader === 0 ? "none" : `node ${store.leader}`;
   return (
     <dl className="tiles">
-      <Tile name="Leader" value={leader} note={`term ${count(store.term)}, changes: ${count(store.counts.leader_changes)}`} />
-      <Tile name="This node" value={store.role.replaceAll("_", " ")} note={store.votes ? "votes" : "does not vote yet"} />
-      <Tile name="Committed" value={count(store.commit_index)} note={`${count(store.queues.unapplied)} to apply`} />
-      <Tile name="Keys" value={count(store.keys)} note={`revision ${count(store.revision)}, ${bytes(store.bytes)}`} />
-      <Tile name="Sync of the log" value={latency(store.disk.sync_p50_s)} note={`99 of 100 within ${latency(store.disk.sync_p99_s)}`} />
+      <Tile name="Leader" value={leader} note={`term ${count(store.term)}, leader changes: ${count(store.counts.leader_changes)}`} />
+      <Tile name="This node" value={store.role.replaceAll("_", " ")} note={store.votes ? "voting" : "not voting yet"} />
+      <Tile name="Commit index" value={count(store.commit_index)} note={`${count(store.queues.unapplied)} entries not yet applied`} />
+      <Tile name="KV store keys" value={count(store.keys)} note={`revision ${count(store.revision)}, ${bytes(store.bytes)}`} />
+      <Tile name="WAL fsync p50" value={latency(store.disk.sync_p50_s)} note={`p99 ${latency(store.disk.sync_p99_s)}`} />
     </dl>
   );
 }
@@ -69,40 +69,40 @@ function StoreFigures({ store }: { store: Store }) {
 interface MembersProps {
   store: Store;
   isDrained: boolean;
-  /** Null for whoever may not change the group. */
-  onOrder: ((order: Order) => void) | null;
+  /** Null if the session is not allowed to change the cluster. */
+  onAction: ((action: Action) => void) | null;
 }
 
-function Members({ store, isDrained, onOrder }: MembersProps) {
+function Members({ store, isDrained, onAction }: MembersProps) {
   const isLeader = store.leader === store.node;
   return (
-    <section className={`card members ${isLeader ? "of-leader" : ""}`}>
+    <section className={`card members ${isLeader ? "leader-view" : ""}`}>
       <Table
         caption="Members"
-        columns={["Node", "Role", "Peers reach it at", ...(isLeader ? ["Behind", "Last heard"] : []), ...(onOrder ? ["Change"] : [])]}
-        texts={[1, 2]} empty="None"
+        columns={["Node", "Role", "Raft address", ...(isLeader ? ["Lag (entries)", "Last contact"] : []), ...(onAction ? ["Actions"] : [])]}
+        textColumns={[1, 2]} empty="None"
         rows={store.members.map((member) => ({
           key: String(member.node),
           cells: [
-            `node ${member.node}${member.node === store.node ? " (this one)" : ""}`,
+            `node ${member.node}${member.node === store.node ? " (this node)" : ""}`,
             <Role member={member} />, member.raft_address,
-            ...(isLeader ? [tellLag(member), tellSilence(member)] : []),
-            ...(onOrder ? [<Actions store={store} member={member} isDrained={isDrained} onOrder={onOrder} />] : []),
+            ...(isLeader ? [formatLag(member), formatLastContact(member)] : []),
+            ...(onAction ? [<Actions store={store} member={member} isDrained={isDrained} onAction={onAction} />] : []),
           ],
         }))}
       />
       {!isLeader && store.leader !== 0 && (
-        <p className="muted footnote">Only the leader knows how far behind the others are: see the dashboard of node {store.leader}.</p>
+        <p className="muted footnote">Replication lag is only available on the leader. See the dashboard of node {store.leader}.</p>
       )}
     </section>
   );
 }
 
-function tellLag({ lag }: Member): string {
+function formatLag({ lag }: Member): string {
   return lag === null ? NONE : count(lag);
 }
 
-function tellSilence({ silent_s }: Member): string {
+function formatLastContact({ silent_s }: Member): string {
   return silent_s === null ? NONE : `${age(silent_s)} ago`;
 }
 
@@ -112,22 +112,22 @@ function Role({ member }: { member: Member }) {
 
 interface ActionsProps extends MembersProps {
   member: Member;
-  onOrder: (order: Order) => void;
+  onAction: (action: Action) => void;
 }
 
-function Actions({ store, member, isDrained, onOrder }: ActionsProps) {
+function Actions({ store, member, isDrained, onAction }: ActionsProps) {
   const { node } = member;
   const isOwn = node === store.node;
-  const orders: [string, Order][] = [];
-  if (member.kind === "voter" && !member.leader) orders.push(["Make leader", makeTransfer(node)]);
-  if (isOwn) orders.push(isDrained ? ["Undo drain", makeDrain(node, false)] : ["Drain", makeDrain(node, true)]);
-  if (store.members.length > 1) orders.push(["Remove", makeRemoval(node)]);
+  const actions: [string, Action][] = [];
+  if (member.kind === "voter" && !member.leader) actions.push(["Make leader", makeTransfer(node)]);
+  if (isOwn) actions.push(isDrained ? ["Undo drain", makeDrain(node, false)] : ["Drain", makeDrain(node, true)]);
+  if (store.members.length > 1) actions.push(["Remove", makeRemoval(node)]);
   return (
     <span className="buttons">
-      {orders.map(([name, order]) => (
+      {actions.map(([name, action]) => (
         <button
           key={name} type="button" className="quiet" aria-label={`${name}: node ${node}`}
-          onClick={() => onOrder(order)}
+          onClick={() => onAction(action)}
         >
           {name}
         </button>
@@ -136,31 +136,31 @@ function Actions({ store, member, isDrained, onOrder }: ActionsProps) {
   );
 }
 
-function makeTransfer(node: number): Order {
+function makeTransfer(node: number): Action {
   return {
     title: `Make node ${node} the leader`,
-    text: "The leader stops taking writes until this member has all of its log, then hands over: some milliseconds.",
+    text: "The current leader pauses writes until this member has the complete log, then transfers leadership. This usually takes a few milliseconds.",
     command: `neurocache ctl members transfer ${node}`,
     button: `Make node ${node} the leader`, path: "members/transfer", body: { node },
   };
 }
 
-function makeDrain(node: number, drained: boolean): Order {
+function makeDrain(node: number, drained: boolean): Action {
   return {
     title: drained ? `Drain node ${node}` : `Put node ${node} back into rotation`,
     text: drained
-      ? "/readyz says no, so that balancers send nobody here, and leadership is given away. Whoever still comes is served."
-      : "/readyz says yes again, and balancers send visitors here.",
+      ? "/readyz reports not ready, so load balancers stop sending traffic to this node. If it is the leader, it transfers leadership. Requests that still arrive are served."
+      : "/readyz reports ready again, so load balancers resume sending traffic to this node.",
     command: `neurocache ctl drain${drained ? "" : " --undo"}`,
-    button: drained ? "Drain it" : "Put it back", path: "drain", body: { drained },
+    button: drained ? "Drain node" : "Return to rotation", path: "drain", body: { drained },
   };
 }
 
-function makeRemoval(node: number): Order {
+function makeRemoval(node: number): Action {
   return {
-    title: `Remove node ${node} from the group`,
-    text: "It gets no log and has no vote any more, and its number is never used again. What it caches is found by nobody else. The group refuses if it would stop.",
+    title: `Remove node ${node} from the cluster`,
+    text: "The node stops replicating and voting, and its ID cannot be reused. Other nodes no longer fetch cached objects from it. The removal is rejected if the cluster would lose quorum.",
     command: `neurocache ctl members remove ${node}`,
-    button: `Remove node ${node}`, path: "members/remove", body: { node }, word: `node ${node}`,
+    button: `Remove node ${node}`, path: "members/remove", body: { node }, confirmText: `node ${node}`,
   };
 }

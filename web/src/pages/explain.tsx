@@ -1,57 +1,57 @@
-// Why a URL is answered as it is: the verdict first, then the facts that led to it.
+// The Explain page: the cache decision for a URL, followed by the state and rules behind it.
 
 import { useEffect, useState } from "react";
-import { ask } from "../logic/api.ts";
+import { callApi } from "../logic/api.ts";
 import { completeUrl } from "../logic/complete.ts";
 import type { ExplainResponse, Top } from "../logic/documents.ts";
 import { age, bytes, clock } from "../logic/format.ts";
 import { makeHref, setQuery } from "../logic/route.ts";
 import { quote } from "../logic/words.ts";
 import { Command } from "../parts/command.tsx";
-import { Misses } from "../parts/misses.tsx";
-import { Next } from "../parts/next.tsx";
-import { listPlainHosts, nameTop } from "../parts/site_choice.tsx";
+import { RecentMisses } from "../parts/misses.tsx";
+import { NextRequests } from "../parts/next.tsx";
+import { listPlainHosts, topPath } from "../parts/site_choice.tsx";
 import { Table } from "../parts/table.tsx";
-import { Verdict } from "../parts/verdict.tsx";
+import { CacheStatus } from "../parts/verdict.tsx";
 import type { PageProps } from "./index.ts";
 
-const MOMENTS = /^(date|expires|.*_until)$/;
+const TIMESTAMP_TERMS = /^(date|expires|.*_until)$/;
 
 export function Explain({ live, query, site }: PageProps) {
   const url = query.get("url") ?? "";
   const method = query.get("method") ?? undefined;
   const client = query.get("client") ?? undefined;
-  const lines = query.get("fields")?.split("\n") ?? [];
+  const lines = query.get("headers")?.split("\n") ?? [];
   const flags = [
     ...(method ? ["-X", method] : []), ...(client ? ["--client", client] : []), ...lines.flatMap((line) => ["-H", line]),
-  ].map((word) => ` ${quote(word)}`).join("");
-  const [answer, setAnswer] = useState<ExplainResponse | null>(null);
-  const [fault, setFault] = useState("");
-  const [asked, setAsked] = useState(0);
+  ].map((arg) => ` ${quote(arg)}`).join("");
+  const [result, setResult] = useState<ExplainResponse | null>(null);
+  const [errorText, setErrorText] = useState("");
+  const [submitCount, setSubmitCount] = useState(0);
   useEffect(() => {
     if (!url) {
-      setAnswer(null);
-      setFault("");
+      setResult(null);
+      setErrorText("");
       return;
     }
-    const fields = lines.map((line) => [line.split(":", 1)[0], line.slice(line.indexOf(":") + 1)]);
-    ask<ExplainResponse>("explain", { url, method, client, headers: fields }).then(
-      (found) => { setAnswer(found); setFault(""); },
-      (error: Error) => { setAnswer(null); setFault(error.message); },
+    const headers = lines.map((line) => [line.split(":", 1)[0], line.slice(line.indexOf(":") + 1)]);
+    callApi<ExplainResponse>("explain", { url, method, client, headers }).then(
+      (found) => { setResult(found); setErrorText(""); },
+      (error: Error) => { setResult(null); setErrorText(error.message); },
     );
-  }, [url, flags, asked]);
+  }, [url, flags, submitCount]);
   const submit = (form: FormData) => {
     const typed = String(form.get("url"));
     const own = listPlainHosts(site).map((host) => `http://${host}`);
-    void ask<Top>(nameTop(site)).then(({ urls }) => urls.map(({ name }) => name), () => []).then((known) => {
-      setQuery({ url: completeUrl(typed, [...known, ...own]), ...(typed !== url && { method: "", client: "", fields: "" }) });
-      setAsked((count) => count + 1);
+    void callApi<Top>(topPath(site)).then(({ urls }) => urls.map(({ name }) => name), () => []).then((known) => {
+      setQuery({ url: completeUrl(typed, [...known, ...own]), ...(typed !== url && { method: "", client: "", headers: "" }) });
+      setSubmitCount((count) => count + 1);
     });
   };
   return (
     <>
       <div className="heading">
-        <h1>Why is it (not) cached?</h1>
+        <h1>Explain a URL</h1>
         {url && <Command text={`neurocache ctl explain ${quote(url)}${flags}`} />}
       </div>
       <form className="filters" action={submit}>
@@ -61,126 +61,126 @@ export function Explain({ live, query, site }: PageProps) {
         </label>
         <button type="submit" className="main">Explain</button>
       </form>
-      {!url && <Misses site={site} />}
-      {fault && <p className="notice error" role="alert">{fault}</p>}
-      {site && answer?.site && answer.site.title !== site.name && (
-        <p className="notice">This URL is of <b>{answer.site.title}</b>, not of {site.name}.</p>
+      {!url && <RecentMisses site={site} />}
+      {errorText && <p className="notice error" role="alert">{errorText}</p>}
+      {site && result?.site && result.site.title !== site.name && (
+        <p className="notice">This URL belongs to <b>{result.site.title}</b>, not to {site.name}.</p>
       )}
-      {answer && <Answer answer={answer} url={url} />}
-      {answer && live.prediction?.next && <Next url={url} makeLink={(next) => makeHref("explain", { url: next })} />}
+      {result && <Explanation result={result} url={url} />}
+      {result && live.prediction?.next && <NextRequests url={url} makeLink={(next) => makeHref("explain", { url: next })} />}
     </>
   );
 }
 
-function Answer({ answer, url }: { answer: ExplainResponse; url: string }) {
-  const { decision: verdict, stored, freshness, storability, advice, events = [] } = answer;
-  const isRefused = !stored && storability?.cache_status === "NOT-STORED";
+function Explanation({ result, url }: { result: ExplainResponse; url: string }) {
+  const { decision, stored, freshness, storability, advice, events = [] } = result;
+  const isUncacheable = !stored && storability?.cache_status === "NOT-STORED";
   return (
     <>
-      <section className="notice answer" aria-label="Verdict">
+      <section className="notice decision" aria-label="Cache decision">
         <div>
           <p className="large">
-            <Verdict word={verdict.cache_status} /> {sentence(verdict.explanation)}
-            {isRefused && `: ${storability.explanation}`}
+            <CacheStatus status={decision.cache_status} /> {capitalize(decision.explanation)}
+            {isUncacheable && `: ${storability.explanation}`}
           </p>
           <p className="muted">
-            {verdict.source}
-            {verdict.then && ` · ${verdict.then}`}
+            {decision.source}
+            {decision.then && ` · ${decision.then}`}
           </p>
-          {answer.overload && <p>In the line: {answer.overload}</p>}
+          {result.overload && <p>Overload protection: {result.overload}</p>}
         </div>
-        {stored && <a href={makeHref("purge", { kind: "urls", value: url })}>Purge it…</a>}
+        {stored && <a href={makeHref("purge", { kind: "urls", value: url })}>Purge this URL…</a>}
       </section>
       {advice && (
         <section className="notice advice" aria-label="Advice">
-          <p>{advice.text}, add to the configuration, before other rules of its site:</p>
+          <p>{advice.text}, add these lines to the configuration, above the site's other rules:</p>
           <pre>{advice.lines.join("\n")}</pre>
         </section>
       )}
       <div className="columns">
         <section className="card">
-          <h2>Stored</h2>
-          <Facts rows={tellStored(answer)} />
+          <h2>Cached response</h2>
+          <PropertyList rows={describeStored(result)} />
         </section>
         <section className="card">
-          <h2>Key and rules</h2>
-          <Facts rows={tellKey(answer)} />
+          <h2>Cache key and rules</h2>
+          <PropertyList rows={describeKey(result)} />
         </section>
       </div>
       <section className="card prose">
         <Table
-          caption="What was decided about it of late"
-          columns={["Time", "Outcome", "Why", "Rule"]} texts={[1, 2, 3]}
-          empty="Nothing is remembered; plain hits are not noted"
+          caption="Recent cache decisions"
+          columns={["Time", "Cache status", "Reason", "Rule"]} textColumns={[1, 2, 3]}
+          empty="No recent decisions. Plain cache hits are not recorded."
           rows={events.toReversed().map((event, index) => ({
             key: `${event.at_ms}-${index}`,
-            cells: [clock(event.at_ms / 1000), <Verdict word={event.cache_status} />, event.explanation, event.source],
+            cells: [clock(event.at_ms / 1000), <CacheStatus status={event.cache_status} />, event.explanation, event.source],
           }))}
         />
       </section>
       {freshness && (
         <section className="card prose">
           <Table
-            caption={`How its age is counted: ${freshness.is_fresh ? "fresh" : "not fresh"}`}
-            columns={["Figure", "Value", "From"]} texts={[2]} empty=""
+            caption={`Freshness calculation: ${freshness.is_fresh ? "fresh" : "not fresh"}`}
+            columns={["Term", "Value", "Source"]} textColumns={[2]} empty=""
             rows={freshness.lines.map(({ name, value_s, how }) => ({
               key: name,
-              cells: [name.replaceAll("_", " "), tellSeconds(name, value_s), how],
+              cells: [name.replaceAll("_", " "), formatFreshnessTerm(name, value_s), how],
             }))}
           />
         </section>
       )}
       {stored && (
         <details className="card">
-          <summary>All {stored.headers.length} header fields</summary>
-          <Facts rows={stored.headers} />
+          <summary>Response headers ({stored.headers.length})</summary>
+          <PropertyList rows={stored.headers} />
         </details>
       )}
     </>
   );
 }
 
-function tellStored({ stored, filled_from, holders, purge, uncacheable_for_s, storability }: ExplainResponse): [string, string][] {
+function describeStored({ stored, filled_from, holders, purge, uncacheable_for_s, storability }: ExplainResponse): [string, string][] {
   const rows: [string, string][] = [];
   if (stored) {
-    const size = stored.bytes === null ? "still arriving" : bytes(stored.bytes);
+    const size = stored.bytes === null ? "download in progress" : bytes(stored.bytes);
     rows.push(["response", `${stored.status}, ${size}, ${age(stored.age_s)} old`]);
-    if (filled_from) rows.push(["from", filled_from]);
+    if (filled_from) rows.push(["fetched from", filled_from]);
     if (stored.tags.length) rows.push(["tags", stored.tags.join(" ")]);
   } else {
-    rows.push(["response", "nothing is stored"]);
-    if (storability) rows.push(["last one", `${storability.cache_status.toLowerCase().replace("-", " ")}: ${storability.explanation}`]);
+    rows.push(["response", "not cached"]);
+    if (storability) rows.push(["last response", `${storability.cache_status.toLowerCase().replace("-", " ")}: ${storability.explanation}`]);
   }
-  if (uncacheable_for_s) rows.push(["not kept", `remembered as uncacheable for ${age(uncacheable_for_s)}`]);
-  if (purge?.is_soft_purged) rows.push(["purged", "soft: stale until it is renewed"]);
+  if (uncacheable_for_s) rows.push(["hit-for-miss", `marked as uncacheable for ${age(uncacheable_for_s)}`]);
+  if (purge?.is_soft_purged) rows.push(["purged", "soft purge: stale until revalidated"]);
   for (const item of purge?.recent ?? []) rows.push(["purged", `${clock(item.at)} by ${item.by}`]);
-  if (holders?.peers?.length) rows.push(["also on", `node ${holders.peers.join(", ")}`]);
+  if (holders?.peers?.length) rows.push(["also cached on", `node ${holders.peers.join(", ")}`]);
   return rows;
 }
 
-function tellKey({ site, key, request_headers = [] }: ExplainResponse): [string, string][] {
+function describeKey({ site, key, request_headers = [] }: ExplainResponse): [string, string][] {
   const rows: [string, string][] = [];
-  if (site) rows.push(["site", site.title], ["rules", site.rules.join(", ") || "none is for this path"]);
+  if (site) rows.push(["site", site.title], ["rules", site.rules.join(", ") || "no rule matches this path"]);
   if (key) rows.push(["key", key.primary]);
-  if (key?.parameters_dropped?.length) rows.push(["left out", key.parameters_dropped.join(" ")]);
+  if (key?.parameters_dropped?.length) rows.push(["ignored parameters", key.parameters_dropped.join(" ")]);
   for (const item of key?.selected_by ?? []) {
     rows.push(["varies by", `${item.name} = ${item.value ?? "(absent)"}`]);
   }
   if (key?.variants_known) rows.push(["variants", `${key.variants_known} known`]);
-  for (const [name, value] of request_headers) rows.push(["asked with", `${name}: ${value}`]);
+  for (const [name, value] of request_headers) rows.push(["request header", `${name}: ${value}`]);
   return rows;
 }
 
-function tellSeconds(name: string, value: number | null): string {
+function formatFreshnessTerm(name: string, value: number | null): string {
   if (value === null) return "–";
-  return MOMENTS.test(name) ? new Date(1000 * value).toLocaleString("en-GB") : `${value} s`;
+  return TIMESTAMP_TERMS.test(name) ? new Date(1000 * value).toLocaleString("en-GB") : `${value} s`;
 }
 
-function sentence(text: string): string {
+function capitalize(text: string): string {
   return text.charAt(0).toUpperCase() + text.slice(1);
 }
 
-export function Facts({ rows }: { rows: [string, string][] }) {
+export function PropertyList({ rows }: { rows: [string, string][] }) {
   return (
     <dl className="facts">
       {rows.map(([name, value], index) => (

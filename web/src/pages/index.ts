@@ -1,4 +1,4 @@
-// The pages in the order of their worth. One whose data this node does not have is absent.
+// The page registry, in navigation order. A page is hidden if the node has no data for it.
 
 import type { ComponentType } from "react";
 import type { History, LiveEvent, Site } from "../logic/documents.ts";
@@ -18,7 +18,7 @@ export interface PageProps {
   live: LiveEvent;
   history: History;
   query: URLSearchParams;
-  /** The chosen one; null: all. */
+  /** The selected site, or null for all sites. */
   site: Site | null;
 }
 
@@ -26,9 +26,9 @@ interface Page {
   name: string;
   title: string;
   View: ComponentType<PageProps>;
-  isThere?: (live: LiveEvent) => boolean;
-  /** What of it no choice of a site narrows. */
-  whole?: string;
+  isAvailable?: (live: LiveEvent) => boolean;
+  /** Shown when a site is selected, to say which content is not filtered by site. */
+  scopeNote?: string;
 }
 
 const PAGES: Page[] = [
@@ -38,28 +38,28 @@ const PAGES: Page[] = [
   { name: "purge", title: "Purge", View: Purge },
   { name: "objects", title: "Objects", View: Objects },
   {
-    name: "cluster", title: "Cluster", View: Cluster, whole: "all sites share these nodes",
-    isThere: ({ status: { store, shared } }) => Boolean(store) || (shared?.nodes.length ?? 0) > 1,
+    name: "cluster", title: "Cluster", View: Cluster, scopeNote: "all sites share these nodes",
+    isAvailable: ({ status: { store, shared } }) => Boolean(store) || (shared?.nodes.length ?? 0) > 1,
   },
   {
     name: "prediction", title: "Prediction", View: Predictions,
-    whole: "the figures are of the whole node, only where visitors go next is of this site",
-    isThere: ({ prediction }) => prediction?.enabled ?? false,
+    scopeNote: "the statistics cover the entire node, and only the predicted next requests are specific to this site",
+    isAvailable: ({ prediction }) => prediction?.enabled ?? false,
   },
   {
-    name: "learning", title: "Learning", View: Learning, isThere: ({ policy }) => (policy?.knobs ?? []).length > 0,
-    whole: "the node learns and decides for all its sites, only the table of expired copies is of this one",
+    name: "learning", title: "Learning", View: Learning, isAvailable: ({ policy }) => (policy?.knobs ?? []).length > 0,
+    scopeNote: "the policy applies to all sites on this node, and only the staleness budget table is specific to this site",
   },
   {
-    name: "configuration", title: "Configuration", View: Configuration, isThere: ({ status }) => Boolean(status.revision),
-    whole: "a revision is of all sites and nodes",
+    name: "configuration", title: "Configuration", View: Configuration, isAvailable: ({ status }) => Boolean(status.revision),
+    scopeNote: "a revision applies to all sites and nodes",
   },
-  { name: "settings", title: "Settings", View: Settings, whole: "these are the settings of the whole node" },
+  { name: "settings", title: "Settings", View: Settings, scopeNote: "these settings apply to the entire node" },
 ];
 
-export function findPages(live: LiveEvent | null): Page[] {
-  const pages = PAGES.filter(({ isThere }) => !isThere || (live !== null && isThere(live)));
-  // Who has several sites or nodes sees all of them first.
+export function listPages(live: LiveEvent | null): Page[] {
+  const pages = PAGES.filter(({ isAvailable }) => !isAvailable || (live !== null && isAvailable(live)));
+  // With several sites or nodes, the Sites page comes first and is the default page.
   const status = live?.status;
   const nodes = status?.store?.members.length ?? status?.shared?.nodes.length ?? 1;
   pages.splice(nodes > 1 || (status?.site_count ?? 0) > 1 ? 0 : 1, 0, { name: "sites", title: "Sites", View: Sites });

@@ -1,54 +1,54 @@
-// What the node decides for itself: what matters to its operator, who turns the knobs, why, and what
-// each adviser has earned in turns with the rule.
+// The Learning page: the effect of prefetching and the staleness budget, the active policy, and the
+// knobs that it controls.
 
 import { useState } from "react";
 import type { Knob, Policy, Stale } from "../logic/documents.ts";
 import { age, bytes, clock, count, latency, NONE, percent, tick } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
-import { Advisers } from "../parts/advisers.tsx";
+import { LearnedPolicies } from "../parts/advisers.tsx";
 import { Command } from "../parts/command.tsx";
 import { Name } from "../parts/name.tsx";
-import { type Order, OrderForm } from "../parts/order.tsx";
+import { type Action, ActionForm } from "../parts/order.tsx";
 import { Table } from "../parts/table.tsx";
 import { Tile } from "./objects.tsx";
 import type { PageProps } from "./index.ts";
 
-const DECISIONS = 10;
+const DECISION_ROWS = 10;
 const GOALS = { hits: "hits", bytes: "bytes", latency: "latency" } as const;
 const GOAL_NOTES = {
-  hits: "as many answers from the cache as possible",
-  bytes: "as few bytes from origins as possible",
-  latency: "visitors wait as little as possible",
+  hits: "maximize cache hits",
+  bytes: "minimize bytes from origins",
+  latency: "minimize client waiting time",
 } as const;
-/** Those by which own fetches are switched off. */
-const OWN_FETCHES = ["refresh_threshold", "prefetch_threshold"];
+/** Turning these knobs off disables prefetching and refresh-ahead. */
+const PREFETCH_KNOBS = ["refresh_threshold", "prefetch_threshold"];
 
 export function Learning({ live, site }: PageProps) {
   const policy = live.policy!;
-  const { learned_policies: advisers = [], guardrail: guard, stale } = policy;
+  const { learned_policies: policies = [], guardrail, stale } = policy;
   const { can_operate } = useSession();
-  const [order, setOrder] = useState<Order | null>(null);
+  const [action, setAction] = useState<Action | null>(null);
   return (
     <>
       <div className="heading">
         <h1>Learning</h1>
         <Command text="neurocache ctl policy status" />
       </div>
-      {guard?.is_tripped && (
+      {guardrail?.is_tripped && (
         <p className="notice warning">
-          Nothing is fetched ahead for {count(guard.windows_left)} more windows of requests: {guard.reason}
+          The guardrail has suspended prefetching for {count(guardrail.windows_left)} more measurement windows: {guardrail.reason}
         </p>
       )}
-      <p className="lead">{tellGain(policy)}</p>
-      <Switch policy={policy} onOrder={can_operate ? setOrder : null} />
-      {order && <OrderForm key={order.title} order={order} onEnd={() => setOrder(null)} />}
-      {stale && <Advice stale={stale} />}
-      {stale && site && <Budgets rows={stale.budgets.filter((row) => row.site === site.name)} />}
+      <p className="lead">{summarizeBenefit(policy)}</p>
+      <PrefetchSwitch policy={policy} onAction={can_operate ? setAction : null} />
+      {action && <ActionForm key={action.title} action={action} onEnd={() => setAction(null)} />}
+      {stale && <StalenessAdvice stale={stale} />}
+      {stale && site && <StalenessBudgets rows={stale.budgets.filter((row) => row.site === site.name)} />}
       <details className="folded">
-        <summary>How it decides</summary>
-        <Account policy={policy} />
-        {stale && !site && <Budgets rows={stale.budgets} />}
-        {advisers.length > 0 && <Advisers advisers={advisers} />}
+        <summary>Policy details</summary>
+        <PolicyTiles policy={policy} />
+        {stale && !site && <StalenessBudgets rows={stale.budgets} />}
+        {policies.length > 0 && <LearnedPolicies policies={policies} />}
         <Knobs knobs={policy.knobs} now={live.now} />
         <Decisions policy={policy} />
       </details>
@@ -56,40 +56,43 @@ export function Learning({ live, site }: PageProps) {
   );
 }
 
-/** All that it is worth, in one sentence. A renewal behind a stale answer is no request more. */
-function tellGain({ reward: account, stale }: Policy): string {
-  const spared = (account?.saved ?? 0) + (stale?.active.served_stale ?? 0);
-  if (spared === 0) return "Nobody was spared a wait yet: the node looks at some hundred requests first.";
-  const extra = account?.requests ? account.extra / account.requests : 0;
-  const outdated = stale?.active.served_stale ? ` and ${count(stale.active.outdated)} outdated answers` : "";
-  const who = spared === 1 ? "1 visitor" : `${count(spared)} visitors`;
-  return `${who} did not wait, for ${count(100 * extra)} more requests to your site in 100${outdated}.`;
+/**
+ * Summarize benefit and cost in one sentence. A background revalidation after a stale response is
+ * not an extra origin request, because it replaces the one that the client would have waited for.
+ */
+function summarizeBenefit({ reward, stale }: Policy): string {
+  const avoided = (reward?.saved ?? 0) + (stale?.active.served_stale ?? 0);
+  if (avoided === 0) return "No misses avoided yet. The node needs to observe a few hundred requests first.";
+  const extra = reward?.requests ? reward.extra / reward.requests : 0;
+  const outdated = stale?.active.served_stale ? `. Outdated responses: ${count(stale.active.outdated)}` : "";
+  const misses = avoided === 1 ? "1 miss" : `${count(avoided)} misses`;
+  return `${misses} avoided. Extra origin requests: ${count(100 * extra)} per 100 client requests${outdated}.`;
 }
 
-/** What a budget of outdated answers would bring where none is set. */
-function Advice({ stale: { projected, projected_one_in } }: { stale: Stale }) {
+/** The projected benefit of a staleness budget for sites that do not have one. */
+function StalenessAdvice({ stale: { projected, projected_one_in } }: { stale: Stale }) {
   const more = Math.min(100, Math.round((100 * projected.served_stale) / Math.max(1, projected.requests)));
   if (more === 0) return null;
   return (
     <div className="notice good">
-      With 1 outdated answer in {count(projected_one_in)}, <b>{more} more of 100 requests would not wait</b>. To allow that, write into the configuration:
+      With a staleness budget of 1 outdated response in {count(projected_one_in)}, <b>another {more}% of requests would not wait for an origin</b>. To enable it, add this to the configuration and reload:
       <pre>{`[policy]\noutdated_max = "1/${projected_one_in}"`}</pre>
       <Command text="neurocache ctl config reload" />
     </div>
   );
 }
 
-function Budgets({ rows }: { rows: Stale["budgets"] }) {
+function StalenessBudgets({ rows }: { rows: Stale["budgets"] }) {
   return (
     <section className="card knobs">
       <Table
-        caption="Expired copies that were given at once, or would have been"
-        columns={["Site", "May be outdated", "Requests", "Did not wait", "Outdated"]} texts={[1]} empty="None is counted"
+        caption="Staleness budgets: actual or projected stale responses"
+        columns={["Site", "Budget", "Requests", "Served stale", "Outdated"]} textColumns={[1]} empty="No data yet"
         rows={rows.map((row) => ({
           key: `${row.site} ${row.rule}`,
           cells: [
             row.rule ? `${row.site}, stale[${row.rule}]` : row.site,
-            row.is_active ? `1 in ${count(row.one_in)}` : `none; with 1 in ${count(row.one_in)}:`,
+            row.is_active ? `1 in ${count(row.one_in)}` : `not set; projected for 1 in ${count(row.one_in)}`,
             count(row.requests), percent(row.requests ? row.served_stale / row.requests : null), count(row.outdated),
           ],
         }))}
@@ -98,65 +101,66 @@ function Budgets({ rows }: { rows: Stale["budgets"] }) {
   );
 }
 
-function Account({ policy }: { policy: Policy }) {
-  const { reward: account, learning } = policy;
+function PolicyTiles({ policy }: { policy: Policy }) {
+  const { reward, learning } = policy;
   return (
     <dl className="tiles">
-      <Tile name="What matters" value={GOALS[policy.goal]} note={GOAL_NOTES[policy.goal]} />
-      <Tile name="An origin's work" value={policy.origin_cost} note={`one costs ${policy.cost.now.toPrecision(2)} of a visitor's wait`} />
-      <Tile name="Who turns the knobs" value={tellWho(policy.active)} note={tellGuard(policy)} />
-      {learning && <Tile name="Updates of PPO" value={learning.is_on ? count(learning.updates) : "off"} note={tellLearning(learning)} />}
-      {account && (
+      <Tile name="Goal" value={GOALS[policy.goal]} note={GOAL_NOTES[policy.goal]} />
+      <Tile name="Origin request cost" value={policy.origin_cost} note={`${policy.cost.now.toPrecision(2)} × the cost of one client miss`} />
+      <Tile name="Active policy" value={formatPolicyName(policy.active)} note={describeGuardrail(policy)} />
+      {learning && <Tile name="PPO updates" value={learning.is_on ? count(learning.updates) : "off"} note={describeLearning(learning)} />}
+      {reward && (
         <>
-          <Tile name="Found what was fetched ahead" value={count(account.saved)} note={`${count(account.unused)} fetches were for nobody`} />
-          <Tile name="Waiting that was spared" value={latency(account.total_ms / 1_000)} note="less what the fetches cost" />
+          <Tile name="Misses avoided" value={count(reward.saved)} note={`${count(reward.unused)} prefetches wasted`} />
+          <Tile name="Waiting time saved" value={latency(reward.total_ms / 1_000)} note="minus the cost of prefetching" />
         </>
       )}
     </dl>
   );
 }
 
-export function tellWho(name: string): string {
-  return { baseline: "the rule", guardrail: "nobody", ppo: "PPO", learned: "PPO", exploration: "PPO, to practise" }[name] ?? name;
+/** Return the display name of a policy. */
+export function formatPolicyName(name: string): string {
+  return { guardrail: "none (guardrail)", ppo: "PPO", learned: "PPO", exploration: "PPO (exploration)" }[name] ?? name;
 }
 
-function tellLearning({ is_on, is_failing, steps, steps_needed }: NonNullable<Policy["learning"]>): string {
-  if (!is_on) return "it practises only where outdated answers are allowed";
-  if (is_failing) return "the last one has failed: the log says why";
-  return `${count(steps)} of ${count(steps_needed)} windows of practice for the next`;
+function describeLearning({ is_on, is_failing, steps, steps_needed }: NonNullable<Policy["learning"]>): string {
+  if (!is_on) return "requires a staleness budget and policy.online_learning";
+  if (is_failing) return "the last update failed; see the node's log";
+  return `${count(steps)} of ${count(steps_needed)} exploration windows for the next update`;
 }
 
-function tellGuard({ guardrail: guard, active }: Policy): string {
-  if (active === "guardrail") return "the guard has stopped own fetches";
-  if (!guard) return "";
-  return guard.trips ? `the guard stepped in ${count(guard.trips)} times` : "the guard never had to step in";
+function describeGuardrail({ guardrail, active }: Policy): string {
+  if (active === "guardrail") return "the guardrail has suspended prefetching";
+  if (!guardrail) return "";
+  return guardrail.trips ? `guardrail trips: ${count(guardrail.trips)}` : "the guardrail has not tripped";
 }
 
-/** Own fetches as a whole, on or off. */
-function Switch({ policy, onOrder }: { policy: Policy; onOrder: ((order: Order) => void) | null }) {
-  const own = policy.knobs.filter(({ name }) => OWN_FETCHES.includes(name));
-  if (own.length === 0) return null;
-  const isOff = own.every(({ is_off_by_operator }) => is_off_by_operator);
-  const names = own.map(({ name }) => name);
-  const order: Order = isOff
+/** One on/off switch for both prefetching and refresh-ahead. */
+function PrefetchSwitch({ policy, onAction }: { policy: Policy; onAction: ((action: Action) => void) | null }) {
+  const prefetchKnobs = policy.knobs.filter(({ name }) => PREFETCH_KNOBS.includes(name));
+  if (prefetchKnobs.length === 0) return null;
+  const isOff = prefetchKnobs.every(({ is_off_by_operator }) => is_off_by_operator);
+  const names = prefetchKnobs.map(({ name }) => name);
+  const action: Action = isOff
     ? {
-        title: "Let the node fetch ahead again",
-        text: "It decides by itself what is worth a request to an origin, within its budgets.",
+        title: "Enable prefetching",
+        text: "The node chooses what to prefetch, within its prefetch budgets.",
         command: names.map((name) => `neurocache ctl policy reset ${name}`).join(" && "),
-        button: "Switch it on", path: "policy", body: { reset: names },
+        button: "Enable", path: "policy", body: { reset: names },
       }
     : {
-        title: "Fetch nothing ahead",
-        text: "Origins are asked only for what visitors ask for. What is stored stays, and the node goes on learning.",
+        title: "Disable prefetching",
+        text: "The node stops prefetching and refresh-ahead. Cached objects stay in the cache, and the node continues to learn access patterns.",
         command: names.map((name) => `neurocache ctl policy set ${name} off`).join(" && "),
-        button: "Switch it off", path: "policy", body: { set: Object.fromEntries(names.map((name) => [name, "off"])) },
+        button: "Disable", path: "policy", body: { set: Object.fromEntries(names.map((name) => [name, "off"])) },
       };
   return (
     <p className="notice switch">
-      <span>Fetching ahead of visitors is <b>{isOff ? "off" : "on"}</b></span>
-      {onOrder
-        ? <button type="button" onClick={() => onOrder(order)}>{isOff ? "Switch it on" : "Switch it off"}</button>
-        : <Command text={order.command} />}
+      <span>Prefetching is <b>{isOff ? "off" : "on"}</b></span>
+      {onAction
+        ? <button type="button" onClick={() => onAction(action)}>{isOff ? "Enable" : "Disable"}</button>
+        : <Command text={action.command} />}
     </p>
   );
 }
@@ -165,14 +169,14 @@ function Knobs({ knobs, now }: { knobs: Knob[]; now: number }) {
   return (
     <section className="card knobs">
       <Table
-        caption="What may change while the node runs"
-        columns={["Knob", "In force", "Yours", "Set by", "For", "Why"]} texts={[3, 5]} empty="None"
+        caption="Knobs: parameters that can change at run time"
+        columns={["Knob", "Current value", "Operator value", "Set by", "Unchanged for", "Reason"]} textColumns={[3, 5]} empty="None"
         rows={knobs.map((knob) => ({
           key: knob.name,
           cells: [
             <><Name text={knob.name} /><span className="muted block">{knob.text}</span></>,
-            <b>{tellValue(knob.value, knob.unit)}</b>,
-            knob.is_off_by_operator ? "off" : knob.operator === null ? NONE : tellValue(knob.operator, knob.unit),
+            <b>{formatKnobValue(knob.value, knob.unit)}</b>,
+            knob.is_off_by_operator ? "off" : knob.operator === null ? NONE : formatKnobValue(knob.operator, knob.unit),
             knob.set_by, age(now - Date.parse(knob.since) / 1_000), knob.reason,
           ],
         }))}
@@ -182,31 +186,31 @@ function Knobs({ knobs, now }: { knobs: Knob[]; now: number }) {
 }
 
 function Decisions({ policy: { decisions, knobs } }: { policy: Policy }) {
-  const [isAll, setAll] = useState(false);
+  const [showAll, setShowAll] = useState(false);
   const units = new Map(knobs.map(({ name, unit }) => [name, unit]));
-  const shown = isAll ? decisions : decisions.slice(0, DECISIONS);
+  const shown = showAll ? decisions : decisions.slice(0, DECISION_ROWS);
   return (
     <section className="card knobs">
       <Table
-        caption="Decisions, the newest first"
-        columns={["Knob", "At", "From", "To", "By", "Why"]} texts={[4, 5]}
-        empty="None yet: the node looks at some hundred requests first"
+        caption="Knob changes, newest first"
+        columns={["Knob", "Time", "From", "To", "Set by", "Reason"]} textColumns={[4, 5]}
+        empty="No changes yet. The node needs to observe a few hundred requests first."
         rows={shown.map((row, index) => ({
           key: `${row.at}-${row.knob}-${index}`,
           cells: [
             <code>{row.knob}</code>, clock(Date.parse(row.at) / 1_000),
-            tellValue(row.from, units.get(row.knob) ?? ""), tellValue(row.to, units.get(row.knob) ?? ""), row.by, row.reason,
+            formatKnobValue(row.from, units.get(row.knob) ?? ""), formatKnobValue(row.to, units.get(row.knob) ?? ""), row.by, row.reason,
           ],
         }))}
       />
       {shown.length < decisions.length && (
-        <button type="button" className="quiet more" onClick={() => setAll(true)}>Show {decisions.length}</button>
+        <button type="button" className="quiet more" onClick={() => setShowAll(true)}>Show all {decisions.length}</button>
       )}
     </section>
   );
 }
 
-function tellValue(value: number | null, unit: string): string {
+function formatKnobValue(value: number | null, unit: string): string {
   if (value === null) return "off";
   if (unit.startsWith("B/")) return `${tick(bytes(value))}${unit.slice(1)}`;
   const text = Number.isInteger(value) ? count(value) : String(Number(value.toPrecision(3)));

@@ -1,4 +1,5 @@
-// What was fetched before anybody asked: whether it paid, what it may still cost, and what it is judged by.
+// The Prediction page: prefetch results, remaining budgets, predicted next requests and predictor
+// accuracy.
 
 import type { CSSProperties } from "react";
 import type { Expert, Outcomes, Prediction } from "../logic/documents.ts";
@@ -7,27 +8,30 @@ import { makeHref } from "../logic/route.ts";
 import { ratio } from "../logic/series.ts";
 import { Command } from "../parts/command.tsx";
 import { Graph } from "../parts/graph.tsx";
-import { Next } from "../parts/next.tsx";
+import { NextRequests } from "../parts/next.tsx";
 import { useTop } from "../parts/site_choice.tsx";
-import { Share, Table } from "../parts/table.tsx";
-import { tellWho } from "./learning.tsx";
+import { RatioBar, Table } from "../parts/table.tsx";
+import { formatPolicyName } from "./learning.tsx";
 import { Tile } from "./objects.tsx";
 import type { PageProps } from "./index.ts";
 
-const PURSES: [string, string][] = [
-  ["extra_requests", "extra requests to origins"],
-  ["origin_growth", "growth of what origins get"],
-  ["wasted_bytes", "bytes fetched for nobody"],
+const BUDGET_LABELS: [string, string][] = [
+  ["extra_requests", "extra origin requests"],
+  ["origin_growth", "growth of origin traffic"],
+  ["wasted_bytes", "wasted bytes"],
 ];
-/** The steps of neuro/predict/lifetimes.py; its first row is of objects that nobody asked for. */
-const HITS = ["1", "2", "3–5", "6–9", "10–14", "15–24", "25 or more"];
-const BEFORE = ["none", "1–2", "3–6", "7 or more"];
+/**
+ * Request count buckets, as in neuro/predict/lifetimes.py. Its first row (no requests) is not
+ * shown.
+ */
+const CURRENT_BUCKETS = ["1", "2", "3–5", "6–9", "10–14", "15–24", "25 or more"];
+const PREVIOUS_BUCKETS = ["none", "1–2", "3–6", "7 or more"];
 
 export function Predictions({ live, query, site }: PageProps) {
   const prediction = live.prediction!;
   const kinds: [string, Outcomes][] = [];
-  if (prediction.refresh) kinds.push(["renewed in time", prediction.refresh]);
-  if (prediction.next) kinds.push(["likely next", prediction.next]);
+  if (prediction.refresh) kinds.push(["refresh-ahead", prediction.refresh]);
+  if (prediction.next) kinds.push(["next-page prefetch", prediction.next]);
   const sum = (name: keyof Outcomes) => kinds.reduce((all, [, kind]) => all + kind[name], 0);
   const settled = sum("used") + sum("wasted");
   return (
@@ -37,23 +41,23 @@ export function Predictions({ live, query, site }: PageProps) {
         <Command text="neurocache ctl predict status" />
       </div>
       <dl className="tiles">
-        <Tile name="Visitors who did not wait" value={count(sum("saved"))} note="for an origin, since the start" />
-        <Tile name="Fetched ahead" value={count(sum("fetched"))} note={`${count(sum("confirmed"))} confirmed without a body`} />
-        <Tile name="Of use" value={percent(ratio(sum("used"), settled))} note={`${count(sum("used"))} of ${count(settled)} that are over`} />
-        <Tile name="Fetched for nobody" value={bytes(sum("wasted_bytes"))} note={`${count(sum("wasted"))} of ${count(sum("fetched"))} fetched`} />
+        <Tile name="Misses avoided" value={count(sum("saved"))} note="since node start" />
+        <Tile name="Prefetched" value={count(sum("fetched"))} note={`${count(sum("confirmed"))} revalidated with a 304`} />
+        <Tile name="Used" value={percent(ratio(sum("used"), settled))} note={`${count(sum("used"))} of ${count(settled)} with a known outcome`} />
+        <Tile name="Wasted" value={bytes(sum("wasted_bytes"))} note={`${count(sum("wasted"))} of ${count(sum("fetched"))} prefetches`} />
       </dl>
       {live.policy && (
         <p className="notice">
-          Who decides how much is fetched ahead: <b>{tellWho(live.policy.active)}</b>.{" "}
-          <a href={makeHref("learning")}>Why, and how to switch it off</a>
+          Active prefetch policy: <b>{formatPolicyName(live.policy.active)}</b>.{" "}
+          <a href={makeHref("learning")}>View the policy or disable prefetching</a>
         </p>
       )}
       <div className="columns">
         <Budgets prediction={prediction} />
         <section className="card">
           <Table
-            caption="What became of them"
-            columns={["Objects", "Fetched", "Used", "Wasted", "Late", "Failed"]} empty=""
+            caption="Prefetch results"
+            columns={["Type", "Fetched", "Used", "Wasted", "Late", "Failed"]} empty=""
             rows={kinds.map(([name, kind]) => ({
               key: name,
               cells: [name, ...(["fetched", "used", "wasted", "late", "failed"] as const).map((each) => count(kind[each]))],
@@ -61,56 +65,59 @@ export function Predictions({ live, query, site }: PageProps) {
           />
         </section>
       </div>
-      {prediction.next && <Walk query={query} site={site} />}
-      {prediction.next?.experts && <Experts experts={prediction.next.experts} asked={prediction.next.evaluated ?? 0} />}
-      {prediction.refresh && <Chances rows={prediction.refresh.probabilities.slice(1)} />}
+      {prediction.next && <SuccessorBrowser query={query} site={site} />}
+      {prediction.next?.experts && <PredictorAccuracy experts={prediction.next.experts} evaluated={prediction.next.evaluated ?? 0} />}
+      {prediction.refresh && <ReuseProbabilities rows={prediction.refresh.probabilities.slice(1)} />}
       <p className="muted">
-        To switch it off: <a href={makeHref("learning")}>on the page Learning</a>, for good with{" "}
-        <code>--no-prediction</code>, for one site with <code>prediction = false</code>.
+        Disable prefetching at run time on the <a href={makeHref("learning")}>Learning page</a>, permanently with{" "}
+        <code>--no-prediction</code>, or for one site with <code>prediction = false</code>.
       </p>
     </>
   );
 }
 
-function Budgets({ prediction: { budgets: purses = {}, threshold: price = 0 } }: { prediction: Prediction }) {
+function Budgets({ prediction: { budgets = {}, threshold = 0 } }: { prediction: Prediction }) {
   return (
     <section className="card">
       <Table
-        caption="Budgets: what is left" columns={["For", "Left"]} empty=""
-        rows={PURSES.filter(([name]) => name in purses).map(([name, text]) => {
-          const left = Math.max(0, purses[name]!);
-          return { key: name, cells: [text, <Share ratio={left} text={percent(left)} />] };
+        caption="Prefetch budgets" columns={["Budget", "Remaining"]} empty=""
+        rows={BUDGET_LABELS.filter(([name]) => name in budgets).map(([name, text]) => {
+          const left = Math.max(0, budgets[name]!);
+          return { key: name, cells: [text, <RatioBar ratio={left} text={percent(left)} />] };
         })}
       />
       <p className="muted footnote">
-        They set one price for all: {price.toPrecision(2)} now. At 0.05 nearly everything is bought, at 10 hardly anything.
+        Admission threshold: {threshold.toPrecision(2)}. It rises as the budgets run out. At 0.05 almost every candidate is prefetched, at 10 almost none.
       </p>
     </section>
   );
 }
 
-/** What the node has learned: a site that changes its ways changes this table within minutes. */
-function Chances({ rows }: { rows: number[][] }) {
+/**
+ * Learned probabilities that an object is requested again. They follow traffic changes within
+ * minutes.
+ */
+function ReuseProbabilities({ rows }: { rows: number[][] }) {
   return (
     <section className="card">
-      <div className="scroll heat" tabIndex={0} role="region" aria-label="Learned chances">
+      <div className="scroll heat" tabIndex={0} role="region" aria-label="Probability of another request">
         <table>
           <caption>
-            Learned by this node: will it be asked for again?
-            <div className="muted">By requests in the lifetime that ends (down) and in the one before (across)</div>
+            Learned probability that an object is requested again
+            <div className="muted">Rows: requests in the current TTL period. Columns: requests in the previous one.</div>
           </caption>
           <thead>
             <tr>
               <th scope="col">Requests</th>
-              {BEFORE.map((name) => <th key={name} scope="col">{name}</th>)}
+              {PREVIOUS_BUCKETS.map((name) => <th key={name} scope="col">{name}</th>)}
             </tr>
           </thead>
           <tbody>
             {rows.map((cells, row) => (
-              <tr key={HITS[row]}>
-                <th scope="row">{HITS[row]}</th>
-                {cells.map((chance, column) => (
-                  <td key={BEFORE[column]} style={{ "--share": chance } as CSSProperties}>{percent(chance)}</td>
+              <tr key={CURRENT_BUCKETS[row]}>
+                <th scope="row">{CURRENT_BUCKETS[row]}</th>
+                {cells.map((probability, column) => (
+                  <td key={PREVIOUS_BUCKETS[column]} style={{ "--share": probability } as CSSProperties}>{percent(probability)}</td>
                 ))}
               </tr>
             ))}
@@ -121,28 +128,31 @@ function Chances({ rows }: { rows: number[][] }) {
   );
 }
 
-/** From page to page as visitors go; begins at the one that is asked for most. */
-function Walk({ query, site }: Pick<PageProps, "query" | "site">) {
+/**
+ * The predicted next requests for a URL, starting at the most requested one. Each link selects that
+ * URL.
+ */
+function SuccessorBrowser({ query, site }: Pick<PageProps, "query" | "site">) {
   const { data } = useTop(site, 10_000);
   const url = query.get("from") ?? data?.urls.find(({ name }) => name.startsWith("http"))?.name;
   if (!url) {
-    return <p className="notice">Where visitors go next is shown here once somebody asks for a page</p>;
+    return <p className="notice">Predicted next requests appear here after the first page request.</p>;
   }
   const makeLink = (next: string) => makeHref("prediction", { from: next });
   return (
     <>
       <Graph url={url} makeLink={makeLink} />
-      <Next url={url} makeLink={makeLink} isFirst />
+      <NextRequests url={url} makeLink={makeLink} showWhenEmpty />
     </>
   );
 }
 
-function Experts({ experts, asked }: { experts: Expert[]; asked: number }) {
+function PredictorAccuracy({ experts, evaluated }: { experts: Expert[]; evaluated: number }) {
   return (
     <section className="card">
       <Table
-        caption={`Who foresaw the next request, of ${count(asked)}`}
-        columns={["Expert", "First guess", "Among 5", "Among 10"]} empty="Nobody has been asked yet"
+        caption={`Next-request accuracy over ${count(evaluated)} requests`}
+        columns={["Predictor", "Top-1", "Top-5", "Top-10"]} empty="No predictions evaluated yet"
         rows={experts.map(({ name, top1, top5, top10 }) => ({
           key: name, cells: [name.replaceAll("_", " "), percent(top1), percent(top5), percent(top10)],
         }))}

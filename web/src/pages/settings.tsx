@@ -1,7 +1,7 @@
-// What is in force, and what set it.
+// The Settings page: the node's effective configuration and the source of each value.
 
 import { useEffect, useState } from "react";
-import { ask } from "../logic/api.ts";
+import { callApi } from "../logic/api.ts";
 import type { Settings as Document } from "../logic/documents.ts";
 import { setQuery } from "../logic/route.ts";
 import { Command } from "../parts/command.tsx";
@@ -11,16 +11,16 @@ import type { PageProps } from "./index.ts";
 
 export function Settings({ query }: PageProps) {
   const [found, setFound] = useState<Document["settings"] | null>(null);
-  const [fault, setFault] = useState("");
+  const [errorText, setErrorText] = useState("");
   useEffect(() => {
-    ask<Document>("settings").then(
-      ({ settings }) => setFound(settings), (error: Error) => setFault(error.message),
+    callApi<Document>("settings").then(
+      ({ settings }) => setFound(settings), (error: Error) => setErrorText(error.message),
     );
   }, []);
   const text = (query.get("find") ?? "").toLowerCase();
-  const isAll = query.get("all") === "1";
+  const showDefaults = query.get("all") === "1";
   const shown = (found ?? []).filter(
-    (row) => (isAll || text || row.source !== "default") && `${row.path} ${row.value} ${row.text}`.toLowerCase().includes(text),
+    (row) => (showDefaults || text || row.source !== "default") && `${row.path} ${row.value} ${row.text}`.toLowerCase().includes(text),
   );
   return (
     <>
@@ -30,26 +30,26 @@ export function Settings({ query }: PageProps) {
       </div>
       <form className="filters" onSubmit={(event) => event.preventDefault()}>
         <label className="long">
-          Find
+          Search
           <input defaultValue={text} placeholder="timeout" onChange={(event) => setQuery({ find: event.target.value })} />
         </label>
         <label className="check">
-          <input type="checkbox" checked={isAll} onChange={(event) => setQuery({ all: event.target.checked ? "1" : "" })} />
-          Defaults too
+          <input type="checkbox" checked={showDefaults} onChange={(event) => setQuery({ all: event.target.checked ? "1" : "" })} />
+          Include defaults
         </label>
       </form>
-      {fault && <p className="notice error" role="alert">{fault}</p>}
+      {errorText && <p className="notice error" role="alert">{errorText}</p>}
       {found && (
         <section className="card settings">
           <Table
-            caption={isAll || text ? `${shown.length} settings` : `${shown.length} settings differ from their defaults`}
-            columns={["Setting", "Value", "Set by", "Changes with"]} texts={[1, 2, 3]}
-            empty="None"
+            caption={showDefaults || text ? `${shown.length} settings` : `${shown.length} settings are set explicitly`}
+            columns={["Setting", "Value", "Source", "Change requires"]} textColumns={[1, 2, 3]}
+            empty="No settings match"
             rows={shown.map((row) => ({
               key: row.path,
               cells: [
                 <><Name text={row.path} /><span className="muted block">{row.text}</span></>,
-                <code>{row.value}</code>, row.source, row.is_live ? "a reload" : "a restart",
+                <code>{row.value}</code>, row.source, row.is_live ? "reload" : "restart",
               ],
             }))}
           />

@@ -1,10 +1,10 @@
-// A line chart with its legend and its table. Series differ by dash as well as by colour, and the
-// legend always says a figure: of the moment under the pointer, else the newest.
+// A line chart with a legend and a data table. Series differ in dash pattern as well as color. The
+// legend shows the values under the pointer, or the latest values.
 
 import { useEffect, useRef, useState } from "react";
 import uPlot from "uplot";
 import { clock, day, tick } from "../logic/format.ts";
-import { findLone } from "../logic/series.ts";
+import { findIsolatedPoints } from "../logic/series.ts";
 import { useTheme } from "./theme.tsx";
 
 export interface Series {
@@ -19,10 +19,10 @@ interface Props {
   times: number[];
   series: Series[];
   format: (value: number) => string;
-  /** The scale's upper end where it is known, such as 1 for shares. */
+  /** Fixed upper end of the y axis, such as 1 for ratios. */
   max?: number;
   isLog?: boolean;
-  /** Its points are days or months. */
+  /** Whether the points are days or months, which are labeled with dates. */
   isByDay?: boolean;
 }
 
@@ -31,29 +31,29 @@ const TABLE_ROWS = 12;
 const DASHES: Record<Series["color"], number[]> = { blue: [], orange: [7, 4], muted: [2, 3] };
 
 export function Chart({ title, times, series, format, max, isLog, isByDay }: Props) {
-  const moment = isByDay ? day : clock;
-  const holder = useRef<HTMLDivElement>(null);
+  const formatTime = isByDay ? day : clock;
+  const container = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
   const [index, setIndex] = useState<number | null>(null);
   const theme = useTheme();
   const shape = series.map((each) => each.label).join() + String(max) + String(isLog);
 
   useEffect(() => {
-    const element = holder.current!;
-    const made = new uPlot(
+    const element = container.current!;
+    const instance = new uPlot(
       makeOptions(element, series, format, max, isLog ?? false, setIndex), [[]], element,
     );
-    plot.current = made;
+    plot.current = instance;
     const observer = new ResizeObserver(() => {
-      made.setSize({ width: element.clientWidth, height: HEIGHT });
+      instance.setSize({ width: element.clientWidth, height: HEIGHT });
     });
     observer.observe(element);
     return () => {
       observer.disconnect();
-      made.destroy();
+      instance.destroy();
       plot.current = null;
     };
-    // The data come by the effect below; what a chart is made of changes with its shape only.
+    // The chart is only recreated when its series or theme change. The next effect sets the data.
   }, [shape, theme]);
 
   useEffect(() => {
@@ -61,7 +61,7 @@ export function Chart({ title, times, series, format, max, isLog, isByDay }: Pro
   }, [times, series, shape, theme]);
 
   const at = index ?? times.length - 1;
-  const tell = (each: Series) => {
+  const formatCurrent = (each: Series) => {
     const value = each.values[at];
     return value === null || value === undefined ? "–" : format(value);
   };
@@ -73,22 +73,22 @@ export function Chart({ title, times, series, format, max, isLog, isByDay }: Pro
           {series.map((each) => (
             <li key={each.label}>
               <span className={`line ${each.color}`} aria-hidden="true" /> {each.label}{" "}
-              <b>{tell(each)}</b>
+              <b>{formatCurrent(each)}</b>
             </li>
           ))}
         </ul>
-        <span className="moment">{index === null || !times[at] ? "" : moment(times[at])}</span>
+        <span className="cursor-time">{index === null || !times[at] ? "" : formatTime(times[at])}</span>
       </figcaption>
-      <div ref={holder} className="plot" aria-hidden="true" />
+      <div ref={container} className="plot" aria-hidden="true" />
       <details>
         <summary>Table</summary>
-        <ChartTable title={title} times={times} series={series} format={format} moment={moment} />
+        <ChartTable title={title} times={times} series={series} format={format} formatTime={formatTime} />
       </details>
     </figure>
   );
 }
 
-function ChartTable({ title, times, series, format, moment }: Props & { moment: typeof clock }) {
+function ChartTable({ title, times, series, format, formatTime }: Props & { formatTime: typeof clock }) {
   const step = Math.max(1, Math.floor(times.length / TABLE_ROWS));
   const rows = times.map((_, index) => index).filter((index) => (times.length - 1 - index) % step === 0);
   return (
@@ -103,7 +103,7 @@ function ChartTable({ title, times, series, format, moment }: Props & { moment: 
         <tbody>
           {rows.reverse().map((index) => (
             <tr key={times[index]}>
-              <th scope="row">{moment(times[index]!)}</th>
+              <th scope="row">{formatTime(times[index]!)}</th>
               {series.map((each) => {
                 const value = each.values[index];
                 return <td key={each.label}>{value == null ? "–" : format(value)}</td>;
@@ -120,7 +120,7 @@ function makeOptions(
   element: HTMLElement, series: Series[], format: Props["format"], max: number | undefined,
   isLog: boolean, setIndex: (index: number | null) => void,
 ): uPlot.Options {
-  const color = (name: string) => resolve(element, `var(--${name})`);
+  const color = (name: string) => resolveColor(element, `var(--${name})`);
   const axis = { stroke: color("muted"), font: "11px system-ui, sans-serif" };
   const grid = { stroke: color("line"), width: 1 };
   return {
@@ -130,13 +130,13 @@ function makeOptions(
     cursor: { y: false, drag: { x: false, y: false }, points: { size: 6 }, sync: { key: "all" } },
     hooks: { setCursor: [(self) => setIndex(self.cursor.idx ?? null)] },
     scales: {
-      x: { range: spanTimes },
+      x: { range: timeRange },
       y: isLog ? { distr: 3 } : { range: (_, __, high) => [0, max ?? (high > 0 ? high * 1.1 : 1)] },
     },
     axes: [
       {
         ...axis, grid: { show: false }, ticks: { ...grid, size: 4 }, size: 26, gap: 4, space: 64,
-        values: tellTimes,
+        values: formatTimeTicks,
       },
       {
         ...axis, grid, ticks: { show: false }, size: 54, gap: 6, space: 34,
@@ -153,7 +153,7 @@ function makeOptions(
         dash: DASHES[each.color],
         points: {
           show: false, size: 6, fill: color(each.color),
-          filter: (self: uPlot, index: number) => findLone(Array.from(self.data[index]!)),
+          filter: (self: uPlot, index: number) => findIsolatedPoints(Array.from(self.data[index]!)),
         },
         ...(each.isFilled ? { fill: color("fill") } : {}),
       })),
@@ -161,27 +161,27 @@ function makeOptions(
   };
 }
 
-/** One point alone would stand on a scale of days, whose marks all say midnight. */
-function spanTimes(_: uPlot, first: number | null, last: number | null): uPlot.Range.MinMax {
+/** Give a single point a range of one minute. By default, its axis would span days. */
+function timeRange(_: uPlot, first: number | null, last: number | null): uPlot.Range.MinMax {
   if (first === null || last === null) return [null, null];
   return last > first ? [first, last] : [first - 60, last];
 }
 
-/** Lines at powers of ten only. */
+/** Return the powers of ten in a range, for the grid lines of a logarithmic axis. */
 function findDecades(_: uPlot, __: number, low: number, high: number): number[] {
   const first = Math.ceil(Math.log10(low));
   const count = Math.floor(Math.log10(high)) - first + 1;
   return Array.from({ length: Math.max(0, count) }, (___, index) => 10 ** (first + index));
 }
 
-function tellTimes(_: uPlot, values: number[]): string[] {
+function formatTimeTicks(_: uPlot, values: number[]): string[] {
   const step = (values[1] ?? 0) - (values[0] ?? 0);
   if (step >= 86_400) return values.map((value) => day(value - 60 * new Date(1000 * value).getTimezoneOffset()));
   return values.map((value) => (step > 0 && step < 60 ? clock(value) : clock(value).slice(0, 5)));
 }
 
-/** The colour that a canvas needs, of one that depends on the scheme. */
-function resolve(element: HTMLElement, text: string): string {
+/** Resolve a theme-dependent CSS color to a concrete color that a canvas accepts. */
+function resolveColor(element: HTMLElement, text: string): string {
   const probe = document.createElement("span");
   probe.style.color = text;
   element.append(probe);

@@ -1,14 +1,17 @@
-// The command that does in a terminal what a view shows, with this node's address where it is needed.
+// A CLI command with a copy button.
 
 import { useState } from "react";
 import { useLive } from "../logic/live.ts";
 
 const DEFAULT_ADMIN = "127.0.0.1:9001";
 
+/**
+ * Append `--admin` to a command that uses the admin port, unless this node has the default address.
+ */
 export function useCommand(text: string): string {
   const admin = useLive().event?.status.admin.address ?? DEFAULT_ADMIN;
-  const asksNode = text.startsWith("neurocache ctl") && !/ members | alarm| --endpoints| --cluster/.test(`${text} `);
-  return admin === DEFAULT_ADMIN || !asksNode ? text : `${text} --admin ${admin}`;
+  const usesAdminPort = text.startsWith("neurocache ctl") && !/ members | alarm| --endpoints| --cluster/.test(`${text} `);
+  return admin === DEFAULT_ADMIN || !usesAdminPort ? text : `${text} --admin ${admin}`;
 }
 
 export function Command({ text }: { text: string }) {

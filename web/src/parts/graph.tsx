@@ -1,8 +1,8 @@
-// Where visitors go from a page, and from there on: the thicker a line, the more go that way. The
-// table beside it has the same figures for the first step.
+// Graph of the next two requests that clients make after a URL. Line width shows the probability.
+// The table in next.tsx has the same data for the first step.
 
 import { useEffect, useState } from "react";
-import { ask } from "../logic/api.ts";
+import { callApi } from "../logic/api.ts";
 import type { Successor, Successors } from "../logic/documents.ts";
 import { percent } from "../logic/format.ts";
 
@@ -12,9 +12,9 @@ const WIDTH = 1240;
 const ROW = 34;
 const COLUMNS = [0, 440, 880];
 const BOX = 350;
-/** Letters in a box, all of one width (style.css); a share takes some of them. */
-const LETTERS = 45;
-const SHARE_LETTERS = 8;
+/** Characters that fit in a box in the monospace font of style.css, including the percentage. */
+const LABEL_CHARS = 45;
+const PERCENT_CHARS = 8;
 
 interface Step {
   url: string;
@@ -25,47 +25,47 @@ interface Step {
 export function Graph({ url, makeLink }: { url: string; makeLink: (url: string) => string }) {
   const [steps, setSteps] = useState<Step[]>([]);
   useEffect(() => {
-    let isOpen = true;
-    void load(url).then((found) => isOpen && setSteps(found), () => isOpen && setSteps([]));
-    return () => { isOpen = false; };
+    let isMounted = true;
+    void load(url).then((found) => isMounted && setSteps(found), () => isMounted && setSteps([]));
+    return () => { isMounted = false; };
   }, [url]);
   if (steps.length === 0) return null;
-  // A page that several lead to is drawn once.
+  // A URL with several predecessors is drawn only once.
   const last = [...new Set(steps.flatMap(({ next }) => next.map((each) => each.url)))].slice(0, 2 * FIRST_MAX);
   const rows = Math.max(steps.length, last.length);
   const height = rows * ROW;
-  const place = (index: number, count: number) => (index + 0.5) * (height / count);
+  const position = (index: number, count: number) => (index + 0.5) * (height / count);
   const box = (name: string, column: number, y: number, share?: number) => (
     <a key={`${column}-${name}`} href={makeLink(name)}>
       <title>{name}</title>
       <rect x={COLUMNS[column]} y={y - 12} width={BOX} height={24} rx={4} />
-      <text x={COLUMNS[column]! + 9} y={y + 4}>{shorten(name, share === undefined ? LETTERS : LETTERS - SHARE_LETTERS)}</text>
-      {share !== undefined && <text className="share-of" x={COLUMNS[column]! + BOX - 9} y={y + 4}>{percent(share)}</text>}
+      <text x={COLUMNS[column]! + 9} y={y + 4}>{shorten(name, share === undefined ? LABEL_CHARS : LABEL_CHARS - PERCENT_CHARS)}</text>
+      {share !== undefined && <text className="probability" x={COLUMNS[column]! + BOX - 9} y={y + 4}>{percent(share)}</text>}
     </a>
   );
   return (
-    <section className="card graph" aria-label="Where visitors go">
-      <h2>Where visitors go from here, and from there on</h2>
+    <section className="card graph" aria-label="Navigation paths">
+      <h2>Navigation paths: the next two requests</h2>
       <svg viewBox={`-1 0 ${WIDTH + 2} ${height}`} role="group" aria-label="Graph of likely next requests">
         {steps.map((step, index) => (
-          <path key={step.url} d={curve(0, height / 2, place(index, steps.length))} strokeWidth={widen(step.share)} />
+          <path key={step.url} d={curve(0, height / 2, position(index, steps.length))} strokeWidth={strokeWidth(step.share)} />
         ))}
         {steps.flatMap((step, index) => step.next.filter((each) => last.includes(each.url)).map((each) => (
           <path
-            key={`${step.url} ${each.url}`} strokeWidth={widen(each.share)}
-            d={curve(1, place(index, steps.length), place(last.indexOf(each.url), last.length))}
+            key={`${step.url} ${each.url}`} strokeWidth={strokeWidth(each.share)}
+            d={curve(1, position(index, steps.length), position(last.indexOf(each.url), last.length))}
           />
         )))}
         {box(url, 0, height / 2)}
-        {steps.map((step, index) => box(step.url, 1, place(index, steps.length), step.share))}
-        {last.map((name, index) => box(name, 2, place(index, last.length)))}
+        {steps.map((step, index) => box(step.url, 1, position(index, steps.length), step.share))}
+        {last.map((name, index) => box(name, 2, position(index, last.length)))}
       </svg>
     </section>
   );
 }
 
 async function load(url: string): Promise<Step[]> {
-  const find = (from: string) => ask<Successors>("prediction/next", { url: from }).then(({ successors }) => successors);
+  const find = (from: string) => callApi<Successors>("prediction/next", { url: from }).then(({ successors }) => successors);
   const first = (await find(url)).slice(0, FIRST_MAX);
   const next = await Promise.all(first.map((each) => find(each.url)));
   return first.map((each, index) => ({ url: each.url, share: each.share, next: next[index]!.slice(0, SECOND_MAX) }));
@@ -78,11 +78,11 @@ function curve(column: number, from: number, to: number): string {
   return `M${start} ${from}C${middle} ${from} ${middle} ${to} ${end} ${to}`;
 }
 
-function widen(share: number): number {
+function strokeWidth(share: number): number {
   return 1 + 7 * share;
 }
 
-function shorten(url: string, letters: number): string {
+function shorten(url: string, maxChars: number): string {
   const text = url.replace(/^https?:\/\//, "");
-  return text.length <= letters ? text : `${text.slice(0, 10)}…${text.slice(11 - letters)}`;
+  return text.length <= maxChars ? text : `${text.slice(0, 10)}…${text.slice(11 - maxChars)}`;
 }

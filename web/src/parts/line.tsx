@@ -1,4 +1,4 @@
-// The line before an origin: shown once that has suffered, and never on a node that had only quiet days.
+// Overload protection status of one origin. It is hidden until the origin has been overloaded.
 
 import type { OriginOverload } from "../logic/documents.ts";
 import { age, count, latency, percent, rate } from "../logic/format.ts";
@@ -7,19 +7,19 @@ import { Command } from "./command.tsx";
 
 type Tile = [name: string, value: string, note: string];
 
-export function Line({ origin }: { origin: OriginOverload }) {
+export function OverloadStatus({ origin }: { origin: OriginOverload }) {
   const { counts, overloaded_for_s } = origin;
   if (overloaded_for_s === null && counts.requests + counts.would_shed === 0) return null;
-  const name = `Line before ${origin.url.replace("http://", "")}`;
+  const name = `Overload protection for ${origin.url.replace("http://", "")}`;
   return (
     <section aria-label={name}>
       <div className="ranges wraps">
         <b>{name}</b>
         <span className="muted">
-          {overloaded_for_s === null ? "quiet again" : `suffers for ${age(overloaded_for_s)}`}; counts since the start
+          {overloaded_for_s === null ? "no longer overloaded" : `overloaded for ${age(overloaded_for_s)}`}; counts since node start
         </span>
-        <a href={makeHref("requests", { status: "503" })}>Who is sent away</a>
-        <Command text="neurocache ctl line" />
+        <a href={makeHref("requests", { status: "503" })}>View 503 responses</a>
+        <Command text="neurocache ctl overload" />
       </div>
       <dl className="tiles">
         {listTiles(origin).map(([title, value, note]) => (
@@ -31,17 +31,17 @@ export function Line({ origin }: { origin: OriginOverload }) {
 }
 
 function listTiles({ counts, ...origin }: OriginOverload): Tile[] {
-  const pace: Tile = ["An answer takes", latency(origin.latency_s ?? 0), `${latency(origin.baseline_latency_s ?? 0)} when quiet`];
+  const latencyTile: Tile = ["Origin latency", latency(origin.latency_s ?? 0), `baseline ${latency(origin.baseline_latency_s ?? 0)}`];
   if (origin.mode === "dry-run") {
-    return [pace, ["Would have found no place", count(counts.would_shed), "the line only watches"]];
+    return [latencyTile, ["Would be shed", count(counts.would_shed), "dry-run mode"]];
   }
-  const calm = counts.returning ? 1 - counts.returning_delayed / counts.returning : null;
+  const unaffected = counts.returning ? 1 - counts.returning_delayed / counts.returning : null;
   return [
-    pace,
-    ["Waiting", count(origin.waiting), origin.concurrency_limit === null ? "no line now" : `for ${count(origin.concurrency_limit)} places, ${rate(origin.responses_per_s)} answers/s`],
-    ["Served after a wait", count(counts.queued), `of ${count(counts.requests)} requests`],
-    ["Sent away", count(counts.waiting_page + counts.shed), `${count(counts.waiting_page)} with the page`],
-    ["Came back", count(counts.retried), "and went ahead"],
-    ["Regulars noticed nothing", percent(calm), `of ${count(counts.returning)} requests`],
+    latencyTile,
+    ["Queue length", count(origin.waiting), origin.concurrency_limit === null ? "no concurrency limit" : `concurrency limit ${count(origin.concurrency_limit)}, ${rate(origin.responses_per_s)} responses/s`],
+    ["Admitted from the queue", count(counts.queued), `of ${count(counts.requests)} requests`],
+    ["Shed", count(counts.waiting_page + counts.shed), `${count(counts.waiting_page)} got the waiting page`],
+    ["Retried", count(counts.retried), "after a 503, with higher priority"],
+    ["Returning clients unaffected", percent(unaffected), `of ${count(counts.returning)} requests`],
   ];
 }

@@ -1,8 +1,8 @@
-// The name of a setting or a knob: where there is no room, it breaks between its words.
+// The name of a setting or knob, with line breaks allowed after dots and underscores.
 
 import { Fragment } from "react";
 
 export function Name({ text }: { text: string }) {
-  const words = text.split(/(?<=[._])/);
-  return <code className="name-of">{words.map((word, index) => <Fragment key={index}><wbr />{word}</Fragment>)}</code>;
+  const segments = text.split(/(?<=[._])/);
+  return <code className="setting-name">{segments.map((segment, index) => <Fragment key={index}><wbr />{segment}</Fragment>)}</code>;
 }

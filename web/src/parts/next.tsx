@@ -1,10 +1,10 @@
-// Where visitors of a page go next, as the node has learned it. Each row leads on from there.
+// Table of the URLs that clients are predicted to request after a given URL.
 
 import { useEffect, useState } from "react";
-import { ask } from "../logic/api.ts";
+import { callApi } from "../logic/api.ts";
 import type { Successors } from "../logic/documents.ts";
 import { percent } from "../logic/format.ts";
-import { Share, Table } from "./table.tsx";
+import { RatioBar, Table } from "./table.tsx";
 import { Url } from "./url.tsx";
 
 const ROWS = 8;
@@ -12,31 +12,31 @@ const ROWS = 8;
 interface Props {
   url: string;
   makeLink: (url: string) => string;
-  /** Shown also while nothing is known. */
-  isFirst?: boolean;
+  /** Show the table even if there are no predictions. */
+  showWhenEmpty?: boolean;
 }
 
-export function Next({ url, makeLink, isFirst }: Props) {
+export function NextRequests({ url, makeLink, showWhenEmpty }: Props) {
   const [found, setFound] = useState<Successors["successors"]>([]);
   useEffect(() => {
-    let isOpen = true;
-    ask<Successors>("prediction/next", { url }).then(
-      ({ successors }) => isOpen && setFound(successors), () => isOpen && setFound([]),
+    let isMounted = true;
+    callApi<Successors>("prediction/next", { url }).then(
+      ({ successors }) => isMounted && setFound(successors), () => isMounted && setFound([]),
     );
-    return () => { isOpen = false; };
+    return () => { isMounted = false; };
   }, [url]);
-  if (found.length === 0 && !isFirst) return null;
+  if (found.length === 0 && !showWhenEmpty) return null;
   return (
     <section className="card">
       <Table
-        caption={`After ${url.replace("http://", "")} visitors ask for`}
-        columns={["URL", "Likely", "In the cache"]}
-        empty="Nothing is known yet: it takes some visitors who go on from here"
+        caption={`Predicted next requests after ${url.replace("http://", "")}`}
+        columns={["URL", "Probability", "Cached"]}
+        empty="No predictions yet. Too few clients have made another request after this URL."
         rows={found.slice(0, ROWS).map((row) => ({
           key: row.url,
           cells: [
             <Url text={row.url} href={makeLink(row.url)} />,
-            <Share ratio={row.share} text={percent(row.share)} />,
+            <RatioBar ratio={row.share} text={percent(row.share)} />,
             row.state === "missing" ? "no" : "yes",
           ],
         }))}

@@ -1,58 +1,58 @@
-// An order to the node that is looked at before it is given: what it does, the command that does the
-// same, and, for what cannot be undone, a text to type.
+// Confirmation form for an admin action. It shows the effect and the equivalent CLI command, and
+// requires typed confirmation for an irreversible action.
 
 import { useState } from "react";
-import { ask } from "../logic/api.ts";
+import { callApi } from "../logic/api.ts";
 import { Command } from "./command.tsx";
 
-export interface Order {
+export interface Action {
   title: string;
-  /** What happens, in a sentence or two. */
+  /** The effect of the action, in one or two sentences. */
   text: string;
   command: string;
   button: string;
   path: string;
   body: unknown;
-  /** To be typed where it cannot be undone. */
-  word?: string;
+  /** Text that the user must type to confirm. Set it for irreversible actions. */
+  confirmText?: string;
 }
 
 interface Props {
-  order: Order;
+  action: Action;
   onEnd: (done: string) => void;
 }
 
-export function OrderForm({ order, onEnd }: Props) {
+export function ActionForm({ action, onEnd }: Props) {
   const [typed, setTyped] = useState("");
-  const [fault, setFault] = useState("");
+  const [errorText, setErrorText] = useState("");
   const [isRunning, setRunning] = useState(false);
   const run = () => {
     setRunning(true);
-    setFault("");
-    ask(order.path, order.body).then(
-      () => onEnd(`${order.title}: done`),
-      (error: Error) => { setFault(error.message); setRunning(false); },
+    setErrorText("");
+    callApi(action.path, action.body).then(
+      () => onEnd(`${action.title}: done`),
+      (error: Error) => { setErrorText(error.message); setRunning(false); },
     );
   };
-  const isReady = order.word === undefined || typed === order.word;
+  const isReady = action.confirmText === undefined || typed === action.confirmText;
   return (
     <form
-      className="card form order" aria-label={order.title}
+      className="card form action" aria-label={action.title}
       onSubmit={(event) => { event.preventDefault(); run(); }}
     >
-      <h2>{order.title}</h2>
-      <p>{order.text}</p>
-      <Command text={order.command} />
-      {fault && <p className="notice error" role="alert">{fault}</p>}
-      {order.word !== undefined && (
+      <h2>{action.title}</h2>
+      <p>{action.text}</p>
+      <Command text={action.command} />
+      {errorText && <p className="notice error" role="alert">{errorText}</p>}
+      {action.confirmText !== undefined && (
         <label className="block">
-          <span>Type <b>{order.word}</b> to confirm; this cannot be undone</span>
+          <span>Type <b>{action.confirmText}</b> to confirm. This cannot be undone.</span>
           <input value={typed} onChange={(event) => setTyped(event.target.value)} autoComplete="off" autoFocus />
         </label>
       )}
       <div className="buttons">
-        <button type="submit" className={order.word === undefined ? "" : "danger"} disabled={!isReady || isRunning}>
-          {isRunning ? "Asking the group…" : order.button}
+        <button type="submit" className={action.confirmText === undefined ? "" : "danger"} disabled={!isReady || isRunning}>
+          {isRunning ? "Applying…" : action.button}
         </button>
         <button type="button" className="quiet" onClick={() => onEnd("")}>Cancel</button>
       </div>

@@ -1,8 +1,8 @@
-// The cache's file, a cell for each page: the fuller, the darker. The table of size classes below it
-// has the same figures.
+// Map of the slab with one cell per slab page, shaded by usage. The table of size classes has the
+// same data.
 
 import { useEffect, useRef, useState } from "react";
-import { ask } from "../logic/api.ts";
+import { callApi } from "../logic/api.ts";
 import type { SlabPages } from "../logic/documents.ts";
 import { bytes, count } from "../logic/format.ts";
 import { useTheme } from "./theme.tsx";
@@ -17,7 +17,7 @@ export function SlabMap() {
   const [map, setMap] = useState<SlabPages | null>(null);
   const theme = useTheme();
   useEffect(() => {
-    const load = () => void ask<SlabPages>("slab/pages?count=16384").then(setMap, () => undefined);
+    const load = () => void callApi<SlabPages>("slab/pages?count=16384").then(setMap, () => undefined);
     load();
     const timer = setInterval(load, INTERVAL_MS);
     return () => clearInterval(timer);
@@ -30,15 +30,15 @@ export function SlabMap() {
   return (
     <figure className="chart">
       <figcaption>
-        <h2>Pages of the cache</h2>
+        <h2>Slab pages</h2>
         <p className="legend">
-          {map.next !== null && "The first "}
-          {count(map.pages.length)} pages of {bytes(map.page_bytes)}, {count(used)} in use; the stronger the colour, the fuller
+          {map.next !== null && "First "}
+          {count(map.pages.length)} pages of {bytes(map.page_bytes)}, {count(used)} in use. A stronger color means a fuller page.
         </p>
       </figcaption>
       <canvas
         ref={canvas} role="img"
-        aria-label={`Map of the cache: ${used} of ${map.pages.length} pages in use; the table below has the figures`}
+        aria-label={`Slab map: ${used} of ${map.pages.length} pages in use; see the table of size classes for details`}
       />
     </figure>
   );
@@ -59,9 +59,9 @@ function draw(canvas: HTMLCanvasElement, { pages, size_classes }: SlabPages): vo
   context.scale(scale, scale);
   const style = getComputedStyle(canvas);
   const gap = cell > 6 ? 2 : 1;
-  pages.forEach(([size_class, taken], index) => {
+  pages.forEach(([size_class, usedSlots], index) => {
     const slots = size_class === null ? 0 : size_classes[size_class]!.slots;
-    context.globalAlpha = slots ? 0.2 + 0.8 * (taken / slots) : 1;
+    context.globalAlpha = slots ? 0.2 + 0.8 * (usedSlots / slots) : 1;
     context.fillStyle = slots ? style.color : style.outlineColor;
     context.fillRect((index % columns) * cell, Math.floor(index / columns) * cell, cell - gap, cell - gap);
   });

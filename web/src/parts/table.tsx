@@ -1,4 +1,4 @@
-// A table of figures: the first cell names the row, the others stand right.
+// A data table. The first cell of each row is its header; other cells are right-aligned by default.
 
 import type { ReactNode } from "react";
 
@@ -7,12 +7,12 @@ interface Props {
   columns: string[];
   rows: { key: string; cells: ReactNode[] }[];
   empty: string;
-  /** Columns of text, which stand left. */
-  texts?: number[];
+  /** Indexes of the columns that are left-aligned. */
+  textColumns?: number[];
 }
 
-export function Table({ caption, columns, rows, empty, texts = [] }: Props) {
-  const align = (index: number) => (texts.includes(index) ? "text" : undefined);
+export function Table({ caption, columns, rows, empty, textColumns = [] }: Props) {
+  const align = (index: number) => (textColumns.includes(index) ? "text" : undefined);
   return (
     <div className="scroll" tabIndex={0} role="region" aria-label={caption}>
       <table>
@@ -42,8 +42,8 @@ export function Table({ caption, columns, rows, empty, texts = [] }: Props) {
   );
 }
 
-/** A share as a bar and a figure. */
-export function Share({ ratio, text }: { ratio: number; text: string }) {
+/** A ratio (0 to 1) as a bar with a label. */
+export function RatioBar({ ratio, text }: { ratio: number; text: string }) {
   return (
     <span className="share">
       <span className="track" aria-hidden="true">

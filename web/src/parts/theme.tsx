@@ -1,4 +1,4 @@
-// Dark or light: as the system says, until somebody chooses.
+// Light and dark themes. The system preference applies until the user selects a theme.
 
 import { useSyncExternalStore } from "react";
 
@@ -9,16 +9,16 @@ const listeners = new Set<() => void>();
 type Theme = "light" | "dark";
 
 function read(): Theme {
-  const chosen = localStorage.getItem(KEY);
-  if (chosen === "light" || chosen === "dark") return chosen;
+  const selected = localStorage.getItem(KEY);
+  if (selected === "light" || selected === "dark") return selected;
   return system.matches ? "dark" : "light";
 }
 
-/** What nobody chose is the style sheet's affair, which follows the system by itself. */
+/** Apply the selected theme. Without a selection, the style sheet follows the system preference. */
 function apply(): void {
-  const chosen = localStorage.getItem(KEY);
-  if (chosen === null) delete document.documentElement.dataset.theme;
-  else document.documentElement.dataset.theme = chosen;
+  const selected = localStorage.getItem(KEY);
+  if (selected === null) delete document.documentElement.dataset.theme;
+  else document.documentElement.dataset.theme = selected;
   for (const listener of listeners) listener();
 }
 

@@ -1,4 +1,4 @@
-// A URL that leads to its explanation, or to `href`. Long ones break after the host first.
+// A URL that links to its Explain page, or to `href`. A long URL wraps after the host first.
 
 import { makeHref } from "../logic/route.ts";
 

@@ -1,27 +1,28 @@
-// A document that is asked for again and again while its view is open.
+// Polling of admin API endpoints.
 
 import { useEffect, useState } from "react";
-import { ask } from "../logic/api.ts";
+import { callApi } from "../logic/api.ts";
 
-export function usePoll<T>(path: string, interval_ms: number): { data: T | null; fault: string } {
-  const [state, setState] = useState<{ data: T | null; fault: string }>({ data: null, fault: "" });
+/** Poll `path` while the component is mounted. After an error, `data` keeps its last value. */
+export function usePoll<T>(path: string, intervalMs: number): { data: T | null; errorText: string } {
+  const [state, setState] = useState<{ data: T | null; errorText: string }>({ data: null, errorText: "" });
   useEffect(() => {
-    let isOpen = true;
+    let isMounted = true;
     let timer = 0;
     const load = async () => {
-      const next = await ask<T>(path).then(
-        (data) => ({ data, fault: "" }),
-        (error: Error) => ({ data: null, fault: error.message }),
+      const next = await callApi<T>(path).then(
+        (data) => ({ data, errorText: "" }),
+        (error: Error) => ({ data: null, errorText: error.message }),
       );
-      if (!isOpen) return;
-      setState((old) => ({ data: next.data ?? old.data, fault: next.fault }));
-      timer = window.setTimeout(load, interval_ms);
+      if (!isMounted) return;
+      setState((old) => ({ data: next.data ?? old.data, errorText: next.errorText }));
+      timer = window.setTimeout(load, intervalMs);
     };
     void load();
     return () => {
-      isOpen = false;
+      isMounted = false;
       clearTimeout(timer);
     };
-  }, [path, interval_ms]);
+  }, [path, intervalMs]);
   return state;
 }

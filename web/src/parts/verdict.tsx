@@ -1,10 +1,10 @@
-// What the cache did with a request: a word whose colour only repeats what it says.
+// A cache status label. Its color is redundant with its text, for accessibility.
 
-const KINDS: Record<string, string> = {
-  HIT: "good", PREFETCHED: "good", STALE: "good", ERROR: "bad", MISS: "far", REVALIDATED: "far",
-  REVALIDATE: "far", COLLAPSED: "far",
+const STATUS_CLASSES: Record<string, string> = {
+  HIT: "good", PREFETCHED: "good", STALE: "good", ERROR: "bad", MISS: "origin", REVALIDATED: "origin",
+  REVALIDATE: "origin", COLLAPSED: "origin",
 };
 
-export function Verdict({ word }: { word: string }) {
-  return <span className={`verdict ${KINDS[word] ?? "plain"}`}>{word}</span>;
+export function CacheStatus({ status }: { status: string }) {
+  return <span className={`cache-status ${STATUS_CLASSES[status] ?? "plain"}`}>{status}</span>;
 }
