@@ -152,7 +152,7 @@ class Command(TyperCommand):
                 options.append(name + equals + value)
                 if takes_value.get(name) and not equals:
                     if (following := next(rest, None)) is None:
-                        ctx.fail(f"Option '{name}' requires a value.")
+                        fail(f"missing value for `{name}`", f"{ctx.command_path} --help")
                     options.append(following)
         for old, new in warnings.items():
             warn_deprecated(old, new)
@@ -179,7 +179,9 @@ class Command(TyperCommand):
             try:
                 return super().invoke(ctx)
             finally:
-                sys.stdout.flush()  # Report a full disk or a closed pipe now, not at exit.
+                # Report a full disk or a closed pipe now, not at exit. A daemon may have no stdout.
+                if sys.stdout is not None:
+                    sys.stdout.flush()
 
 
 class Group(TyperGroup):

@@ -114,7 +114,7 @@ def push_twice_at_once(group: RevisionGroup) -> None:
     def push(node: int) -> int | str:
         text = group.origin.site(f'[[site.rewrite]]\npath = "/p*"\nto = "/of-{node}"\n')
         try:
-            return order(group, node, text, base=3, taste_s=0)
+            return order(group, node, text, base=3, canary_s=0)
         except AdminRefused as error:
             return error.message
 
@@ -142,7 +142,7 @@ def kill_the_taster(group: RevisionGroup) -> None:
     """With a wrong page in its cache that no status gives away."""
     assert not find_wrong(group)
     rule = '[[site.rewrite]]\npath = "/q*"\nto = "/other"\n'
-    number = order(group, 1, group.origin.site(rule), taste_s=3_600)
+    number = order(group, 1, group.origin.site(rule), canary_s=3_600)
     wait_until(lambda: group.history(1)["canary_node"], "a taster")
     taster = group.history(1)["canary_node"]
     wait_until(lambda: group.get(taster, "/q0") == (200, "/other"), "the new rule")

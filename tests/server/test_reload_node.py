@@ -105,7 +105,7 @@ def test_a_file_with_faults_changes_nothing(node: ServedNode, file: Path) -> Non
     file.write_text(good + REDIRECT + '[site.limits]\nclient_rate = "fast"\n')
     refused = ctl(node, "reload")
     assert refused.returncode == 2
-    assert "neurocache.toml:16: site[1].limits.client_rate: `fast` is not a rate" in refused.stderr
+    assert "neurocache.toml:16: site[1].limits.client_rate: invalid rate `fast`" in refused.stderr
     assert ctl(node, "validate", str(file)).returncode == 2
     assert node.get("/fresh")[0] == HTTPStatus.OK
     node.signal(signal.SIGHUP)

@@ -199,7 +199,7 @@ def test_errors_stand_first_and_every_command_can_be_given() -> None:
     levels = [row["level"] for row in rows]
     assert levels == sorted(levels)
     assert len(rows) == 19
-    assert any(row["text"].endswith("day.test ends in 3 hours") for row in rows)
+    assert any(row["text"].endswith("day.test expires in 3 hours") for row in rows)
     assert any(row["text"].startswith("c.test") for row in rows)
     for row in rows:
         program, verb, *words = row["command"].split()

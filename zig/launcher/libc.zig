@@ -46,6 +46,7 @@ pub extern "c" fn execv(path: [*:0]const u8, arguments: [*:null]const ?[*:0]cons
 extern "c" fn getenv(name: [*:0]const u8) ?[*:0]const u8;
 pub extern "c" fn setenv(name: [*:0]const u8, value: [*:0]const u8, replace: c_int) c_int;
 pub extern "c" fn geteuid() c_uint;
+pub extern "c" fn isatty(fd: c_int) c_int;
 pub extern "c" fn nftw(
     path: [*:0]const u8,
     visit: *const fn ([*:0]const u8, *const anyopaque, c_int, *anyopaque) callconv(.c) c_int,

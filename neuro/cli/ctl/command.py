@@ -88,7 +88,7 @@ _STORE_FAILURES: Final = {
     ),
     "node_untrusted": (
         exit_codes.UNREACHABLE,
-        "`--tls` with the `ca.pem` of this cluster, and a host name that is in the node's certificate",
+        "`--tls` with the `ca.pem` of this cluster, and a host name from the node's certificate",
     ),
     "certificate_refused": (
         exit_codes.UNREACHABLE,
