@@ -136,7 +136,7 @@ def test_a_failed_start_leaves_nothing_behind(tmp_path: Path) -> None:
     (tmp_path / "token").chmod(0o600)
     failed = ServedNode(tmp_path, "--token-file", str(tmp_path / "token"))
     assert failed.wait() == 2
-    assert "must hold 16 to" in failed.log_file.read_text(encoding="utf-8")
+    assert "must contain 16 to" in failed.log_file.read_text(encoding="utf-8")
     with served(tmp_path) as node:
         node.signal(signal.SIGTERM)
         assert node.wait() == 0
