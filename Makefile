@@ -28,7 +28,7 @@ RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-disk bench-line bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-parts soak-clients soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-parts soak-clients soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
 
 program: freeze ## build the single binary dist/neurocache (default target)
 	@$(PYTHON) packaging/one_file.py
@@ -133,20 +133,20 @@ check-pythons: $(TOOLS_STAMP) ## run quick compatibility checks with the other P
 bench: tools ## run the pytest-benchmark suites; bench-macro compares with other servers
 	@$(PYTHON) -m pytest bench --benchmark-enable --benchmark-only $(PYTEST_ARGS)
 
-bench-macro: tools ## NeuroCache beside nginx, Varnish, Traffic Server and the ceiling (15 minutes)
-	@$(PYTHON) -m bench.macro.run --require-all --judge $(BENCH_ARGS)
+bench-macro: tools ## compare cache hits with nginx, Varnish, Traffic Server and an epoll baseline (15 minutes)
+	@$(PYTHON) -m bench.macro.run --require-all --check $(BENCH_ARGS)
 
-bench-misses: tools ## what is no hit, by kind, beside nginx, HAProxy, Varnish and Traffic Server (5 minutes)
+bench-misses: tools ## compare cache misses with nginx, HAProxy, Varnish and Traffic Server (5 minutes)
 	@$(PYTHON) -m bench.misses.run --require-all $(BENCH_ARGS)
 
-bench-disk: tools ## caches that are larger than their memory: NeuroCache beside the same three (4 minutes); needs root
-	@$(PYTHON) -m bench.disk --require-all --judge $(BENCH_ARGS)
+bench-disk: tools ## compare a disk cache larger than memory with nginx, Varnish and Traffic Server (4 minutes); needs root
+	@$(PYTHON) -m bench.disk --require-all --check $(BENCH_ARGS)
 
-bench-line: tools ## people, browsers and programs while crawlers flood a weak origin (8 minutes)
-	@$(PYTHON) -m bench.line.run --judge $(BENCH_ARGS)
+bench-overload: tools ## measure overload protection while crawlers flood a slow origin (8 minutes)
+	@$(PYTHON) -m bench.line.run --check $(BENCH_ARGS)
 
-bench-control: freeze ## the replicated store beside etcd, three processes each (15 minutes)
-	@$(PYTHON) -m bench.control.run --program build/out/freeze/neurocache/neurocache --require-all --judge $(BENCH_ARGS)
+bench-control: freeze ## compare the KV store with etcd, 3 processes each (15 minutes)
+	@$(PYTHON) -m bench.control.run --program build/out/freeze/neurocache/neurocache --require-all --check $(BENCH_ARGS)
 
 sim: tools ## simulate the KV store with injected faults; SIM_ARGS="--seed 7 --trace" replays one seed
 	@$(PYTHON) -m tests.sim $(or $(SIM_ARGS),--count 200)

@@ -48,8 +48,8 @@ CACHE_BYTES_MIN: Final = 256 * MIB
 HIT_SHARE_MIN: Final = 0.99
 NGINX_RATIO_MAX: Final = 1.3
 _TABLE_HEAD: Final = (
-    "| server | hits, MiB/s | read from the disk, MiB/s | small hits alone, median / p99 ms "
-    "| beside the load | hit share | major faults |\n|---|---:|---:|---:|---:|---:|---:|"
+    "| server | hits, MiB/s | disk reads, MiB/s | small hits, idle, p50 / p99 ms "
+    "| small hits, under load | hit ratio | major faults |\n|---|---:|---:|---:|---:|---:|---:|"
 )
 
 
@@ -122,7 +122,7 @@ def fill(port: int, workload: Workload) -> None:
     def ask(size: int, number: int) -> None:
         answer = fetch(port, f"/{size}/{number}", ANSWER_S_MAX)
         if (answer.status, answer.body_bytes) != (200, size):
-            raise RuntimeError(f"/{size}/{number} is answered with {answer}")
+            raise RuntimeError(f"unexpected response for /{size}/{number}: {answer}")
 
     with ThreadPoolExecutor(FILLERS) as clients:
         list(clients.map(ask, [workload.body_bytes] * workload.count, range(workload.count)))
@@ -145,7 +145,7 @@ def time_small_hits(port: int, seconds: float) -> Waits:
             while len(data.partition(b"\r\n\r\n")[2]) < SMALL_BYTES:
                 data += (more := client.recv(1 << 16))
                 if not more or not b"HTTP/1.1 200".startswith(data[:12]):
-                    raise RuntimeError(f"a small hit is answered with {data[:200]!r}")
+                    raise RuntimeError(f"unexpected response for a small hit: {data[:200]!r}")
             waits_ms.append((time.perf_counter() - begun_s) * 1_000)
             time.sleep(PAUSE_S)
     return Waits(median(waits_ms), sorted(waits_ms)[len(waits_ms) * 99 // 100])
@@ -154,7 +154,7 @@ def time_small_hits(port: int, seconds: float) -> Waits:
 def count_read_bytes() -> int:
     """That this machine has read from its disks."""
     found = re.search(r"pgpgin (\d+)", Path("/proc/vmstat").read_text())
-    assert found is not None, "the kernel tells no reads"
+    assert found is not None, "pgpgin not found in /proc/vmstat"
     return int(found[1]) << 10
 
 
@@ -237,25 +237,25 @@ def judge(runs: list[DiskRun]) -> list[Verdict]:
     """The bar, which takes a run of ours and one of nginx that count."""
     at = {run.server: run for run in runs if run.counts}
     if OURS not in at or Nginx.name not in at:
-        return [Verdict(passed=False, text=f"the bar needs figures of {OURS} and of nginx")]
+        return [Verdict(passed=False, text=f"the targets need results for {OURS} and nginx")]
     ours, peer = at[OURS], at[Nginx.name]
     return [
         Verdict(
             passed=ours.mib_per_s * NGINX_RATIO_MAX >= peer.mib_per_s,
-            text=f"large hits bring {ours.mib_per_s:,.0f} MiB/s against {peer.mib_per_s:,.0f} "
-            f"of nginx, which may be {NGINX_RATIO_MAX} times as much",
+            text=f"large hits reach {ours.mib_per_s:,.0f} MiB/s vs. {peer.mib_per_s:,.0f} "
+            f"for nginx; target: nginx at most {NGINX_RATIO_MAX} times as fast",
         ),
         Verdict(
             passed=ours.beside.median_ms < peer.beside.median_ms,
-            text=f"small hits beside them wait {ours.beside.median_ms:.2f} ms against "
-            f"{peer.beside.median_ms:.2f} ms of nginx",
+            text=f"small hits under load take {ours.beside.median_ms:.2f} ms vs. "
+            f"{peer.beside.median_ms:.2f} ms for nginx",
         ),
     ]
 
 
 def to_row(run: DiskRun) -> str:
     """One line of a table."""
-    note = "" if run.counts else f" (does not count; {run.errors} errors)"
+    note = "" if run.counts else f" (invalid run; {run.errors} errors)"
     return (
         f"| {run.server}{note} | {run.mib_per_s:,.0f} | {run.read_mib_per_s:,.0f} | {run.alone} "
         f"| {run.beside} | {run.hit_share:.1%} "
@@ -275,7 +275,7 @@ def compare(
             rows.append(to_row(runs[-1]))
         except (OSError, RuntimeError, http.client.HTTPException) as error:
             say(f"{kind.name}: {error!r}")
-            rows.append(f"| {kind.name} (broke down) | | | | | | |")
+            rows.append(f"| {kind.name} (failed) | | | | | | |")
         say(f"{workload}, {time.monotonic() - begun_s:.0f} s: {rows[-1]}")
     return runs, rows
 
@@ -284,15 +284,19 @@ def write(markdown: str, options: argparse.Namespace) -> None:
     """Stores the tables."""
     machine = f"{platform.system()} {platform.release()} {platform.machine()}"
     (PAGES / "disk.md").write_text(f"""\
-# A cache that is larger than its memory
+# Disk cache larger than memory
 
-Each server has one worker and {options.memory_mib} MiB, the kernel's cache of its files included.
-wrk asks for stored files at random, on {CONNECTIONS} connections for {options.seconds:g} s; one
-more client asks for 1 KiB, alone and beside that. nginx reads by `sendfile`, without a pool of
-threads; Varnish has file storage. `disk` is {CONNECTIONS} threads that do nothing but read, with
-`O_DIRECT`. Major faults are those of the threads that serve, during the load.
-Made by `python -m bench.disk --require-all --write` on {machine},
-{os.cpu_count()} cores, {datetime.now(UTC).date().isoformat()}.
+Each server has one worker and {options.memory_mib} MiB of memory, including the kernel page
+cache for its files. wrk requests cached files at random on {CONNECTIONS} connections for
+{options.seconds:g} s. One additional client requests a 1 KiB object, both without and with that
+load.
+
+nginx uses `sendfile` without a thread pool, and Varnish uses file storage. The `disk` row is a
+baseline: {CONNECTIONS} threads that only read, with `O_DIRECT`. Major page faults are counted
+for the serving threads during the load.
+
+Generated by `python -m bench.disk --require-all --write` on {machine}, {os.cpu_count()}
+cores, {datetime.now(UTC).date().isoformat()}.
 
 {markdown}""")
 
@@ -302,14 +306,28 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m bench.disk", description=__doc__)
     names = [name for name in SERVERS if name != CEILING]
     parser.add_argument("--only", dest="servers", nargs="+", choices=names, default=names)
-    parser.add_argument("--files", type=int, default=1_500, help="of 1 MiB; 8 pictures for each")
-    parser.add_argument("--memory-mib", type=int, default=400, help="of each server")
-    parser.add_argument("--seconds", type=int, default=10, help="of one load")
-    parser.add_argument("--folder", default="/var/tmp", help="on the disk that is measured")
-    parser.add_argument("--tiny", action="store_true", help="a few files: does it work?")
+    parser.add_argument(
+        "--files",
+        type=int,
+        default=1_500,
+        help="number of 1 MiB files; 8 small files are added for each",
+    )
+    parser.add_argument("--memory-mib", type=int, default=400, help="memory limit of each server")
+    parser.add_argument("--seconds", type=int, default=10, help="duration of one run")
+    parser.add_argument(
+        "--folder", default="/var/tmp", help="cache directory, on the disk to measure"
+    )
+    parser.add_argument("--tiny", action="store_true", help="run a short smoke test")
     parser.add_argument("--require-all", action="store_true", help="a missing server is an error")
-    parser.add_argument("--write", action="store_true", help="results to docs/benchmarks/")
-    parser.add_argument("--judge", action="store_true", help="exit code 1 when the bar is missed")
+    parser.add_argument(
+        "--write", action="store_true", help="write the results to docs/benchmarks/"
+    )
+    parser.add_argument(
+        "--check",
+        dest="judge",
+        action="store_true",
+        help="exit with status 1 if a target is missed",
+    )
     options = parser.parse_args(arguments)
     if options.tiny:
         options.files, options.seconds = 8, 1

@@ -1,6 +1,6 @@
 """Who waits, with a budget of outdated answers and without: on logs that nothing has learned from.
 
-Run: `python -m bench.freshness --traces DIR [--judge] [--write]`. Owns what is compared and on
+Run: `python -m bench.freshness --traces DIR [--check] [--write]`. Owns what is compared and on
 which scenarios; they are the same in each run. Never: training (`python -m neuro.train.policy`), or
 the words of the page (report.py). Without `--traces` it plays a day of the made-up blog, which
 proves that it runs.
@@ -127,10 +127,17 @@ def measure_scenarios(
 def main(arguments: list[str] | None = None) -> int:
     """Entry point."""
     parser = argparse.ArgumentParser(prog="bench.freshness", description=__doc__)
-    parser.add_argument("--traces", type=Path, help="folder with the public traces")
-    parser.add_argument("--count", type=int, default=COUNT, help="drawn scenarios")
-    parser.add_argument("--judge", action="store_true", help="exit code 1 where a must is missed")
-    parser.add_argument("--write", action="store_true", help="writes docs/benchmarks/freshness.md")
+    parser.add_argument("--traces", type=Path, help="directory with the public traces")
+    parser.add_argument("--count", type=int, default=COUNT, help="number of random scenarios")
+    parser.add_argument(
+        "--check",
+        dest="judge",
+        action="store_true",
+        help="exit with status 1 if a target is missed",
+    )
+    parser.add_argument(
+        "--write", action="store_true", help="write the results to docs/benchmarks/"
+    )
     options = parser.parse_args(arguments)
     sites = {"blog": logs.make_blog() if options.traces else logs.make_blog(2, 500)}
     for name in ("epa", "nasa") if options.traces else ():

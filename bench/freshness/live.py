@@ -156,7 +156,7 @@ async def measure(pace: int) -> bool:
 def main(arguments: list[str] | None = None) -> int:
     """Entry point; exit code 1 where a promise was broken."""
     parser = argparse.ArgumentParser(prog="bench.freshness.live", description=__doc__)
-    parser.add_argument("--pace", type=int, default=30, help="1: it takes the whole hour")
+    parser.add_argument("--pace", type=int, default=30, help="replay speed; 1 takes an hour")
     return int(not asyncio.run(measure(parser.parse_args(arguments).pace)))
 
 

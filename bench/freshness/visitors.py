@@ -89,7 +89,7 @@ class _Probe:
         deadline_s = time.monotonic() + DEADLINE_S
         while (after := self._count()) == before:
             if time.monotonic() > deadline_s:
-                raise TimeoutError("the node does not say what it has learned from")
+                raise TimeoutError("timed out waiting for the predictor's statistics")
             time.sleep(0.02)
         return after["learned"] > before["learned"]
 

@@ -1,6 +1,6 @@
 """Is PPO right? Two control problems that everybody knows, beside stable-baselines3.
 
-Run: `python -m bench.learning.classic [--judge]`, about 10 minutes on one core. Owns: the problems,
+Run: `python -m bench.learning.classic [--check]`, about 10 minutes on one core. Owns: the problems,
 their settings and what is asked of the result. Both learn with the same settings, seeds and number
 of steps; what counts is the end of training: a policy that was good and fell back has failed.
 """
@@ -131,14 +131,19 @@ def judge(name: str, choose: Callable[[Any], int]) -> float:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Entry point; exit code 1 with `--judge` and a problem that was not learned."""
+    """Entry point; exit code 1 with `--check` and a problem that was not learned."""
     parser = argparse.ArgumentParser(prog="bench.learning.classic", description=__doc__)
     parser.add_argument("--only", choices=[problem.name for problem in PROBLEMS])
     parser.add_argument("--seeds", type=int, default=3)
-    parser.add_argument("--steps", type=int, help="fewer, to see that it runs")
+    parser.add_argument("--steps", type=int, help="number of training steps")
     parser.add_argument("--without-peer", action="store_true", help="no stable-baselines3")
-    parser.add_argument("--judge", action="store_true", help="fail where too little was learned")
-    parser.add_argument("--json", type=Path, help="all figures, for machines")
+    parser.add_argument(
+        "--check",
+        dest="judge",
+        action="store_true",
+        help="exit with status 1 if a target is missed",
+    )
+    parser.add_argument("--json", type=Path, help="write all results to this JSON file")
     options = parser.parse_args(arguments)
     torch.set_num_threads(1)  # more only wait for each other with networks this small
     learners = {"ours": run_ours} | ({} if options.without_peer else {"sb3": run_peer})

@@ -133,7 +133,7 @@ def count_origin(port: int) -> int:
 def count_nginx(port: int) -> tuple[int, int]:
     """Connections and requests that an nginx with `stub_status` at `/count` has had, with this."""
     found = re.search(r"\n\s*(\d+) \d+ (\d+)", read_text(port, "/count"))
-    assert found is not None, "nginx tells no counters"
+    assert found is not None, "cannot parse the nginx status page"
     return int(found[1]), int(found[2])
 
 

@@ -86,7 +86,7 @@ def warm(server: Server, origin_port: int, body_bytes: int) -> Answer:
             if is_whole and count_origin(origin_port) == before:
                 return answer
         time.sleep(0.1)
-    raise RuntimeError(f"{server.name} does not answer {path} from its cache: {seen}")
+    raise RuntimeError(f"{server.name} does not serve {path} from its cache: {seen}")
 
 
 def measure_hits(

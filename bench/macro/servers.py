@@ -130,7 +130,7 @@ class Origin(Server):
 class Ceiling(Server):
     """The bare epoll responder: what the kernel alone costs."""
 
-    name = "ceiling"
+    name = "epoll"
 
     @classmethod
     def missing(cls) -> str:

@@ -79,7 +79,7 @@ def compare_latencies(title: str, alone: list[int], beside: list[int]) -> list[s
     missed = []
     for percent in (50, 99):
         calm, busy = (sorted(each)[len(each) * percent // 100] for each in (alone, beside))
-        text = f"{title}: p{percent} {busy:,} us, alone {calm:,} us (x{busy / calm:.2f})"
+        text = f"{title}: p{percent} {busy:,} us, idle {calm:,} us (x{busy / calm:.2f})"
         print(text)
         if busy > RATIO_MAX * calm:
             missed.append(text)
@@ -144,10 +144,10 @@ def flood(
             runs.append(misses.result())
         term, late = count_troubles(node)
         rate = sum(run.load.requests_per_s for run in runs) / len(runs)
-        title = f"hits beside {rate:,.0f}/s of `{name}`"
+        title = f"hits during {rate:,.0f}/s of `{name}`"
         missed += compare_latencies(title, alone, beside)
         text = (
-            f"{title}: {term - before[0]:.0f} elections in a group of {options.nodes}, "
+            f"{title}: {term - before[0]:.0f} elections among {options.nodes} nodes, "
             f"{late - before[1]:.0f} times late by a heartbeat"
         )
         print(text)
@@ -235,12 +235,12 @@ async def _wait_in_crowd(node: Node, count: int, delay_s: float) -> tuple[list[s
         alive = await _settle((hear(stream, now_ns) for stream in streams), timeout_s, faults)
     longest_s = max(waits, default=0)
     text = (
-        f"{len(waits):,} of {count:,} clients answered, the slowest after {longest_s:.1f} s "
-        f"(the origin takes {delay_s:g} s); {len(alive):,} of {count:,} event streams went on"
+        f"{len(waits):,} of {count:,} clients served, the slowest after {longest_s:.1f} s "
+        f"(the origin takes {delay_s:g} s); {len(alive):,} of {count:,} event streams continued"
     )
     print(text)
     missed = [text] * (longest_s >= RATIO_MAX * delay_s)  # some have waited for a connection
-    return faults, missed + compare_latencies("pages of another site meanwhile", alone, beside)
+    return faults, missed + compare_latencies("concurrent requests to another site", alone, beside)
 
 
 def waiting(

@@ -61,13 +61,13 @@ class Column:
 COLUMNS: Final = {
     column.name: column
     for column in (
-        Column("page", "page, no-store"),
+        Column("page", "no-store"),
         Column("new", "new URL", ("haproxy",), is_stored=True),
         Column("vary", "new URL, `Vary`", ("haproxy",), {"Accept-Encoding": "gzip"}, True),
         Column("304", "304", ("haproxy",)),
         Column("post", f"POST {POST_BYTES} B"),
-        Column("h2", "h2 page", ("varnish",)),
-        Column("tls-origin", "page, TLS origin", ("varnish",), {"Host": SECURE_HOST}),
+        Column("h2", "no-store, HTTP/2", ("varnish",)),
+        Column("tls-origin", "no-store, TLS origin", ("varnish",), {"Host": SECURE_HOST}),
     )
 }
 
@@ -91,13 +91,13 @@ class Run:
         # On their way when this run or the one before ended; and what a cache asks by itself.
         slack = 2 * CONNECTIONS + answers // 50
         faults = {
-            "no answers": answers == 0,
+            "no responses": answers == 0,
             "errors or wrong bytes": count_wrong(self.load, BODY_BYTES, CONNECTIONS) > 0,
-            f"the origin was asked {self.asked} times for {answers} answers": not (
+            f"{self.asked} origin requests for {answers} responses": not (
                 answers <= self.asked <= answers + slack
             ),
             f"{self.connections} new connections to the origin": self.connections > slack,
-            f"{self.unvalidated} answers of the origin were no 304": self.unvalidated > slack,
+            f"{self.unvalidated} origin responses were not 304": self.unvalidated > slack,
             f"{self.unstored} of {SAMPLE} were not stored": self.unstored > SAMPLE // 4,
         }
         return [text for text, is_so in faults.items() if is_so]
@@ -226,7 +226,7 @@ def find_dearer(runs: list[Run]) -> list[str]:
     """The bar: columns in which NeuroCache does not take less CPU time than nginx."""
     cpu_us = {key: find_cpu_us(cell) for key, cell in group(runs).items()}
     return [
-        f"{column}: {ours:.1f} us against {cpu_us['nginx', column]:.1f} us of nginx"
+        f"{column}: {ours:.1f} us vs. {cpu_us['nginx', column]:.1f} us for nginx"
         for (server, column), ours in cpu_us.items()
         if server == OURS and ours >= cpu_us.get(("nginx", column), float("inf"))
     ]
@@ -237,7 +237,7 @@ def to_markdown(runs: list[Run]) -> str:
     cells, lines = group(runs), []
     columns = list(dict.fromkeys(run.column for run in runs))
     tables: dict[str, Callable[[list[Run]], str]] = {
-        "CPU us a request": lambda cell: f"{find_cpu_us(cell):.1f}",
+        "CPU us/request": lambda cell: f"{find_cpu_us(cell):.1f}",
         "requests/s": lambda cell: f"{median(run.load.requests_per_s for run in cell):,.0f}",
     }
     for title, tell in tables.items():

@@ -70,7 +70,7 @@ class Asked:
         for text, is_so in {
             "wrong bytes": body != (right if is_whole else right[: len(body)]),
             "another page or status": (label.page, label.status) != (self.page, status),
-            "somebody else's answer": label.only_for not in ("-", self.name),
+            "another client's response": label.only_for not in ("-", self.name),
             "another variant": label.language not in ("-", self.language),
             "served after its purge": label.purges < self.purges,
         }.items():
@@ -126,7 +126,7 @@ class Soak:
             pass
         for name, value in answer.fields:
             if name.lower() == b"set-cookie" and value.decode() != f"session={asked.name}":
-                raise WrongAnswerError(f"somebody else's cookie: {asked} got {answer.fields}")
+                raise WrongAnswerError(f"another client's cookie: {asked} got {answer.fields}")
         self.words[asked.judge(answer.status, answer.body)] += 1
 
     def ask_http2(self, client: Http2Client) -> None:
@@ -145,7 +145,7 @@ class Soak:
         self._liar.purges[page] += 1
         client.get(f"/{page}/", f"NeuroCache-Purge: {way}", method="PURGE")
         if (answer := client.read_response()).status != 200:
-            raise WrongAnswerError(f"a purge was refused: {answer}")
+            raise WrongAnswerError(f"purge rejected: {answer}")
         self._purged[page] = self._liar.purges[page]
         self.words["purges"] += 1
         self.is_over.wait(PURGE_PAUSE_S)
@@ -189,11 +189,11 @@ def soak(
     faults = run.run(0 if options.tiny else 60 * options.minutes) + liar.faults
     print(f"seed {seed}; clients: {dict(run.words)}\norigin: {dict(liar.told.most_common())}")
     if run.words["whole"] < run.words["refused"] + run.words["cut"]:
-        faults.append("most requests have failed, and the origin spoils few")
+        faults.append("most requests failed, although few origin responses were faulty")
     try:
         metrics = node.read_metrics()
     except OSError as error:
-        faults.append(f"the node does not answer any more: {error}")
+        faults.append(f"the node stopped responding: {error}")
     else:
         print(
             ", ".join(f"{name} {metrics.get(name, 0):.0f}" for name in ("native_hits_total", *BUGS))

@@ -211,7 +211,7 @@ async def measure_turn() -> float:
 def main(arguments: list[str] | None = None) -> int:
     """Entry point."""
     parser = argparse.ArgumentParser(prog="bench.policy.harm", description=__doc__)
-    parser.add_argument("--traces", type=Path, help="folder with the public logs")
+    parser.add_argument("--traces", type=Path, help="directory with the public traces")
     parser.add_argument("--write", action="store_true", help="write docs/benchmarks/policy.md")
     options = parser.parse_args(arguments)
     found = [traces.generated()]
@@ -226,7 +226,7 @@ def main(arguments: list[str] | None = None) -> int:
     if options.write:
         measured = read_figures("policy")
         if measured is None:
-            sys.exit("the page shows policies first: run `python -m bench.policy.run --write`")
+            sys.exit("no stored policy results: run `python -m bench.policy.run --write` first")
         keep_figures("policy", measured | {"harm": harm})
         (PAGES / "policy.md").write_text(report.render(measured | {"harm": harm}))
     return 0

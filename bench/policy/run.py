@@ -116,11 +116,11 @@ def _version() -> str:
 def main(arguments: list[str] | None = None) -> int:
     """Entry point."""
     parser = argparse.ArgumentParser(prog="bench.policy.run", description=__doc__)
-    parser.add_argument("--traces", type=Path, help="folder with the public traces")
+    parser.add_argument("--traces", type=Path, help="directory with the public traces")
     parser.add_argument("--only", nargs="*", default=[], help="names of traces")
     parser.add_argument("--write", action="store_true", help="write docs/benchmarks/policy.md")
     parser.add_argument(
-        "--keep-peers", action="store_true", help="libcachesim's figures from the last run"
+        "--keep-peers", action="store_true", help="reuse libcachesim's results from the last run"
     )
     options = parser.parse_args(arguments)
     before: dict[str, Any] = {"traces": []}

@@ -160,8 +160,8 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="bench.prediction.latency", description=__doc__)
     parser.add_argument("--rounds", type=int, default=12)
     parser.add_argument("--seconds", type=float, default=10.0)
-    parser.add_argument("--ttl", type=int, default=TTL_S, help="seconds that objects live")
-    parser.add_argument("--json", type=Path, help="writes all figures to this file")
+    parser.add_argument("--ttl", type=int, default=TTL_S, help="TTL in seconds")
+    parser.add_argument("--json", type=Path, help="write all results to this JSON file")
     options = parser.parse_args(arguments)
     result = measure(options.rounds, options.seconds, options.ttl)
     for name, figures in result["ratios"].items():
@@ -169,9 +169,9 @@ def main(arguments: list[str] | None = None) -> int:
             low, high = ratio["middle_half"]
             print(f"{name:10} {figure:9} {ratio['median']:.3f} ({low:.3f} to {high:.3f}) of `off`")
     for name, spent in result["spent"].items():
-        print(f"{name:10} {spent['loop_ms']} ms of the event loop a second, ", end="")
-        print(f"{spent['foresees_ms']} ms of the thread that foresees")
-    print(f"renewed {result['renewed']} objects, learned from {result['learned']} requests")
+        print(f"{name:10} event loop {spent['loop_ms']} ms/s, ", end="")
+        print(f"predictor thread {spent['foresees_ms']} ms/s")
+    print(f"refreshed {result['renewed']} objects, learned from {result['learned']} requests")
     if options.json:
         options.json.write_text(json.dumps(result, indent=1) + "\n")
     return 0

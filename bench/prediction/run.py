@@ -37,16 +37,16 @@ def measure(trace: traces.Trace, parts: str, **grid: Any) -> dict[str, Any]:
 def main(arguments: list[str] | None = None) -> int:
     """Entry point."""
     parser = argparse.ArgumentParser(prog="bench.prediction.run", description=__doc__)
-    parser.add_argument("--traces", type=Path, help="folder with the public traces")
+    parser.add_argument("--traces", type=Path, help="directory with the public traces")
     parser.add_argument("--only", nargs="*", default=[], help="names of traces")
     parser.add_argument("--log", type=Path, action="append", default=[], help="an access log")
     parser.add_argument("--part", choices=("both", "next", "cache"), default="both")
     parser.add_argument("--short", action="store_true", help="one cache size and budget")
-    parser.add_argument("--json", type=Path, help="writes all figures to this file")
+    parser.add_argument("--json", type=Path, help="write all results to this JSON file")
     parser.add_argument(
         "--write",
         action="store_true",
-        help="makes docs/benchmarks/prediction.md, with what this machine has measured before",
+        help="write docs/benchmarks/prediction.md, including earlier results from this host",
     )
     options = parser.parse_args(arguments)
     found = []

@@ -35,8 +35,17 @@ from neuro.native import Slab
 from tests.tidy.repository import ROOT
 
 SHARED_MEMORY = Path("/dev/shm")
-SPEED, KILLS = "How soon a slab is back", "`kill -9` under load"
-CRASHES, DAMAGED = "Simulated machine crashes", "Simulated damaged files"
+SPEED, KILLS = "Recovery time", "`kill -9` under load"
+CRASHES, DAMAGED = "Simulated host crashes", "Simulated file corruption"
+SPEED_LABELS = {
+    "objects": "objects",
+    "first_hit_s": "time to the first hit (s)",
+    "hit_in_the_middle_s": "time to a hit in the middle of the file (s)",
+    "scan_s": "recovery scan (s)",
+    "scan_cpu_s": "CPU time of the scan, all threads (s)",
+    "close_s": "shutdown (s)",
+    "flush_us": "flush (us)",
+}
 PAGE = ROOT / "docs" / "benchmarks" / "restart.md"
 FIELDS = (
     b"Content-Type: text/html; charset=utf-8\r\n"
@@ -56,17 +65,21 @@ def main(arguments: list[str]) -> int:
     """Runs what was asked for."""
     parser = argparse.ArgumentParser(prog="python -m bench.restart.run", description=__doc__)
     parser.add_argument("--kills", type=int, default=1_000, help="random kill -9 under load")
-    parser.add_argument("--crashes", type=int, default=1_000, help="images of machine crashes")
-    parser.add_argument("--damaged", type=int, default=1_000, help="images with further faults")
-    parser.add_argument("--objects", type=int, default=1_000_000, help="for the speed; 0: none")
-    parser.add_argument("--rounds", type=int, default=3, help="of the speed; the median is kept")
+    parser.add_argument(
+        "--crashes", type=int, default=1_000, help="number of simulated host crashes"
+    )
+    parser.add_argument("--damaged", type=int, default=1_000, help="number of corrupted files")
+    parser.add_argument(
+        "--objects", type=int, default=1_000_000, help="objects for the timing run; 0 skips it"
+    )
+    parser.add_argument("--rounds", type=int, default=3, help="timing runs; the median is reported")
     parser.add_argument("--seed", type=int, default=int(time.time()))
-    parser.add_argument("--directory", type=Path, help="for the speed; default: TMPDIR")
+    parser.add_argument("--directory", type=Path, help="directory for timing (default: TMPDIR)")
     parser.add_argument(
         "--images",
         type=Path,
         default=SHARED_MEMORY if SHARED_MEMORY.is_dir() else None,
-        help="for kills and images, where fsync costs little; default: /dev/shm",
+        help="directory with fast fsync for kills and crashes (default: /dev/shm)",
     )
     parser.add_argument(
         "--write",
@@ -107,10 +120,10 @@ def _run(
         note(
             SPEED,
             *(
-                f"| {key} | {value if isinstance(value, int) else round(value, 3):,} |"
+                f"| {SPEED_LABELS[key]} | {round(value, 3):,} |"
                 for key, value in asdict(speed).items()
             ),
-            f"| objects per second of the scan | {speed.objects / speed.scan_s:,.0f} |",
+            f"| objects scanned per second | {speed.objects / speed.scan_s:,.0f} |",
             f"| CPU ns per object | {speed.scan_cpu_s * 1e9 / speed.objects:,.0f} |",
         )
     if options.kills:
@@ -118,26 +131,26 @@ def _run(
         note(
             KILLS,
             f"| kills | {kills.kills:,} in {kills.seconds:,.0f} s |",
-            f"| objects taken over, half of the times counted | {kills.restored:,} |",
-            f"| of them compared byte by byte after a whole scan | {kills.checked:,} |",
-            "| wrong, old or purged objects | 0 |",
+            f"| objects recovered (counted for half of the kills) | {kills.restored:,} |",
+            f"| objects verified byte by byte after a complete scan | {kills.checked:,} |",
+            "| corrupt, outdated or purged objects served | 0 |",
         )
     for title, count in ((CRASHES, options.crashes), (DAMAGED, options.damaged)):
         if count:
             crash = run_crashes(directory, count, seed, is_damaged=title == DAMAGED)
             note(
                 title,
-                f"| images | {crash.images:,} in {crash.seconds:,.0f} s |",
-                f"| objects served and compared | {crash.objects:,} |",
-                f"| bodies found torn, and not served | {crash.corrupt:,} |",
-                f"| files refused as a whole | {crash.refused:,} |",
-                "| wrong, old or purged objects | 0 |",
+                f"| disk images | {crash.images:,} in {crash.seconds:,.0f} s |",
+                f"| objects served and verified | {crash.objects:,} |",
+                f"| torn bodies detected and not served | {crash.corrupt:,} |",
+                f"| files rejected entirely | {crash.refused:,} |",
+                "| corrupt, outdated or purged objects served | 0 |",
             )
 
 
 def read_tables(page: str) -> dict[str, list[str]]:
     """Title to the rows below it, as `to_page` has written them."""
-    table = r"^## (.+)\n\n\| what \| figure \|\n\|---\|---\|\n((?:\|.*\n)+)"
+    table = r"^## (.+)\n\n\| measurement \| result \|\n\|---\|---\|\n((?:\|.*\n)+)"
     found = re.findall(table, page, re.MULTILINE)
     return {title: rows.splitlines() for title, rows in found}
 
@@ -146,19 +159,23 @@ def to_page(tables: dict[str, list[str]]) -> str:
     """docs/benchmarks/restart.md."""
     parts = [
         (
-            "# Restarts\n\n"
-            "Made by `python -m bench.restart.run --write`; do not edit by hand. Times depend\n"
-            "on the machine and its load; [the slab](../internals/slab.md) says what happens.\n"
+            "# Restart and crash recovery\n"
+            "\n"
+            "Recovery time of the cache, and its integrity after crashes. Times depend on the\n"
+            "host and its load. [The slab](../development/internals/slab.md) describes how\n"
+            "recovery works.\n"
+            "\n"
+            "Generated by `python -m bench.restart.run --write`; do not edit by hand.\n"
         )
     ]
     for title in (SPEED, KILLS, CRASHES, DAMAGED):
         if title in tables:
             rows = "\n".join(tables[title])
-            parts.append(f"## {title}\n\n| what | figure |\n|---|---|\n{rows}\n")
+            parts.append(f"## {title}\n\n| measurement | result |\n|---|---|\n{rows}\n")
     return "\n".join(parts)
 
 
-# -- How soon a slab is back: first hit and whole scan after a `kill -9`. The file lies in the page
+# -- Recovery time: first hit and whole scan after a `kill -9`. The file lies in the page
 # cache, as it does when only the process has died.
 
 

@@ -75,7 +75,7 @@ def test_parts_measured_one_after_another_are_stored_together(tmp_path: Path) ->
         ["| get", "64", "etcd", "5,000"],
     ]
     assert "PASS: put x 64: 3.00 times" in table
-    assert "2026-01-02; load average before a run 0.5 to 0.5, of the processors' time" in table
+    assert "2026-01-02; load average before a run 0.5 to 0.5, CPU steal time" in table
 
 
 def test_rounds_that_a_host_disturbed_are_left_out_but_never_a_wrong_answer() -> None:

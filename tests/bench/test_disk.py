@@ -53,7 +53,7 @@ def test_a_server_that_misses_does_not_count(tmp_path: Path) -> None:
         server.stop()
         origin.stop()
     assert run.hit_share == 0
-    assert "does not count" in disk.to_row(run)
+    assert "invalid run" in disk.to_row(run)
 
 
 @pytest.mark.needs("wrk", "taskset", "nginx", "varnishd", "traffic_server")

@@ -27,7 +27,7 @@ def test_known_problems_are_played(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     (row,) = json.loads((tmp_path / "out.json").read_text())
     assert row["latest"] > 5
     assert not row["is_learned"]
-    assert classic.main([*words, "--judge"]) == 1
+    assert classic.main([*words, "--check"]) == 1
 
 
 def test_budgets_and_advisers_are_compared(

@@ -33,7 +33,7 @@ def make_run(server: str, cpu_us: float, size: int = 1024, *, errors: int = 0) -
 
 
 def test_figure_is_the_median_and_its_ratio_to_the_ceiling() -> None:
-    runs = [make_run("ceiling", us) for us in (9, 10, 30)]
+    runs = [make_run("epoll", us) for us in (9, 10, 30)]
     runs += [make_run("neurocache", us) for us in (12, 11, 50)]
     ceiling, ours = summarize(runs)
     assert (ceiling.cpu_us_per_request, ceiling.to_ceiling) == (10, 1.0)
@@ -43,7 +43,7 @@ def test_figure_is_the_median_and_its_ratio_to_the_ceiling() -> None:
 
 @pytest.mark.parametrize(("cpu_us", "passed"), [(12.5, True), (12.6, False)])
 def test_bar_is_a_quarter_above_the_ceiling(cpu_us: float, passed: bool) -> None:
-    (verdict,) = judge(summarize([make_run("ceiling", 10), make_run("neurocache", cpu_us)]))
+    (verdict,) = judge(summarize([make_run("epoll", 10), make_run("neurocache", cpu_us)]))
     assert verdict.passed is passed
 
 
@@ -111,7 +111,7 @@ def test_tiny_comparison_serves_only_hits_and_leaves_nothing_behind(tmp_path: Pa
         finally:
             bench.kill()
     assert bench.returncode == 0, said + told
-    for name in ("ceiling", "neurocache", "nginx", "varnish", "trafficserver"):
+    for name in ("epoll", "neurocache", "nginx", "varnish", "trafficserver"):
         assert f"| 1024 | 8 | {name} |" in told
     assert not list(Path("/dev/shm").glob(f"neurocache-bench-{bench.pid}-*"))
     assert not list(tmp_path.glob("neurocache-bench-*"))

@@ -83,8 +83,8 @@ def test_hits_are_measured_beside_a_flood(told: Told) -> None:
 @needs_load
 def test_all_who_wait_or_listen_are_answered(told: Told) -> None:
     printed = told("waiting")
-    assert "20 of 20 clients answered" in printed
-    assert "20 of 20 event streams went on" in printed
+    assert "20 of 20 clients served" in printed
+    assert "20 of 20 event streams continued" in printed
 
 
 @needs_load
@@ -99,7 +99,7 @@ def test_a_short_soak_before_the_liar_finds_nothing(told: Told) -> None:
         (LABEL.to_body()[:-3] + b"???", "wrong bytes"),
         (b"forged", "no body of the origin"),
         (LABEL._replace(page=8).to_body(), "another page"),
-        (LABEL._replace(only_for="r2").to_body(), "somebody else's"),
+        (LABEL._replace(only_for="r2").to_body(), "another client's"),
         (LABEL._replace(language="en").to_body(), "another variant"),
         (LABEL._replace(purges=1).to_body(), "after its purge"),
     ],

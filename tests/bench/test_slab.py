@@ -68,7 +68,7 @@ def test_replay_through_a_slab_is_compared_with_the_simulator() -> None:
     assert [row.arena_mib for row in rows] == sorted({row.arena_mib for row in rows})
     assert all(0 < row.slab.objects < 1 and 0 < row.simulator.bytes < 1 for row in rows)
     text = hits.to_markdown(rows)
-    assert "Mean distance" in text and text.count("| zipf |") == len(rows)
+    assert "Mean difference" in text and text.count("| zipf |") == len(rows)
 
 
 def test_long_traces_are_replayed_only_as_far_as_the_bound(

@@ -72,8 +72,8 @@ def test_a_terrible_adviser_costs_nothing_at_first_and_a_lying_predictor_little(
     assert costs["saboteur"] == costs["rule"] < costs["off"]
     assert costs["liar"] < 1.03 * costs["off"]
     text = "\n".join(render_harm({"traces": [found], "turn_us": 20, "window_us": 400}))
-    assert "(+0.00 %)" in text
-    assert "0.010 % of a core" in text
+    assert "(+0.00%)" in text
+    assert "0.010% of a core" in text
 
 
 def test_prediction_pays_within_its_budget(tmp_path: Path) -> None:
@@ -146,4 +146,4 @@ def test_a_crowd_on_a_cold_url_is_one_request_and_an_uncacheable_one_never_queue
 @pytest.mark.needs("h2load", "taskset")
 def test_a_node_is_measured_with_and_without_watchers(capsys: pytest.CaptureFixture[str]) -> None:
     watched.main(["--rounds", "1", "--seconds", "0.5"])
-    assert "| milliseconds of CPU |" in capsys.readouterr().out
+    assert "| CPU ms per second |" in capsys.readouterr().out

@@ -9,24 +9,26 @@ from __future__ import annotations
 from typing import Final
 
 _CUT = (
-    "cannot be passed: the origin closes the connection without an answer, and the test wants the "
-    "answer to carry a count that only this origin could have written. A retry is closed in the same "
-    "way, and a closed client connection fails too: none of the caches whose results the suite "
-    "publishes passes. Here the client gets 504, as RFC 9111 section 5.2.2.2 asks"
+    "Cannot be passed. The origin closes the connection without responding, but the test "
+    "expects a counter in the response that only the origin can set. A retry is closed in the"
+    " same way, and closing the client connection also fails the test. No cache in the "
+    "suite's published results passes. NeuroCache returns 504, as RFC 9111 section 5.2.2.2 "
+    "specifies."
 )
 _PART = (
-    "the test's own 206 announces six bytes (`Content-Range: bytes 4-9/10`) and has five; a part at "
-    "odds with itself is not stored (RFC 9110 section 14.4). Well-formed parts are stored and reused: "
-    "`tests/slices/test_parts.py`"
+    "The test's 206 response declares 6 bytes (`Content-Range: bytes 4-9/10`) but contains 5."
+    " Inconsistent partial responses are not stored (RFC 9110 section 14.4). Well-formed ones"
+    " are stored and reused; see `tests/slices/test_parts.py`."
 )
 _COOKIE = (
-    "a response with `Set-Cookie` is shared with nobody unless the operator says so "
-    "(decision 0011): one user's session would become everybody's"
+    "Responses with `Set-Cookie` are not shared unless the operator enables it (decision "
+    "0011), because one user's session would leak to other users."
 )
 
 _AGE = (
-    "this edition wants a malformed or repeated `Age` to make the response stale; RFC 9111 section "
-    "5.1 says to use the first member and to ignore what is invalid, and so does the suite since"
+    "This version of the suite expects a malformed or repeated `Age` to make the response "
+    "stale. RFC 9111 section 5.1 says to use the first member and ignore invalid values, and "
+    "later versions of the suite agree."
 )
 
 ALWAYS: Final = {
@@ -48,8 +50,9 @@ ALWAYS: Final = {
     "partial-store-partial-reuse-partial-absent": _PART,
     "partial-store-partial-reuse-partial-suffix": _PART,
     "conditional-lm-fresh-no-lm": (
-        "the stored response has no `Last-Modified` and a `Date` later than `If-Modified-Since`, so "
-        "RFC 9111 section 4.3.2 gives no ground for a 304: the client's copy is older"
+        "The stored response has no `Last-Modified`, and its `Date` is later than "
+        "`If-Modified-Since`. The client's copy is older, so RFC 9111 section 4.3.2 does not "
+        "justify a 304."
     ),
 }
 """Missed under every profile."""
@@ -59,24 +62,26 @@ CAREFUL: Final = ALWAYS | {
     "304-etag-update-response-Set-Cookie": _COOKIE,
     "other-set-cookie": _COOKIE,
     "headers-store-Content-Length": (
-        "the origin sends more bytes than it announces; the client gets the announced ones, and "
-        "nothing is stored: two readers of that connection would not agree (decision 0050)"
+        "The origin sends more bytes than it declares. The client receives the declared bytes and"
+        " nothing is stored, because two parsers could disagree about the framing (decision "
+        "0050)."
     ),
     "304-etag-update-response-Content-Length": (
-        "as `headers-store-Content-Length`: what is to be updated was not stored"
+        "The response to update was not stored; see `headers-store-Content-Length`."
     ),
     "304-etag-update-response-ETag": (
-        "the 304 names another strong validator than the stored one: RFC 9111 section 4.3.4 forbids "
-        "to update from it, so the stored response stays stale"
+        "The 304 has a different strong validator than the stored response. RFC 9111 section "
+        "4.3.4 forbids the update, so the stored response stays stale."
     ),
     "status-400-fresh": (
-        "a 400 may blame fields of one request that are not in the key; stored, it would shut out "
-        "everybody (cache-poisoned denial of service)"
+        "A 400 can be caused by request headers that are not part of the cache key. Storing it "
+        "would lock out all clients (cache-poisoned denial of service)."
     ),
-    "status-400-stale": "counted only where `status-400-fresh` passes",
+    "status-400-stale": "Only counts if `status-400-fresh` passes.",
     "partial-store-partial-complete": (
-        "the test's part has no validator, so nothing may be joined with it (RFC 9110 section "
-        "15.3.7.3) and the whole is fetched. With a strong validator the rest alone is"
+        "The test's partial response has no validator, so it cannot be combined with other ranges"
+        " (RFC 9110 section 15.3.7.3), and the complete object is fetched. With a strong "
+        "validator, only the missing range is fetched."
     ),
 }
 """Missed under the default profile."""
