@@ -89,8 +89,8 @@ def measure(program: str) -> dict[str, str]:
             deadline = time.monotonic() + DEADLINE_S
             while subprocess.run([*ask, "put", "k", "v"], env=environment, check=False).returncode:
                 assert time.monotonic() < deadline, "the node takes no write"
-            rows["`ctl get k` against a running node"] = time_runs([*ask, "get", "k"], environment)
-            rows["`ctl put k v` against a running node"] = time_runs([*ask, "put", "k", "v"], environment)
+            rows["`ctl get k` on a live node"] = time_runs([*ask, "get", "k"], environment)
+            rows["`ctl put k v` on a live node"] = time_runs([*ask, "put", "k", "v"], environment)
             node.terminate()
     bare = [sys.executable, "-S", "-E", "-c", ""]
     rows["a bare start of Python in the same minute"] = time_runs(bare, dict(os.environ))

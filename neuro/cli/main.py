@@ -15,7 +15,7 @@ from typer.main import get_command
 
 import neuro
 from neuro.cli import exit_codes
-from neuro.cli.app import App, Group, fail, format_examples, warn_deprecated
+from neuro.cli.app import App, Command, Group, fail, format_examples, warn_deprecated
 from neuro.cli.messages import escaping_output, print_error
 
 if TYPE_CHECKING:
@@ -40,6 +40,19 @@ _SUGGESTIONS: Final = {
     "stop": "ctl --help; to stop a node, press Ctrl-C or run `kill PID`",
 }
 """Commands of Caddy, etcd and similar programs, and their equivalents."""
+SUMMARIES: Final = {
+    "serve": "Run a node: a caching reverse proxy in front of your origin.",
+    "up": "Create a cluster on this host, enable HTTPS, install the service and print join "
+    "commands.",
+    "join": "Add this host to a cluster with a join token, and install the service.",
+    "ctl": "Inspect and control a running node or cluster.",
+    "config": "Create, show and validate a configuration file.",
+    "doctor": "Check this host and its node for problems, and suggest fixes.",
+    "info": "List the paths and addresses that a node uses.",
+    "test": "Run, check and benchmark a test cluster on this host.",
+    "licenses": "Print the licenses of bundled third-party software.",
+}
+"""The first paragraph of each command's help. Importing all commands to list them takes 0.4 s."""
 
 
 class _RootGroup(Group):
@@ -63,6 +76,20 @@ class _RootGroup(Group):
             with escaping_output():
                 fail("missing command", f"neurocache serve {args[0]}")
         return super().parse_args(ctx, args)
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        self._add_placeholders()
+        super().format_help(ctx, formatter)
+
+    def shell_complete(self, ctx: Any, incomplete: str) -> list[Any]:
+        self._add_placeholders()
+        return super().shell_complete(ctx, incomplete)
+
+    def _add_placeholders(self) -> None:
+        """Let the commands be listed without importing them. The program exits afterwards."""
+        for panel, names in self.lazy.items():
+            for name in names:
+                self.add_command(Command(name, help=SUMMARIES[name], rich_help_panel=panel))
 
     def suggest(self, ctx: Any, name: str) -> str:
         if name in _SUGGESTIONS:

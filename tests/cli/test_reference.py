@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from typer.core import TyperGroup
 
-from neuro.cli.main import main, render_completion
+from neuro.cli.main import SUMMARIES, main, render_completion
 from neuro.cli.reference import render_reference, walk
 from tests.cli.parsing import parse_context, unwrap
 from tests.programs import find_program
@@ -35,6 +35,12 @@ _neurocache_completion
 def test_the_reference_page_is_current() -> None:
     hint = "run: python -m neuro.cli.reference > docs/reference/cli.md"
     assert PAGE.read_text(encoding="utf-8") == render_reference(), hint
+
+
+def test_the_root_help_repeats_the_summary_of_each_command() -> None:
+    helps = {ctx.command_path: ctx.command.help for ctx in walk()}
+    for name, summary in SUMMARIES.items():
+        assert helps[f"neurocache {name}"].partition("\n\n")[0] == summary
 
 
 def test_every_command_argument_and_option_has_help() -> None:

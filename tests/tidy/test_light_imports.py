@@ -49,6 +49,7 @@ print("modules", *sys.modules)
         (["ctl", "get", "k", "--endpoints", "127.0.0.1:1"], KV_CLIENT),
         (["ctl", "members", "list", "--endpoints", "127.0.0.1:1"], KV_CLIENT),
         (["ctl", "--help"], {"rich"}),
+        (["--help"], {"rich"}),
         (["--version"], set()),
     ],
 )
