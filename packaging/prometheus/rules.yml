@@ -49,7 +49,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Origin {{ $labels.origin }} is overloaded as seen from {{ $labels.instance }}"
-          command: neurocache ctl line
+          command: neurocache ctl overload
       - alert: NeuroCacheShedding
         expr: rate(neurocache_requests_shed_total[5m]) > 0
         for: 5m

@@ -59,7 +59,7 @@ tests:
           - exp_labels: { severity: warning, instance: "a:9001", origin: "http://o" }
             exp_annotations:
               summary: Origin http://o is overloaded as seen from a:9001
-              command: neurocache ctl line
+              command: neurocache ctl overload
 
   - name: a group without a leader is told by each member that knows none
     interval: 15s
