@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli import exit_codes
+from neuro.cli.ctl.finding import find_tls_files
 from neuro.cluster.trust.ca import init_authority, issue_client, issue_node
 from tests.cli.store_terminal import Terminal
 from tests.nodes.serving import served, wait_until
@@ -83,3 +84,25 @@ def test_a_file_of_another_user_is_believed_only_when_it_is_named(
     assert "belongs to another user" in ctl.error
     assert ctl.run("status", "--config", file.name) == exit_codes.UNREACHABLE
     assert "`127.0.0.1:1`" in ctl.error
+
+
+@pytest.mark.parametrize(
+    ("variables", "ca_option", "expected"),
+    [
+        ("TLS_CERT TLS_KEY", None, ""),
+        ("TLS_CERT TLS_KEY", "option", "option TLS_CERT TLS_KEY"),
+        ("TLS_CA TLS_CERT TLS_KEY CLUSTER_TLS_CA", None, "TLS_CA TLS_CERT TLS_KEY"),
+        (
+            "TLS_CERT TLS_KEY CLUSTER_TLS_CA CLUSTER_TLS_CERT CLUSTER_TLS_KEY",
+            None,
+            "CLUSTER_TLS_CA CLUSTER_TLS_CERT CLUSTER_TLS_KEY",
+        ),
+    ],
+)
+def test_ctl_works_in_the_environment_of_a_node(
+    variables: str, ca_option: str | None, expected: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in variables.split():
+        monkeypatch.setenv(f"NEUROCACHE_{name}", name)
+    files = find_tls_files((ca_option, None, None), None, {})
+    assert list(map(str, files)) == expected.split()
