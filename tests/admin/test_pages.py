@@ -101,5 +101,5 @@ def test_forms_become_schemas() -> None:
     assert known["Leaf"]["description"] == "A leaf."
     assert known["Leaf"]["required"] == ["size"]
     assert known["Leaf"]["properties"]["size"] == {"type": ["integer", "null"]}
-    with pytest.raises(TypeError, match="no form in JSON"):
+    with pytest.raises(TypeError, match="no JSON schema"):
         make_schema(set, known)

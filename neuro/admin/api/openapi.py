@@ -181,7 +181,7 @@ def make_schema(form: Any, known: dict[str, Schema]) -> Schema:
     """The schema of a type; those of typed dictionaries are put into `known` by name.
 
     Raises:
-        TypeError: the type has no form in JSON.
+        TypeError: the type has no JSON schema.
     """
     if form is Any:
         return {}
@@ -208,7 +208,7 @@ def make_schema(form: Any, known: dict[str, Schema]) -> Schema:
     if origin is tuple:
         rows = [make_schema(part, known) for part in parts]
         return {"type": "array", "prefixItems": rows, "items": False, "minItems": len(rows)}
-    raise TypeError(f"{form} has no form in JSON")
+    raise TypeError(f"{form} has no JSON schema")
 
 
 def _describe_form(form: Any, known: dict[str, Schema]) -> Schema:

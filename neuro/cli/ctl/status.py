@@ -158,13 +158,13 @@ def _print_member_status(clients: list["BlockingClient"], output: str) -> None:
 def _check_members(clients: list["BlockingClient"], output: str) -> None:
     rows = []
     for client in clients:
-        row = {"endpoint": str(client.endpoints[0]), "healthy": True, "why": ""}
+        row = {"endpoint": str(client.endpoints[0]), "healthy": True, "reason": ""}
         try:
             client.call("health")
         except ClientError as error:
-            row.update(healthy=False, why=error.message)
+            row.update(healthy=False, reason=error.message)
         rows.append(row)
-    print_rows(output, ("endpoint", "healthy", "why"), rows)
+    print_rows(output, ("endpoint", "healthy", "reason"), rows)
     if not all(row["healthy"] for row in rows):
         raise typer.Exit(exit_codes.UNHEALTHY)
 

@@ -171,7 +171,7 @@ def _number(value: object, low: int, high: int) -> int:
     if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
         raise PeerFormError(
             f"invalid object header from a peer: expected an integer from {low} to {high}, got "
-            f"{value!r}"
+            f"{value!r:.40}"
         )
     return value
 

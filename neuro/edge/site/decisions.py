@@ -25,7 +25,7 @@ _WORDS: Final[dict[type[object], str]] = {
     StorePlan: "STORED",
     StreamOnly: "NOT-STORED",
     Freshen: "FRESHENED",
-    Refetch: "ASKED-AGAIN",
+    Refetch: "REFETCHED",
     Serve: "FELL-BACK",
     SlicePlan: "STORED",
 }
