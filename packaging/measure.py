@@ -74,7 +74,7 @@ def measure(program: str) -> dict[str, str]:
         started, before = time.perf_counter(), used_s()
         subprocess.run([program, "--version"], env=environment, check=True, capture_output=True)
         first = (time.perf_counter() - started, used_s() - before)
-        rows["first start, which unpacks"] = " | ".join(f"{taken:.1f} s" for taken in first)
+        rows["first start, including unpacking"] = " | ".join(f"{taken:.1f} s" for taken in first)
         unpacked = sum(file.lstat().st_size for file in Path(folder, "cache").rglob("*"))
         rows["unpacked"] = f"{unpacked / 1e6:.0f} MB | "
         words = [f"--data={folder}/data", "--memory=64MiB", f"--edge=127.0.0.1:{edge}"]
@@ -93,8 +93,8 @@ def measure(program: str) -> dict[str, str]:
             rows["`ctl put k v` on a live node"] = time_runs([*ask, "put", "k", "v"], environment)
             node.terminate()
     bare = [sys.executable, "-S", "-E", "-c", ""]
-    rows["a bare start of Python in the same minute"] = time_runs(bare, dict(os.environ))
-    rows["processes that wanted one of the processors"] = f"{os.getloadavg()[0]:.1f} | "
+    rows["an empty Python interpreter, for comparison"] = time_runs(bare, dict(os.environ))
+    rows["load average"] = f"{os.getloadavg()[0]:.1f} | "
     return rows
 
 

@@ -76,21 +76,6 @@ def list_prediction_operations(view: PredictionView) -> Iterator[Operation]:
     async def show(_: Call) -> Response:
         return JSONResponse(view.describe_prediction())
 
-    async def forget(document: Any) -> dict[str, Any] | None:
-        if isinstance(address := document.get("client"), str):
-            return await view.forget_client(address)
-        prefix = document.get("url_prefix")
-        if not isinstance(prefix, str) or not prefix.startswith(("http://", "https://")):
-            raise ExplainInvalid(
-                "invalid request body: expected `client` (an IP address) or "
-                "`url_prefix` (starting with http:// or https://)"
-            )
-        if "*" in (prefix := prefix.removesuffix("*")):
-            raise ExplainInvalid(
-                f"invalid `url_prefix` `{prefix}`: `*` is supported only at the end"
-            )
-        return await view.forget_urls(prefix)
-
     yield Operation(
         path="/api/v1/patterns",
         method="POST",
@@ -126,7 +111,7 @@ def list_prediction_operations(view: PredictionView) -> Iterator[Operation]:
         path="/api/v1/prediction/forget",
         method="POST",
         text="Delete what the predictor has learned about a URL prefix or a client",
-        run=_answer(forget),
+        run=_answer(lambda document: _forget(view, document)),
         access=Access.OPERATE,
         what="deletions of learned data",
         code=CODE,
@@ -134,6 +119,20 @@ def list_prediction_operations(view: PredictionView) -> Iterator[Operation]:
         form=Forgotten,
         refusals={409: "Prediction is disabled"},
     )
+
+
+async def _forget(view: PredictionView, document: Any) -> dict[str, Any] | None:
+    if isinstance(address := document.get("client"), str):
+        return await view.forget_client(address)
+    prefix = document.get("url_prefix")
+    if not isinstance(prefix, str) or not prefix.startswith(("http://", "https://")):
+        raise ExplainInvalid(
+            "invalid request body: expected `client` (an IP address) or "
+            "`url_prefix` (starting with http:// or https://)"
+        )
+    if "*" in (prefix := prefix.removesuffix("*")):
+        raise ExplainInvalid(f"invalid `url_prefix` `{prefix}`: `*` is supported only at the end")
+    return await view.forget_urls(prefix)
 
 
 def _answer(

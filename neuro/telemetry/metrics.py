@@ -331,6 +331,11 @@ def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
             ("text_dropped", stats["text_dropped"]),
         ),
     )
+    yield from _engine_gauges(stats)
+    yield from _engine_histograms(stats)
+
+
+def _engine_gauges(stats: Mapping[str, Any]) -> Iterator[Metric]:
     yield gauge("connections_open", "Open client connections", stats["connections_open"])
     yield gauge("buffer_bytes", "Memory in use for connection buffers", stats["buffer_bytes"])
     yield gauge(
@@ -356,6 +361,9 @@ def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     yield gauge(
         "background_tasks", "Background revalidations in progress", stats["background_tasks"]
     )
+
+
+def _engine_histograms(stats: Mapping[str, Any]) -> Iterator[Metric]:
     yield histogram(
         "request_duration_seconds",
         "Time from receiving the request headers to passing the last response byte to the kernel",

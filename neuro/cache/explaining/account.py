@@ -81,7 +81,11 @@ def account_lifetime(stored: StoredResponse, now_s: int, policy: SharedCachePoli
         source = "heuristic, adapted to the request rate"
     lines = [
         Line("freshness_lifetime", stored.expires_s - stored.born_s, source),
-        Line("expires", stored.expires_s, "born + freshness_lifetime"),
+        Line(
+            "expires",
+            stored.expires_s,
+            "response_time - corrected_initial_age + freshness_lifetime",
+        ),
         Line("ttl", stored.ttl_s(now_s), "freshness_lifetime - current_age"),
     ]
     if not meta.may_serve_stale:

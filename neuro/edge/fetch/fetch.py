@@ -173,9 +173,7 @@ class OriginFetcher:
             return copied
         waited_ms = self._clock.monotonic_ms() - began_ms
         if is_lookup(facts):
-            return Failed(
-                UpstreamError("the object is not cached on this node", origin=self._origins.url)
-            )
+            return Failed(UpstreamError("object not cached on this node", origin=self._origins.url))
         asked: Fetch | Revalidate = plan
         for _ in range(QUESTIONS_MAX):
             upstream = self._forwarder.request(facts, asked.method, asked.fields)
@@ -226,11 +224,8 @@ class OriginFetcher:
             except BaseException:
                 response.close()
                 raise
-        return Failed(
-            UpstreamError(
-                "origin sent partial content that was not requested", origin=self._origins.url
-            )
-        )
+        reason = "origin sent partial content that was not requested"
+        return Failed(UpstreamError(reason, origin=self._origins.url))
 
     async def _fetch_from_peer(
         self,
