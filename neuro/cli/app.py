@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
 _NEGATIVE_NUMBER: Final = re.compile(r"-[0-9.]+", re.ASCII)
+_TAKE_A_NAME: Final = ("--endpoints", "--admin", "--config", "-c", "--token-file", "--expect")
+"""Options whose value may equal the name of a subcommand, as in `--endpoints cluster`."""
 _PRINT_REMOTE_TEXT: Final = ("ctl", "doctor", "info", "join", "up")
 
 
@@ -222,7 +224,8 @@ class Group(TyperGroup):
             has_value = "=" in option or (len(option) > 2 and not option.startswith("--"))
             if has_value or option in ("--", "--json", *ctx.help_option_names):
                 continue
-            if rest and rest[0] not in names and not rest[0].startswith("-"):
+            is_value = rest and rest[0] not in names and not rest[0].startswith("-")
+            if is_value or (option in _TAKE_A_NAME and names & set(rest[1:])):
                 leading.append(rest.pop(0))
         if rest[:1] == ["help"]:
             return self.parse_args(ctx, [*leading, *rest[1:], "--help"])

@@ -7,6 +7,7 @@ and health checks, and must not pay for importing the server.
 from __future__ import annotations
 
 import gc
+import os
 import sys
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
@@ -156,6 +157,9 @@ def _root(
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the program and return its exit code."""
     gc.set_threshold(_GC_THRESHOLD)
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:  # Closed by the caller, as in `neurocache ... >&-`.
+            setattr(sys, name, open(os.devnull, mode))  # noqa: PTH123, SIM115
     args = list(sys.argv[1:] if arguments is None else arguments) or ["--help"]
     try:
         code = get_command(app).main(args, prog_name="neurocache", standalone_mode=False)

@@ -6,6 +6,7 @@ Owns that shape. Goes to stderr always; stdout is for data.
 from __future__ import annotations
 
 import contextlib
+import re
 import sys
 from typing import TYPE_CHECKING, Any, Final, TextIO, cast
 
@@ -15,6 +16,8 @@ if TYPE_CHECKING:
 _ESCAPED_CONTROLS: Final = {
     code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0)) if chr(code) not in "\t\n"
 }
+_SECRET: Final = re.compile(r"(?<=\bnc1_)[\w-]{16,}|(?<=://)[^\s/@:`]*:[^\s/`]+(?=@)")
+"""A join token, or the user name and password in a URL."""
 
 
 class _EscapingStream:
@@ -47,16 +50,21 @@ def unescaped(stream: TextIO) -> TextIO:
     return cast("TextIO", getattr(stream, "unescaped", stream))
 
 
+def _sanitize(text: str) -> str:
+    """Hide secrets and escape control characters: errors repeat arguments and end up in logs."""
+    return _SECRET.sub("***", text).translate(_ESCAPED_CONTROLS)
+
+
 def print_error(message: str, hint: str = "") -> None:
     """Writes `error: ...`, and `  try: ...` where there is something to try."""
-    print(f"error: {message}", file=sys.stderr)
+    print(f"error: {_sanitize(message)}", file=sys.stderr)
     if hint:
-        print(f"  try: {hint}", file=sys.stderr)
+        print(f"  try: {_sanitize(hint)}", file=sys.stderr)
 
 
 def print_detail(text: str) -> None:
     """Writes one of several facts below an error."""
-    print(f"  {text}", file=sys.stderr)
+    print(f"  {_sanitize(text)}", file=sys.stderr)
 
 
 def print_warnings(warnings: Iterable[str]) -> None:

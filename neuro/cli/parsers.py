@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from neuro.errors import UnitError
-from neuro.units import complete_address, format_duration_ms, parse_duration_ms
+from neuro.units import Address, complete_address, format_duration_ms, parse_duration_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -48,6 +48,18 @@ def _parse_whole_number(text: str) -> int:
     return int(text)
 
 
+def parse_destination(text: str) -> Address:
+    """Parse an address to connect to. The resolver raises `UnicodeError` for names like `a..b`."""
+    destination = complete_address(text)
+    try:
+        destination.host.encode("idna")
+    except UnicodeError as error:
+        raise typer.BadParameter(
+            f"invalid host name `{destination.host}`: expected labels of 1 to 63 characters"
+        ) from error
+    return destination
+
+
 duration_ms.__name__ = "duration"
 whole_number = parser_for(_parse_whole_number, "int")
-address = parser_for(complete_address, "address")
+address = parser_for(parse_destination, "address")

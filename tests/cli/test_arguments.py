@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import pytest
 
 from neuro.cli import exit_codes
+from neuro.cli.machine.up import _has_same_settings
 from neuro.cli.main import main
 from neuro.cli.serve import read_flags
 from neuro.units import Address
@@ -180,3 +182,55 @@ def test_a_command_of_another_program_leads_to_ours(
 ) -> None:
     assert main([command, "x"]) == exit_codes.USAGE
     assert capsys.readouterr().err.splitlines()[-1] == f"  try: neurocache {hint}"
+
+
+def test_a_leading_option_may_have_a_subcommand_name_as_its_value() -> None:
+    assert parse(["ctl", "--config", "config", "get", "k"])["config_file"] == "config"
+    assert parse(["ctl", "--expect", "get", "cas", "k", "v"])["expect"] == "get"
+
+
+@pytest.mark.parametrize(
+    "args",
+    [
+        ["nc1_SECRET0123456789abcdef"],
+        ["join", "nc1_0123456789abcdef", "nc1_SECRET0123456789abcdef"],
+        ["serve", "-t", "--origin", "http://user:SECRET@example.org"],
+        ["serve", "-t", "--region", "\x1b[2J"],
+        ["ctl", "health", "--admin", "a..b:1"],
+        ["ctl", "get", "k", "--endpoints", "a..b:1"],
+    ],
+)
+def test_usage_errors_are_safe_to_print(
+    args: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(args) == exit_codes.USAGE
+    error = capsys.readouterr().err
+    assert error.startswith("error: ")
+    assert "SECRET" not in error
+    assert "\x1b" not in error
+
+
+@pytest.mark.parametrize("command", ["health", "status"])
+def test_health_checks_ignore_an_unreadable_token_file_in_the_environment(
+    command: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    args = ["ctl", command, "--admin", "127.0.0.1:1"]
+    assert main([*args, "--token-file", "/nonexistent"]) == exit_codes.USAGE
+    monkeypatch.setenv("NEUROCACHE_TOKEN_FILE", "/nonexistent")
+    assert main(args) == exit_codes.UNREACHABLE
+
+
+def test_a_closed_stdin_is_empty(monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("sys.stdin", None)
+        assert main(["ctl", "put", "k", "--endpoints", "127.0.0.1:1"]) == exit_codes.USAGE
+        sys.stdin.close()
+
+
+def test_up_recognizes_its_settings_under_deprecated_names(tmp_path: Path) -> None:
+    site = '[[site]]\nhosts = ["a"]\n'
+    file = tmp_path / "first.toml"
+    file.write_text(f'# Old header\n[policy]\norigin_work = "precious"\n{site}')  # dialect: ok
+    assert _has_same_settings(file, f'[policy]\norigin_cost = "high"\n{site}')
+    assert not _has_same_settings(file, f'[policy]\norigin_cost = "low"\n{site}')
+    assert not _has_same_settings(file, '[policy]\norigin_cost = "high"\n')

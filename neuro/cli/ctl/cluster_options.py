@@ -13,8 +13,8 @@ from neuro.cli.ctl.finding import (
     to_destination,
 )
 from neuro.cli.ctl.options import CONNECTION, DEFAULT_TIMEOUT_MS, ConfigOption, TimeoutOption
-from neuro.cli.parsers import parser_for
-from neuro.units import Address, complete_address
+from neuro.cli.parsers import parse_destination, parser_for
+from neuro.units import Address
 
 if TYPE_CHECKING:
     from neuro.cluster.client.blocking import BlockingClient
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 def _parse_endpoints(text: str) -> list[Address]:
     """Parse addresses or URLs. The scheme is ignored: the TLS options decide about TLS."""
-    return [complete_address(item.removeprefix("https://")) for item in text.split(",")]
+    return [parse_destination(item.removeprefix("https://")) for item in text.split(",")]
 
 
 def _tls_option(name: str, what: str) -> Any:

@@ -1,6 +1,7 @@
 """`neurocache ctl status` and `health`: the state of one node, or of each cluster member."""
 
 import json
+import os
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
@@ -52,7 +53,7 @@ def show_status(
     if all_members or _selects_members(ctx):
         _print_member_status(_connect_each(cluster, all_members=all_members), output)
         return
-    node = _connect_node(cluster, admin, node_id, token_file)
+    node = _connect_node(cluster, admin, node_id, _find_token_file(ctx, token_file))
     document = node.fetch_json("/api/v1/status", _HTTP_OK)
     if output in ("json", "jsonl"):
         print_json(output, document)
@@ -87,7 +88,7 @@ def check_health(
     if all_members or _selects_members(ctx):
         _check_members(_connect_each(cluster, all_members=all_members), output)
         return
-    node = _connect_node(cluster, admin, node_id, token_file)
+    node = _connect_node(cluster, admin, node_id, _find_token_file(ctx, token_file))
     document = node.fetch_json("/readyz", _HTTP_OK, _HTTP_UNAVAILABLE)
     is_ready = document["ready"] is True
     reasons = ", ".join(document["reasons"] or document.get("warnings", ()))
@@ -118,6 +119,13 @@ def _selects_members(ctx: typer.Context) -> bool:
 
     names_node = is_on_command_line("admin") or is_on_command_line("node_id")
     return is_on_command_line("endpoints") or bool(ctx.params["endpoints"] and not names_node)
+
+
+def _find_token_file(ctx: typer.Context, token_file: str | None) -> str | None:
+    """Ignore an unreadable `NEUROCACHE_TOKEN_FILE`: health checks often run as another user."""
+    source = ctx.get_parameter_source("token_file")
+    is_inherited = source is not None and source.name == "ENVIRONMENT"
+    return None if is_inherited and not os.access(token_file or "", os.R_OK) else token_file
 
 
 def _connect_node(

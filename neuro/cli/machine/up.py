@@ -9,6 +9,7 @@ from __future__ import annotations
 import ipaddress
 import shutil
 import socket
+import tomllib
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -32,6 +33,7 @@ from neuro.cluster.client.blocking import BlockingClient
 from neuro.cluster.enrolment.doorkeeper import MEMBER_DAYS
 from neuro.cluster.log.membership_record import MembershipRecord
 from neuro.cluster.trust import ca
+from neuro.config.aliases import Diagnostics, resolve_aliases
 from neuro.config.revision import is_shared
 from neuro.errors import StartError
 from neuro.units import format_address
@@ -114,8 +116,22 @@ def _bring_up(home: Home, host: str, sites: str) -> None:
 
 
 def _has_same_settings(file: Path, text: str) -> bool:
-    """Whether the file has this text, ignoring the header comment, which varies by version."""
-    return file.read_text("utf-8").partition("\n")[2] == text.partition("\n")[2]
+    """Whether the file has the settings in `text`. An older version wrote deprecated names."""
+    try:
+        return _parse_settings(file.read_text("utf-8")) == _parse_settings(text)
+    except ValueError:
+        return False
+
+
+def _parse_settings(text: str) -> dict[str, object]:
+    """Return the values of a TOML document by their current path."""
+    values: dict[str, object] = {}
+    for name, table in tomllib.loads(text).items():
+        if isinstance(table, dict):
+            values |= {f"{name}.{key}": value for key, value in table.items()}
+        else:
+            values[name] = table
+    return {path: each.value for path, each in resolve_aliases(values, Diagnostics(), str).items()}
 
 
 def _bootstrap(home: Home, host: str, shared: Settings, sites: str, first: str) -> None:
