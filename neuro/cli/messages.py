@@ -50,9 +50,9 @@ def unescaped(stream: TextIO) -> TextIO:
     return cast("TextIO", getattr(stream, "unescaped", stream))
 
 
-def _sanitize(text: str) -> str:
+def _sanitize(text: object) -> str:
     """Hide secrets and escape control characters: errors repeat arguments and end up in logs."""
-    return _SECRET.sub("***", text).translate(_ESCAPED_CONTROLS)
+    return _SECRET.sub("***", str(text)).translate(_ESCAPED_CONTROLS)
 
 
 def print_error(message: str, hint: str = "") -> None:

@@ -372,7 +372,8 @@ def _read_arguments(
     """Apply the environment, then the flags."""
     _check_variable_names(gathering, environ)
     in_file = gathering.values.keys()
-    lacks_certificate = "cluster.tls_ca_file" in in_file and not (
+    has_ca = "cluster.tls_ca_file" in in_file
+    lacks_certificate = has_ca and not (
         in_file >= {"cluster.tls_certificate_file", "cluster.tls_key_file"}
     )
     for arguments in resolve_arguments(
@@ -380,6 +381,13 @@ def _read_arguments(
     ):
         for path, (text, source) in arguments.items():
             _read_text(gathering, _OPTIONS[path], text, source, base)
+            is_ambiguous = source in ("--tls-cert", "NEUROCACHE_TLS_CERT")
+            if has_ca and is_ambiguous and path == "https.certificates":
+                gathering.diagnostics.warnings["--tls-cert"] = (
+                    f"{source}: this certificate is served to clients and no longer overrides "
+                    "`cluster.tls_certificate_file`; use `--tls CERT,KEY` for clients, or "
+                    "`--cluster-tls-cert` and `--cluster-tls-key` for TLS between nodes"
+                )
 
 
 def _check_variable_names(gathering: _Gathering, environ: Mapping[str, str]) -> None:

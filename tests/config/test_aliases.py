@@ -173,6 +173,14 @@ def test_removed_value_in_a_revision_warns_once_but_a_typo_is_an_error(
         load(text.replace("random", "rnadom"))
 
 
+def test_tls_flags_warn_where_they_used_to_override_the_cluster_certificate(tmp_path: Path) -> None:
+    text = "[cluster]\ntls_ca_file = 'ca'\ntls_certificate_file = 'ca'\ntls_key_file = 'key'"
+    loaded = load(text, SITE_FLAGS)
+    assert loaded.config.https.certificates == (tmp_path / "cert", tmp_path / "key")
+    assert loaded.config.cluster.tls_certificate_file == tmp_path / "ca"
+    assert sum("no longer overrides" in each for each in loaded.warnings) == 1
+
+
 def test_tls_cert_and_key_alone_set_the_site_certificate(tmp_path: Path) -> None:
     environ = {name_variable(flag): text for flag, text in SITE_FLAGS.items()}
     for loaded in (load("", SITE_FLAGS), load("", {}, environ)):
