@@ -38,13 +38,13 @@ def freeze() -> Path:
     shutil.rmtree(WORK, ignore_errors=True)
     WORK.mkdir(parents=True)
     python = [sys.executable, "-m"]
-    say("1/3 wheel")
+    say("1/3 building the wheel")
     pip = [*python, "pip", "--quiet"]
     run(*pip, "wheel", "--no-build-isolation", "--no-deps", "--wheel-dir", str(WORK), str(ROOT))
     (wheel,) = WORK.glob("neurocache-*.whl")
-    say("2/3 installed by itself")
+    say("2/3 installing the wheel in a staging directory")
     run(*pip, "install", "--no-deps", "--no-index", "--target", str(SITE), str(wheel))
-    say("3/3 frozen program")
+    say("3/3 bundling it with PyInstaller")
     run(sys.executable, str(ROOT / "packaging" / "launcher.py"), str(METHODS))
     run(
         *python,

@@ -126,7 +126,7 @@ def pack_learning() -> Path:
     part, stamp = WORK / "learning.part", WORK / "learning.stamp"
     state = learning_part.identify()
     if not (part.exists() and stamp.exists() and stamp.read_text() == state):
-        print("one file: torch, onnxruntime and numpy, which takes some minutes", flush=True)
+        print("single binary: adding torch, onnxruntime and numpy (several minutes)", flush=True)
         folder = learning_part.collect()
         with part.open("w+b") as out:
             write_part(folder, out, LEARNING)
@@ -160,12 +160,12 @@ def main(arguments: list[str]) -> int:
     folder, file = FROZEN, FULL_FILE if is_full else FILE
     if arguments and not is_full:
         folder, file = map(Path, arguments)
-    print("one file: launcher", flush=True)
+    print("single binary: compiling the launcher", flush=True)
     launcher = build_launcher()
     learning = pack_learning() if is_full else None
-    print("one file: packing", flush=True)
+    print("single binary: compressing", flush=True)
     pack(folder, file, launcher, learning)
-    print(f"one file: {file} ({file.stat().st_size / 1e6:.0f} MB)")
+    print(f"single binary: {file} ({file.stat().st_size / 1e6:.0f} MB)")
     return 0
 
 

@@ -167,6 +167,8 @@ class Command(TyperCommand):
             hint = "`--admin HOST:PORT`: this command uses the admin API of one node"
         elif name == "--admin" and "--endpoints" in known:
             hint = "`--endpoints HOST:PORT,...`: this command uses the key-value API"
+        elif name in ("--listen", "--bind", "--port") and "--edge" in known:
+            hint = "`--edge HOST:PORT`, the address for client connections"
         elif hint is None:
             hint = f"{ctx.command_path} --help"
             if any(option.param_type_name == "argument" for option in self.params):

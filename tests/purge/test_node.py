@@ -267,7 +267,7 @@ def test_the_method_purge_and_the_command_purge(
         command = [sys.executable, "-m", "neuro.cli.main", "ctl", "purge", "--tag", "all-pages"]
         command += ["--admin", str(node.admin), "--token-file", words[-1]]
         done = subprocess.run(command, capture_output=True, text=True, check=True)
-        assert done.stdout == "purge 3: 1 objects purged\n"
+        assert done.stdout == "purge 3: 1 object purged\n"
         assert get(node, "/x") == "/x 4"
 
         def told() -> list[int]:

@@ -44,7 +44,7 @@ def test_who_runs_a_node_purges_without_setting_anything_up(tmp_path: Path) -> N
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *objects) as node:
         url = f"http://{node.edge}/fresh"
         wait_until(lambda: "; hit" in request(node.edge, "GET", "/fresh")[1]["cache-status"], "hit")
-        assert run_ctl(node, "purge", url) == (0, "purge 1: 1 objects purged\n")
+        assert run_ctl(node, "purge", url) == (0, "purge 1: 1 object purged\n")
         file = tmp_path / "data" / "token"
         assert file.stat().st_mode & 0o777 == 0o600
         # The same token wherever one is asked for.

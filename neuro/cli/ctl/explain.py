@@ -204,7 +204,7 @@ def _describe_state(response: dict[str, Any]) -> list[str]:
     lines = []
     if storability is not None:
         lines.append(
-            f"last response: {storability['cache_status']}: {storability['reason']}, "
+            f"last response: {storability['cache_status']} ({storability['reason']}): "
             f"{storability['explanation']} [{storability['source']}]"
         )
     if fetch["is_fetching"] or fetch["filling"]:

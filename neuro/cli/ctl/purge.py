@@ -84,7 +84,8 @@ def _print_result(output: str, response: dict[str, Any]) -> None:
         print_json(output, response)
         return
     count = response["objects"]
-    what = "an unknown number of objects" if count is None else f"{count} objects"
+    noun = "object" if count == 1 else "objects"
+    what = "an unknown number of objects" if count is None else f"{count} {noun}"
     verb = "marked stale" if response["soft"] else "purged"
     if response["dry_run"]:
         print(f"dry run: {what} would be {verb}")

@@ -115,7 +115,9 @@ def render_file(chosen: Mapping[str, object], *, wants_all: bool) -> str:
         if option.section != section:
             section = option.section
             lines.append(f"\n[{section}]")
-        text = f"{option.help}{f' ({option.reason})' if option.reason else ''}"
+        text = f"{option.help}."
+        if option.reason:
+            text += f" Reason for the default: {option.reason}."
         lines += textwrap.wrap(text, _WIDTH, initial_indent="# ", subsequent_indent="# ")
         prefix = "" if option.path in chosen else "# "
         lines.append(f"{prefix}{option.key} = {_format_value(option, values[option.path])}\n")

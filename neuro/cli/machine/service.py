@@ -95,7 +95,7 @@ class Service:
         )
         print(f"started the node as process {self._process.pid}, logging to {self._log}")
         fix = f"run `neurocache serve --config {self._file}` at boot"
-        print_warnings([f"the node keeps running after logout, but not after a reboot; {fix}"])
+        print_warnings([f"no systemd unit was installed, so the node stops at a reboot; {fix}"])
 
     def fetch_status(self) -> Status | None:
         """Return the node's status document, or None if the node does not respond."""

@@ -52,7 +52,7 @@ _MEMBERS_WANTED: Final = 3
 _LINK_MS: Final = 20_000
 _INITIAL_FILE_NAME: Final = "first.toml"
 _INITIAL_HEADER: Final = """\
-# Initial cluster configuration. To apply a change, run `neurocache ctl config push FILE`.
+# Cluster configuration. To apply a change, run `neurocache ctl config push FILE`.
 """
 _REMOTE_ADDRESSES: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
 
