@@ -31,6 +31,17 @@ _FOLLOW_SILENCE_S: Final = 30.0
 """A node sends a keepalive on a stream every 10 seconds."""
 
 
+class MissingField(KeyError):
+    """A response lacks a field, typically because the node runs another version."""
+
+
+class Document(dict[str, Any]):
+    """A JSON object from a node; pass it to `json.loads` as `object_hook`."""
+
+    def __missing__(self, name: str) -> NoReturn:
+        raise MissingField(name)
+
+
 @dataclass(frozen=True, slots=True)
 class AdminClient:
     """The admin API of one node. Its methods raise the errors of `ask`."""
@@ -211,7 +222,7 @@ def _read_block(
 
 def _parse_document(data: bytes) -> dict[str, Any] | None:
     try:
-        document = json.loads(data)
+        document = json.loads(data, object_hook=Document)
     except ValueError:
         return None
     return document if isinstance(document, dict) else None

@@ -67,3 +67,11 @@ def test_info_does_not_use_paths_from_the_server(
 ) -> None:
     assert main(["info", "--admin", server[0]]) == 0
     assert "chosen" not in capsys.readouterr().out
+
+
+def test_a_response_of_another_version_is_an_error_without_a_traceback(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("neuro.cli.admin_client.fetch", lambda *_, **__: (200, b"{}"))
+    assert main(["ctl", "health", "--admin", "127.0.0.1:1"]) == 1
+    assert "no field `ready`" in capsys.readouterr().err

@@ -7,6 +7,7 @@ import sys
 from typing import Any, Final
 
 from neuro.cli import exit_codes
+from neuro.cli.admin_client import MissingField
 from neuro.cli.app import App, Group, fail, format_examples
 from neuro.cli.messages import escaping_output
 from neuro.errors import AdminError, AdminRefused, AdminTimeout, AdminUnreachable, NeuroCacheError
@@ -128,6 +129,12 @@ class _CtlGroup(Group):
             super().invoke(ctx)
         except BrokenPipeError:
             raise
+        except MissingField as error:
+            fail(
+                f"the node accepted the request, but its response has no field `{error.args[0]}`",
+                "use `ctl` of the same version as the node",
+                exit_codes.FAILED,
+            )
         except (OSError, NeuroCacheError) as error:
             with escaping_output():
                 fail(*_explain(error))

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.admin_client import AdminClient
+from neuro.cli.admin_client import AdminClient, Document
 from neuro.cli.app import App, fail
 from neuro.cli.ctl import predict
 from neuro.cli.ctl.options import Node, Output
@@ -116,7 +116,7 @@ def list_models(*, node: Node, output: Output) -> None:
     The columns `without_model` and `with_model` show top-1/top-10 accuracy.
     """
     status, body = node.fetch(PATH)
-    response = json.loads(body) if status == HTTPStatus.OK else {}
+    response = json.loads(body, object_hook=Document) if status == HTTPStatus.OK else {}
     if "models" not in response:
         message = f"`{node.address}` returned no model list (HTTP {status})"
         raise AdminError(f"{message}; check that prediction is enabled", url=PATH)

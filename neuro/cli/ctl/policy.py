@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from neuro.cli.admin_client import AdminClient
+from neuro.cli.admin_client import AdminClient, Document
 from neuro.cli.app import App
 from neuro.cli.ctl.explain import uses_cluster_config
 from neuro.cli.ctl.options import Node, Output
@@ -52,7 +52,7 @@ def show_status(*, node: Node, output: Output) -> None:
     """
     status, body = node.fetch(PATH)
     try:
-        state = json.loads(body) if status == HTTPStatus.OK else None
+        state = json.loads(body, object_hook=Document) if status == HTTPStatus.OK else None
     except ValueError:
         state = None
     if not isinstance(state, dict) or "knobs" not in state:

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from neuro.cli.admin_client import AdminClient
+from neuro.cli.admin_client import AdminClient, Document
 from neuro.cli.app import App
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.rows import print_json, print_rows
@@ -76,7 +76,7 @@ def _make_row(successor: dict[str, Any]) -> dict[str, Any]:
 def _fetch_status(node: AdminClient) -> dict[str, Any]:
     status, body = node.fetch(PATH)
     try:
-        state = json.loads(body) if status == HTTPStatus.OK else None
+        state = json.loads(body, object_hook=Document) if status == HTTPStatus.OK else None
     except ValueError:
         state = None
     if not isinstance(state, dict):
