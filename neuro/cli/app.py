@@ -115,6 +115,12 @@ def format_examples(examples: Sequence[str]) -> str:
     return "\n".join(["Examples:", *(f"$ neurocache {example}" for example in examples)])
 
 
+def _collect_renamed_options(ctx: Any) -> dict[str, str]:
+    """Return the deprecated option names of a command and of the groups above it."""
+    inherited = _collect_renamed_options(ctx.parent) if ctx.parent else {}
+    return inherited | getattr(ctx.command, "renamed", {})
+
+
 class Command(TyperCommand):
     """A command that accepts deprecated option names, and negative numbers as arguments."""
 
@@ -136,7 +142,7 @@ class Command(TyperCommand):
             for name in (*option.opts, *option.secondary_opts)
         }
         options, arguments, rest = list[str](), list[str](), iter(args)
-        warnings = {}
+        renamed, warnings = _collect_renamed_options(ctx), {}
         for arg in rest:
             name, equals, value = arg.partition("=")
             is_number = _NEGATIVE_NUMBER.fullmatch(arg) and arg not in takes_value  # Not `top -1`.
@@ -145,9 +151,9 @@ class Command(TyperCommand):
             elif arg == "-" or not arg.startswith("-") or is_number:
                 arguments.append(arg)
             else:
-                if name in self.renamed:
-                    warnings[name] = self.renamed[name]
-                    name = self.renamed[name]
+                if name not in takes_value and renamed.get(name) in takes_value:
+                    warnings[name] = renamed[name]
+                    name = renamed[name]
                 is_short = not arg.startswith("--") and arg[:2] in takes_value  # `-ojson`
                 if name not in takes_value and not is_short:
                     self._reject_option(ctx, name)

@@ -56,6 +56,10 @@ def test_get_reads_prefixes_and_past_revisions(ctl: Terminal, running: Running) 
     ("old", "new"),
     [
         ("ctl line", "ctl overload"),
+        ("ctl member list", "ctl members list"),
+        ("ctl endpoint health", "ctl health --cluster"),
+        ("ctl -w json members list", "ctl members list --output json"),
+        ("ctl get k --rev 3", "ctl get k --revision 3"),
         ("ctl members invite --witness", "ctl join-token create --witness"),
         ("ctl --json members uninvite", "ctl join-token revoke --json"),
         ("ctl join-token create --valid 5m --valid=6m", "ctl join-token create --ttl 6m"),

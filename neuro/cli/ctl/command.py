@@ -122,6 +122,39 @@ class _CtlGroup(Group):
         "line": "overload",
         "members invite": "join-token create",  # dialect: ok
         "members uninvite": "join-token revoke",  # dialect: ok
+        # Spellings of etcdctl and redis-cli that earlier versions accepted.
+        "member": "members",
+        "endpoint status": "status --cluster",
+        "endpoint health": "health --cluster",
+        "move-leader": "members transfer",
+        "alarm list": "alarm",
+        "compaction": "compact",
+        "lease timetolive": "lease show",
+        "lease keep-alive": "lease keepalive",
+        "set": "put",
+        "delete": "del",
+        "rm": "del",
+        "ls": "scan --keys",
+        "keys": "scan --keys",
+        "ping": "health",
+        "info": "status",
+        "monitor": "log",
+        "reload": "config reload",
+        "validate": "config validate",
+    }
+    renamed = {
+        "-w": "--output",
+        "--write-out": "--output",
+        "--format": "--output",
+        "--command-timeout": "--timeout",
+        "--rev": "--revision",
+        "--keys-only": "--keys",
+        "-n": "--limit",
+        "--members": "--cluster",
+        "--url": "--admin",
+        "--cacert": "--tls-ca",
+        "--cert": "--tls-cert",
+        "--key": "--tls-key",
     }
 
     def invoke(self, ctx: Any) -> None:
