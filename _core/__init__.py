@@ -1,1 +1,1 @@
-"""The compiled modules: codec, slab and engine. Imported only by neuro.native and neuro.wire."""
+"""The compiled modules: codec, slab and engine. Imported only by neuro.native and neuro.framing."""

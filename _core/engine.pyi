@@ -130,7 +130,7 @@ class Engine:
     """Listeners are bound by the constructor (OSError with errno on failure), threads run after start()."""
 
     def __init__(self, slab: Slab, listen: Any) -> None:
-        """`listen` has the fields of nc_engine_options: neuro.edge.settings.ListenSettings."""
+        """`listen` has the fields of nc_engine_options: neuro.engine.settings.ListenSettings."""
     @property
     def port(self) -> int: ...
     def listen(self, host: str, port: int) -> None:
@@ -220,4 +220,4 @@ def count_visits(records: bytes, with_cookies: bool) -> dict[str, int]: ...
 def pick_visits(
     records: bytes, seed: int, share: int, client_count_max: int, with_cookies: bool
 ) -> bytes:
-    """Those access records that neuro.cache.habits.visits may look at, in their order."""
+    """Those access records that neuro.prefetch.sessionizer may look at, in their order."""

@@ -18,7 +18,7 @@ from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
-from neuro.checks import check
+from neuro.invariants import check
 
 
 # -- The calls of the system that a load is made of, as small C functions without the interpreter.

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Any, Protocol, final
 
-from neuro.cluster.machine.outcome import Outcome
-from neuro.cluster.machine.state import State
+from neuro.cluster.kv.command_result import Outcome
+from neuro.cluster.kv.state import State
 from neuro.cluster.member.replica import Applied
 from neuro.errors import NeuroCacheError
 from neuro.raft import Entry

@@ -1,7 +1,7 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, binding=True
 """A plain put of the key-value store, from the client's request to its answer.
 
-Owns the shortest way through `neuro.cluster.machine` for a put without session and lease, of a
+Owns the shortest way through `neuro.cluster.kv` for a put without session and lease, of a
 printable ASCII key that has no lease. Never judges anything else: whatever it does not know, it
 leaves untouched to the machine in Python, which says the same and is what tests hold it equal to.
 A put costs every member this much, so it is most of what a write costs.
@@ -17,10 +17,10 @@ from cpython.bytes cimport (
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcmp, memcpy
 
-from neuro.checks import check
-from neuro.cluster.machine import limits, outcome
-from neuro.cluster.machine.history import Change, ChangeGroup, Record
-from neuro.cluster.machine.outcome import Outcome
+from neuro.invariants import check
+from neuro.cluster.kv import limits, command_result
+from neuro.cluster.kv.revision_history import Change, ChangeGroup, Record
+from neuro.cluster.kv.command_result import Outcome
 from neuro.raft.types import EntryKind
 
 include "parts/blake2b.pxi"
@@ -38,7 +38,7 @@ cdef int64_t RECORD_OVERHEAD_BYTES = limits.RECORD_OVERHEAD_BYTES
 cdef int64_t HISTORY_CHANGE_COUNT_MAX = limits.HISTORY_CHANGE_COUNT_MAX
 cdef int64_t HISTORY_BYTES_MAX = limits.HISTORY_BYTES_MAX
 cdef object _new = tuple.__new__
-cdef object _ok = outcome.OK
+cdef object _ok = command_result.OK
 # Version 1, PUT, no session, sequence 0, nothing acknowledged, three arguments.
 cdef const char *PUT_HEAD = b"\x96\x01\x01\x00\x00\x00\x93"
 cdef Py_ssize_t PUT_HEAD_BYTES = 7
@@ -380,7 +380,7 @@ def apply_put(state, int64_t index, int64_t term, object payload):
     """The outcome of a plain put that took effect, hash included; None where it is not one.
 
     Args:
-        state: `neuro.cluster.machine.state.State`; untouched when the result is None.
+        state: `neuro.cluster.kv.state.State`; untouched when the result is None.
     """
     cdef PutResult result
     cdef _Run run = _Run(state)

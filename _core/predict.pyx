@@ -186,7 +186,7 @@ cdef str site_of(str url):
 cdef double SESSION_GAP_S = 30 * 60
 cdef double PACE_WINDOW_S = 60
 cdef enum:
-    PACE_MAX = 600  # as neuro.cache.habits.visits: more a minute is no person
+    PACE_MAX = 600  # as neuro.prefetch.sessionizer: more a minute is no person
     HALF_LIFE = 1500  # requests after which a visit counts half
     URL_LENGTH_MAX = 2048
 

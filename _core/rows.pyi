@@ -2,8 +2,8 @@
 
 from typing import final
 
-from neuro.cluster.machine.history import ChangeGroup, Record
-from neuro.cluster.machine.state import State
+from neuro.cluster.kv.revision_history import ChangeGroup, Record
+from neuro.cluster.kv.state import State
 
 @final
 class GroupRows:

@@ -2,7 +2,7 @@
 """The rows of a snapshot that are many: keys, and the groups of their changes.
 
 Owns their bytes, which are msgpack's, both ways. Never cuts them into blocks, and knows nothing of
-the few other rows: `neuro.cluster.machine.snapshot_form` does. Every member writes all of its state
+the few other rows: `neuro.cluster.kv.snapshot_codec` does. Every member writes all of its state
 again and again, on a thread beside the one that serves, and both need the interpreter's lock: so a
 call takes as little of it as it can, and ends after so many bytes.
 """
@@ -17,8 +17,8 @@ from cpython.mem cimport PyMem_Free, PyMem_Realloc
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcmp, memcpy
 
-from neuro.cluster.machine import limits
-from neuro.cluster.machine.history import Change, ChangeGroup, Record
+from neuro.cluster.kv import limits
+from neuro.cluster.kv.revision_history import Change, ChangeGroup, Record
 
 include "parts/records.pxi"
 
@@ -385,7 +385,7 @@ def read_keys(bytes block, Py_ssize_t at, state, list keys):
     """Adds the keys whose rows stand at `at`, and gives where the next row of another kind does.
 
     Args:
-        state: `neuro.cluster.machine.state.State`; its leases are there already.
+        state: `neuro.cluster.kv.state.State`; its leases are there already.
         keys: Brought up to date as well; the state's own order is made of it at the end.
 
     Raises:

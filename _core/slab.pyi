@@ -189,7 +189,7 @@ def watch_changes(slab: Slab, count: int) -> None:
     """
 
 def poll_changes(slab: Slab) -> tuple[list[tuple[int, bytes, int]], int]:
-    """The oldest ones, up to 1,024: kind, key as `neuro.cache.peers.metadata.hash_key` has it, handle.
+    """The oldest ones, up to 1,024: kind, key as `neuro.cluster.metadata.directory_api.hash_key` has it, handle.
 
     And how many found no room since the last call.
     """

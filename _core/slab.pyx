@@ -372,7 +372,7 @@ include "parts/slab_policy.pxi"
 
 # -- Purges in Python: rules as packed bytes, in force or carried out.
 #
-# Owns: the structures for the calls. Never: what a rule means (see neuro.cache.purging.purge).
+# Owns: the structures for the calls. Never: what a rule means (see neuro.cache.purge_rule).
 
 cdef enum:
     PURGE_RULE_BYTES = 20  # sizeof(nc_purge_rule)

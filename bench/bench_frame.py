@@ -15,7 +15,7 @@ import msgpack
 import pytest
 import uvloop
 
-from neuro.wire import FrameDecoder, FrameEncoder
+from neuro.framing import FrameDecoder, FrameEncoder
 from tests.wire.pure_frame import PureFrameDecoder, PureFrameEncoder
 
 if TYPE_CHECKING:

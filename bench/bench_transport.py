@@ -16,6 +16,8 @@ from typing import Any
 import pytest
 import uvloop
 
+from neuro.cluster.pki import ca
+from neuro.cluster.pki.ca import TlsFiles
 from neuro.cluster.transport import (
     CarrierKind,
     Member,
@@ -24,8 +26,6 @@ from neuro.cluster.transport import (
     make_transport,
 )
 from neuro.cluster.transport.codec import decode_message, encode_message
-from neuro.cluster.trust import ca
-from neuro.cluster.trust.ca import TlsFiles
 from neuro.raft import Entry, EntryKind, Message
 from neuro.raft import messages as kinds
 from neuro.units import Address

@@ -25,16 +25,16 @@ from typing import TYPE_CHECKING, Final
 from bench.figures import PAGES
 from bench.macro.measure import cpu_time_us
 from bench.slab.sizes import SIZES
-from neuro.cache.peers.listing import LARGE_BYTES, POPULAR_MAX, PopularKeys, find_batch_s
-from neuro.cache.peers.metadata import hash_key
-from neuro.cache.peers.placement import rank_nodes
-from neuro.cache.peers.sharing import VAIN_COUNT_MAX
-from neuro.cluster.control_plane.member import PlaneSettings, pack_counts
-from neuro.cluster.machine.outcome import OK
+from neuro.cache.rendezvous_hash import rank_nodes
+from neuro.cluster.control_plane.node_registration import PlaneSettings, pack_counts
+from neuro.cluster.kv.command_result import OK
 from neuro.cluster.metadata import Op, commands, make_command
-from neuro.cluster.metadata.machine import MetadataMachine
-from neuro.edge.engine.access import DRAIN_INTERVAL_S
-from neuro.edge.peer.warming import BLOCK_RECORDS_MAX
+from neuro.cluster.metadata.directory_api import hash_key
+from neuro.cluster.metadata.state_machine import MetadataMachine
+from neuro.engine.access_events import DRAIN_INTERVAL_S
+from neuro.peers.announce_policy import LARGE_BYTES, POPULAR_MAX, PopularKeys, find_batch_s
+from neuro.peers.cache_warming import BLOCK_RECORDS_MAX
+from neuro.peers.selection import VAIN_COUNT_MAX
 from neuro.testbed.cluster import running_cluster
 
 if TYPE_CHECKING:

@@ -17,11 +17,11 @@ from pathlib import Path
 from typing import Final
 
 from bench.figures import PAGES
-from neuro.testbed.asking import ask_origin
 from neuro.testbed.cluster import running_cluster
-from neuro.testbed.loading.load import run_load
-from neuro.testbed.loading.traces import read_trace
-from neuro.testbed.loading.workload import Workload, make_trace
+from neuro.testbed.http_client import ask_origin
+from neuro.testbed.load.generator import run_load
+from neuro.testbed.load.traces import read_trace
+from neuro.testbed.load.workload import Workload, make_trace
 
 PAGE: Final = PAGES / "offload.md"
 NODE_COUNT: Final = 3

@@ -17,15 +17,15 @@ from pathlib import Path
 from typing import Final
 
 from bench.figures import PAGES
-from neuro.cache.entry import EntryMeta
+from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.messages import TAGGED
-from neuro.cache.purging.purge import Selector, parse_selector
+from neuro.cache.purge_rule import Selector, parse_selector
 from neuro.clock import SystemClock
-from neuro.edge.purge.log import LocalPurgeLog
-from neuro.edge.service import EdgeService
-from neuro.edge.settings import EdgeSettings, ListenSettings, OriginSettings, SiteSettings
+from neuro.engine.settings import EdgeSettings, ListenSettings, OriginSettings, SiteSettings
 from neuro.native import TIME_NEVER, Slab
-from neuro.store import ObjectStore
+from neuro.purge.log import LocalPurgeLog
+from neuro.server.edge import EdgeService
+from neuro.storage import ObjectStore
 
 PAGE: Final = PAGES / "purge.md"
 HOSTS: Final = 10

@@ -2,7 +2,7 @@
 
 Owns the types, their stable codes and their facts. Never formats for a screen and never logs: that
 is the business of whoever catches. Broken invariants are not here: those go through
-`neuro.checks.check`.
+`neuro.invariants.check`.
 
     NeuroCacheError                 code                    facts
     ├── ConfigError                 config_invalid          faults

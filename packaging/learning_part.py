@@ -1,6 +1,6 @@
 """What the one file carries for learning: torch, onnxruntime and numpy, without what nobody runs.
 
-Owns: which packages, and which of their files. `neuro.learning_packages` makes them importable, and
+Owns: which packages, and which of their files. `neuro.ml_runtime_loader` makes them importable, and
 needs the standard library beside them: the program is frozen with the modules that it uses itself.
 
 They are those of the virtual environment, where packaging/train_packages.sh puts them.

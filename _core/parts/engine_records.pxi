@@ -22,7 +22,7 @@ def count_visits(bytes records not None, bint with_cookies):
 
 def pick_visits(bytes records not None, uint64_t seed, uint64_t share, uint32_t client_count_max,
                 bint with_cookies):
-    """Those nc_access records that neuro.cache.habits.visits may look at, in their order.
+    """Those nc_access records that neuro.prefetch.sessionizer may look at, in their order.
 
     Taken are answers that came from a stored response, or whose response was stored (200, 304), to
     requests that the engine calls open.
@@ -67,7 +67,7 @@ cdef inline Kind judge_visit(const nc_access *record, bint with_cookies) noexcep
 # -- How often stored objects are asked for: counted from access records, without the interpreter.
 #
 # Owns a table of fixed size, so that hits at full speed cost Python nothing: it asks for the count of an object
-# when that is about to expire. Never: what follows from a count (neuro/edge/ahead).
+# when that is about to expire. Never: what follows from a count (neuro/prefetch).
 
 cdef enum:
     ASKED_PLACES = 65536

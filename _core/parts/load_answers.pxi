@@ -1,7 +1,7 @@
 # What a run counts: for each target a log-linear histogram of nanoseconds, and failures by kind.
 #
 # Bucket of a value v: below 2^SUB_BITS the value itself; above, its leading SUB_BITS + 1 bits and how
-# far they were shifted. `neuro.testbed.loading.load` reads the same form; a test holds both equal.
+# far they were shifted. `neuro.testbed.load.generator` reads the same form; a test holds both equal.
 
 cdef enum:
     SUB_BITS = 7

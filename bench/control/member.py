@@ -18,14 +18,14 @@ from pathlib import Path
 import uvloop
 
 from neuro.cluster.api.server import ClientApi
+from neuro.cluster.kv import KeyValueMachine
 from neuro.cluster.log.disk import RealDisk
 from neuro.cluster.log.storage import Founding
-from neuro.cluster.machine import KeyValueMachine
 from neuro.cluster.member.driver import Driver
 from neuro.cluster.member.replica import format_member_address
+from neuro.cluster.pki import ca
 from neuro.cluster.transport import CarrierKind, Member, TransportSettings, make_transport
-from neuro.cluster.trust import ca
-from neuro.config.kinds import PEERS
+from neuro.config.value_types import PEERS
 from neuro.raft import Configuration
 from neuro.server.lifecycle import GC_THRESHOLDS
 

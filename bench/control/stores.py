@@ -22,8 +22,8 @@ from pathlib import Path
 
 from neuro.cluster.client.client import Client
 from neuro.cluster.client.errors import ClientError
-from neuro.cluster.trust import ca
-from neuro.wire import FrameEncoder
+from neuro.cluster.pki import ca
+from neuro.framing import FrameEncoder
 from tests.nodes.obituary import describe_group
 from tests.nodes.program import SOURCES
 from tests.ports import reserve_ports

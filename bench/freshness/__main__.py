@@ -16,20 +16,20 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bench.figures import PAGES, keep_figures
 from bench.freshness import logs, report, visitors
-from neuro.policy.adviser import RULE, Action
-from neuro.policy.advisers import load_advisers, path_of, read_adviser
-from neuro.policy.staleness import ADVISED_ONE_IN
-from neuro.train.policy.drawing import KINDS, draw_scenario
-from neuro.train.policy.judge import play, practise, sum_costs
+from neuro.stale.budget import ADVISED_ONE_IN
+from neuro.train.policy.annotated_trace import HORIZONS_S, foresee
+from neuro.train.policy.evaluation import play, practise, sum_costs
 from neuro.train.policy.scenario import NOT_AHEAD, OFF, WINDOW, Conditions, Play, Scenario
-from neuro.train.policy.traffic import HORIZONS_S, foresee
+from neuro.train.policy.scenario_sampler import KINDS, draw_scenario
+from neuro.tuning.core.learned_policy import load_advisers, path_of, read_adviser
+from neuro.tuning.core.policy_api import RULE, Action
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from neuro.policy.adviser import Adviser
+    from neuro.train.policy.annotated_trace import Traffic
     from neuro.train.policy.scenario import Window
-    from neuro.train.policy.traffic import Traffic
+    from neuro.tuning.core.policy_api import Adviser
 
 LIFETIME_S: Final = 300
 COUNT: Final = 120

@@ -21,7 +21,7 @@ from random import Random
 from typing import Final
 
 from neuro.http.dates import format_date
-from neuro.train.policy.drawing import draw_times
+from neuro.train.policy.scenario_sampler import draw_times
 from tests.nodes.edge import Client, Origin, OriginRequest, Reply
 from tests.nodes.serving import ServedNode, served
 

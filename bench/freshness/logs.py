@@ -14,8 +14,8 @@ from pathlib import Path
 from random import Random
 
 from bench.prediction import traces
-from neuro.train.policy.drawing import draw_times
-from neuro.train.policy.traffic import Visit
+from neuro.train.policy.annotated_trace import Visit
+from neuro.train.policy.scenario_sampler import draw_times
 
 COUNTS = {
     "nasa": 10_000,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from statistics import fmean
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.policy.trial import find_bounds
+from neuro.tuning.core.switchback import find_bounds
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator

@@ -15,16 +15,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 from zlib import crc32
 
-from neuro.testbed.asking import ask
 from neuro.testbed.cluster import running_cluster
-from neuro.testbed.loading.workload import HOST_FIELD
+from neuro.testbed.http_client import ask
+from neuro.testbed.load.workload import HOST_FIELD
 from neuro.testbed.replay import write_visitor
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from neuro.testbed.state import NodeState
-    from neuro.train.policy.traffic import Visit
+    from neuro.train.policy.annotated_trace import Visit
 
 SAMPLE = 200
 """Clients among whom every kind is found."""

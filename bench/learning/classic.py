@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import gymnasium
 import torch
 
-from neuro.train.ppo.settings import PpoSettings
+from neuro.train.ppo.hyperparameters import PpoSettings
 from neuro.train.ppo.trainer import train
 
 if TYPE_CHECKING:

@@ -20,19 +20,19 @@ from typing import Any
 import uvloop
 
 from bench.metadata.fleet import EXPIRES_AT, SIZE_BYTES, key_of
-from neuro.cache.peers.metadata import Holding
 from neuro.clock import SystemClock
-from neuro.cluster.control_plane.group_plane import GroupPlane
+from neuro.cluster.control_plane.control_plane import GroupPlane
 from neuro.cluster.control_plane.raft_log import RaftLog
+from neuro.cluster.kv import Outcome
 from neuro.cluster.log.disk import RealDisk
 from neuro.cluster.log.storage import Founding
-from neuro.cluster.machine import Outcome
 from neuro.cluster.member.driver import Driver
-from neuro.cluster.member.machine_clock import MachineClock
 from neuro.cluster.member.replica import format_member_address
 from neuro.cluster.member.replicated_state import ReplicatedState
+from neuro.cluster.member.tick_proposer import MachineClock
+from neuro.cluster.metadata.directory_api import Holding
 from neuro.cluster.transport import Member, TransportSettings, make_transport
-from neuro.config.kinds import PEERS
+from neuro.config.value_types import PEERS
 from neuro.raft import Configuration
 from neuro.server.lifecycle import GC_THRESHOLDS
 

@@ -23,8 +23,8 @@ from typing import Any, Final
 
 from bench.figures import PAGES
 from bench.metadata.fleet import EXPIRES_AT, SIZE_BYTES, FleetFigures, key_of, measure_fleet
-from neuro.cluster.machine import Op as KeyOp
-from neuro.cluster.machine import make_payload
+from neuro.cluster.kv import Op as KeyOp
+from neuro.cluster.kv import make_payload
 from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.metadata import Op, commands, make_command
 

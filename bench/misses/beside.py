@@ -21,7 +21,7 @@ from bench.macro.load import fetch
 from bench.macro.servers import START_TIMEOUT_S, Origin
 from bench.misses import kinds
 from bench.misses.servers import BODY_BYTES, NeuroCache, Node, start
-from neuro.open_files import ORIGIN_PART
+from neuro.fd_limits import ORIGIN_PART
 
 if TYPE_CHECKING:
     import argparse

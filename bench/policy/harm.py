@@ -27,18 +27,18 @@ from bench.prediction import traces
 from bench.prediction.cells import Cell, Method, Offer
 from bench.prediction.next_request import client_hash
 from neuro.config import load_config
-from neuro.policy.adviser import CHOICE_COUNTS, INPUT_COUNT, Action, Observation
-from neuro.policy.advisers import Layer, TrainedAdviser
-from neuro.policy.policy import WINDOW_REQUESTS, WINDOW_S, Fetches, Figures, Policy, Said
-from neuro.predict.lifetimes import RefreshTable
-from neuro.predict.predictor import Predictor
-from neuro.predict.price import Budgets
+from neuro.prefetch.predictors.predictor import Predictor
+from neuro.prefetch.predictors.prefetch_budget import Budgets
+from neuro.prefetch.predictors.refresh_ahead import RefreshTable
 from neuro.server.node import Node
+from neuro.tuning.core.controller import WINDOW_REQUESTS, WINDOW_S, Fetches, Figures, Policy, Said
+from neuro.tuning.core.learned_policy import Layer, TrainedAdviser
+from neuro.tuning.core.policy_api import CHOICE_COUNTS, INPUT_COUNT, Action, Observation
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.policy.adviser import Adviser
+    from neuro.tuning.core.policy_api import Adviser
 
 WITH_CLOCK: Final = ("nasa", "epa", "cran")
 REQUESTS_MAX: Final = 40_000

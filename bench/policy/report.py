@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from neuro.policy.policy import WINDOW_S
+from neuro.tuning.core.controller import WINDOW_S
 
 PEER_OF = {
     "SIEVE": "Sieve",

@@ -16,7 +16,7 @@ from typing import Any
 from bench.prediction.cells import Bill, Cell, Method, Offer
 from bench.prediction.next_request import TEST_FROM, client_hash
 from bench.prediction.traces import Trace
-from neuro.predict.predictor import CLIENTS_MIN, Predictor
+from neuro.prefetch.predictors.predictor import CLIENTS_MIN, Predictor
 
 LIFETIMES_S = (300, 3_600)
 SHARES = (0.01, 0.1)

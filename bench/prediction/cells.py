@@ -23,12 +23,12 @@ from heapq import heappop, heappush
 from typing import NamedTuple
 
 from neuro._core.slab import Simulator
-from neuro.predict.lifetimes import REQUESTS_MIN, RefreshTable, place_of
-from neuro.predict.price import Budgets, Copy, Price
+from neuro.prefetch.predictors.prefetch_budget import Budgets, Copy, Price
+from neuro.prefetch.predictors.refresh_ahead import REQUESTS_MIN, RefreshTable, place_of
 
 ARRIVES_AFTER_S = 1
 RENEWED_BEFORE_S = 7
-"""What a node takes on average for lifetimes of minutes and more: neuro.predict.lifetimes."""
+"""What a node takes on average for lifetimes of minutes and more: neuro.prefetch.predictors.refresh_ahead."""
 WITHOUT_LIMIT = 1e9
 """For the budget that this comparison does not have."""
 

@@ -25,10 +25,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from neuro.testbed.asking import ask_document, ask_for_hit
 from neuro.testbed.cluster import running_cluster
-from neuro.testbed.loading.load import run_load
-from neuro.testbed.loading.workload import HOST_FIELD, Workload
+from neuro.testbed.http_client import ask_document, ask_for_hit
+from neuro.testbed.load.generator import run_load
+from neuro.testbed.load.workload import HOST_FIELD, Workload
 from neuro.testbed.replay import write_visitor
 
 PAGES = 500

@@ -15,7 +15,7 @@ from time import process_time
 from typing import Any
 
 from bench.prediction.traces import Trace
-from neuro.predict.predictor import Predictor
+from neuro.prefetch.predictors.predictor import Predictor
 
 TEST_FROM = 0.7
 FIGURES = ("top1", "top5", "top10", "mrr")

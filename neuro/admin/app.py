@@ -12,24 +12,24 @@ from typing import TYPE_CHECKING, Protocol
 
 from starlette.applications import Starlette
 
-from neuro.admin.access import fault
+from neuro.admin.access_log import LogView, list_log_operations
 from neuro.admin.api.openapi import describe_itself
 from neuro.admin.api.operation import Operation, make_routes
+from neuro.admin.authorization import fault
+from neuro.admin.config_revisions import RevisionsView, list_revision_operations
 from neuro.admin.explain import ExplainView, list_explain_operations
-from neuro.admin.line import LineView, list_line_operations
-from neuro.admin.live import LiveView, list_live_operations
-from neuro.admin.log import LogView, list_log_operations
-from neuro.admin.look import LookView, list_look_operations, list_site_operations
+from neuro.admin.inspection import LookView, list_look_operations, list_site_operations
+from neuro.admin.live_stream import LiveView, list_live_operations
 from neuro.admin.members import MembersView, list_members_operations
 from neuro.admin.models import ModelsView, list_model_operations
-from neuro.admin.node import HealthView, list_health_operations, list_node_operations
-from neuro.admin.pages import make_pages
+from neuro.admin.node_status import HealthView, list_health_operations, list_node_operations
+from neuro.admin.overload import LineView, list_line_operations
 from neuro.admin.policy import PolicyView, list_policy_operations
 from neuro.admin.prediction import PredictionView, list_prediction_operations
 from neuro.admin.purge import PurgeView, list_purge_operations
-from neuro.admin.revisions import RevisionsView, list_revision_operations
-from neuro.admin.session import list_session_operations
-from neuro.admin.sessions import Sessions
+from neuro.admin.session_routes import list_session_operations
+from neuro.admin.session_store import Sessions
+from neuro.admin.static_files import make_pages
 from neuro.http.host import is_name_of
 
 if TYPE_CHECKING:

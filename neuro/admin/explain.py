@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.admin.access import fault
 from neuro.admin.api.operation import Access, Call, Operation
-from neuro.admin.documents.explained import ExplainRequest, ExplainResponse, Reasons
-from neuro.cache.explaining.question import ExplainInvalid
-from neuro.cache.explaining.reasons import REASONS
+from neuro.admin.authorization import fault
+from neuro.admin.schemas.explain import ExplainRequest, ExplainResponse, Reasons
+from neuro.explain.reasons import REASONS
+from neuro.proxy.explain_request import ExplainInvalid
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

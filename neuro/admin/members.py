@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol, TypedDict
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.admin.access import fault
 from neuro.admin.api.operation import Access, Call, Operation, show_value
-from neuro.admin.documents.figures import Readiness
+from neuro.admin.authorization import fault
+from neuro.admin.schemas.stats import Readiness
 from neuro.errors import NeuroCacheError
 
 if TYPE_CHECKING:

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Protocol, TypedDict
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.admin.access import fault
 from neuro.admin.api.operation import Access, Call, Operation, Parameter
+from neuro.admin.authorization import fault
 from neuro.errors import NeuroCacheError
-from neuro.predict.model_card import MODEL_BYTES_MAX, ModelInvalid
+from neuro.prefetch.predictors.model_card import MODEL_BYTES_MAX, ModelInvalid
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

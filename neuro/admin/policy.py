@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.admin.access import fault
 from neuro.admin.api.operation import Access, Call, Operation
-from neuro.admin.documents.policy import KnobRequest, Policy, WeightsFile
-from neuro.policy.advisers import FILE_BYTES_MAX, AdviserConfigured, AdviserInvalid
-from neuro.policy.knobs import KnobInvalid
+from neuro.admin.authorization import fault
+from neuro.admin.schemas.policy import KnobRequest, Policy, WeightsFile
+from neuro.tuning.core.knobs import KnobInvalid
+from neuro.tuning.core.learned_policy import FILE_BYTES_MAX, AdviserConfigured, AdviserInvalid
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.admin.access import fault
 from neuro.admin.api.operation import Access, Call, Operation, Parameter
-from neuro.admin.documents.explained import ExplainRequest
-from neuro.admin.documents.prediction import (
+from neuro.admin.authorization import fault
+from neuro.admin.schemas.explain import ExplainRequest
+from neuro.admin.schemas.prediction import (
     Forget,
     Forgotten,
     Patterns,
     Prediction,
     Successors,
 )
-from neuro.cache.explaining.question import ExplainInvalid
+from neuro.proxy.explain_request import ExplainInvalid
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.admin.access import fault
 from neuro.admin.api.operation import Access, Call, Operation
-from neuro.admin.documents.objects import PurgeReport, PurgeRequest
-from neuro.cache.peers.metadata import PurgeRefused, PurgeUncertain
-from neuro.cache.purging.purge import PurgeInvalid
-from neuro.cache.purging.request import BODY_BYTES_MAX
+from neuro.admin.authorization import fault
+from neuro.admin.schemas.objects import PurgeReport, PurgeRequest
+from neuro.cache.purge_rule import PurgeInvalid
+from neuro.cluster.metadata.directory_api import PurgeRefused, PurgeUncertain
+from neuro.purge.request import BODY_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -17,9 +17,9 @@ import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from neuro.admin.app import NodeView, make_app
+from neuro.fd_limits import share_files
 from neuro.http.bearer import Tokens
 from neuro.local_node import discovery_address
-from neuro.open_files import share_files
 from neuro.units import Address
 
 if TYPE_CHECKING:

@@ -20,10 +20,11 @@ How the edge uses it:
    the leader itself: `build_first_reply(request, client_head, plan.as_stored(), now_s, status)`.
 """
 
+from neuro.cache.cache_policy import SharedCachePolicy
+from neuro.cache.cached_response import build_first_reply, build_reply
 from neuro.cache.collapse import CollapseTable, Role, Verdict, Wake
-from neuro.cache.entry import EntryMalformed, EntryMeta
+from neuro.cache.entry_meta import EntryMalformed, EntryMeta
 from neuro.cache.key import object_key, site_key, target_uri_keys, variant_key
-from neuro.cache.lifecycle import on_origin_failure, plan_request, variant_keys_for
 from neuro.cache.messages import (
     AUTHORIZED_OK,
     BODILESS,
@@ -53,9 +54,8 @@ from neuro.cache.plans import (
     StreamOnly,
     Write,
 )
-from neuro.cache.policy import SharedCachePolicy
-from neuro.cache.reply import build_first_reply, build_reply
-from neuro.cache.storing import plan_response
+from neuro.cache.request_planner import on_origin_failure, plan_request, variant_keys_for
+from neuro.cache.response_planner import plan_response
 
 __all__ = [
     "AUTHORIZED_OK",

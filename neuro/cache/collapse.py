@@ -2,7 +2,7 @@
 
 Owns who leads, who waits, and for how long, as a table without I/O: it is told what happens and
 says whom to wake. The engine's threads lead flights too, and nobody waits there: who does, waits
-here (neuro.edge.fetch.flights).
+here (neuro.proxy.collapsed_requests).
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache.key import primary_of
-from neuro.checks import check
-from neuro.records import record
+from neuro.invariants import check
+from neuro.record_decorator import record
 
 if TYPE_CHECKING:
     from collections.abc import Callable

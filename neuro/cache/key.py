@@ -102,7 +102,7 @@ def site_key(
     """The primary key of a site's request; the authority is normalised by the parser.
 
     Args:
-        is_otherwise: whether it asks for another answer than the page (neuro.http.proxying.asking).
+        is_otherwise: whether it asks for another answer than the page (neuro.http.proxying.implicit_vary).
     """
     if not query.counts_scheme:
         scheme = b"http"

@@ -9,13 +9,13 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final, Protocol
 
-from neuro.cache.entry import EntryMeta
+from neuro.cache.date_rebase import moved_fields
+from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.key import flight_key, is_otherwise
-from neuro.cache.moments import moved_fields
 from neuro.http.caching.vary import ENCODING, selecting_values
-from neuro.http.fields import Fields
-from neuro.http.proxying.asking import ASKING_NAMES
-from neuro.records import record
+from neuro.http.headers import Fields
+from neuro.http.proxying.implicit_vary import ASKING_NAMES
+from neuro.record_decorator import record
 
 # Object flags of the native library; tests/cache compares them with neuro._core.slab.
 NEEDS_PYTHON: Final = 1
@@ -35,11 +35,11 @@ TIME_MAX_S: Final = 2**32 - 2
 class CacheRequest:
     """A request; `key` is its primary cache key, `has_body` its content.
 
-    `fields` are those that the origin sees (neuro.edge.origin.forward makes them), so that Vary is
+    `fields` are those that the origin sees (neuro.proxy.forward makes them), so that Vary is
     matched by what it could choose by. `unkeyed` are the names among them that nobody calls
     harmless: where the response does not vary by them, it is for this client alone
-    (neuro.cache.audience). `has_own_cookie`: one of its cookies may mean a person
-    (neuro.cache.audience).
+    (neuro.cache.shareability). `has_own_cookie`: one of its cookies may mean a person
+    (neuro.cache.shareability).
     """
 
     method: bytes
@@ -159,7 +159,9 @@ class StoredResponse:
         fields, meta = Fields.from_bytes(view.fields), EntryMeta.from_bytes(view.meta)
         born_s = view.born
         if born_s == 0 and (age := fields.get(b"age")) is not None:
-            born_s = meta.response_time_s - int(age)  # before 1970: see neuro.cache.storing
+            born_s = meta.response_time_s - int(
+                age
+            )  # before 1970: see neuro.cache.response_planner
         return cls(
             key=view.key,
             status=view.status,

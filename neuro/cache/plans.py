@@ -8,12 +8,12 @@ from __future__ import annotations
 from enum import Enum, IntEnum
 from typing import Final
 
-from neuro.cache.entry import EntryMeta
+from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.messages import StoredResponse
-from neuro.cache.slicing.parts import JoinPlan
+from neuro.cache.slices.partial_content import JoinPlan
 from neuro.http.content.ranges import Span
-from neuro.http.fields import Fields
-from neuro.records import record
+from neuro.http.headers import Fields
+from neuro.record_decorator import record
 
 
 class Outcome(IntEnum):

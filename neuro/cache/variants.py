@@ -13,16 +13,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import accumulate
 
-from neuro.cache.entry import EntryMeta
+from neuro.cache.cache_policy import SharedCachePolicy
+from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.key import is_otherwise, variant_key, variant_suffix
 from neuro.cache.messages import NEEDS_PYTHON, VARIANTS, CacheRequest, StoredResponse
 from neuro.cache.plans import MarkerPlan
-from neuro.cache.policy import SharedCachePolicy
 from neuro.http.caching.validation import stored_etag
 from neuro.http.caching.vary import SelectingValues, fitting_values, kept_values, parse_vary
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 from neuro.http.proxying.forwarding import is_rewritten
-from neuro.records import record
+from neuro.record_decorator import record
 
 # The suffixes of a marker's variants are part of its meta, whose size is bounded.
 _SUFFIX_BYTES_MAX = 2048

@@ -21,7 +21,7 @@ from typer.core import TyperCommand, TyperGroup, TyperOption
 from typer.main import get_group
 
 from neuro.cli import exit_codes
-from neuro.cli.messages import escaping_output, print_error, print_warnings
+from neuro.cli.error_output import escaping_output, print_error, print_warnings
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence

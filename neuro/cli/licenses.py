@@ -6,7 +6,7 @@ from typing import Final
 
 from neuro.cli import exit_codes
 from neuro.cli.app import App, fail
-from neuro.learning_packages import find_learning_folder
+from neuro.ml_runtime_loader import find_learning_folder
 
 FILE_NAME: Final = "THIRD_PARTY_NOTICES.txt"
 

@@ -17,7 +17,7 @@ from typer.main import get_command
 import neuro
 from neuro.cli import exit_codes
 from neuro.cli.app import App, Command, Group, fail, format_examples, warn_deprecated
-from neuro.cli.messages import escaping_output, print_error
+from neuro.cli.error_output import escaping_output, print_error
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -58,7 +58,7 @@ SUMMARIES: Final = {
 
 class _RootGroup(Group):
     lazy = {
-        "Run": {"serve": "serve", "up": "machine.up", "join": "machine.join"},
+        "Run": {"serve": "serve", "up": "setup.up", "join": "setup.join"},
         "Operate": {
             "ctl": "ctl.command",
             "config": "local.config",

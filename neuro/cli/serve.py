@@ -21,11 +21,11 @@ from typer.core import TyperOption
 import neuro
 from neuro.cli import exit_codes
 from neuro.cli.app import App, Command, fail
-from neuro.cli.messages import print_detail, print_error, print_warnings
+from neuro.cli.error_output import print_detail, print_error, print_warnings
 from neuro.config import EXTRA_FLAGS, OPTIONS, LoadedConfig, Option, load_config
-from neuro.config.kinds import BOOLEAN, ORIGIN_URL
 from neuro.config.load import EffectiveValue
 from neuro.config.option import COMMON
+from neuro.config.value_types import BOOLEAN, ORIGIN_URL
 from neuro.errors import ConfigError, NativeMissing, NeuroCacheError, StartError, UnitError
 
 _SETTINGS: Final = "neurocache.settings"

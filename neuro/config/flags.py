@@ -9,9 +9,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.config.aliases import RENAMED_KEYS, Diagnostics, resolve_aliases, warn_deprecated
-from neuro.config.former import FORMER_FLAGS
-from neuro.config.kinds import BOOLEAN
+from neuro.config.deprecated import FORMER_FLAGS
 from neuro.config.schema import OPTIONS
+from neuro.config.value_types import BOOLEAN
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

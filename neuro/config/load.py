@@ -18,10 +18,9 @@ from typing import TYPE_CHECKING, Any
 from neuro.config.aliases import Diagnostics, resolve_aliases
 from neuro.config.flags import KNOWN_VARIABLES, resolve_arguments
 from neuro.config.revision import SharedText, is_shared, load_kept, read_text
-from neuro.config.rules import find_conflicts
 from neuro.config.schema import OPTIONS, SECTIONS, Config
 from neuro.config.sections.https import ACME, find_https_conflicts
-from neuro.config.sites.reading import (
+from neuro.config.sites.site_loader import (
     SITES_KEY,
     describe_sites,
     find_origin_conflicts,
@@ -29,7 +28,8 @@ from neuro.config.sites.reading import (
     parse_text,
     read_sites,
 )
-from neuro.config_files import CONFIG_VARIABLE, default_files
+from neuro.config.validation import find_conflicts
+from neuro.config_paths import CONFIG_VARIABLE, default_files
 from neuro.errors import ConfigError, UnitError
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
     from neuro.config.option import Option
     from neuro.config.sites.schema import SiteConfig
-    from neuro.config.table import Locate, Where
+    from neuro.config.toml_table import Locate, Where
 
 _OPTIONS = {option.path: option for option in OPTIONS}
 _ENVIRONMENT_PREFIX = "NEUROCACHE_"

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from neuro.config.kinds import Kind
+    from neuro.config.value_types import Kind
 
 Values = Mapping[str, Any]
 """Values by path; what derived defaults may look at."""

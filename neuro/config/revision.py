@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgpack
 
 from neuro.config.sections.https import ACME, AUTO, OFF
-from neuro.config.sites.reading import NAMES_FILE, split_sites
+from neuro.config.sites.site_loader import NAMES_FILE, split_sites
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:

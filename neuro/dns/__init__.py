@@ -1,5 +1,1 @@
-"""The one zone that a group answers for: its messages, who is named in them, and who is near.
-
-No input or output: datagrams and tables come in as arguments (neuro.server.dns has the sockets).
-Never a resolver, and no DNSSEC, transfers or records of an operator's own.
-"""
+"""The name server of a node: its sockets, and its part in who is named (rules: neuro.dns.zone)."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from neuro.http.fields import Fields
+    from neuro.http.headers import Fields
 
 # As marked in the IANA HTTP Method Registry.
 SAFE_METHODS: Final = frozenset(b"GET HEAD OPTIONS PROPFIND QUERY REPORT SEARCH TRACE".split())

@@ -12,12 +12,12 @@ from typing import Any, Final
 
 from neuro.raft import (
     election,
+    leadership_transfer,
     membership,
+    non_members,
     proposals,
-    reading,
+    read_index,
     replication,
-    strangers,
-    transfer,
 )
 from neuro.raft import messages as m
 from neuro.raft.core import Core
@@ -33,11 +33,11 @@ _RULES: Final[dict[type[m.Message], Callable[[Core, Any], None]]] = {
     m.PreVoteReply: election.on_pre_vote_reply,
     m.RequestVote: election.on_request_vote,
     m.VoteReply: election.on_vote_reply,
-    m.TimeoutNow: transfer.on_timeout_now,
+    m.TimeoutNow: leadership_transfer.on_timeout_now,
     m.Propose: proposals.on_propose,
     m.ProposeReply: proposals.on_propose_reply,
-    m.ReadRequest: reading.on_read_request,
-    m.ReadReply: reading.on_read_reply,
+    m.ReadRequest: read_index.on_read_request,
+    m.ReadReply: read_index.on_read_reply,
 }
 _ANY_TERM: Final = (m.Propose, m.ProposeReply, m.ReadRequest, m.ReadReply)
 """Clients' business: it proves nothing about terms, and an older one does not make it wrong."""
@@ -45,7 +45,7 @@ _ANY_TERM: Final = (m.Propose, m.ProposeReply, m.ReadRequest, m.ReadReply)
 
 def dispatch(core: Core, message: m.Message) -> None:
     """Applies the term rules, then the message's own rule."""
-    if not strangers.is_heeded(core, message):
+    if not non_members.is_heeded(core, message):
         if message.term < core.term:
             # It may lead those who have not heard of its end, either: to be told costs nothing.
             _answer_lower_term(core, message)

@@ -13,8 +13,8 @@ Source: dissertation sections 3.4, 3.6.1, 4.2.3, 6.2, 9.6.
 
 from __future__ import annotations
 
-from neuro.checks import check
-from neuro.raft import membership, quorum, reading, replication
+from neuro.invariants import check
+from neuro.raft import membership, quorum, read_index, replication
 from neuro.raft.core import Core, Role
 from neuro.raft.messages import PreVote, PreVoteReply, RequestVote, VoteReply
 from neuro.raft.progress import Inflight, Progress
@@ -31,7 +31,7 @@ def become_follower(core: Core, term: Term, leader: NodeId) -> None:
     if core.role is Role.LEADER:
         _leave_leadership(core)
     if leader != core.leader:
-        reading.fail_forwarded(core)
+        read_index.fail_forwarded(core)
     core.role = Role.FOLLOWER
     core.leader = leader
     core.votes.clear()
@@ -43,7 +43,7 @@ def start_pre_vote(core: Core) -> None:
 
     Source: dissertation section 9.6.
     """
-    reading.fail_forwarded(core)
+    read_index.fail_forwarded(core)
     core.role = Role.PRE_CANDIDATE
     core.leader = NOBODY
     core.votes = {core.id: True}
@@ -57,7 +57,7 @@ def start_election(core: Core, is_transfer: bool) -> None:
 
     Source: dissertation section 3.4; `is_transfer` 3.10.
     """
-    reading.fail_forwarded(core)
+    read_index.fail_forwarded(core)
     core.term += 1
     core.vote = core.id
     core.role = Role.CANDIDATE
@@ -148,7 +148,7 @@ def on_tick(core: Core) -> None:
         return
     if not core.may_campaign():
         core.leader = NOBODY
-        reading.fail_forwarded(core)
+        read_index.fail_forwarded(core)
         core.reset_election_deadline()
         if not core.is_removed:
             _ask_for_pre_votes(core)
@@ -233,7 +233,7 @@ def _leave_leadership(core: Core) -> None:
     core.is_round_due = False
     core.transfer_target = NOBODY
     core.may_use_lease = False
-    reading.fail_pending(core)
+    read_index.fail_pending(core)
 
 
 def _other_voters(core: Core) -> tuple[NodeId, ...]:

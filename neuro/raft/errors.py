@@ -1,7 +1,7 @@
 """Failures a caller of the core is expected to handle, each with a stable code.
 
 Owns the error classes, and the numbers under which they travel in replies. Never signals
-a broken invariant: those stop the process through `neuro.checks.check`.
+a broken invariant: those stop the process through `neuro.invariants.check`.
 
     NeuroCacheError
     └── RaftError               raft_error

@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 
-from neuro.checks import check
+from neuro.invariants import check
 from neuro.raft.types import ENTRY_OVERHEAD_BYTES, Entry, LogIndex, Term
 
 

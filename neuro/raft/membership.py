@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from neuro.raft import election, replication, transfer
+from neuro.raft import election, leadership_transfer, replication
 from neuro.raft.configuration import (
     Change,
     ChangeKind,
@@ -70,7 +70,7 @@ def on_commit(core: Core) -> None:
         if log.configuration_index <= log.commit_index:
             return
     elif not log.configuration.may_lead(core.id):
-        transfer.resign(core)
+        leadership_transfer.resign(core)
 
 
 def promote_caught_up(core: Core) -> None:

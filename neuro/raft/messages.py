@@ -12,7 +12,7 @@ from typing import Final
 
 from neuro.raft.errors import Code
 from neuro.raft.types import Entry, EntryKind, LogIndex, NodeId, RequestId, SnapshotMeta, Term
-from neuro.raft.values import dataclass
+from neuro.raft.value_decorator import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,18 +9,18 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final, TypeVar
 
-from neuro.checks import check
+from neuro.invariants import check
 from neuro.raft import (
     dispatch,
     election,
+    leadership_transfer,
     membership,
+    non_members,
     proposals,
-    reading,
     replication,
-    strangers,
-    transfer,
     validation,
 )
+from neuro.raft import read_index as reading
 from neuro.raft.configuration import Change, Configuration
 from neuro.raft.core import Core, RandomSource, Role, Write
 from neuro.raft.log import RaftLog
@@ -34,8 +34,8 @@ from neuro.raft.types import NOBODY, HardState, LogIndex, NodeId, RequestId, Sna
 ItemT = TypeVar("ItemT")
 _LEADER_RULES: Final = (
     election.check_quorum,
-    transfer.resign_if_disk_stalled,
-    transfer.on_tick,
+    leadership_transfer.resign_if_disk_stalled,
+    leadership_transfer.on_tick,
     replication.on_tick,
     membership.promote_caught_up,
 )
@@ -95,7 +95,7 @@ class Node:
         applied = snapshot.index if snapshot else 0
         log = RaftLog(store, base.configuration, max(hard_state.commit, applied), applied)
         log.has_withheld = log.has_withheld or has_withheld
-        hard_state = strangers.restore_term(hard_state, log.last_term)
+        hard_state = non_members.restore_term(hard_state, log.last_term)
         self._core = Core(node_id, options or Options(), log, hard_state, snapshot, random, now)
         self._number = 0
         self._advanced = 0
@@ -190,7 +190,7 @@ class Node:
 
     def heeds(self, message: Message) -> bool:
         """False when the message would have no effect: it is from nobody this member knows."""
-        return strangers.is_heeded(self._core, message)
+        return non_members.is_heeded(self._core, message)
 
     def tick(self, now: int) -> None:
         """Does what is due; call it at `next_deadline_ms`, or at any earlier time."""
@@ -240,7 +240,7 @@ class Node:
     def transfer_leadership(self, target: NodeId, now: int) -> None:
         """Hands leadership over; see `transfer.start_transfer`."""
         self._at(now)
-        transfer.start_transfer(self._core, target)
+        leadership_transfer.start_transfer(self._core, target)
 
     def campaign(self, now: int) -> None:
         """Asks for an election without waiting for the timeout, as `tick` would."""
@@ -257,7 +257,7 @@ class Node:
         """Gives up leadership, e.g. because the latest snapshot can not be read."""
         self._at(now)
         if self._core.role is Role.LEADER:
-            transfer.resign(self._core)
+            leadership_transfer.resign(self._core)
 
     def report_unreachable(self, peer: NodeId, now: int) -> None:
         """The transport lost what was under way to `peer`: stop pipelining, probe."""

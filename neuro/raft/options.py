@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from neuro.checks import check
+from neuro.invariants import check
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
-from neuro.checks import check
+from neuro.invariants import check
 from neuro.raft.types import LogIndex, NodeId
 
 

@@ -17,7 +17,7 @@ from neuro.raft.types import (
     SnapshotMeta,
     Term,
 )
-from neuro.raft.values import dataclass
+from neuro.raft.value_decorator import dataclass
 
 
 @dataclass(frozen=True, slots=True)

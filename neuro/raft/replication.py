@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from neuro.checks import check
-from neuro.raft import election, membership, quorum, reading, transfer
+from neuro.invariants import check
+from neuro.raft import election, leadership_transfer, membership, quorum, read_index
 from neuro.raft.core import Core, Role
 from neuro.raft.messages import (
     Append,
@@ -198,7 +198,7 @@ def on_append_reply(core: Core, message: AppendReply) -> None:
         return
     if message.rejected and progress.has_lost_log(message.round, message.hint_index):
         # Its disk was exchanged: whatever it says of this term, it may have promised another.
-        transfer.elect_without(core, message.sender)
+        leadership_transfer.elect_without(core, message.sender)
         return
     # A refusal shows that the peer lives, not whom it follows: it confirms no read.
     _note_alive(core, progress, 0 if message.rejected else message.round)
@@ -207,7 +207,7 @@ def on_append_reply(core: Core, message: AppendReply) -> None:
         progress.reject(message.rejected_index, hint)
     else:
         on_match(core, message.sender, progress, message.match_index)
-    reading.confirm(core)
+    read_index.confirm(core)
 
 
 def on_match(core: Core, peer: NodeId, progress: Progress, match: LogIndex) -> None:
@@ -227,7 +227,7 @@ def on_match(core: Core, peer: NodeId, progress: Progress, match: LogIndex) -> N
     if is_news and match > core.log.commit_index:
         maybe_commit(core)
     if core.role is Role.LEADER:
-        transfer.on_match(core, peer, progress)
+        leadership_transfer.on_match(core, peer, progress)
         membership.promote_caught_up(core)
 
 
@@ -241,7 +241,7 @@ def on_heartbeat_reply(core: Core, message: HeartbeatReply) -> None:
     is_behind = progress.match_index < core.log.last_index
     if progress.is_snapshot_delivered or (progress.is_streaming and is_behind):
         progress.must_poke = True
-    reading.confirm(core)
+    read_index.confirm(core)
 
 
 def note_leader(core: Core, leader: NodeId) -> None:
@@ -266,7 +266,7 @@ def maybe_commit(core: Core) -> None:
     agreed = quorum.quorum_value(log.configuration, core.match_indexes(log.stable_index))
     if agreed > log.commit_index and log.store.term_at(agreed) == core.term:
         log.commit_to(agreed)
-        reading.start_waiting(core)
+        read_index.start_waiting(core)
         membership.on_commit(core)
 
 

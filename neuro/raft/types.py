@@ -11,7 +11,7 @@ from enum import IntEnum
 from typing import Final, TypeAlias
 
 from neuro.raft.configuration import Configuration
-from neuro.raft.values import dataclass
+from neuro.raft.value_decorator import dataclass
 
 NodeId: TypeAlias = int
 """Identity of a member; 1 or more, never used again after removal. 0 means nobody."""

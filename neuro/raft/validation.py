@@ -15,7 +15,7 @@ from typing import Final
 from neuro.raft import messages as m
 from neuro.raft.configuration import MEMBER_COUNT_MAX, Configuration
 from neuro.raft.core import Core, Role
-from neuro.raft.strangers import TERM_MAX
+from neuro.raft.non_members import TERM_MAX
 from neuro.raft.types import NOBODY, EntryKind
 
 INDEX_MAX: Final = 1 << 62

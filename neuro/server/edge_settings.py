@@ -9,10 +9,10 @@ from __future__ import annotations
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any
 
+from neuro.config.cache_sizing import choose_buffer_bytes, find_machine_bytes
 from neuro.config.schema import EdgeConfig
 from neuro.config.sections.https import OFF, REQUIRED, sends_to_https
-from neuro.config.sizes import choose_buffer_bytes, find_machine_bytes
-from neuro.edge.settings import (
+from neuro.engine.settings import (
     EdgeLimits,
     EdgeSettings,
     HealthSettings,
@@ -25,9 +25,9 @@ from neuro.edge.settings import (
     SiteSettings,
     UpstreamTimeouts,
 )
-from neuro.edge.site.profiles import PERMISSIVE
-from neuro.open_files import ORIGIN_PART, share_clients, share_files, share_tunnels
-from neuro.predict.model_folder import DIRECTORY_NAME
+from neuro.fd_limits import ORIGIN_PART, share_clients, share_files, share_tunnels
+from neuro.prefetch.predictors.model_store import DIRECTORY_NAME
+from neuro.rules.profiles import PERMISSIVE
 from neuro.server.named_files import CaDigests, digest_origin_cas
 from neuro.server.node_token import NodeTokens
 
@@ -47,7 +47,7 @@ _ENGINE_OPTIONS = tuple(
 BREAKER_FAILURES = 5  # in a row; only where another origin can take over
 _ACCESS_RING_COUNT = 65_536
 _VISIT_RING_COUNT = 16_384
-"""What neuro.edge.engine.access reads in a turn, and stays in the CPU's cache beside the hits."""
+"""What neuro.engine.access_events reads in a turn, and stays in the CPU's cache beside the hits."""
 _ACCESS_TEXT_BYTES = 16 << 20
 """A quarter of a second's texts at 200,000 requests a second. Memory that nobody writes to is none,
 so that the log can be switched on at any time."""

@@ -23,11 +23,11 @@ import uvloop
 
 from neuro.config.sections.https import AUTO
 from neuro.errors import NeuroCacheError
-from neuro.server.https.local import find_authority
 from neuro.server.node import Node
 from neuro.telemetry.logs import LogPipe, start_logs
 from neuro.telemetry.span_export import SpanExporter
 from neuro.telemetry.spans import tracing
+from neuro.tls.internal_ca import find_authority
 from neuro.units import format_duration_ms
 
 if TYPE_CHECKING:

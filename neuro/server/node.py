@@ -15,28 +15,27 @@ from typing import TYPE_CHECKING, Any
 
 import neuro
 from neuro.admin.server import AdminServer
-from neuro.cache.habits.visits import GAP_MS, VisitLimits
 from neuro.clock import SystemClock
+from neuro.config.cache_sizing import ARENA_FILE_NAME, choose_memory_bytes, find_machine_bytes
 from neuro.config.sections.https import find_names
-from neuro.config.sizes import ARENA_FILE_NAME, choose_memory_bytes, find_machine_bytes
-from neuro.edge.purge.log import PURGE_LOG_NAME, LocalPurgeLog
-from neuro.edge.service import EdgeService
-from neuro.edge.site.visits import VisitSettings, VisitWatch
+from neuro.dns.service import DnsService
 from neuro.errors import ConfigError, SlabError, StartError
-from neuro.server.dns.service import DnsService
+from neuro.overload.metrics import LineCollector
+from neuro.prefetch.metrics import PolicyCollector
+from neuro.prefetch.model_sync import following_models
+from neuro.prefetch.pattern_collector import VisitSettings, VisitWatch
+from neuro.prefetch.sessionizer import GAP_MS, VisitLimits
+from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
+from neuro.server.edge import EdgeService
 from neuro.server.edge_settings import SettingsMaker
-from neuro.server.https.keeper import create_ca_early
-from neuro.server.https.service import HttpsService
-from neuro.server.models.keeper import following_models
 from neuro.server.node_token import open_tokens
-from neuro.server.policy import NodePolicy
 from neuro.server.reload import Reloader, warn_of_settings
-from neuro.server.reports.numbers import SiteNumbers
-from neuro.server.reports.room import RoomWatch
-from neuro.server.reports.search import search_objects
+from neuro.server.reports.capacity_monitor import RoomWatch
+from neuro.server.reports.object_search import search_objects
+from neuro.server.reports.site_analytics import SiteNumbers
+from neuro.server.reports.stats_sampler import NodeWatch
 from neuro.server.reports.status import NodeStatus
-from neuro.server.reports.watch import NodeWatch
-from neuro.server.resources import (
+from neuro.server.startup_resources import (
     DataDirectory,
     RestoreReport,
     close_store,
@@ -46,17 +45,18 @@ from neuro.server.resources import (
     warn_about_limits,
     warn_of_old_place,
 )
-from neuro.store import ObjectStore
+from neuro.storage import ObjectStore
 from neuro.telemetry.access_log import AccessLog
-from neuro.telemetry.access_tap import AccessTap
-from neuro.telemetry.certificate_metrics import CertificateCollector
-from neuro.telemetry.failures import Failures
-from neuro.telemetry.group_metrics import EtcdCollector, PurgeCollector
-from neuro.telemetry.line_metrics import LineCollector
+from neuro.telemetry.access_log_tail import AccessTap
+from neuro.telemetry.cluster_metrics import EtcdCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import NodeMetrics
-from neuro.telemetry.prediction_metrics import PolicyCollector
 from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
+from neuro.telemetry.unhandled_errors import Failures
+from neuro.tls.certificate_store import create_ca_early
+from neuro.tls.metrics import CertificateCollector
+from neuro.tls.service import HttpsService
+from neuro.tuning.service import NodePolicy
 from neuro.units import Address, format_size_bytes
 
 if TYPE_CHECKING:
@@ -66,14 +66,14 @@ if TYPE_CHECKING:
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from neuro.cache.habits.patterns import Patterns
+    from neuro.cluster.metadata.access_patterns import Patterns
+    from neuro.cluster.service.etcd_control_plane import EtcdControl
+    from neuro.cluster.service.raft_control_plane import ControlPlane
     from neuro.config import Config, LoadedConfig
-    from neuro.edge.settings import EdgeSettings
-    from neuro.server.cluster.content import ContentDoor
-    from neuro.server.cluster.control import ControlPlane
-    from neuro.server.cluster.etcd_control import EtcdControl
-    from neuro.server.cluster.shared_cache import SharedCache
-    from neuro.server.revisions.orders import Orders
+    from neuro.engine.settings import EdgeSettings
+    from neuro.peers.listener import ContentDoor
+    from neuro.rollout.commands import Orders
+    from neuro.server.shared_cache import SharedCache
 
     Control = ControlPlane | EtcdControl
 
@@ -235,14 +235,14 @@ class Node:
         purger, https = edge.purger, self.https
         if not (self._config.cluster.shared_config and plane and purger and https):
             return None
-        from neuro.server.revisions import follower, orders  # noqa: PLC0415  (as the control plane)
+        from neuro.rollout import commands, reconciler  # noqa: PLC0415  (as the control plane)
 
-        parts = follower.Parts(plane, self.reloader, self._maker, edge, purger, https, store)
-        return await stack.enter_async_context(orders.following(parts))
+        parts = reconciler.Parts(plane, self.reloader, self._maker, edge, purger, https, store)
+        return await stack.enter_async_context(commands.following(parts))
 
     def _open_content_door(self, stack: contextlib.AsyncExitStack) -> ContentDoor | None:
         """The listener for other nodes; None where nothing is shared."""
-        from neuro.server.cluster.content import ContentDoor  # noqa: PLC0415  (as the control plane)
+        from neuro.peers.listener import ContentDoor  # noqa: PLC0415  (as the control plane)
 
         if not self._config.sharing.enabled or self._config.cluster.witness:
             return None
@@ -258,8 +258,8 @@ class Node:
         door: ContentDoor | None,
     ) -> None:
         """Purges go through the group's log, others are told what this node holds, and get it."""
-        from neuro.server.cluster.shared_cache import SharedCache  # noqa: PLC0415  (as the control plane)
-        from neuro.server.cluster.warmth import Warmth  # noqa: PLC0415
+        from neuro.peers.warmup_gate import Warmth  # noqa: PLC0415
+        from neuro.server.shared_cache import SharedCache  # noqa: PLC0415  (as the control plane)
 
         plane, purger = control.plane, edge.purger
         if plane is None or purger is None:
@@ -482,10 +482,10 @@ def _probe_addresses(config: Config) -> None:
 def _make_control(config: Config, content_address: str) -> Control:
     """Imported here: a node needs neither the code nor the packages of what it does not run."""
     if config.cluster.control_plane:
-        from neuro.server.cluster.etcd_control import EtcdControl  # noqa: PLC0415
+        from neuro.cluster.service.etcd_control_plane import EtcdControl  # noqa: PLC0415
 
         return EtcdControl(config, content_address)
-    from neuro.server.cluster.control import ControlPlane  # noqa: PLC0415
+    from neuro.cluster.service.raft_control_plane import ControlPlane  # noqa: PLC0415
 
     return ControlPlane(config, content_address)
 

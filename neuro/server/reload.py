@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.config.revision import refuse
-from neuro.config.sites.reading import hide_credentials
+from neuro.config.sites.site_loader import hide_credentials
 from neuro.errors import ConfigError
 from neuro.server.named_files import digest_named_files, find_replaced_files
 

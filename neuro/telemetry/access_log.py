@@ -16,13 +16,13 @@ import threading
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.telemetry.access_line import FORMATS, AccessJoiner, shorten_client
-from neuro.telemetry.access_tap import AccessTap
+from neuro.telemetry.access_log_format import FORMATS, AccessJoiner, shorten_client
+from neuro.telemetry.access_log_tail import AccessTap
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from neuro.telemetry.access_line import AccessLine
+    from neuro.telemetry.access_log_format import AccessLine
 
 _log = logging.getLogger("neuro.access")
 

@@ -18,10 +18,10 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
-from neuro.telemetry.families import counter, gauge, histogram, labelled, power_buckets
-from neuro.telemetry.group_metrics import peer_metrics, store_metrics
+from neuro.prefetch.metrics import pattern_metrics, prediction_metrics
+from neuro.telemetry.cluster_metrics import peer_metrics, store_metrics
 from neuro.telemetry.loop_lag import BUCKETS_S, LoopLag
-from neuro.telemetry.prediction_metrics import pattern_metrics, prediction_metrics
+from neuro.telemetry.metric_families import counter, gauge, histogram, labelled, power_buckets
 from neuro.telemetry.site_metrics import OTHER
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from neuro.telemetry import site_numbers as numbers
-from neuro.telemetry.families import gauge, histogram, labelled
+from neuro.telemetry import site_rollups as numbers
+from neuro.telemetry.metric_families import gauge, histogram, labelled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping

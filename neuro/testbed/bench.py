@@ -12,19 +12,19 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.errors import UnitError
-from neuro.testbed.asking import HOST, TIMEOUT_S, ask_for_hit
+from neuro.framing import FrameEncoder
 from neuro.testbed.errors import LocalClusterError
-from neuro.testbed.loading.load import LoadReport, measure_ceiling, run_load
-from neuro.testbed.loading.traces import read_trace
-from neuro.testbed.loading.workload import HOST_FIELD, Workload, make_trace, make_workload
-from neuro.wire import FrameEncoder
+from neuro.testbed.http_client import HOST, TIMEOUT_S, ask_for_hit
+from neuro.testbed.load.generator import LoadReport, measure_ceiling, run_load
+from neuro.testbed.load.traces import read_trace
+from neuro.testbed.load.workload import HOST_FIELD, Workload, make_trace, make_workload
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
     from neuro.testbed.cluster import LocalCluster
-    from neuro.testbed.loading.load import Progress
+    from neuro.testbed.load.generator import Progress
 
 CONNECTIONS_PER_NODE: Final = 32
 _RULE: Final = re.compile(r"([a-z0-9_.]+)\s*(<=|>=|<|>|=)\s*([0-9]+(?:\.[0-9]+)?)\s*(us|ms|s|%)?")

@@ -18,15 +18,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.client.client import Client
 from neuro.cluster.log.slow_disk import VARIABLE
-from neuro.cluster.trust import ca
-from neuro.cluster.trust.ca import TlsFiles
+from neuro.cluster.pki import ca
+from neuro.cluster.pki.ca import TlsFiles
 from neuro.config.sections.cluster import CONTENT_PORT_OFFSET
 from neuro.testbed import ports
-from neuro.testbed.asking import ask_document, knows_all
 from neuro.testbed.errors import LocalClusterError, NotReady
+from neuro.testbed.fault_proxy import give_order, isolate, read_order
 from neuro.testbed.free_ports import reserve_port
+from neuro.testbed.http_client import ask_document, knows_all
 from neuro.testbed.process import ProcessId, find_strays, program_environment, program_words, spawn
-from neuro.testbed.relays import give_order, isolate, read_order
 from neuro.testbed.state import ClusterState, NodeState, Place
 
 if TYPE_CHECKING:

@@ -14,19 +14,19 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from neuro.testbed.asking import ask_origin
-from neuro.testbed.checking import edge, faults
-from neuro.testbed.checking.checks import PASS, Check, run_checks
-from neuro.testbed.checking.edge import send_purge
-from neuro.testbed.loading.load import run_load
-from neuro.testbed.loading.traces import read_trace
-from neuro.testbed.loading.workload import make_trace
+from neuro.testbed.checks import edge, faults
+from neuro.testbed.checks.edge import send_purge
+from neuro.testbed.checks.runner import PASS, Check, run_checks
+from neuro.testbed.http_client import ask_origin
+from neuro.testbed.load.generator import run_load
+from neuro.testbed.load.traces import read_trace
+from neuro.testbed.load.workload import make_trace
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.testbed.checking.checks import Run
-    from neuro.testbed.loading.load import Progress
+    from neuro.testbed.checks.runner import Run
+    from neuro.testbed.load.generator import Progress
 
 TRACE: Final = Path(__file__).parent / "data" / "web07.trace.xz"
 REPLAY_S: Final = 25.0

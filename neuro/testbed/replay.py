@@ -16,10 +16,10 @@ from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
-from neuro.predict.access_log import AccessLogReader
-from neuro.testbed.asking import ask_document
+from neuro.prefetch.predictors.log_parser import AccessLogReader
 from neuro.testbed.cluster import running_cluster
 from neuro.testbed.errors import LocalClusterError
+from neuro.testbed.http_client import ask_document
 from neuro.testbed.origin import FIGURES_PATH
 
 if TYPE_CHECKING:

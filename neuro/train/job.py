@@ -15,7 +15,7 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.errors import NeuroCacheError
-from neuro.learning_packages import open_learning_packages
+from neuro.ml_runtime_loader import open_learning_packages
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -16,7 +16,7 @@ import neuro
 from neuro.cli.main import render_completion
 
 HERE = Path(__file__).resolve().parent
-UNIT = HERE.parents[1] / "neuro/cli/machine/neurocache.service"
+UNIT = HERE.parents[1] / "neuro/cli/setup/neurocache.service"
 """In the program: `neurocache up` installs it where no package has."""
 ROOT = HERE.parent.parent
 FROZEN = ROOT / "build" / "out" / "freeze" / "neurocache"

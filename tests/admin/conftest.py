@@ -10,10 +10,10 @@ import pytest_asyncio
 
 from neuro.admin.members import GroupRefused
 from neuro.admin.server import AdminServer
-from neuro.cache.explaining.question import parse_question
 from neuro.http.bearer import Tokens
-from neuro.policy.advisers import AdviserConfigured, AdviserInvalid
-from neuro.policy.knobs import Knobs
+from neuro.proxy.explain_request import parse_question
+from neuro.tuning.core.knobs import Knobs
+from neuro.tuning.core.learned_policy import AdviserConfigured, AdviserInvalid
 from neuro.units import Address
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import Any
 
 import httpx
 
-from neuro.admin.live import LiveFeed
+from neuro.admin.live_stream import LiveFeed
 from tests.admin.conftest import Admin
 
 

@@ -11,7 +11,7 @@ import pytest
 from starlette.applications import Starlette
 
 import admin_api
-from neuro.admin import pages
+from neuro.admin import static_files
 from neuro.admin.api.openapi import make_schema
 
 if TYPE_CHECKING:
@@ -41,8 +41,8 @@ async def test_the_page_needs_nothing_from_elsewhere(admin: Admin) -> None:
 async def test_a_dashboard_that_is_built_after_the_start_appears(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(pages, "_LAST_BUILT", "not-written-yet")
-    transport = httpx.ASGITransport(Starlette(routes=pages.make_pages()))
+    monkeypatch.setattr(static_files, "_LAST_BUILT", "not-written-yet")
+    transport = httpx.ASGITransport(Starlette(routes=static_files.make_pages()))
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
         page = await client.get("/")
         assert ("not built yet" in page.text, page.headers["cache-control"]) == (True, "no-store")

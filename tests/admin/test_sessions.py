@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import httpx
 import pytest
 
-from neuro.admin.sessions import CODE_LIFE_S, CODES_MAX, SESSION_LIFE_S, Sessions
+from neuro.admin.session_store import CODE_LIFE_S, CODES_MAX, SESSION_LIFE_S, Sessions
 from neuro.http.bearer import Tokens
 from tests.admin.conftest import LAST_NODE, TOKEN
 

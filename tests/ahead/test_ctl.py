@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from neuro.cli.ctl.predict import describe
-from neuro.predict.own_fetches import OwnFetches, Wanted
-from neuro.predict.price import Outcomes
+from neuro.prefetch.predictors.prefetch_budget import Outcomes
+from neuro.prefetch.predictors.prefetch_queue import OwnFetches, Wanted
 
 
 def state(**changes: Any) -> dict[str, Any]:

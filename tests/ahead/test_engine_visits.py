@@ -20,7 +20,7 @@ from neuro._core.engine import (
     pick_visits,
 )
 from neuro._core.slab import ANY_COOKIE, AUTHORIZED_OK, Slab
-from neuro.edge.settings import ListenSettings
+from neuro.engine.settings import ListenSettings
 from tests.engine.engine_driver import FIELDS, HOST, WAIT_S, EngineDriver
 
 OPEN, COOKIE = 8, 16  # NC_ACCESS_* of neurocache.h

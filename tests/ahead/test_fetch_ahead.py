@@ -11,18 +11,18 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.schema import KeyConfig, SiteConfig
-from neuro.edge.ahead import forecast
-from neuro.edge.ahead.forecast import HORIZON_S_MIN, Forecast
-from neuro.edge.ahead.hints import HintCounts, SiteHints
-from neuro.edge.settings import AheadTerms, PredictionSettings
-from neuro.predict import price
-from neuro.predict.predictor import Candidate
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.engine.settings import AheadTerms, PredictionSettings
+from neuro.prefetch import predictor_thread as forecast
+from neuro.prefetch.early_hints import HintCounts, SiteHints
+from neuro.prefetch.predictor_thread import HORIZON_S_MIN, Forecast
+from neuro.prefetch.predictors import prefetch_budget
+from neuro.prefetch.predictors.predictor import Candidate
 from tests.ahead.test_refresh_ahead import OWN
 
 if TYPE_CHECKING:
-    from neuro.edge.ahead.prediction import Prediction
+    from neuro.prefetch.scheduler import Prediction
 
 AGENT = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
 TTL_S = 1
@@ -33,7 +33,7 @@ HORIZON = 32
 VISITORS = 60
 REQUESTS = 40
 BUDGET = 0.1
-GROWTH = price.Budgets().origin_growth
+GROWTH = prefetch_budget.Budgets().origin_growth
 
 
 async def ask_many(edge: Any, address: str, targets: list[bytes], rounds: int) -> None:
@@ -320,7 +320,7 @@ class Fooled:
 async def test_who_fools_the_predictor_spends_no_more_than_the_budget(
     origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(price, "HORIZON", HORIZON)
+    monkeypatch.setattr(prefetch_budget, "HORIZON", HORIZON)
     monkeypatch.setattr(forecast, "VISITS_MAX", 4_096)  # so that each of few visitors is looked at
     origin.gives(b"/door", b"door", b"Cache-Control: max-age=600")
     for trap in TRAPS:
@@ -341,7 +341,7 @@ async def test_who_fools_the_predictor_spends_no_more_than_the_budget(
         state = edge.service.prediction.describe()
     own = sum(request.get(OWN[0]) == OWN[1] for request in origin.requests)
     missed = len(origin.requests) - own
-    at_once = (1 + price.AT_RISK_MAX) * HORIZON
+    at_once = (1 + prefetch_budget.AT_RISK_MAX) * HORIZON
     assert 0 < own <= min(BUDGET * (asked + at_once), GROWTH * (missed + at_once))
     assert state["next"]["used"] == 0
 

@@ -12,7 +12,7 @@ import zstandard
 from neuro.cli.ctl.predict import describe
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import KeyConfig
-from neuro.edge.rules.compress import decode_start
+from neuro.rules.compress import decode_start
 from tests.ahead.test_fetch_ahead import AGENT, GENEROUS
 from tests.site.test_site_rules import FRESH, TEXT, site
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from neuro.edge.settings import PredictionSettings
+from neuro.engine.settings import PredictionSettings
 
 TTL_S = 3
 OWN = (b"neurocache-purpose", b"prefetch")

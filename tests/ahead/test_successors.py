@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from neuro.edge.settings import PredictionSettings
+from neuro.engine.settings import PredictionSettings
 from tests.ahead.test_fetch_ahead import AGENT
 from tests.waiting import wait_for
 

@@ -15,12 +15,12 @@ pytest.importorskip("onnxruntime")
 
 import numpy as np
 
-from neuro.predict.model_card import ModelCard
-from neuro.predict.model_folder import ModelFolder
-from neuro.predict.predictor import Candidate
+from neuro.prefetch.predictors.model_card import ModelCard
+from neuro.prefetch.predictors.model_store import ModelFolder
+from neuro.prefetch.predictors.predictor import Candidate
 from neuro.train.gpt.fitting import fit
-from neuro.train.gpt.network import GptConfig
-from neuro.train.gpt.onnx_file import write_model
+from neuro.train.gpt.model import GptConfig
+from neuro.train.gpt.onnx_export import write_model
 from tests.ahead.test_fetch_ahead import GENEROUS, TTL_S, ask_many
 
 START, NEXT = 2, 3

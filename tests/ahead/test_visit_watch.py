@@ -8,12 +8,12 @@ from collections.abc import Iterator, Sequence
 
 import pytest
 
-from neuro.cache.habits.patterns import AccessPattern
-from neuro.cache.habits.visits import VisitLimits
-from neuro.edge.engine.access import AccessFeed
-from neuro.edge.site import visits as watch_module
-from neuro.edge.site.visits import VISITS_MAX, VisitSettings, VisitWatch
-from neuro.store import ObjectHead, ObjectStore
+from neuro.cluster.metadata.access_patterns import AccessPattern
+from neuro.engine.access_events import AccessFeed
+from neuro.prefetch import pattern_collector as watch_module
+from neuro.prefetch.pattern_collector import VISITS_MAX, VisitSettings, VisitWatch
+from neuro.prefetch.sessionizer import VisitLimits
+from neuro.storage import ObjectHead, ObjectStore
 from tests.manual_clock import ManualClock
 from tests.waiting import wait_for
 

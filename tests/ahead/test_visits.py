@@ -10,8 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.cache.habits import visits as visits_module
-from neuro.cache.habits.patterns import (
+from neuro.cache.key import variant_key
+from neuro.cache.sensitive_urls import URL_BYTES_MAX, find_secret, hide_values
+from neuro.cluster.metadata.access_patterns import (
     BATCH_BYTES_MAX,
     CLIENT_ID_BYTES,
     STEPS_MAX,
@@ -20,9 +21,8 @@ from neuro.cache.habits.patterns import (
     pack_patterns,
     read_patterns,
 )
-from neuro.cache.habits.private_urls import URL_BYTES_MAX, find_secret, hide_values
-from neuro.cache.habits.visits import PACE_MAX, Visit, VisitCollector, VisitLimits
-from neuro.cache.key import variant_key
+from neuro.prefetch import sessionizer as visits_module
+from neuro.prefetch.sessionizer import PACE_MAX, Visit, VisitCollector, VisitLimits
 
 GAP_MS = 1_800_000
 START_MS = 1_900_000_000_000

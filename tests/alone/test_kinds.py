@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.edge.alone import reports, suspensions, verdicts
-from neuro.edge.engine import words
-from neuro.edge.settings import ListenSettings
+from neuro.engine import abi_constants
+from neuro.engine.settings import ListenSettings
+from neuro.fastpath import response_templates, shadow_check, suspensions
 from tests.nodes.edge import Edge, Origin, OriginRequest, poll_until, run_edge
 from tests.nodes.serving import wait_until
 
@@ -167,9 +167,11 @@ async def test_a_wrong_verdict_is_noticed_and_suspends_the_fast_path(
     origin: Origin, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     origin.gives(b"/a", b"hello", b"X-Lost: 1", NO_STORE)
-    find = verdicts._find_actions
+    find = response_templates._find_actions
     monkeypatch.setattr(
-        verdicts, "_find_actions", lambda *cases: (b"\0" + find(*cases)[0][1:], find(*cases)[1])
+        response_templates,
+        "_find_actions",
+        lambda *cases: (b"\0" + find(*cases)[0][1:], find(*cases)[1]),
     )
     with pytest.raises(AssertionError, match="differ"):
         async with run_edge(origin.url, check_every=1) as edge:
@@ -186,13 +188,13 @@ async def is_fetched_natively(edge: Edge, target: bytes, *lines: bytes) -> bool:
     return edge.count("fetched_alone") > before
 
 
-@pytest.mark.parametrize("difference", ["client response", reports.STORED_DIFFERS])
+@pytest.mark.parametrize("difference", ["client response", shadow_check.STORED_DIFFERS])
 async def test_a_mismatch_suspends_only_what_it_affects_and_only_for_a_time(
     origin: Origin, monkeypatch: pytest.MonkeyPatch, difference: str
 ) -> None:
     origin.gives(b"/a", b"hello", NO_STORE)
     monkeypatch.setattr(
-        "neuro.edge.alone.errands.find_difference",
+        "neuro.fastpath.fast_path.find_difference",
         lambda _site, facts, _report: difference if facts.target == b"/a?odd" else None,
     )
     with pytest.raises(AssertionError, match="the engine and the rules differ"):
@@ -215,4 +217,6 @@ async def test_a_mismatch_suspends_only_what_it_affects_and_only_for_a_time(
 def test_python_counts_as_the_header_does(name: str) -> None:
     header = (Path(__file__).parents[2] / "zig/include/neurocache.h").read_text()
     code = re.sub(r"/\*.*?\*/", "", header, flags=re.DOTALL)
-    assert re.findall(rf"NC_{name.upper()}_(\w+)", code) == list(getattr(words, name).__members__)
+    assert re.findall(rf"NC_{name.upper()}_(\w+)", code) == list(
+        getattr(abi_constants, name).__members__
+    )

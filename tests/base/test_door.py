@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-import neuro.door
-from neuro.door import Door, bind_listener
+import neuro.listener
+from neuro.listener import Door, bind_listener
 from tests.certificates import make_certificate
 
 if TYPE_CHECKING:
@@ -60,8 +60,8 @@ async def test_it_lets_clients_in_until_it_is_closed() -> None:
 async def test_who_never_says_hello_makes_room_for_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(neuro.door, "ENTERING_MAX", 4)
-    monkeypatch.setattr(neuro.door, "PATIENCE_S", 0.05)
+    monkeypatch.setattr(neuro.listener, "ENTERING_MAX", 4)
+    monkeypatch.setattr(neuro.listener, "PATIENCE_S", 0.05)
     file = tmp_path / "own.pem"
     own = make_certificate("own.test")
     file.write_bytes(own.chain_pem + own.key_pem)
@@ -71,7 +71,7 @@ async def test_who_never_says_hello_makes_room_for_others(
     client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
     async with opened(server) as door:
         silent = [socket.create_connection(door.address) for _ in range(20)]
-        async with asyncio.timeout(neuro.door.HANDSHAKE_S / 2):
+        async with asyncio.timeout(neuro.listener.HANDSHAKE_S / 2):
             assert await echo(door.address, client) == b"hello"
         for one in silent:
             one.close()
@@ -85,7 +85,7 @@ def ask(soft: int, hard: int, expression: str) -> list[int]:
     program = (
         "import resource as r\n"
         f"r.setrlimit(r.RLIMIT_NOFILE, ({soft}, {hard}))\n"
-        "from neuro.open_files import *\n"
+        "from neuro.fd_limits import *\n"
         f"print(*{expression})\n"
     )
     command = [sys.executable, "-c", program]

@@ -13,9 +13,9 @@ from types import SimpleNamespace
 import pytest
 
 from neuro import errors, native
-from neuro.checks import InvariantError, check
 from neuro.clock import SystemClock
 from neuro.errors import NativeMismatch, NativeMissing
+from neuro.invariants import InvariantError, check
 from tests.manual_clock import ManualClock
 
 TYPES = [

@@ -13,7 +13,7 @@ import pytest
 from bench.control.measure import Run
 from bench.control.run import count_quiet, judge, keep_quiet, summarize, to_markdown, write
 from bench.control.stores import VALUE, make_call, make_frame
-from neuro.wire import FrameDecoder
+from neuro.framing import FrameDecoder
 from tests.tidy.repository import ROOT
 
 pytestmark = pytest.mark.slow

@@ -14,8 +14,8 @@ pytest.importorskip("gymnasium")
 from bench.freshness import __main__ as freshness
 from bench.freshness import live, visitors
 from bench.learning import classic
-from neuro.train.policy.sites import draw_visits
-from neuro.train.policy.traffic import foresee
+from neuro.train.policy.annotated_trace import foresee
+from neuro.train.policy.synthetic_sites import draw_visits
 
 pytestmark = pytest.mark.slow
 

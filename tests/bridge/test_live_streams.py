@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-from neuro.edge.settings import UpstreamTimeouts
+from neuro.engine.settings import UpstreamTimeouts
 from tests.nodes.edge import Edge, Origin, OriginRequest
 
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: %b\r\nTransfer-Encoding: chunked\r\n\r\n"

@@ -6,7 +6,7 @@ import itertools
 import random
 from collections import Counter
 
-from neuro.edge.engine.places import Places
+from neuro.proxy.fair_slots import Places
 
 ONE, OTHER = "a.test", "b.test"
 

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from neuro.cache.peers.sharing import SharingRules
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.rules import LimitsConfig
 from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.peers.selection import SharingRules
 from tests.nodes.peer_group import run_group
 
 SIZE = 1 << 20
@@ -22,7 +22,7 @@ FRESH = b"Cache-Control: max-age=600"
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A body without readers is not given up while a slow machine looks at it."""
-    monkeypatch.setattr("neuro.edge.fetch.fetch.UNREAD_IDLE_S_MAX", 30.0)
+    monkeypatch.setattr("neuro.proxy.fetch.UNREAD_IDLE_S_MAX", 30.0)
 
 
 def site(in_flight_max: int, counts: str = "all") -> SiteConfig:

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from neuro.edge.engine.bridge import BUSY_TURN_COUNT_MAX, TURN_COUNT_MAX, TURN_S, Turns
-from neuro.edge.settings import EdgeLimits
+from neuro.engine.settings import EdgeLimits
+from neuro.proxy.dispatcher import BUSY_TURN_COUNT_MAX, TURN_COUNT_MAX, TURN_S, Turns
 
 CROWD_COUNT = 200
 DEADLINE_S = 30

@@ -17,7 +17,7 @@ from websockets.asyncio.server import Server, ServerConnection, serve
 from websockets.exceptions import ConnectionClosed, ConnectionClosedError, InvalidStatus
 from websockets.http11 import Request, Response
 
-from neuro.edge.settings import EdgeLimits, OriginMember, OriginSettings, OriginsSettings
+from neuro.engine.settings import EdgeLimits, OriginMember, OriginSettings, OriginsSettings
 from tests.nodes.edge import Client, Edge, Origin, OriginRequest
 from tests.origin import test_upstream_tls
 

@@ -16,9 +16,9 @@ from neuro.cache import (
     plan_request,
     plan_response,
 )
-from neuro.cache.audience import FOR_ALL, RULE_FIELD
 from neuro.cache.messages import ANY_COOKIE
-from neuro.http.fields import Fields
+from neuro.cache.shareability import FOR_ALL, RULE_FIELD
+from neuro.http.headers import Fields
 
 NOW_S = 1_700_000_000
 KEY = b"http://h/x"

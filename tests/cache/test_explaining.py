@@ -11,21 +11,26 @@ from hypothesis import strategies as st
 
 import neuro
 from neuro.cache import CacheRequest, Fetch, OriginResponse, SharedCachePolicy, StorePlan
-from neuro.cache.explaining.account import account_age, account_lifetime
-from neuro.cache.explaining.reasons import REASONS, rule_of
-from neuro.cache.storing import plan_response
+from neuro.cache.response_planner import plan_response
+from neuro.explain.freshness_breakdown import account_age, account_lifetime
+from neuro.explain.reasons import REASONS, rule_of
 from neuro.http.caching.freshness import CLOCKS_APART_S
 from neuro.http.caching.storability import judge_storability
 from neuro.http.dates import format_date
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 
 NOW_S = 1_800_000_000
 KEY = b"http://site.test/"
 POLICY = SharedCachePolicy()
 ROOT = Path(neuro.__file__).parent
 BOOKS = (
-    *("cache/lifecycle.py", "cache/storing.py", "cache/storing.py", "cache/audience.py"),
-    *("cache/slicing/parts.py", "cache/variants.py"),
+    *(
+        "cache/request_planner.py",
+        "cache/response_planner.py",
+        "cache/response_planner.py",
+        "cache/shareability.py",
+    ),
+    *("cache/slices/partial_content.py", "cache/variants.py"),
 )
 TAKES_REASON = {
     "Fetch": 3,
@@ -129,7 +134,7 @@ def test_a_reason_in_a_rule_book_is_in_the_catalogue(book: str) -> None:
 
 
 def test_the_storability_book_gives_rules_and_not_words_alone() -> None:
-    from neuro.http.fields import Fields
+    from neuro.http.headers import Fields
 
     verdict = judge_storability(b"GET", Fields(), 200, Fields([(b"Cache-Control", b"no-store")]))
     assert verdict.rule is rule_of(verdict.reason)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from neuro.cache.cache_policy import SharedCachePolicy
 from neuro.cache.messages import CacheRequest
-from neuro.cache.policy import SharedCachePolicy
-from neuro.cache.received import measure_freshness
+from neuro.cache.response_meta import measure_freshness
 from neuro.http.dates import format_date
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 
 NOW_S = 1_700_000_000
 

@@ -31,7 +31,7 @@ from neuro.cache import (
 from neuro.cache.key import KEY_BYTES_MAX, variant_suffix
 from neuro.cache.messages import PREFETCHED, TIME_MAX_S
 from neuro.cache.variants import Place, place_variant
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 from tests.cache.test_rfc9111_reuse import NOW_S, POLICY, get, store
 
 KEY = b"http://h/x"

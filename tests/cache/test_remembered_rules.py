@@ -11,10 +11,10 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.cache.audience import RULE_FIELD
-from neuro.http.caching import directives, freshness, storability
-from neuro.http.caching.directives import DEFAULT_TARGETS, spoken_fields
-from neuro.http.fields import Fields
+from neuro.cache.shareability import RULE_FIELD
+from neuro.http.caching import cache_control, freshness, storability
+from neuro.http.caching.cache_control import DEFAULT_TARGETS, spoken_fields
+from neuro.http.headers import Fields
 
 VALUES = {
     b"Cache-Control": (
@@ -49,7 +49,7 @@ def test_directives_and_what_follows_from_them(
 ) -> None:
     spoken = spoken_fields(response, targets)
     for rule, *more in (
-        (directives._find_directives,),
+        (cache_control._find_directives,),
         (freshness._read_directives, forbids_stale),
         (storability._listed_names,),
         (storability._is_for_authorized,),

@@ -30,7 +30,7 @@ from neuro.cache import (
 from neuro.cache.key import all_keys
 from neuro.cache.messages import ANY_COOKIE
 from neuro.http.dates import format_date
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 
 NOW_S = 1_700_000_000
 KEY = b"http://h/x"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from neuro.http.caching.storability import Verdict, judge_storability
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 from neuro.http.proxying.hop_by_hop import remove_hop_by_hop, remove_unstorable
 
 

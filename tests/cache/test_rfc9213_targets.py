@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.http.caching.directives import parse_targeted, response_directives
+from neuro.http.caching.cache_control import parse_targeted, response_directives
 from neuro.http.caching.freshness import Freshness, apply_terms, describe_terms, read_moments
 from neuro.http.caching.storability import judge_storability
 from neuro.http.caching.surrogate import capability_line, parse_surrogate_control
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 
 NOW_S = 1_700_000_000
 

@@ -19,7 +19,6 @@ from neuro.cache import (
     plan_response,
 )
 from neuro.cache.plans import Fetch, Revalidate, StorePlan
-from neuro.edge.site.answers import error_type_of
 from neuro.errors import (
     UpstreamBusy,
     UpstreamClosed,
@@ -29,10 +28,11 @@ from neuro.errors import (
     UpstreamTimeout,
 )
 from neuro.http.content.digest import stated_digest
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 from neuro.http.proxying.forwarding import Hop, is_loop, origin_request_fields
 from neuro.http.proxying.proxy_status import proxy_status
-from neuro.http.structured import Item, Token, parse_list
+from neuro.http.structured_fields import Item, Token, parse_list
+from neuro.proxy.synthetic_responses import error_type_of
 
 NOW_S = 1_700_000_000
 HOP = Hop(b"neurocache-1", b"192.0.2.1", b"http", b"site.test")

@@ -13,7 +13,7 @@ from neuro.cache import (
     plan_response,
 )
 from neuro.http.dates import format_date
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 
 NOW_S = 1_800_000_000
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from neuro.cli import exit_codes
-from neuro.cli.machine.up import _has_same_settings
 from neuro.cli.main import main
 from neuro.cli.serve import read_flags
+from neuro.cli.setup.up import _has_same_settings
 from neuro.units import Address
 from tests.cli.parsing import parse, parse_context, unwrap
 from tests.cli.store_terminal import Running, Terminal

@@ -14,8 +14,8 @@ import pytest
 
 from neuro.cli import exit_codes
 from neuro.cluster.api.server import ClientApi
-from neuro.cluster.machine import Op, make_payload
-from neuro.cluster.trust.ca import init_authority, issue_client, issue_node, make_server_context
+from neuro.cluster.kv import Op, make_payload
+from neuro.cluster.pki.ca import init_authority, issue_client, issue_node, make_server_context
 from tests.cli.store_terminal import Running, Terminal
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from neuro.cli import exit_codes
 from neuro.cli.main import main
-from neuro.cluster.machine import Op, make_payload
+from neuro.cluster.kv import Op, make_payload
 from tests.cluster.member.test_replica_contract import start_driver
 
 

@@ -11,10 +11,10 @@ import pytest
 
 from neuro.cli import exit_codes
 from neuro.cluster.api.server import ClientApi
-from neuro.cluster.machine import KeyValueMachine, Op, make_payload
+from neuro.cluster.kv import KeyValueMachine, Op, make_payload
 from neuro.cluster.member.replica import Alarm, AlarmKind
 from neuro.cluster.member.replica import OutcomeUnknown as ReplicaOutcomeUnknown
-from neuro.cluster.trust.ca import issue_node, make_server_context
+from neuro.cluster.pki.ca import issue_node, make_server_context
 from neuro.raft import PeerPosition, ProgressState
 from neuro.raft.configuration import leave_joint
 from tests.cli.store_terminal import Running, Terminal
@@ -126,7 +126,7 @@ def test_cas_and_txn_say_which_way_they_went(ctl: Terminal, tmp_path: Path) -> N
 def test_scan_goes_through_all_pages_or_as_far_as_it_is_told(
     ctl: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("neuro.cli.ctl.store.PAGE_SIZE", 3)
+    monkeypatch.setattr("neuro.cli.ctl.kv.PAGE_SIZE", 3)
     for number in range(8):
         ctl.run("put", f"k{number}", "v")
     ctl.run("put", "other", "v")

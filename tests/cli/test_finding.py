@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli import exit_codes
-from neuro.cli.ctl.finding import find_tls_files
-from neuro.cluster.trust.ca import init_authority, issue_client, issue_node
+from neuro.cli.ctl.node_discovery import find_tls_files
+from neuro.cluster.pki.ca import init_authority, issue_client, issue_node
 from tests.cli.store_terminal import Terminal
 from tests.nodes.serving import served, wait_until
 from tests.ports import reserve_ports

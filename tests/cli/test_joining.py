@@ -17,9 +17,9 @@ from typing import Any
 
 import pytest
 
-from neuro.cli.machine.home import write_file
-from neuro.cli.machine.service import let_group_read
 from neuro.cli.main import main
+from neuro.cli.setup.install_layout import write_file
+from neuro.cli.setup.service import let_group_read
 from neuro.testbed.process import find_strays
 from neuro.units import Address
 from tests.nodes.program import SOURCES

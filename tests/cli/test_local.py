@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from neuro.cli import exit_codes
-from neuro.cli.local import findings
+from neuro.cli.local import doctor_checks
 from neuro.cli.local.config import render_file
 from neuro.cli.local.doctor import Redactor
-from neuro.cli.local.findings import check_certificates, check_https
+from neuro.cli.local.doctor_checks import check_certificates, check_https
 from neuro.cli.local.recipes import RECIPES
 from neuro.cli.main import main
 from neuro.config import OPTIONS, load_config
@@ -65,7 +65,7 @@ def test_doctor_asks_nobody_to_close_a_folder_that_others_share(tmp_path: Path) 
     for mode, fix in ((0o1777, f"--data {tmp_path}/neurocache"), (0o755, f"chmod 700 {tmp_path}")):
         tmp_path.chmod(mode)
         config = load_config({"--data": str(tmp_path)}, {}, directory=tmp_path).config
-        (found,) = (row for row in findings.check_data(config) if row.level == "warn")
+        (found,) = (row for row in doctor_checks.check_data(config) if row.level == "warn")
         assert fix in found.fix
 
 
@@ -140,7 +140,7 @@ def test_doctor_tells_what_the_acme_server_said(
     facts = {"name": "a.test", "has_certificate": False, "failures": 1}
     rows = [{**facts, "reason": "no such name", "next_try_at": "2030-01-01T00:00:00Z"}]
     document = json.dumps({"https": {"acme": rows}}).encode()
-    monkeypatch.setattr(findings, "fetch", lambda *_, **__: (200, document))
+    monkeypatch.setattr(doctor_checks, "fetch", lambda *_, **__: (200, document))
     config = load_config({"--tls": "acme", "--tls-names": "a.example.org"}, {}).config
     (finding,) = check_https(config)
     assert finding.level == "fail"
@@ -167,8 +167,8 @@ def test_doctor_names_members_that_are_silent_or_run_an_older_build(
         for node, known in enumerate(versions, 1)
     ]
     document = json.dumps({"store": {"members": members}}).encode()
-    monkeypatch.setattr(findings, "fetch", lambda *_, **__: (200, document))
-    found = list(findings.check_members(load_config({}, {}).config))
+    monkeypatch.setattr(doctor_checks, "fetch", lambda *_, **__: (200, document))
+    found = list(doctor_checks.check_members(load_config({}, {}).config))
     assert [finding.level for finding in found] == levels
     assert all("node 2" in finding.text for finding in found if finding.level == "warn")
 

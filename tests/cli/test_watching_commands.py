@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.cache.explaining.reasons import REASONS
+from neuro.explain.reasons import REASONS
 from tests.nodes.serving import (
     DEADLINE_S,
     ServedNode,

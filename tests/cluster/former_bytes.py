@@ -19,16 +19,16 @@ from typing import Any, Final
 
 import msgpack
 
-from neuro.cache.entry import EntryMeta
-from neuro.cache.purging.purge import Kind, Purge, Selector
+from neuro.cache.entry_meta import EntryMeta
+from neuro.cache.purge_rule import Kind, Purge, Selector
+from neuro.cluster.kv import commands as keys
 from neuro.cluster.log import snapshot_format, wal_format
-from neuro.cluster.machine import commands as keys
 from neuro.cluster.member.replicated_state import ReplicatedState
-from neuro.cluster.member.seam import SnapshotOffer
+from neuro.cluster.member.transport_api import SnapshotOffer
 from neuro.cluster.metadata import commands as metadata
 from neuro.cluster.transport import codec, frames
-from neuro.edge.peer import wire
-from neuro.edge.purge.log import LocalPurgeLog, LoggedPurge
+from neuro.peers import protocol
+from neuro.purge.log import LocalPurgeLog, LoggedPurge
 from neuro.raft import Code, Configuration, Entry, EntryKind, HardState, SnapshotMeta
 from neuro.raft import messages as kinds
 
@@ -174,7 +174,7 @@ def write_samples(sealer: frames.Sealer) -> dict[str, bytes]:
         "welcome": frames.encode_welcome(MEMBER),
         "messages": sealer.messages([codec.encode_message(each) for each in make_messages()]),
         "offer": sealer.offer(offer),
-        "entry": wire.pack_entry(make_entry(), 0, NOW_S),
+        "entry": protocol.pack_entry(make_entry(), 0, NOW_S),
         "purge": PURGE.to_bytes(),
     }
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli.main import main
-from neuro.cluster.trust import ca
+from neuro.cluster.pki import ca
 from tests.nodes.etcd_server import EtcdServer
 from tests.nodes.serving import request, wait_until
 from tests.peer.test_sharing import SharingGroup, purge_everywhere

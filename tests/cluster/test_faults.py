@@ -18,7 +18,7 @@ import pytest
 
 from neuro.cluster.client.client import Client
 from neuro.cluster.client.errors import ClientError
-from neuro.testbed.checking.faults import History
+from neuro.testbed.checks.faults import History
 from neuro.testbed.linearizability import UNKNOWN_END
 from tests.nodes.serving import clean_environment
 from tests.soak import rounds

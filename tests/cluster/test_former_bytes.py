@@ -1,7 +1,7 @@
 """What the last release has written and sent, this build reads, writes and understands alike.
 
 Where a test fails because a form or a command was changed on purpose: write the old one until the
-group has the new version (`neuro.cluster.versions`), and read both.
+group has the new version (`neuro.cluster.feature_versions`), and read both.
 """
 
 from __future__ import annotations
@@ -13,24 +13,24 @@ from typing import Any
 import msgpack
 import pytest
 
-from neuro.cache.purging.purge import Purge
+from neuro.cache.purge_rule import Purge
+from neuro.cluster.feature_versions import FIRST_VERSION
+from neuro.cluster.kv import commands as key_commands
+from neuro.cluster.kv import snapshot_codec
+from neuro.cluster.kv.state import State
 from neuro.cluster.log import snapshot_format, wal_format
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt, SnapshotReader
 from neuro.cluster.log.wal_format import SegmentHead, WalCorrupt
-from neuro.cluster.machine import commands as key_commands
-from neuro.cluster.machine import snapshot_form
-from neuro.cluster.machine.state import State
 from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.metadata import commands as metadata_commands
 from neuro.cluster.transport import frames
 from neuro.cluster.transport.channel import MessageMalformed
-from neuro.cluster.versions import FIRST_VERSION
-from neuro.edge.peer import wire
-from neuro.edge.peer import wire as peer_wire
-from neuro.edge.purge.log import LocalPurgeLog
+from neuro.framing import FrameDecoder
+from neuro.peers import protocol
+from neuro.peers import protocol as peer_wire
+from neuro.purge.log import LocalPurgeLog
 from neuro.raft import Configuration, HardState
 from neuro.raft.types import SnapshotMeta
-from neuro.wire import FrameDecoder
 from tests.cluster import former_bytes as former
 
 FORMER = former.read_former()
@@ -89,7 +89,7 @@ def test_a_member_and_an_object_of_the_last_release_are_understood() -> None:
     assert frames.read_version(messages) == FIRST_VERSION
     assert frames.decode_messages(messages, former.MEMBER, 2) == former.make_messages()
     assert frames.decode_offer(offer, former.MEMBER, 2).message.snapshot == former.META
-    entry = wire.unpack_entry(FORMER["entry"][wire.PREFIX_BYTES :], former.NOW_S)
+    entry = protocol.unpack_entry(FORMER["entry"][protocol.PREFIX_BYTES :], former.NOW_S)
     assert entry.stored.meta.to_bytes() == former.META_BYTES
 
 
@@ -123,11 +123,11 @@ def test_a_snapshot_of_another_form_is_refused_and_not_called_damaged() -> None:
 
 
 def test_a_state_of_another_form_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot_form, "FORM_VERSION", snapshot_form.FORM_VERSION + 1)
-    chunks = list(snapshot_form.freeze(State()))
+    monkeypatch.setattr(snapshot_codec, "FORM_VERSION", snapshot_codec.FORM_VERSION + 1)
+    chunks = list(snapshot_codec.freeze(State()))
     monkeypatch.undo()
     with pytest.raises(ValueError, match="unsupported KV snapshot version"):
-        snapshot_form.thaw(chunks)
+        snapshot_codec.thaw(chunks)
 
 
 def test_metadata_of_another_version_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,8 +12,8 @@ import pytest
 
 from neuro.cluster.client.errors import ClientError
 from neuro.cluster.member.replica import format_member_address
-from neuro.cluster.trust.renewal import renew
-from neuro.testbed.checking.faults import History
+from neuro.cluster.pki.cert_renewal import renew
+from neuro.testbed.checks.faults import History
 from tests.nodes.serving_group import DEADLINE_S, NODES, Group, running_group
 
 pytestmark = pytest.mark.slow

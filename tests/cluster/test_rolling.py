@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from neuro.testbed.asking import ask
 from neuro.testbed.cluster import LocalCluster, running_cluster
+from neuro.testbed.http_client import ask
 from neuro.testbed.state import NodeState
 from tests.nodes.balancer import HOST, Balancer, Page, Seen, is_hit
 from tests.nodes.serving import wait_until

@@ -18,11 +18,11 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cache.peers.placement import rank_nodes
-from neuro.cluster.versions import FIRST_VERSION, VARIABLE, VERSION
-from neuro.edge.peer.sources import LOOKUP_TIMEOUT_MS
-from neuro.testbed.asking import ask
+from neuro.cache.rendezvous_hash import rank_nodes
+from neuro.cluster.feature_versions import FIRST_VERSION, VARIABLE, VERSION
+from neuro.peers.client import LOOKUP_TIMEOUT_MS
 from neuro.testbed.cluster import LocalCluster, running_cluster
+from neuro.testbed.http_client import ask
 from neuro.testbed.process import program_words
 from neuro.testbed.state import NodeState
 from tests.cluster.test_rolling import purge

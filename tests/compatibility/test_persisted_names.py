@@ -18,19 +18,19 @@ import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from neuro.cluster.control_plane.etcd_layout import Head
-from neuro.cluster.enrolment.invitations import Invitation, Invitations
-from neuro.cluster.enrolment.knock import write_knock
-from neuro.cluster.enrolment.token import name_invitation
+from neuro.cluster.etcd.key_layout import Head
+from neuro.cluster.join.join_protocol import write_knock
+from neuro.cluster.join.join_token import name_invitation
+from neuro.cluster.join.token_registry import Invitation, Invitations
 from neuro.cluster.log.identity import Identity
 from neuro.config import load_config
-from neuro.edge.peer import wire
-from neuro.edge.rules.digest import digest_rules
-from neuro.predict.model_card import ModelCard, write_card
+from neuro.peers import protocol
+from neuro.prefetch.model_sync import KnownModel
+from neuro.prefetch.predictors.model_card import ModelCard, write_card
+from neuro.rollout import rollout
+from neuro.rollout.revision_store import Ledger
+from neuro.rules.config_hash import digest_rules
 from neuro.server.edge_settings import make_edge_settings
-from neuro.server.models.keeper import KnownModel
-from neuro.server.revisions import rollout
-from neuro.server.revisions.ledger import Ledger
 from tests.tidy.repository import ROOT
 
 CONSTANTS = {
@@ -84,13 +84,13 @@ CONSTANTS = {
     "predict.model_card:CARD_NAME": "neurocache",
 }
 JOIN_FIELDS = {
-    "cluster/enrolment/doorkeeper.py": (
+    "cluster/join/join_server.py": (
         *("op", "look", "take", "renew", "raft", "client", "certificate", "witness", "seen"),
         *("node", "replaces", "members", "options", "error", "hint"),
         *("invitation", "valid_s", "door", "authority", "ends_s", "withdrawn"),
     ),
-    "cluster/enrolment/knock.py": ("now_s", "error", "hint"),
-    "server/cluster/enrolment.py": ("cluster.name", "cluster.transport"),
+    "cluster/join/join_protocol.py": ("now_s", "error", "hint"),
+    "cluster/service/join_service.py": ("cluster.name", "cluster.transport"),
 }
 
 
@@ -193,7 +193,7 @@ def test_model_record_keys_are_unchanged() -> None:
 
 
 def test_peer_header_values_are_unchanged() -> None:
-    assert {member.value for member in wire.Answer} >= {b"entry", b"plain", b"pass", b"miss"}
+    assert {member.value for member in protocol.Answer} >= {b"entry", b"plain", b"pass", b"miss"}
 
 
 def test_join_request_is_unchanged() -> None:

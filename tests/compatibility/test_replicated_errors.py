@@ -11,8 +11,8 @@ import ast
 
 import pytest
 
-from neuro.cluster.machine import outcome
-from neuro.cluster.machine.limits import explain_key
+from neuro.cluster.kv import command_result
+from neuro.cluster.kv.limits import explain_key
 from tests.tidy.repository import ROOT
 
 REPLICATED_TEXTS = {
@@ -98,7 +98,7 @@ def test_invalid_key_texts_are_unchanged(key: object, text: str) -> None:
 
 
 def test_result_codes_are_unchanged() -> None:
-    assert {value for name, value in vars(outcome).items() if name.isupper()} >= {
+    assert {value for name, value in vars(command_result).items() if name.isupper()} >= {
         *("ok", "not_found", "invalid_key", "invalid_request", "value_too_large"),
         *("compare_failed", "lease_not_found", "limit_reached", "session_expired"),
         *("session_stale", "session_full", "compacted"),

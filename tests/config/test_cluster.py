@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.config import Config, load_config
-from neuro.config.kinds import CONTROL_PLANE, PEERS, Peer
+from neuro.config.value_types import CONTROL_PLANE, PEERS, Peer
 from neuro.errors import ConfigError, UnitError
 from neuro.units import Address
 

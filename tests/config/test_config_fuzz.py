@@ -12,13 +12,13 @@ from hypothesis import strategies as st
 
 from neuro.config import load_config
 from neuro.config.sites.schema import SiteConfig
-from neuro.config.table import TableReader, keys_of, subtables_of
-from neuro.edge.rules import signed as rules_signed
-from neuro.edge.rules.hosts import encode_sites
-from neuro.edge.rules.match import normal_path
-from neuro.edge.rules.rulebook import SiteRules
+from neuro.config.toml_table import TableReader, keys_of, subtables_of
 from neuro.errors import ConfigError
 from neuro.native import Engine
+from neuro.rules import signed_urls as rules_signed
+from neuro.rules.host_routing import encode_sites
+from neuro.rules.matchers import normal_path
+from neuro.rules.site_rules import SiteRules
 from tests.engine.engine_driver import EngineDriver
 
 EXAMPLE = Path(__file__).parents[2] / "packaging" / "examples" / "sites.toml"

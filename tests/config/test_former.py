@@ -11,9 +11,9 @@ import pytest
 from neuro.cli import exit_codes
 from neuro.cli.main import main
 from neuro.config import OPTIONS, Config, load_config
-from neuro.config.former import FORMER
-from neuro.config.sites.reading import SITES_KEY, list_tables
+from neuro.config.deprecated import FORMER
 from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.site_loader import SITES_KEY, list_tables
 from neuro.server.reload import Reloader
 
 FILE = "[cache]\nscrub_bytes_per_s = '1MiB'\n"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.config.sizes import choose_memory_bytes, choose_size_bytes, find_machine_bytes
+from neuro.config.cache_sizing import choose_memory_bytes, choose_size_bytes, find_machine_bytes
 
 MIB, GIB = 1 << 20, 1 << 30
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cli.local.loading import load_running
+from neuro.cli.local.config_loading import load_running
 from tests.disk import kernel
 from tests.disk.scarce import noise
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, whole

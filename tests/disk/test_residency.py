@@ -13,9 +13,9 @@ import pytest
 
 from neuro._core.slab import Slab
 from neuro.errors import InvalidArgument, ObjectCorrupt, SlabFull, WrongState
-from neuro.store import ObjectStore, transfers
-from neuro.store.head import ObjectHead
-from neuro.store.transfers import is_at_hand
+from neuro.storage import ObjectStore, async_io
+from neuro.storage.async_io import is_at_hand
+from neuro.storage.head import ObjectHead
 from tests.disk import kernel
 from tests.disk.scarce import MEMORY_BYTES, count, noise, open_scarce, push_out
 from tests.nodes.serving import wait_until
@@ -186,12 +186,12 @@ async def test_a_page_is_stored_while_all_writers_of_downloads_wait(
         ObjectStore.open(96 * MIB, path=path, memory_bytes=MEMORY_BYTES),
         threading.Event(),
     )
-    for _ in range(transfers.THREADS_MAX):
+    for _ in range(async_io.THREADS_MAX):
         store.transfers._writers.submit(disk.wait)
     film, page = await store.make_room(b"film", HEAD, MIB), await store.make_room(b"a", HEAD, None)
     writing = asyncio.create_task(store.transfers.write(film, bytes(MIB)))
     await store.transfers.write(page, bytes(30_000))
-    monkeypatch.setattr(transfers, "BEHIND_S", 0)
+    monkeypatch.setattr(async_io, "BEHIND_S", 0)
     was_behind = store.transfers.is_behind
     disk.set()
     await writing

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from neuro._core.engine import OUTCOME_MISS
-from neuro.store.transfers import is_at_hand
+from neuro.storage.async_io import is_at_hand
 from tests.certificates import make_certificate
 from tests.disk import kernel
 from tests.disk.scarce import count, forget, noise, open_scarce, push_out

@@ -15,13 +15,13 @@ from typing import Any
 import pytest
 
 from neuro.cli.ctl.status import _print_remarks
-from neuro.cli.local.findings import CheckResult, check_cache
+from neuro.cli.local.doctor_checks import CheckResult, check_cache
 from neuro.cli.main import main
-from neuro.config import load_config, sizes
-from neuro.server.reports.attention import find_attention
-from neuro.server.reports.room import STEPS, RoomWatch, judge_counters
-from neuro.server.resources import RestoreReport
-from neuro.store import Attachment, ObjectStore
+from neuro.config import cache_sizing, load_config
+from neuro.server.reports.alerts import find_attention
+from neuro.server.reports.capacity_monitor import STEPS, RoomWatch, judge_counters
+from neuro.server.startup_resources import RestoreReport
+from neuro.storage import Attachment, ObjectStore
 from tests.nodes.serving import served
 from tests.ports import reserve_port
 from tests.slab.slab_driver import MIB
@@ -42,18 +42,18 @@ def examine(folder: Path, **flags: str) -> list[CheckResult]:
 
 def test_doctor_says_what_is_memory_and_what_is_disk(folder: Path) -> None:
     (whole,) = examine(folder, memory="32MiB")
-    assert sizes.describe_sizes(1_000 * MIB, 1_000 * MIB).startswith("1000 MiB ")
+    assert cache_sizing.describe_sizes(1_000 * MIB, 1_000 * MIB).startswith("1000 MiB ")
     assert whole.text == "32 MiB on disk, all of it also in memory"
     (part,) = examine(folder, cache_size="64MiB", memory="16MiB")
     assert part.text == "64 MiB on disk, up to 16 MiB of it also in memory"
 
 
 def test_memory_that_was_lowered_names_the_size_that_keeps_the_cache(folder: Path) -> None:
-    (lowered,) = sizes.judge_sizes(folder, 1_500 * MIB, 1_500 * MIB, 144 * MIB)
+    (lowered,) = cache_sizing.judge_sizes(folder, 1_500 * MIB, 1_500 * MIB, 144 * MIB)
     assert (lowered.word, "144 MiB" in lowered.text) == ("memory_lowered", True)
     assert "--cache-size 1500MiB" in lowered.fix
-    assert not [*sizes.judge_sizes(folder, 1_500 * MIB, None, 144 * MIB)]
-    assert not [*sizes.judge_sizes(folder, 144 * MIB, 1_500 * MIB, 144 * MIB)]
+    assert not [*cache_sizing.judge_sizes(folder, 1_500 * MIB, None, 144 * MIB)]
+    assert not [*cache_sizing.judge_sizes(folder, 144 * MIB, 1_500 * MIB, 144 * MIB)]
 
 
 def test_tmpfs_is_no_disk_wherever_health_is_told(
@@ -79,7 +79,7 @@ def test_tmpfs_is_no_disk_wherever_health_is_told(
 
 @pytest.fixture
 def small_disk(folder: Path) -> Iterator[Path]:
-    size = f"size={sizes.FREE_BYTES_MIN + 16 * MIB}"
+    size = f"size={cache_sizing.FREE_BYTES_MIN + 16 * MIB}"
     mount = ["mount", "-t", "tmpfs", "-o", size, "tmpfs", str(folder)]
     if subprocess.run(mount, capture_output=True, check=False).returncode:
         pytest.skip("only root may mount a small disk")

@@ -6,7 +6,7 @@ import ipaddress
 import socket
 import struct
 
-from neuro.dns import messages
+from neuro.dns.zone import messages
 
 ZONE = "cdn.test"
 WWW = f"www.{ZONE}"

@@ -8,9 +8,9 @@ import threading
 
 import pytest
 
-from neuro.cli.local.delegation import find_changes
-from neuro.cli.local.findings import report_unresponsive_server
-from neuro.dns import messages as m
+from neuro.cli.local.dns_delegation import find_changes
+from neuro.cli.local.doctor_checks import report_unresponsive_server
+from neuro.dns.zone import messages as m
 from tests.dns.asking import ZONE
 
 NS1, NS2, NS3, NS4 = (f"ns{node}.{ZONE}" for node in (1, 2, 3, 4))

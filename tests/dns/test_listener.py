@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.cli.local.delegation import is_authoritative
-from neuro.cli.machine.home import Home, check
+from neuro.cli.local.dns_delegation import is_authoritative
+from neuro.cli.setup.install_layout import Home, check
+from neuro.dns.listener import STREAMS_MAX, NameServer
+from neuro.dns.peer_probes import find_public_hosts
 from neuro.errors import ConfigError
-from neuro.server.dns.listener import STREAMS_MAX, NameServer
-from neuro.server.dns.neighbours import find_public_hosts
 from neuro.units import Address
 from tests.dns.asking import ZONE, ask, pack_query, read_values
 from tests.dns.test_rfc_answers import make_answers

@@ -18,9 +18,9 @@ import pytest
 
 from neuro.cli.main import main
 from neuro.cluster.log.snapshot_format import SnapshotReader
-from neuro.dns import messages
-from neuro.server.dns.listener import STREAMS_MAX
-from neuro.server.dns.service import TELL_S
+from neuro.dns.listener import STREAMS_MAX
+from neuro.dns.service import TELL_S
+from neuro.dns.zone import messages
 from tests.certificate_files import write
 from tests.dns.asking import WWW, ZONE, ask, pack_query, read_values
 from tests.https.test_node import get

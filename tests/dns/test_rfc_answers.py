@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from neuro.dns import messages as m
-from neuro.dns.answers import GAIN_MAX, HEADERS_BYTES, Answers, RateLimit, Zone
-from neuro.dns.nearness import Nearness
-from neuro.dns.roster import Host
+from neuro.dns.zone import messages as m
+from neuro.dns.zone.geo_routing import Nearness
+from neuro.dns.zone.node_health import Host
+from neuro.dns.zone.responder import GAIN_MAX, HEADERS_BYTES, Answers, RateLimit, Zone
 from tests.dns.asking import WWW, ZONE, pack_query, read_values
 
 EU, EU_TOO = Host(1, "eu", ("192.0.2.1", "2001:db8::1")), Host(2, "eu", ("192.0.2.2",))

@@ -9,8 +9,9 @@ import zlib
 
 import pytest
 
-from neuro.dns.nearness import Geography, Nearness
-from neuro.dns.roster import (
+from neuro.dns.peer_probes import Neighbours
+from neuro.dns.zone.geo_routing import Geography, Nearness
+from neuro.dns.zone.node_health import (
     Host,
     Report,
     choose_named,
@@ -18,7 +19,6 @@ from neuro.dns.roster import (
     judge,
     judge_alone,
 )
-from neuro.server.dns.neighbours import Neighbours
 from tests.ports import reserve_port
 
 PLACES = zlib.decompress(

@@ -21,7 +21,7 @@ from neuro._core.engine import (
     WritableEvent,
 )
 from neuro._core.slab import Slab
-from neuro.edge.settings import ListenSettings
+from neuro.engine.settings import ListenSettings
 
 WAIT_S = 30.0
 """No single step takes longer, however busy the machine is."""

@@ -14,9 +14,9 @@ import pytest
 
 from neuro._core.engine import OUTCOME_MISS, ClosedEvent, Engine, RequestEvent
 from neuro._core.slab import Slab
-from neuro.edge.rules.hosts import encode_sites
-from neuro.edge.settings import ListenSettings
+from neuro.engine.settings import ListenSettings
 from neuro.errors import InvalidArgument, SlabBusy
+from neuro.rules.host_routing import encode_sites
 from tests.engine.engine_driver import HOST, EngineDriver
 
 TEXT = b"PROXY TCP4 192.0.2.7 127.0.0.1 4660 80\r\n"

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
 
 
 def handed_over(edge: Any) -> int:

@@ -10,10 +10,10 @@ from ipaddress import ip_network
 import pytest
 
 from neuro._core.engine import OUTCOME_MISS, ClosedEvent
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.schema import SiteConfig
-from neuro.edge.rules.hosts import encode_host_options, encode_rows, encode_sites
-from neuro.edge.rules.rulebook import SiteRules
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.rules.host_routing import encode_host_options, encode_rows, encode_sites
+from neuro.rules.site_rules import SiteRules
 from tests.engine.engine_driver import HOST, WAIT_S, Client, EngineDriver
 from tests.engine.protocols.http2_client import Http2Client
 

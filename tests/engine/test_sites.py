@@ -12,16 +12,16 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from neuro.cache.key import PLAIN_QUERY, QueryRules, site_key, target_of_key
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.schema import KeyConfig, SiteConfig
-from neuro.edge.rules.hosts import HostTable, encode_host_options, encode_rows, encode_sites
-from neuro.edge.rules.match import PathPattern, normal_path
-from neuro.edge.rules.rulebook import SiteRules
+from neuro.config.sites.site_value_types import OriginEntry
 from neuro.errors import InvalidArgument
-from neuro.http.fields import Fields
-from neuro.http.proxying.asking import GROUPS, asks_otherwise
+from neuro.http.headers import Fields
+from neuro.http.proxying.implicit_vary import GROUPS, asks_otherwise
 from neuro.native import ANY_COOKIE
-from neuro.telemetry.access_line import AccessJoiner
+from neuro.rules.host_routing import HostTable, encode_host_options, encode_rows, encode_sites
+from neuro.rules.matchers import PathPattern, normal_path
+from neuro.rules.site_rules import SiteRules
+from neuro.telemetry.access_log_format import AccessJoiner
 from tests.engine.engine_driver import HOST, Client, EngineDriver
 
 ALWAYS, WITH_COOKIE, WITH_ORIGIN, X_CACHE = 1, 2, 4, 64

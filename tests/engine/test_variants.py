@@ -22,16 +22,16 @@ from neuro.cache import (
     variant_key,
 )
 from neuro.cache.key import variant_suffix
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
-from neuro.edge.rules.hosts import encode_sites
-from neuro.edge.rules.rulebook import SiteRules
+from neuro.config.sites.site_value_types import OriginEntry
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.caching.vary import selecting_values
 from neuro.http.dates import format_date
-from neuro.http.fields import Fields
-from neuro.store import ObjectHead
+from neuro.http.headers import Fields
+from neuro.rules.host_routing import encode_sites
+from neuro.rules.site_rules import SiteRules
+from neuro.storage import ObjectHead
 from tests.engine.engine_driver import HOST, Client, EngineDriver, Response
 from tests.engine.test_sites import install
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from neuro.edge.settings import ListenSettings, UpstreamTimeouts
+from neuro.engine.settings import ListenSettings, UpstreamTimeouts
 
 HEAD = b"HTTP/1.1 200 OK\r\nCache-Control: no-store\r\n"
 LENGTH = b"Content-Length: 3000000"

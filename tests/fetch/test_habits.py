@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.kinds import OriginEntry, StatusRange
 from neuro.config.sites.rules import ErrorPage
 from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry, StatusRange
 from tests.nodes.edge import Edge, Origin, OriginRequest
 
 FRESH = b"Cache-Control: max-age=3600"

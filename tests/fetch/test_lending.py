@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.cache.purging.purge import Kind, Purge, Selector
+from neuro.cache.purge_rule import Kind, Purge, Selector
 from neuro.cli.ctl.policy import describe
 from neuro.config.sites.rules import StaleRule, TtlRule
-from neuro.edge.settings import AheadTerms, PredictionSettings
+from neuro.engine.settings import AheadTerms, PredictionSettings
 from neuro.http.dates import format_date
-from neuro.policy.policy import Policy, Said
+from neuro.tuning.core.controller import Policy, Said
 from tests.nodes.edge import Edge, Origin, OriginRequest, run_edge
 from tests.nodes.peer_group import run_group
 from tests.site.test_explain import explain

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.rules import AccessConfig
 from neuro.config.sites.schema import KeyConfig, SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
 from tests.ahead.test_fetch_ahead import AGENT, GENEROUS
 from tests.fetch.test_nginx import Nginx, wait_for
 from tests.nodes.peer_group import run_group

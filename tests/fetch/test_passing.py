@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from neuro.edge.settings import UpstreamTimeouts
+from neuro.engine.settings import UpstreamTimeouts
 
 MIB = 1 << 20
 HUGE = (
@@ -304,7 +304,7 @@ async def test_client_that_leaves_an_upload_ends_the_forwarded_one(edge: Any, or
 async def test_handler_that_fails_answers_500_and_the_node_lives_on(
     edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from neuro.edge.fetch.shelf import Shelf
+    from neuro.proxy.cache_storage import Shelf
 
     def explode(*_args: object) -> None:
         raise ZeroDivisionError

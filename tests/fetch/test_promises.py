@@ -19,9 +19,9 @@ import brotli
 import pytest
 import zstandard
 
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
 from neuro.http.content.ranges import Span
 from tests.nodes.peer_group import run_group
 from tests.ranges import parse_range

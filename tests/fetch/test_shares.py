@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from neuro.config import load_config
-from neuro.edge.origin.pool import BODIES_MAX
-from neuro.edge.settings import UpstreamTimeouts
-from neuro.open_files import raise_limit
+from neuro.engine.settings import UpstreamTimeouts
+from neuro.fd_limits import raise_limit
+from neuro.upstream.pool import BODIES_MAX
 
 SLOW_COUNT = 16
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
@@ -98,8 +98,8 @@ async def test_full_pool_is_a_503(start_edge: Any, origin: Any, until: Any) -> N
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A fill that nobody reads ends after a fifth of a second, not after two."""
-    monkeypatch.setattr("neuro.edge.fetch.fill.WATCH_S", 0.1)
-    monkeypatch.setattr("neuro.edge.fetch.fetch.UNREAD_IDLE_S_MAX", 0.2)
+    monkeypatch.setattr("neuro.proxy.cache_fill.WATCH_S", 0.1)
+    monkeypatch.setattr("neuro.proxy.fetch.UNREAD_IDLE_S_MAX", 0.2)
 
 
 @pytest.mark.usefixtures("impatient")

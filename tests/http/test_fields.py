@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.errors import InvalidFieldError
-from neuro.http.caching.deception import is_deceptive
+from neuro.http.caching.cache_deception import is_deceptive
 from neuro.http.caching.invalidation import GROUP_BYTES_MAX, GROUPS_MAX, parse_groups
 from neuro.http.caching.surrogate import parse_surrogate_control
 from neuro.http.caching.vary import best_language
 from neuro.http.content.digest import stated_digest
 from neuro.http.content.ranges import Span, parse_content_range
-from neuro.http.fields import Fields, is_field_value, is_token, split_list
+from neuro.http.headers import Fields, is_field_value, is_token, split_list
 from tests.ranges import parse_range
 
 # What comes near the grammars: random bytes alone would never get beyond the first one.

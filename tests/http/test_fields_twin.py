@@ -8,8 +8,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from neuro.errors import InvalidFieldError
-from neuro.http import fields as native
-from neuro.http.fields import Fields
+from neuro.http import headers as native
+from neuro.http.headers import Fields
 from tests.http import pure_fields as pure
 from tests.http.pure_fields import PureFields
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from neuro.http.caching.cache_status import CacheStatus
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 from neuro.http.proxying.forwarding import (
     HOPS_MAX,
     Hop,

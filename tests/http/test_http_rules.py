@@ -25,20 +25,20 @@ from neuro.cache import (
 )
 from neuro.cache.key import variant_suffix
 from neuro.errors import HttpSyntaxError, InvalidFieldError
-from neuro.http.caching.cache_status import CacheStatus
-from neuro.http.caching.directives import (
+from neuro.http.caching.cache_control import (
     DELTA_SECONDS_MAX,
     parse_cache_control,
     parse_delta_seconds,
 )
+from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.caching.freshness import HeuristicRule, apply_terms, describe_terms, read_moments
 from neuro.http.caching.invalidation import same_origin_uri
 from neuro.http.caching.vary import is_match, parse_vary, selecting_values
 from neuro.http.content.ranges import Span, parse_content_range
 from neuro.http.dates import format_date, parse_date_s
-from neuro.http.fields import Fields, is_token, split_list
+from neuro.http.headers import Fields, is_token, split_list
 from neuro.http.proxying.forwarding import Hop, is_loop, origin_request_fields
-from neuro.http.structured import Item, parse_dictionary, parse_list, serialize_string
+from neuro.http.structured_fields import Item, parse_dictionary, parse_list, serialize_string
 from tests.ranges import parse_range
 
 NOW_S = 1_700_000_000

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.http.fields import Fields
-from neuro.http.proxying.cookie_names import HarmlessCookies, cookies_of
+from neuro.http.headers import Fields
 from neuro.http.proxying.forwarding import is_client_claim
-from neuro.http.proxying.request_names import is_claim, is_harmless, is_internal, unkeyed_names
+from neuro.http.proxying.header_classes import is_claim, is_harmless, is_internal, unkeyed_names
+from neuro.http.proxying.ignored_cookies import HarmlessCookies, cookies_of
 
 CLIENTS = {
     "Chrome, navigation": "Host Connection Cache-Control sec-ch-ua sec-ch-ua-mobile "

@@ -15,7 +15,7 @@ from neuro.http.caching.freshness import (
     read_moments,
 )
 from neuro.http.dates import format_date
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 
 NOW_S = 1_700_000_000
 

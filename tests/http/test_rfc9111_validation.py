@@ -17,7 +17,7 @@ from neuro.http.caching.validation import (
 from neuro.http.caching.vary import is_match, parse_vary, selecting_values
 from neuro.http.content.ranges import Span, Unsatisfiable, if_range_holds, select_span
 from neuro.http.dates import format_date
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 from tests.ranges import parse_range
 
 NOW_S = 1_700_000_000

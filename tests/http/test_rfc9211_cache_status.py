@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from neuro.http.caching.cache_status import FORWARD_REASONS, CacheStatus
-from neuro.http.structured import Item, Token, parse_list
+from neuro.http.structured_fields import Item, Token, parse_list
 
 
 def read(status: CacheStatus) -> dict[str, object]:

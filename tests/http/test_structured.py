@@ -8,7 +8,7 @@ import pytest
 
 from neuro.errors import HttpSyntaxError
 from neuro.http.dates import format_date, parse_date_s
-from neuro.http.structured import (
+from neuro.http.structured_fields import (
     Date,
     DisplayString,
     InnerList,

@@ -11,12 +11,12 @@ from random import Random
 
 import pytest
 
+from neuro.cluster.secrets.local_store import FileVault
 from neuro.config import load_config
-from neuro.server.https.acme import AcmeKeeper, choose_renewal, choose_wait
-from neuro.server.https.acme_server import AcmeFailed, Proof, _read_binding
-from neuro.server.https.pem import ServerCertificate
-from neuro.server.https.proofs import Proofs
-from neuro.server.https.vault import FileVault
+from neuro.tls.acme_challenges import Proofs
+from neuro.tls.acme_client import AcmeFailed, Proof, _read_binding
+from neuro.tls.acme_issuer import AcmeKeeper, choose_renewal, choose_wait
+from neuro.tls.pem import ServerCertificate
 from tests.certificates import make_certificate
 from tests.https.test_vault import NoEngine
 

@@ -17,7 +17,7 @@ from neuro.cli.main import main
 from neuro.cluster.client.client import Client
 from neuro.cluster.client.errors import ClientError
 from neuro.cluster.log.snapshot_format import SnapshotReader
-from neuro.server.https.vault import DIRECTORY_NAME
+from neuro.cluster.secrets.local_store import DIRECTORY_NAME
 from tests.certificate_files import write
 from tests.https.test_acme_node import (
     read_asked,

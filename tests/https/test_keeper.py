@@ -15,14 +15,14 @@ from pathlib import Path
 
 import pytest
 
+from neuro.cluster.secrets.local_store import FileVault
 from neuro.config import Config, load_config
-from neuro.edge.settings import Certificate, ClientCheck
+from neuro.engine.settings import Certificate, ClientCheck
 from neuro.errors import ConfigError
-from neuro.server.https import local, tickets
-from neuro.server.https.keeper import CertificateKeeper
-from neuro.server.https.pem import read_certificates
-from neuro.server.https.tickets import KEY_BYTES, KEY_COUNT, ROTATE_S, TicketKeys
-from neuro.server.https.vault import FileVault
+from neuro.tls import internal_ca, session_tickets
+from neuro.tls.certificate_store import CertificateKeeper
+from neuro.tls.pem import read_certificates
+from neuro.tls.session_tickets import KEY_BYTES, KEY_COUNT, ROTATE_S, TicketKeys
 from tests.certificate_files import issue, write
 from tests.waiting import wait_for
 
@@ -139,7 +139,7 @@ async def test_the_own_authority_is_made_once_and_its_certificate_renewed(
     keeper = CertificateKeeper(engine, tmp_path, poll_s=0.005)
     config = config_of(tmp_path, tls="auto", tls_names="shop.test,10.0.0.5")
     keeper.install(await keeper.prepare(config))
-    authority = local.find_authority(tmp_path)
+    authority = internal_ca.find_authority(tmp_path)
     assert stat.S_IMODE(authority.with_suffix(".key").stat().st_mode) == 0o600
     first = engine.served[0]
     expected = {"localhost", "127.0.0.1", "::1", "shop.test", "10.0.0.5"}
@@ -164,10 +164,10 @@ async def test_the_own_authority_is_made_once_and_its_certificate_renewed(
 
 
 def test_an_authority_for_which_the_disk_had_no_room_is_made_again(tmp_path: Path) -> None:
-    authority = local.find_authority(tmp_path)
+    authority = internal_ca.find_authority(tmp_path)
     write(authority, b"")
     write(authority.with_suffix(".key"), b"x")
-    local.issue_local(tmp_path, ())
+    internal_ca.issue_local(tmp_path, ())
     assert authority.read_bytes()
 
 
@@ -272,7 +272,7 @@ class StartingGroup(FileVault):
 async def test_nodes_that_start_before_their_group_agree_once_it_is_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tickets, "AGAIN_S", 0.005)
+    monkeypatch.setattr(session_tickets, "AGAIN_S", 0.005)
     group = StartingGroup(tmp_path)
     engines = [KeyEngine(), KeyEngine()]
     nodes = [TicketKeys(group, engine) for engine in engines]
@@ -291,7 +291,7 @@ async def test_a_key_is_replaced_twice_a_day_and_forgotten_a_day_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = time.time()
-    monkeypatch.setattr(tickets, "_now_s", lambda: int(now))
+    monkeypatch.setattr(session_tickets, "_now_s", lambda: int(now))
     engine, seen = KeyEngine(), list[bytes]()
     for _ in range(KEY_COUNT + 2):
         node = TicketKeys(FileVault(tmp_path), engine)  # a restart keeps them

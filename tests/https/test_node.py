@@ -14,7 +14,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from neuro.server.https.pem import find_names
+from neuro.tls.pem import find_names
 from neuro.units import Address
 from tests.certificate_files import issue, write
 from tests.nodes.serving import DEADLINE_S, ServedNode, request, running_origin, served, wait_until

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from neuro.errors import ConfigError
-from neuro.server.https.pem import read_certificates
+from neuro.tls.pem import read_certificates
 from tests.certificate_files import Issued, issue, write
 
 ROOT = issue("Root", is_authority=True)

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from neuro.edge.settings import Certificate
-from neuro.server.https.staples import StapleRefused, Staples, check, fetch
+from neuro.engine.settings import Certificate
+from neuro.tls.ocsp_stapling import StapleRefused, Staples, check, fetch
 from tests.certificate_files import Issued, issue, write
 
 ROOT = issue("authority", is_authority=True)

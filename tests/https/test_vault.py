@@ -9,18 +9,18 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.control_plane.group_log import CommandRefused
+from neuro.cluster.control_plane.replicated_log import CommandRefused
 from neuro.cluster.metadata import limits
+from neuro.cluster.secrets import replicated_store
+from neuro.cluster.secrets.local_store import FileVault
+from neuro.cluster.secrets.replicated_store import CommonVault
 from neuro.config import load_config
-from neuro.edge.settings import Certificate, ClientCheck
-from neuro.server.https import common_vault
-from neuro.server.https.acme import AcmeKeeper
-from neuro.server.https.acme_server import AcmeFailed
-from neuro.server.https.common_vault import CommonVault
-from neuro.server.https.pem import ServerCertificate
-from neuro.server.https.proofs import Proofs
-from neuro.server.https.service import is_way_private
-from neuro.server.https.vault import FileVault
+from neuro.engine.settings import Certificate, ClientCheck
+from neuro.tls.acme_challenges import Proofs
+from neuro.tls.acme_client import AcmeFailed
+from neuro.tls.acme_issuer import AcmeKeeper
+from neuro.tls.pem import ServerCertificate
+from neuro.tls.service import is_way_private
 from tests.certificate_files import issue
 from tests.cluster.control_plane.plane_groups import KINDS, PlaneGroup, RaftGroup, running_group
 from tests.waiting import wait_for
@@ -282,7 +282,7 @@ async def test_a_group_that_has_lost_its_log_gets_them_back(
 async def test_without_a_quorum_what_was_known_is_served_and_nothing_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(common_vault, "_WAIT_S", 0.01)
+    monkeypatch.setattr(replicated_store, "_WAIT_S", 0.01)
     own = FileVault(tmp_path / "a")
     await own.put(CERTIFICATE, b"pem")
     async with running_group("raft", tmp_path) as group:
@@ -304,7 +304,7 @@ async def test_a_founder_waits_for_what_another_one_brings(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else it would ask for certificates that are on their way."""
-    monkeypatch.setattr(common_vault, "_FOUNDING_S", 4.0)
+    monkeypatch.setattr(replicated_store, "_FOUNDING_S", 4.0)
     own = FileVault(tmp_path / "a")
     await own.put(CERTIFICATE, b"pem")
     async with running_group("raft", tmp_path) as group:

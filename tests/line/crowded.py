@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from neuro.clock import SystemClock
-from neuro.config.sites.reading import read_sites
-from neuro.edge.line.line import Line
+from neuro.config.sites.site_loader import read_sites
+from neuro.overload.admission import Line
 from tests.nodes.edge import Edge, Origin, OriginRequest, Reply, poll_until, run_edge
 
 BROWSER = (b"User-Agent: Mozilla/5.0 (X11; Linux x86_64)", b"Accept: text/html,*/*;q=0.8")

@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from neuro.cache.explaining.question import parse_question
+from neuro.proxy.explain_request import parse_question
 from tests.line.crowded import open_crowded
 from tests.nodes.edge import Origin, poll_until
 

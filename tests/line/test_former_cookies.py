@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from neuro.http.fields import Fields
-from neuro.http.proxying.cookie_names import HarmlessCookies, without_own_cookies
+from neuro.http.headers import Fields
+from neuro.http.proxying.ignored_cookies import HarmlessCookies, without_own_cookies
 
 
 def test_former_queue_cookies_are_ignored_and_not_forwarded() -> None:

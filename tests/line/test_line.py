@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from neuro.cache.explaining.question import parse_question
-from neuro.edge.line.page import PAGE
-from neuro.edge.line.strain import CALM_AFTER_S
-from neuro.edge.line.visitors import PROOF, prove
-from neuro.server.revisions.rollout import Counts
-from neuro.telemetry.history import COLUMNS, read_counters
+from neuro.overload.client_history import PROOF, prove
+from neuro.overload.concurrency_limit import CALM_AFTER_S
+from neuro.overload.waiting_page import PAGE
+from neuro.proxy.explain_request import parse_question
+from neuro.rollout.rollout import Counts
+from neuro.telemetry.time_series import COLUMNS, read_counters
 from tests.line.crowded import BROWSER, Crowded, HeldClock, open_crowded
 from tests.nodes.edge import Origin, poll_until
 from tests.nodes.peer_group import run_group

@@ -6,8 +6,7 @@ import asyncio
 
 import pytest
 
-from neuro.edge.line.page import PAGE
-from neuro.edge.line.visitors import (
+from neuro.overload.client_history import (
     DAY_S,
     HOLDERS_MAX,
     LATER_S,
@@ -16,8 +15,9 @@ from neuro.edge.line.visitors import (
     Tickets,
     Visitors,
 )
-from neuro.edge.origin import shares
-from neuro.edge.site.visits import RECORD
+from neuro.overload.waiting_page import PAGE
+from neuro.prefetch.pattern_collector import RECORD
+from neuro.upstream import fair_queue
 from tests.line.crowded import BROWSER, Crowded
 from tests.manual_clock import ManualClock
 from tests.nodes.edge import OriginRequest, poll_until
@@ -190,7 +190,7 @@ async def test_who_takes_requests_back_gets_neither_others_nor_their_page_sent_a
 async def test_one_client_does_not_fill_the_line(
     site: Crowded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shares, "WAITING_MAX", 8)
+    monkeypatch.setattr(fair_queue, "WAITING_MAX", 8)
     await site.fill()
     flood = [site.ask(b"/page?%d" % index, client="192.0.2.1") for index in range(8)]
     strain = site.line.strain
@@ -218,7 +218,7 @@ async def test_a_ticket_that_is_handed_round_gets_nobody_ahead(site: Crowded) ->
 async def test_a_line_that_is_full_of_others_has_room_for_who_stands_better(
     site: Crowded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shares, "WAITING_MAX", 3)
+    monkeypatch.setattr(fair_queue, "WAITING_MAX", 3)
     regular = await site.make_regular("192.0.2.1")
     await site.fill()
     crawlers = [await site.line_up(site.ask(b"/page?%d" % index)) for index in range(3)]

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from neuro.edge.line.visitors import Tickets
-from neuro.server.https.tickets import TicketKeys
-from neuro.server.https.vault import FileVault
+from neuro.cluster.secrets.local_store import FileVault
+from neuro.overload.client_history import Tickets
+from neuro.tls.session_tickets import TicketKeys
 from tests.line.crowded import BROWSER, Crowded
 from tests.manual_clock import ManualClock
 from tests.nodes.edge import Client, Edge, Origin, OriginRequest, poll_until

@@ -17,14 +17,14 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from neuro.config.sites.schema import SiteConfig
-from neuro.edge.engine.facts import RequestFacts
-from neuro.edge.line.line import Claim
-from neuro.edge.line.lines import Lines
-from neuro.edge.line.visitors import LATER_S, PROOF, TICKET, prove
-from neuro.edge.origin.shares import Party, Shares
-from neuro.edge.rules.rulebook import SiteRules
-from neuro.edge.site.visits import RECORD
+from neuro.engine.request_info import RequestFacts
 from neuro.errors import TurnedAway
+from neuro.overload.admission import Claim
+from neuro.overload.admission_registry import Lines
+from neuro.overload.client_history import LATER_S, PROOF, TICKET, prove
+from neuro.prefetch.pattern_collector import RECORD
+from neuro.rules.site_rules import SiteRules
+from neuro.upstream.fair_queue import Party, Shares
 
 CALM_S: Final = 30
 PAGE: Final = ((b"User-Agent", b"Mozilla/5.0"), (b"Accept", b"text/html"))

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from neuro.testbed.asking import ask, ask_document
+from neuro.testbed.http_client import ask, ask_document
 from neuro.testbed.origin import make_body
 from neuro.testbed.state import NodeState
 

@@ -17,10 +17,7 @@ import pytest
 import pytest_asyncio
 
 from neuro.clock import Clock, SystemClock
-from neuro.edge.peer.content import PeerContentParts
-from neuro.edge.purge.log import LocalPurgeLog
-from neuro.edge.service import EdgeService
-from neuro.edge.settings import (
+from neuro.engine.settings import (
     EdgeLimits,
     EdgeSettings,
     ListenSettings,
@@ -31,7 +28,10 @@ from neuro.edge.settings import (
     UpstreamTimeouts,
 )
 from neuro.native import Slab
-from neuro.store import ObjectStore
+from neuro.peers.service import PeerContentParts
+from neuro.purge.log import LocalPurgeLog
+from neuro.server.edge import EdgeService
+from neuro.storage import ObjectStore
 
 MIB = 1 << 20
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
@@ -354,9 +354,9 @@ def start_edge() -> Callable[..., contextlib.AbstractAsyncContextManager[Edge]]:
 @pytest.fixture
 def patient_peers(monkeypatch: pytest.MonkeyPatch) -> None:
     """As `CALM`, between the nodes of one process: none is passed over for being held up."""
-    monkeypatch.setattr("neuro.edge.peer.sources.LOOKUP_TIMEOUT_MS", CALM.first_byte_ms)
-    monkeypatch.setattr("neuro.edge.peer.pool.SILENT_MS", CALM.first_byte_ms)
-    monkeypatch.setattr("neuro.edge.peer.pool._TIMEOUTS", CALM)
+    monkeypatch.setattr("neuro.peers.client.LOOKUP_TIMEOUT_MS", CALM.first_byte_ms)
+    monkeypatch.setattr("neuro.peers.pool.SILENT_MS", CALM.first_byte_ms)
+    monkeypatch.setattr("neuro.peers.pool._TIMEOUTS", CALM)
 
 
 async def poll_until(condition: Callable[[], bool], timeout_s: float = 30.0) -> None:

@@ -1,6 +1,6 @@
 """Nodes of one process that share content, with a control plane in memory that a test writes.
 
-Owns a fake of neuro.cache.peers.metadata.ControlPlane that says what the test told it. Each node has an
+Owns a fake of neuro.cluster.metadata.directory_api.ControlPlane that says what the test told it. Each node has an
 engine, a slab and a listener for peers of its own; they speak over real sockets.
 """
 
@@ -15,11 +15,11 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from neuro import native
-from neuro.cache.peers.metadata import CacheEntry, NodeInfo, hash_key
-from neuro.cache.peers.placement import rank_nodes
-from neuro.cache.peers.sharing import SharingRules
-from neuro.edge.peer.content import PeerContentParts
-from neuro.edge.peer.sources import PeerSettings
+from neuro.cache.rendezvous_hash import rank_nodes
+from neuro.cluster.metadata.directory_api import CacheEntry, NodeInfo, hash_key
+from neuro.peers.client import PeerSettings
+from neuro.peers.selection import SharingRules
+from neuro.peers.service import PeerContentParts
 
 SITE_KEY = b"http://site.test"
 HOLDING_COUNT = 4_194_304  # NC_HOLDING_COUNT

@@ -19,9 +19,9 @@ from typing import Any
 
 from neuro.cluster.client.client import Client
 from neuro.cluster.client.errors import ClientError
-from neuro.cluster.trust import ca
-from neuro.cluster.trust.ca import TlsFiles
-from neuro.testbed.relays import Relay
+from neuro.cluster.pki import ca
+from neuro.cluster.pki.ca import TlsFiles
+from neuro.testbed.fault_proxy import Relay
 from tests.nodes.obituary import describe_group, find_ended
 from tests.nodes.serving import clean_environment
 from tests.ports import reserve_port

@@ -7,10 +7,10 @@ import contextlib
 from typing import TYPE_CHECKING, Any
 
 from neuro import native
-from neuro.edge.origin.exchange import Exchanges
-from neuro.edge.origin.pool import OriginPool
-from neuro.edge.origin.request import UpstreamRequest
-from neuro.edge.settings import ListenSettings, OriginSettings, UpstreamTimeouts
+from neuro.engine.settings import ListenSettings, OriginSettings, UpstreamTimeouts
+from neuro.upstream.exchange import Exchanges
+from neuro.upstream.pool import OriginPool
+from neuro.upstream.request import UpstreamRequest
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator

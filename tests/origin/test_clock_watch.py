@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.edge.origin.clock_watch import WITNESSES_MIN, ClockWatch
 from neuro.http.dates import format_date
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
+from neuro.upstream.clock_skew import WITNESSES_MIN, ClockWatch
 
 NOW_S = 1_800_000_000
 

@@ -11,8 +11,8 @@ from typing import Any
 import h11
 import pytest
 
-from neuro.edge.origin.request import UpstreamRequest
 from neuro.errors import UpstreamError, UpstreamProtocolError
+from neuro.upstream.request import UpstreamRequest
 from tests.origin.origin_asking import OK, fetch, get, make_pool, pieces
 
 OVERLONG = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabcdef"

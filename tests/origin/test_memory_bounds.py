@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from neuro.edge.origin.request import UpstreamRequest
 from neuro.errors import UpstreamBusy
+from neuro.upstream.request import UpstreamRequest
 from tests.origin.origin_asking import (
     CALM,
     OK,
@@ -26,10 +26,10 @@ EVENTS = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\nevent\n\n"
 
 @pytest.fixture(autouse=True)
 def one_body(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("neuro.edge.origin.pool.BODIES_MAX", 1)
-    monkeypatch.setattr("neuro.edge.origin.pool.BODY_WAITERS_MAX", 1)
-    monkeypatch.setattr("neuro.edge.origin.pool.RELIEF_INTERVAL_S", 0.01)
-    monkeypatch.setattr("neuro.edge.origin.pace.DAWDLE_S", 0.0)
+    monkeypatch.setattr("neuro.upstream.pool.BODIES_MAX", 1)
+    monkeypatch.setattr("neuro.upstream.pool.BODY_WAITERS_MAX", 1)
+    monkeypatch.setattr("neuro.upstream.pool.RELIEF_INTERVAL_S", 0.01)
+    monkeypatch.setattr("neuro.upstream.slow_client.DAWDLE_S", 0.0)
 
 
 async def test_long_bodies_take_turns_and_short_ones_pass_them(origin: Any) -> None:

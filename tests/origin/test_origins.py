@@ -9,9 +9,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from neuro.edge.origin.origins import Origins
-from neuro.edge.origin.request import UpstreamRequest
-from neuro.edge.settings import (
+from neuro.engine.settings import (
     HealthSettings,
     OriginMember,
     OriginSettings,
@@ -24,6 +22,8 @@ from neuro.errors import (
     UpstreamOpen,
     UpstreamTimeout,
 )
+from neuro.upstream.origin_set import Origins
+from neuro.upstream.request import UpstreamRequest
 from tests.manual_clock import ManualClock
 from tests.origin.conftest import ScriptedOrigin
 from tests.origin.origin_asking import CALM, OK, get, open_pool

@@ -7,7 +7,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.edge.origin.breaker import (
+from neuro.upstream.circuit_breaker import (
     OPEN_FACTOR_MAX,
     RETRY_RESERVE,
     Breaker,
@@ -15,7 +15,7 @@ from neuro.edge.origin.breaker import (
     ProbeCount,
     RetryBudget,
 )
-from neuro.edge.origin.choice import (
+from neuro.upstream.load_balancer import (
     CONSISTENT_HASH,
     LEAST_CONNECTIONS,
     ROUND_ROBIN,

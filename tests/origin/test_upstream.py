@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from neuro.edge.origin.request import UpstreamRequest
 from neuro.errors import (
     UpstreamBusy,
     UpstreamClosed,
     UpstreamProtocolError,
     UpstreamTimeout,
 )
+from neuro.upstream.request import UpstreamRequest
 from tests.origin.origin_asking import (
     CALM,
     OK,

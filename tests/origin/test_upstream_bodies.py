@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
-from neuro.edge.fetch import passing
-from neuro.edge.origin.request import UpstreamRequest
+from neuro.proxy import passthrough
+from neuro.upstream.request import UpstreamRequest
 from tests.origin.origin_asking import (
     OK,
     fetch,
@@ -20,7 +20,7 @@ from tests.origin.origin_asking import (
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from neuro.edge.rules.shape import BodySource
+    from neuro.rules.response_transform import BodySource
 
 
 async def test_streamed_body_arrives_chunked_and_whole(origin: Any) -> None:
@@ -180,7 +180,7 @@ class Body:
     ids=["endless", "short", "long"],
 )
 async def test_an_unwanted_body_ends(body: Body, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(passing, "DISCARD_S_MAX", 0.01)
+    monkeypatch.setattr(passthrough, "DISCARD_S_MAX", 0.01)
     async with asyncio.timeout(10):
-        await passing.discard(cast("BodySource", body))
+        await passthrough.discard(cast("BodySource", body))
     assert body.is_closed

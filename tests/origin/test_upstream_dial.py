@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 import uvloop
 
-from neuro.edge.origin.dial import Dialer
-from neuro.edge.origin.shares import Party, Shares
-from neuro.edge.settings import OriginSettings
+from neuro.engine.settings import OriginSettings
+from neuro.upstream.dial import Dialer
+from neuro.upstream.fair_queue import Party, Shares
 from tests.origin.origin_asking import (
     CALM,
     OK,
@@ -103,7 +103,7 @@ async def test_a_name_is_looked_up_anew_after_a_minute(
     origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Where its address changes, requests follow; a numeric address means the same for ever."""
-    monkeypatch.setattr("neuro.edge.origin.pool.NAMED_S_MAX", 0)
+    monkeypatch.setattr("neuro.upstream.pool.NAMED_S_MAX", 0)
 
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while await origin.read_head(reader):

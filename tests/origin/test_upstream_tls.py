@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 import pytest
 import pytest_asyncio
 
-from neuro.edge.origin.pool import OriginPool
-from neuro.edge.origin.request import UpstreamRequest
-from neuro.edge.settings import OriginSettings, UpstreamTimeouts
+from neuro.engine.settings import OriginSettings, UpstreamTimeouts
 from neuro.errors import UpstreamClosed, UpstreamConnectError
+from neuro.upstream.pool import OriginPool
+from neuro.upstream.request import UpstreamRequest
 from tests.origin.origin_asking import open_pool, read_counts
 from tests.waiting import wait_for
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cli.local.findings import check_origins
+from neuro.cli.local.doctor_checks import check_origins
 from neuro.config import load_config
 from neuro.errors import ConfigError
 from tests.certificate_files import issue, write

@@ -8,10 +8,10 @@ from collections.abc import AsyncIterator, Callable, Iterator
 
 import pytest
 
-from neuro.cache.peers.metadata import CacheEntry, Holding, NodeInfo, hash_key
-from neuro.edge.peer import announcer as announcer_module
-from neuro.edge.peer.announcer import Announcer
-from neuro.store import ObjectHead, ObjectStore
+from neuro.cluster.metadata.directory_api import CacheEntry, Holding, NodeInfo, hash_key
+from neuro.peers import announcer as announcer_module
+from neuro.peers.announcer import Announcer
+from neuro.storage import ObjectHead, ObjectStore
 from tests.waiting import wait_for
 
 MIB = 1 << 20

@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from neuro.cache.peers.sharing import SharingRules
-from neuro.cluster.trust import ca
-from neuro.cluster.trust.identities import Trust
-from neuro.server.cluster.content import identify_node
+from neuro.cluster.pki import ca
+from neuro.cluster.pki.trust_store import Trust
+from neuro.peers.listener import identify_node
+from neuro.peers.selection import SharingRules
 from tests.nodes.peer_group import run_group
 
 MIB = 1 << 20
@@ -365,7 +365,7 @@ async def test_a_peer_that_waits_for_its_origin_is_waited_for_and_a_silent_one_i
     start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Far longer than the pauses between its signs of life: all nodes share this loop.
-    monkeypatch.setattr("neuro.edge.peer.pool.SILENT_MS", 2_000)
+    monkeypatch.setattr("neuro.peers.pool.SILENT_MS", 2_000)
 
     @origin.on(b"/slow")
     async def answer(request: Any) -> None:
@@ -389,7 +389,7 @@ async def test_a_peer_that_waits_for_its_origin_is_waited_for_and_a_silent_one_i
 async def test_a_peer_that_keeps_failing_is_left_alone(
     start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("neuro.edge.peer.pool.OPEN_MS", 60_000)  # it is tried again after that
+    monkeypatch.setattr("neuro.peers.pool.OPEN_MS", 60_000)  # it is tried again after that
     async with run_group(start_edge, origin.url, count=2) as group:
         asked = []
         for number in range(40):
@@ -520,7 +520,7 @@ async def test_nodes_know_each_other_by_their_certificates(
 async def test_connections_without_a_question_make_room_for_others(
     start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("neuro.edge.peer.server.CONNECTIONS_MAX", 2)
+    monkeypatch.setattr("neuro.peers.server.CONNECTIONS_MAX", 2)
     origin.gives(b"/a", b"hello", FRESH)
     async with run_group(start_edge, origin.url) as group:
         owner, other, _ = group.ranked(b"/a")

@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 
-from neuro.cache.peers.placement import rank_nodes
+from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.config.load import load_config
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.rules import HeaderEdit, RewriteRule, TtlRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
-from neuro.edge.rules.digest import digest_rules
-from neuro.edge.settings import OriginSettings, SiteSettings
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.engine.settings import OriginSettings, SiteSettings
+from neuro.rules.config_hash import digest_rules
 from neuro.server.edge_settings import make_edge_settings
 from tests.nodes.edge import CALM
 from tests.nodes.peer_group import SITE_KEY, PeerGroup, run_group

@@ -10,15 +10,15 @@ from typing import Any
 
 import pytest
 
-from neuro.cache.peers.listing import (
+from neuro.peers.announce_policy import (
     ADMITTED_MAX,
     BATCHES_PER_S_MAX,
     REPLACED_MAX,
     PopularKeys,
     find_batch_s,
 )
-from neuro.cache.peers.sharing import VAIN_COUNT_MAX, VAIN_MS_MAX, Succession
-from neuro.edge.fetch.result import Filling
+from neuro.peers.selection import VAIN_COUNT_MAX, VAIN_MS_MAX, Succession
+from neuro.proxy.fetch_result import Filling
 from tests.nodes.peer_group import PeerGroup, run_group
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
@@ -102,7 +102,7 @@ async def test_what_is_stale_at_a_former_owner_is_asked_of_the_origin(
 async def test_a_copy_that_no_client_waits_for_has_more_time_than_a_lookup(
     start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("neuro.edge.peer.sources.LOOKUP_TIMEOUT_MS", 0)
+    monkeypatch.setattr("neuro.peers.client.LOOKUP_TIMEOUT_MS", 0)
     origin.gives(b"/a", b"page", FRESH)
     async with run_group(start_edge, origin.url, count=2) as group:
         owner, other = group.ranked(b"/a")

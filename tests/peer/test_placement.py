@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.cache.habits.popularity import Popularity
 from neuro.cache.key import variant_key
-from neuro.cache.peers.metadata import KEY_HASH_BYTES, hash_key
-from neuro.cache.peers.placement import rank_nodes
-from neuro.cache.peers.sharing import (
+from neuro.cache.rendezvous_hash import rank_nodes
+from neuro.cluster.metadata.directory_api import KEY_HASH_BYTES, hash_key
+from neuro.peers.popularity import Popularity
+from neuro.peers.selection import (
     MIB,
     Keeping,
     Question,

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.predict.model_card import ModelInvalid, name_model
-from neuro.predict.model_folder import ModelFolder
+from neuro.prefetch.predictors.model_card import ModelInvalid, name_model
+from neuro.prefetch.predictors.model_store import ModelFolder
 from tests.nodes.serving import ServedNode, request, wait_until
 from tests.ports import reserve_port
 from tests.predict.test_model_folder import make_model

@@ -10,9 +10,9 @@ import pytest
 
 from neuro.cache import Outcome
 from neuro.cache.key import variant_key
-from neuro.cache.peers.metadata import CacheEntry, hash_key
 from neuro.cli.main import main
-from neuro.edge.peer.warming import KEYS_MAX, Demand, choose_keys
+from neuro.cluster.metadata.directory_api import CacheEntry, hash_key
+from neuro.peers.cache_warming import KEYS_MAX, Demand, choose_keys
 from tests.nodes.recording_origin import RecordingOrigin, whole
 from tests.nodes.serving import ServedNode, request, served, wait_until
 from tests.ports import reserve_ports

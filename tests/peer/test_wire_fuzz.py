@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.cache.entry import EntryMeta
+from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.messages import TIME_MAX_S
-from neuro.edge.peer.request import QuestionError, parse_peer_request
-from neuro.edge.peer.wire import PREFIX_BYTES, PeerFormError, pack_entry, unpack_entry
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
+from neuro.peers.protocol import PREFIX_BYTES, PeerFormError, pack_entry, unpack_entry
+from neuro.peers.request import QuestionError, parse_peer_request
 
 NOW_S = 1_700_000_000
 NEVER = TIME_MAX_S + 1

@@ -10,15 +10,15 @@ from bisect import bisect
 from itertools import accumulate
 from typing import TYPE_CHECKING
 
-from neuro.policy.policy import Fetches, Figures, Policy, Said
-from neuro.predict.lifetimes import RefreshTable
-from neuro.predict.price import Budgets
+from neuro.prefetch.predictors.prefetch_budget import Budgets
+from neuro.prefetch.predictors.refresh_ahead import RefreshTable
+from neuro.tuning.core.controller import Fetches, Figures, Policy, Said
 from tests.predict.test_lifetimes import Site
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.policy.adviser import Adviser
+    from neuro.tuning.core.policy_api import Adviser
 
 OBJECTS = 400
 REQUESTS_PER_S = 50

@@ -8,7 +8,15 @@ from typing import Any
 
 import pytest
 
-from neuro.policy.adviser import (
+from neuro.tuning.core.learned_policy import (
+    FILE_BYTES_MAX,
+    AdviserInvalid,
+    Layer,
+    load_advisers,
+    read_adviser,
+    write_adviser,
+)
+from neuro.tuning.core.policy_api import (
     CAUTIONS,
     CHOICE_COUNTS,
     DARINGS,
@@ -17,14 +25,6 @@ from neuro.policy.adviser import (
     Action,
     Observation,
     Rule,
-)
-from neuro.policy.advisers import (
-    FILE_BYTES_MAX,
-    AdviserInvalid,
-    Layer,
-    load_advisers,
-    read_adviser,
-    write_adviser,
 )
 
 SEEN = Observation(

@@ -13,8 +13,8 @@ from neuro.cli.ctl import policy
 from neuro.cli.ctl.policy import describe
 from neuro.cli.main import main
 from neuro.errors import AdminUnreachable
-from neuro.policy.adviser import Rule
-from neuro.policy.policy import Policy, Said
+from neuro.tuning.core.controller import Policy, Said
+from neuro.tuning.core.policy_api import Rule
 
 
 def test_who_has_set_what_and_why_is_told() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.policy.knobs import Knobs
+from neuro.tuning.core.knobs import Knobs
 
 
 @pytest.mark.parametrize(

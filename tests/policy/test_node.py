@@ -13,9 +13,9 @@ import pytest
 
 from neuro.cli.admin_client import ask
 from neuro.errors import AdminRefused
-from neuro.policy.adviser import CHOICE_COUNTS, INPUT_COUNT
-from neuro.policy.advisers import Layer, write_adviser
-from neuro.policy.policy import WINDOW_REQUESTS
+from neuro.tuning.core.controller import WINDOW_REQUESTS
+from neuro.tuning.core.learned_policy import Layer, write_adviser
+from neuro.tuning.core.policy_api import CHOICE_COUNTS, INPUT_COUNT
 from tests.nodes.serving import ServedNode, clean_environment, running_origin, served
 from tests.nodes.serving import wait_until as wait
 

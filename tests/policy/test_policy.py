@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from neuro.policy.account import CREDIT_START, KNOWN_AFTER_S, LiveAccount
-from neuro.policy.guard import FORGIVEN_AFTER, PAUSE_WINDOWS, Guard
-from neuro.policy.knobs import KNOBS, OFF, KnobInvalid, Knobs
-from neuro.policy.policy import DOUBT_WINDOWS, Figures, Policy, Said
-from neuro.policy.slowdown import find_median
-from neuro.predict.price import Copy, Price
+from neuro.prefetch.predictors.prefetch_budget import Copy, Price
+from neuro.tuning.core.controller import DOUBT_WINDOWS, Figures, Policy, Said
+from neuro.tuning.core.guardrail import FORGIVEN_AFTER, PAUSE_WINDOWS, Guard
+from neuro.tuning.core.knobs import KNOBS, OFF, KnobInvalid, Knobs
+from neuro.tuning.core.origin_slowdown import find_median
+from neuro.tuning.core.reward import CREDIT_START, KNOWN_AFTER_S, LiveAccount
 
 BUCKETS = 32
 PRICE = 0.25

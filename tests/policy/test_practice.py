@@ -16,19 +16,19 @@ import pytest
 
 from neuro.cli.ctl.policy import describe
 from neuro.config import load_config
-from neuro.policy import policy as policies
-from neuro.policy import practice as practices
-from neuro.policy.adviser import CHOICE_COUNTS, RULE
-from neuro.policy.advisers import find_chances, path_of, read_adviser
-from neuro.policy.policy import WINDOW_REQUESTS, Figures, Policy, Said
-from neuro.policy.practice import APART_WINDOWS, UPDATE_STEPS, Practice, Step
-from neuro.policy.staleness import StaleFigures
-from neuro.predict.price import Copy
-from neuro.server import learning as learnings
-from neuro.server.learning import COMMAND, Learning
+from neuro.prefetch.predictors.prefetch_budget import Copy
 from neuro.server.node import Node
+from neuro.stale.budget import StaleFigures
 from neuro.train.online.job import NICENESS
 from neuro.train.online.update import PPO, find_divergence, find_slopes, improve
+from neuro.tuning import online_learning as learnings
+from neuro.tuning.core import controller as policies
+from neuro.tuning.core import exploration as practices
+from neuro.tuning.core.controller import WINDOW_REQUESTS, Figures, Policy, Said
+from neuro.tuning.core.exploration import APART_WINDOWS, UPDATE_STEPS, Practice, Step
+from neuro.tuning.core.learned_policy import find_chances, path_of, read_adviser
+from neuro.tuning.core.policy_api import CHOICE_COUNTS, RULE
+from neuro.tuning.online_learning import COMMAND, Learning
 from tests.nodes.serving import request, running_origin
 from tests.waiting import DEADLINE_S, wait_for
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.policy.staleness import MEDIA, PAGE, PURSE_MIN, STALE_S_MAX, Budget, Held, Staleness
+from neuro.stale.budget import MEDIA, PAGE, PURSE_MIN, STALE_S_MAX, Budget, Held, Staleness
 
 if TYPE_CHECKING:
     from collections.abc import Container

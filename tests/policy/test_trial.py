@@ -7,10 +7,10 @@ import random
 
 import pytest
 
-from neuro.policy.account import Page
-from neuro.policy.adviser import RULE, Action, Observation
-from neuro.policy.policy import WINDOW_REQUESTS
-from neuro.policy.trial import (
+from neuro.tuning.core.controller import WINDOW_REQUESTS
+from neuro.tuning.core.policy_api import RULE, Action, Observation
+from neuro.tuning.core.reward import Page
+from neuro.tuning.core.switchback import (
     AWAY_WINDOWS,
     BLOCK_WINDOWS,
     PAIRS_NEEDED,

@@ -8,12 +8,12 @@ import json
 
 import pytest
 
-from neuro.predict.access_log import (
+from neuro.prefetch.predictors.log_parser import (
     LINE_BYTES_MAX,
     AccessLogReader,
     AccessRecord,
 )
-from neuro.telemetry.access_line import AccessLine, format_combined, format_json
+from neuro.telemetry.access_log_format import AccessLine, format_combined, format_json
 
 # The example of Apache's documentation of mod_log_config.
 COMBINED = (

@@ -6,7 +6,8 @@ import random
 
 import pytest
 
-from neuro.predict.lifetimes import (
+from neuro.prefetch.predictors.prefetch_budget import Budgets, Outcomes, Price
+from neuro.prefetch.predictors.refresh_ahead import (
     OBJECTS_MAX,
     SEEN_MAX,
     Due,
@@ -15,7 +16,6 @@ from neuro.predict.lifetimes import (
     RefreshTable,
     place_of,
 )
-from neuro.predict.price import Budgets, Outcomes, Price
 
 TTL_S = 60.0
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.predict.links import HTML_BYTES_MAX, PARTS_MAX, find_parts
+from neuro.prefetch.predictors.subresources import HTML_BYTES_MAX, PARTS_MAX, find_parts
 
 PAGE = "http://example.org/shop/index.html"
 

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from neuro.predict import trained
-from neuro.predict.model_card import (
+from neuro.prefetch.predictors import model_predictor
+from neuro.prefetch.predictors.model_card import (
     CARD_NAME,
     METADATA_FIELD,
     ModelCard,
@@ -18,9 +18,9 @@ from neuro.predict.model_card import (
     read_card,
     write_card,
 )
-from neuro.predict.model_folder import FILES_MAX, ModelFolder
-from neuro.predict.trained import ModelInUse, TrainedExpert
-from neuro.train.gpt.onnx_file import Message
+from neuro.prefetch.predictors.model_predictor import ModelInUse, TrainedExpert
+from neuro.prefetch.predictors.model_store import FILES_MAX, ModelFolder
+from neuro.train.gpt.onnx_export import Message
 
 
 def make_model(url: str) -> bytes:
@@ -107,7 +107,7 @@ class PathsOnly:
 
 
 def test_invented_hosts_take_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trained, "SIZES_MAX", 10)
+    monkeypatch.setattr(model_predictor, "SIZES_MAX", 10)
     expert = TrainedExpert(cast("Any", PathsOnly()))
     for number in range(100):
         expert.observe(1, f"http://{number}.test/", number, 1)

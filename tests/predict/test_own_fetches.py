@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.predict.own_fetches import (
+from neuro.prefetch.predictors.prefetch_queue import (
     CLIENT_FETCHES_MAX,
     CLIENT_WINDOW_S,
     PAUSE_S,

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from neuro.predict.price import (
+from neuro.prefetch.predictors.prefetch_budget import (
     AT_RISK_MAX,
     HORIZON,
     PRICE_EMPTY,

@@ -8,8 +8,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.predict.links import find_next
-from neuro.predict.sequences import HORIZON_S, QUALITIES_MAX, SEGMENTS_MAX, Sequences, read_manifest
+from neuro.prefetch.predictors.sequential_prefetch import (
+    HORIZON_S,
+    QUALITIES_MAX,
+    SEGMENTS_MAX,
+    Sequences,
+    read_manifest,
+)
+from neuro.prefetch.predictors.subresources import find_next
 
 SITE = "http://a1.test:80"
 DASH = b"""<?xml version="1.0"?><!-- made by hand -->

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from bench.purge import measure, render
-from neuro.edge.purge import purger
+from neuro.purge import purger
 
 
 def test_the_bench_of_purges_runs(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from neuro.cache.purging.purge import Kind, Selector
-from neuro.edge.purge.log import LocalPurgeLog
+from neuro.cache.purge_rule import Kind, Selector
 from neuro.http.dates import format_date
+from neuro.purge.log import LocalPurgeLog
 
 FRESH = b"Cache-Control: max-age=600"
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cache.purging.purge import Kind, Purge, PurgeInvalid, parse_selector
-from neuro.edge.purge.log import LocalPurgeLog, LoggedPurge
+from neuro.cache.purge_rule import Kind, Purge, PurgeInvalid, parse_selector
 from neuro.errors import InvalidArgument, SlabFull
-from neuro.store import purge_journal
-from neuro.store.purge_journal import PAYLOAD_BYTES_MAX, PurgeJournal, PurgeRecord
+from neuro.purge.log import LocalPurgeLog, LoggedPurge
+from neuro.storage import purge_journal
+from neuro.storage.purge_journal import PAYLOAD_BYTES_MAX, PurgeJournal, PurgeRecord
 
 RULES = [(1, b"tag:news"), (2, b"http://a/"), (3, b""), (1, b"tag:" + bytes(40))]
 

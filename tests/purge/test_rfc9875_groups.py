@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.cache.group_index import GroupIndex
+from neuro.cache.cache_group_index import GroupIndex
 from neuro.http.caching.invalidation import (
     CACHE_GROUP_INVALIDATION,
     GROUPS_MAX,
@@ -12,7 +12,7 @@ from neuro.http.caching.invalidation import (
     parse_groups,
     spoiled_groups,
 )
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 
 
 def fields(*values: str, name: str = "Cache-Groups") -> Fields:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from neuro.cache.key import primary_of, variant_key, variant_suffix
-from neuro.cache.purging.purge import PurgeInvalid, Selector, parse_selector
-from neuro.cache.purging.request import parse_document, parse_method
-from neuro.cache.purging.window import PurgeWindow
+from neuro.cache.purge_rule import PurgeInvalid, Selector, parse_selector
+from neuro.cache.recent_purges import PurgeWindow
 from neuro.cli.ctl.purge import _print_result
 from neuro.http.caching.surrogate import parse_tags
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
+from neuro.purge.request import parse_document, parse_method
 
 ANSWER = {"sequence": 7, "soft": False, "dry_run": False, "objects": 0, "bytes": 0, "sample": []}
 

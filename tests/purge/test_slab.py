@@ -8,9 +8,9 @@ import threading
 import pytest
 
 from neuro._core.slab import SOFT_PURGED, TAGGED, TIME_NEVER, Slab, purge_enforce, purge_sweep
-from neuro.cache.entry import EntryMeta
+from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.key import primary_of, variant_key, variant_suffix
-from neuro.cache.purging.purge import PackedRules, Purge, Selector, pack_rules, parse_selector
+from neuro.cache.purge_rule import PackedRules, Purge, Selector, pack_rules, parse_selector
 from neuro.errors import InvalidArgument
 
 MIB = 1 << 20

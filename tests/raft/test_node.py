@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from neuro.checks import InvariantError
+from neuro.invariants import InvariantError
 from neuro.raft import (
     Busy,
     Change,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.checks import InvariantError
+from neuro.invariants import InvariantError
 from neuro.raft import (
     NOBODY,
     HardState,

@@ -9,10 +9,10 @@ from typing import Any
 import msgpack
 import pytest
 
-from neuro.dns import roster
-from neuro.server.dns.service import parse_report
-from neuro.server.revisions.ledger import Ledger
-from neuro.server.revisions.rollout import Counts, Report, Sample, Statuses
+from neuro.dns.service import parse_report
+from neuro.dns.zone import node_health
+from neuro.rollout.revision_store import Ledger
+from neuro.rollout.rollout import Counts, Report, Sample, Statuses
 
 VALID = Report(
     runs=1,
@@ -65,5 +65,7 @@ def test_malformed_dns_report_is_ignored(report: object) -> None:
 
 
 def test_dns_report_of_a_later_version_is_read() -> None:
-    report = roster.Report(roster.Host(1, "eu", ("192.0.2.1", "::1")), 80, True, (2,), (3,), 9)
+    report = node_health.Report(
+        node_health.Host(1, "eu", ("192.0.2.1", "::1")), 80, True, (2,), (3,), 9
+    )
     assert parse_report(msgpack.packb([*astuple(report), "new"])) == report

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from neuro.server.revisions import rollout
-from neuro.server.revisions.rollout import Counts, Entry, Report, Sample, State, Statuses
+from neuro.rollout import rollout
+from neuro.rollout.rollout import Counts, Entry, Report, Sample, State, Statuses
 
 
 def push(state: State, size_bytes: int = 1) -> State:

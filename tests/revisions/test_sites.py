@@ -9,13 +9,13 @@ import pytest
 
 from neuro.config import load_config
 from neuro.config.revision import Revision
-from neuro.edge.rules.hosts import ENGINE_SITES_MAX
-from neuro.edge.settings import EdgeSettings
-from neuro.edge.site.table import OPEN_AT_ONCE
+from neuro.engine.settings import EdgeSettings
+from neuro.proxy.site_table import OPEN_AT_ONCE
+from neuro.rollout import canary
+from neuro.rollout.commands import tell_replay
+from neuro.rollout.dry_run import RecentRequests, replay
+from neuro.rules.host_routing import ENGINE_SITES_MAX
 from neuro.server.edge_settings import SettingsMaker
-from neuro.server.revisions import tasting
-from neuro.server.revisions.orders import tell_replay
-from neuro.server.revisions.replay import RecentRequests, replay
 from tests.nodes.edge import poll_until, run_edge
 from tests.revisions.revision_group import PathOrigin, running_origin
 
@@ -62,7 +62,7 @@ async def test_what_is_still_fetched_by_rules_that_were_taken_back_is_not_stored
     new = make(origin.site(host="*"))
     async with run_edge(None) as edge:
         # The site of all hosts has not changed, but answers for one more.
-        await edge.service.reload(tasting.mark_tasted(tasting.pair_changed(old, new), b"t")(new))
+        await edge.service.reload(canary.mark_tasted(canary.pair_changed(old, new), b"t")(new))
         assert [(await edge.get(b"/before")).body for _ in "12"] == [b"/before"] * 2
         edge.service._shelf.refused_rules = b"t"
         assert [(await edge.get(b"/after")).body for _ in "12"] == [b"/after"] * 2

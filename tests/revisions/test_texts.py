@@ -10,11 +10,11 @@ import pytest
 
 from neuro.config import OPTIONS, load_config
 from neuro.config.aliases import RENAMED_KEYS
-from neuro.config.difference import LINES_MAX, tell_difference
+from neuro.config.diff import LINES_MAX, tell_difference
 from neuro.config.revision import FILE_KEYS, Revision, complete_files, gather_files, is_shared
-from neuro.config.sites.reading import parse_text, read_sites
 from neuro.config.sites.schema import SiteConfig
-from neuro.config.table import keys_of, subtables_of
+from neuro.config.sites.site_loader import parse_text, read_sites
+from neuro.config.toml_table import keys_of, subtables_of
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:

@@ -9,10 +9,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from neuro.cluster.trust.ca import CertificateError
-from neuro.server import expiry
-from neuro.server.cluster.certificates import CertificateWatch
-from neuro.server.expiry import EndWarning, describe_life
+from neuro.cluster.pki.ca import CertificateError
+from neuro.cluster.service import cert_expiry
+from neuro.cluster.service.cert_expiry import EndWarning, describe_life
+from neuro.cluster.service.member_certificates import CertificateWatch
 from tests.certificate_files import issue, write
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
@@ -89,7 +89,7 @@ def test_each_certificate_is_named_once_a_day_also_one_that_lives_no_longer(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock = SimpleNamespace(now_s=5.0)
-    monkeypatch.setattr(expiry, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    monkeypatch.setattr(cert_expiry, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
     warning, told = EndWarning(), []
 
     def describe() -> list[dict[str, object]]:

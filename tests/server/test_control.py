@@ -12,11 +12,11 @@ from neuro.clock import BootClock
 from neuro.cluster.log.disk import RealDisk
 from neuro.cluster.log.identity import name_group
 from neuro.cluster.log.membership_record import MembershipRecord
-from neuro.cluster.log.offline import force_new
+from neuro.cluster.log.recovery import force_new
 from neuro.cluster.member.replica import ReplicaTimeout
+from neuro.cluster.service.raft_control_plane import ControlPlane
 from neuro.config import load_config
 from neuro.errors import StartError
-from neuro.server.cluster.control import ControlPlane
 from tests.cluster.log.fault_disk import FaultDisk
 from tests.cluster.member.member_group import Group
 

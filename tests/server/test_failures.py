@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from neuro.config import load_config
-from neuro.edge.engine.background import Background
+from neuro.engine.background_tasks import Background
 from neuro.server.node import Node
-from neuro.server.reports.attention import FAILURE_S, find_attention
+from neuro.server.reports.alerts import FAILURE_S, find_attention
 from neuro.tasks import keep_running
 from neuro.telemetry.logs import start_logs
 

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
-from neuro.predict.model_card import ModelInvalid, name_model
-from neuro.predict.model_folder import ModelFolder
-from neuro.server.https.vault import FileVault
-from neuro.server.models.forgetting import Forgetting
-from neuro.server.models.keeper import MODELS_MAX, KnownModel, ModelKeeper, ModelRecord
+from neuro.cluster.secrets.local_store import FileVault
+from neuro.prefetch.erasure import Forgetting
+from neuro.prefetch.model_sync import MODELS_MAX, KnownModel, ModelKeeper, ModelRecord
+from neuro.prefetch.predictors.model_card import ModelInvalid, name_model
+from neuro.prefetch.predictors.model_store import ModelFolder
 from tests.predict.test_model_folder import make_model
 
 

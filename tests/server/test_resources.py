@@ -11,7 +11,7 @@ import pytest
 
 from neuro.errors import AddressInUse, StartError
 from neuro.server.port_owner import find_port_owner
-from neuro.server.resources import DataDirectory, describe_bind_error, probe_address
+from neuro.server.startup_resources import DataDirectory, describe_bind_error, probe_address
 from neuro.units import Address
 
 if TYPE_CHECKING:

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from neuro.server.cluster import shared_cache
-from neuro.server.cluster.shared_cache import StartWait
+from neuro.server import shared_cache
+from neuro.server.shared_cache import StartWait
 
 
 @pytest.fixture(autouse=True)

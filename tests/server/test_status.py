@@ -6,14 +6,13 @@ import struct
 from pathlib import Path
 from typing import Any
 
+from neuro.cluster.service.member_certificates import RENEW
 from neuro.config import Config, load_config
-from neuro.http.fields import Fields
-from neuro.server.cluster.certificates import RENEW
+from neuro.http.headers import Fields
 from neuro.server.reload import Reloader
-from neuro.server.reports.attention import find_attention
-from neuro.server.reports.search import ROWS_MAX, search_objects
-from neuro.server.reports.status import NodeStatus, describe_cache
-from neuro.server.reports.watch import (
+from neuro.server.reports.alerts import find_attention
+from neuro.server.reports.object_search import ROWS_MAX, search_objects
+from neuro.server.reports.stats_sampler import (
     BLOCK_RECORDS_MAX,
     KEPT,
     WINDOW_SAMPLES,
@@ -21,11 +20,12 @@ from neuro.server.reports.watch import (
     OriginHealth,
     Traffic,
 )
-from neuro.store import ObjectHead, ObjectStore
-from neuro.store.head import SECONDS_MAX
+from neuro.server.reports.status import NodeStatus, describe_cache
+from neuro.storage import ObjectHead, ObjectStore
+from neuro.storage.head import SECONDS_MAX
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
-from neuro.telemetry.ranking import NAMES_MAX, WINDOW_S, WINDOWS
+from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS
 from tests.cli.parsing import parse
 from tests.manual_clock import ManualClock
 from tests.telemetry.samples import engine_stats, slab_stats, upstream_stats

@@ -34,7 +34,7 @@ keys are not held to true time.
 
 State machine
 -------------
-Members run the machine that serves (`neuro.cluster.machine`, under `neuro.cluster.member.applier`),
+Members run the machine that serves (`neuro.cluster.kv`, under `neuro.cluster.member.applier`),
 with its snapshot form, the ticker that makes leases expire, and the alarms of full disks. One
 oracle for the whole group says what each command must come to; watchers and lease holders
 hold the members to what a watch and a lease promise.

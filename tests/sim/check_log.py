@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from neuro.cluster.machine import Outcome
+from neuro.cluster.kv import Outcome
 from neuro.raft import Configuration, Entry, EntryKind, SnapshotMeta
 from neuro.raft.log import RaftLog
 from tests.sim.ledger import Ledger, Violation, require

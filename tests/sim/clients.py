@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.machine import Op, Outcome
+from neuro.cluster.kv import Op, Outcome
 from neuro.testbed.linearizability import Operation
 from tests.sim.ledger import require
 from tests.sim.machine import Command, compare_and_set, delete, judge, put

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from neuro.cluster.machine import Outcome
+from neuro.cluster.kv import Outcome
 from neuro.raft import Code, Entry, Node, ProposalState, RaftError, ReadState, Role
 from tests.sim.machine import Command, Machine
 

@@ -15,7 +15,7 @@ from neuro.cluster.log import wal_format
 from neuro.cluster.log.disk import DiskFull
 from neuro.cluster.log.storage import Opened
 from neuro.cluster.log.wal import WalFailed
-from neuro.cluster.member.seam import SnapshotOffer
+from neuro.cluster.member.transport_api import SnapshotOffer
 from neuro.raft import Entry, HardState, Ready, SnapshotMeta
 from tests.cluster.log.fault_disk import SECTOR_BYTES
 from tests.sim.chance import Chance
@@ -268,7 +268,7 @@ class Disk:
         """The next group commit; None when nothing needs a sync.
 
         A commit hint and the log's new beginning wait for the next one that does, as in
-        `neuro.cluster.log.writer`. `take` gives a snapshot that came from the leader.
+        `neuro.cluster.log.wal_writer`. `take` gives a snapshot that came from the leader.
         """
         batch = Batch()
         must_sync = False

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from neuro.cluster.machine import KeyValueMachine, Op, Outcome, make_payload
+from neuro.cluster.kv import KeyValueMachine, Op, Outcome, make_payload
 from neuro.cluster.member.applier import Applier
 from neuro.raft import Entry
 

@@ -67,7 +67,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from neuro.cluster.machine import Outcome
+from neuro.cluster.kv import Outcome
 from neuro.raft import Entry, Message, Ready, SnapshotMeta
 from neuro.raft.messages import (
     Append,

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from neuro.cluster.machine import Op, Outcome
-from neuro.cluster.machine.commands import Command, parse_payload
+from neuro.cluster.kv import Op, Outcome
+from neuro.cluster.kv.commands import Command, parse_payload
 from neuro.cluster.member.replica import CONTROL_MARK
 from neuro.raft import Entry, EntryKind
 from tests.cluster.machine.naive_machine import NaiveMachine, Rows

@@ -12,11 +12,11 @@ from dataclasses import replace
 from random import Random
 from typing import Any, Final
 
-from neuro.checks import check
+from neuro.cluster.kv import Ticker
 from neuro.cluster.log.disk import DiskFull
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
-from neuro.cluster.machine import Ticker
-from neuro.cluster.member.control import encode_alarm
+from neuro.cluster.member.system_state import encode_alarm
+from neuro.invariants import check
 from neuro.raft import LogStore, Message, Node, RaftError
 from neuro.raft.messages import InstallSnapshot
 from tests.sim.clock import Clock

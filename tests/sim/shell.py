@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.cluster.kv import Ticker
 from neuro.cluster.log.disk import DiskFull
-from neuro.cluster.machine import Ticker
-from neuro.cluster.member.control import blocks_growth
 from neuro.cluster.member.replica import Alarm, AlarmKind
-from neuro.cluster.member.seam import SnapshotOffer
+from neuro.cluster.member.system_state import blocks_growth
+from neuro.cluster.member.transport_api import SnapshotOffer
 from neuro.raft import (
     EMPTY_BASE,
     Entry,
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from tests.sim.simulation import Simulation
 
 FULL_RETRY_MS: Final = 250
-"""As `neuro.cluster.log.writer` does."""
+"""As `neuro.cluster.log.wal_writer` does."""
 READY_COUNT_MAX: Final = 2_000
 """More Readies than that after one event would be a member that never comes to rest."""
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from traceback import format_exception
 from typing import Final
 
-from neuro.checks import InvariantError
+from neuro.invariants import InvariantError
 from neuro.raft import Configuration, SnapshotMeta, found_group
 from neuro.raft.messages import InstallSnapshot, Message
 from neuro.testbed.linearizability import Operation, find_violation

@@ -16,7 +16,7 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.machine import Op, Outcome
+from neuro.cluster.kv import Op, Outcome
 from neuro.raft import EMPTY_BASE, Entry, EntryKind, HardState
 from neuro.testbed.linearizability import UNKNOWN_END, Operation, find_violation, is_linearizable
 from tests.sim.chance import Chance

@@ -5,8 +5,8 @@ from __future__ import annotations
 import tomllib
 from pathlib import Path
 
-from neuro.config.sites.reading import read_sites
 from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.site_loader import read_sites
 
 _HEAD = '[[site]]\nhosts = ["site.test"]\norigins = ["http://unused"]\n'
 

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from neuro.cache import variant_key
-from neuro.cache.explaining.question import parse_question
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.schema import KeyConfig, SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.proxy.explain_request import parse_question
 from tests.ahead.test_fetch_ahead import GENEROUS
 from tests.fetch.test_own_clients import renew
 from tests.nodes.peer_group import run_group

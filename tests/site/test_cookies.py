@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.rules import BypassRule, HeaderEdit, TtlRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
 from tests.nodes.peer_group import run_group
 
 HTML = b"Content-Type: text/html; charset=utf-8"

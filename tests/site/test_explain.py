@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
-from neuro.cache.explaining.question import parse_question
 from neuro.cli.ctl.explain import describe
 from neuro.clock import SystemClock
 from neuro.config import load_config
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.rules import BypassRule, TtlRule
 from neuro.config.sites.schema import SiteConfig
-from neuro.edge.site.decisions import Decisions
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.proxy.decision_log import Decisions
+from neuro.proxy.explain_request import parse_question
 
 HOST = b"site.test"
 URL = "http://site.test"

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from neuro.cache.purging.purge import PurgeInvalid
-from neuro.cache.purging.request import parse_document, parse_method
-from neuro.http.fields import Fields
+from neuro.cache.purge_rule import PurgeInvalid
+from neuro.http.headers import Fields
+from neuro.purge.request import parse_document, parse_method
 from tests.site.site_toml import read_site
 
 FRESH = b"Cache-Control: max-age=600"

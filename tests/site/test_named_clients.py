@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from neuro.cache.explaining.question import parse_question
-from neuro.config.sites.reading import read_sites
-from neuro.edge.rules.named import BURST, GUESSES
+from neuro.config.sites.site_loader import read_sites
+from neuro.proxy.explain_request import parse_question
+from neuro.rules.client_rules import BURST, GUESSES
 from tests.line.crowded import Crowded, open_crowded
 from tests.nodes.edge import Origin
 

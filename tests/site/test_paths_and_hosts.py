@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.edge.rules.signed import sign
-from neuro.edge.settings import ObjectApiSettings
+from neuro.engine.settings import ObjectApiSettings
 from neuro.http.dot_segments import remove_dot_segments
+from neuro.rules.signed_urls import sign
 from tests.nodes.peer_group import run_group
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin
 from tests.nodes.serving import DEADLINE_S, request, served

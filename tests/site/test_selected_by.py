@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.rules import CompressionConfig, HeaderEdit
 from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
 
 FRESH = b"Cache-Control: max-age=600"
 

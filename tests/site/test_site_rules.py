@@ -16,7 +16,6 @@ import brotli
 import pytest
 import zstandard
 
-from neuro.config.sites.kinds import OriginEntry, Rate, StatusRange
 from neuro.config.sites.rules import (
     AccessConfig,
     BypassRule,
@@ -32,7 +31,8 @@ from neuro.config.sites.rules import (
     TtlRule,
 )
 from neuro.config.sites.schema import KeyConfig, SiteCacheConfig, SiteConfig
-from neuro.edge.rules import signed as rules_signed
+from neuro.config.sites.site_value_types import OriginEntry, Rate, StatusRange
+from neuro.rules import signed_urls as rules_signed
 
 FRESH = b"Cache-Control: max-age=600"
 TEXT = b"Content-Type: text/html"

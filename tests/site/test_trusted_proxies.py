@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from neuro.cache.explaining.question import parse_question
-from neuro.cache.purging.purge import Selector, parse_selector
-from neuro.config.sites.kinds import OriginEntry, Rate
+from neuro.cache.purge_rule import Selector, parse_selector
 from neuro.config.sites.rules import AccessConfig, LimitsConfig, RedirectRule
 from neuro.config.sites.schema import SiteConfig
-from neuro.edge.origin.shares import Party, Shares
-from neuro.edge.rules.clients import networks_of
-from neuro.edge.rules.limits import Limits
+from neuro.config.sites.site_value_types import OriginEntry, Rate
+from neuro.proxy.explain_request import parse_question
+from neuro.rules.client_identity import networks_of
+from neuro.rules.rate_limit import Limits
+from neuro.upstream.fair_queue import Party, Shares
 
 LIVE = b"Cache-Control: no-store"
 FRESH = b"Cache-Control: max-age=60"

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from neuro.cache.explaining.question import parse_question
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.rules import HeaderEdit
 from neuro.config.sites.schema import KeyConfig, SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.proxy.explain_request import parse_question
 
 FRESH = b"Cache-Control: max-age=600"
 EVIL = b"X-Evil: <script>"

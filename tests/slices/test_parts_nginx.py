@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from neuro.edge.settings import OriginMember, OriginSettings, OriginsSettings
+from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
 from tests.fetch.test_nginx import run_nginx, wait_for
 from tests.nodes.edge import CALM
 

@@ -23,11 +23,11 @@ from neuro.cache import (
     plan_request,
     plan_response,
 )
-from neuro.cache.slicing.parts import plan_join
-from neuro.cache.slicing.plan import ask_instead
+from neuro.cache.slices.partial_content import plan_join
+from neuro.cache.slices.planner import ask_instead
 from neuro.http.content.ranges import Span
 from neuro.http.dates import format_date
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 
 NOW_S = 1_700_000_000
 KEY = b"http://h/x"

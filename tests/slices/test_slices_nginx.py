@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from neuro.server.reports.search import search_objects
-from neuro.store import ObjectStore
+from neuro.server.reports.object_search import search_objects
+from neuro.storage import ObjectStore
 from tests.fetch.test_nginx import Nginx, nginx, wait_for
 from tests.nodes.edge import poll_until
 from tests.nodes.serving import read_nginx_log

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from neuro.edge.fetch import slice_run, slice_sender
-from neuro.edge.settings import OriginMember, OriginSettings, OriginsSettings
+from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
+from neuro.proxy.slices import sender, stream
 from tests.nodes.edge import CALM, Origin
 from tests.slices.test_slices import MIB, SLICE, Film
 
@@ -129,7 +129,7 @@ async def test_several_clients_of_two_servers_at_once_get_whole_files(
 async def test_an_answer_waits_for_a_client_who_takes_its_time(
     origin: Any, edge: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(slice_run, "LINGER_S", 0.0)
+    monkeypatch.setattr(stream, "LINGER_S", 0.0)
     films = Film(origin, 200 * SLICE), OtherFilm(origin, 200 * SLICE)
     answered = take_turns(origin, *films)
     slow = await edge.connect(limit=4_096)
@@ -200,7 +200,7 @@ async def test_a_file_that_has_changed_within_its_lifetime_arrives_whole(
 async def test_who_has_begun_with_a_version_that_is_gone_is_cut(
     origin: Any, edge: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(slice_sender, "HEAD_WAIT_S", 0.0)
+    monkeypatch.setattr(sender, "HEAD_WAIT_S", 0.0)
     film = Film(origin, 40 * SLICE)
     old = film.body
     await edge.get(b"/film", b"Range: bytes=0-9")

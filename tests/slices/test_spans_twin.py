@@ -16,9 +16,9 @@ from neuro.cache import (
     StoredResponse,
     plan_request,
 )
-from neuro.cache.entry import EntryMeta
+from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.key import primary_of
-from neuro.cache.slicing.slices import (
+from neuro.cache.slices.manifest import (
     SliceRefusals,
     SliceVerdict,
     first_number,
@@ -32,7 +32,7 @@ from neuro.cache.slicing.slices import (
     wanted_number,
 )
 from neuro.http.content.ranges import Span, Unsatisfiable, make_frame, parse_ranges
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 
 NOW_S = 1_800_000_000
 SIZES = st.integers(1, 50)

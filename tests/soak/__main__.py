@@ -12,7 +12,7 @@ import traceback
 from collections import Counter
 from pathlib import Path
 
-from neuro.testbed.checking.faults import HistoryImpossible
+from neuro.testbed.checks.faults import HistoryImpossible
 from tests.nodes.program import SOURCES
 from tests.soak.cluster import Cluster, can_mount
 from tests.soak.networks import lay_cables

@@ -19,7 +19,7 @@ import traceback
 from pathlib import Path
 from typing import Final
 
-from neuro.testbed.loading.traces import read_trace
+from neuro.testbed.load.traces import read_trace
 from tests.soak.cache_node import CacheNode
 from tests.soak.cache_origin import FaultyOrigin
 from tests.soak.cache_record import PAGE, Record, Sample, add_up, render, tell

@@ -20,8 +20,8 @@ from typing import Any
 
 from neuro.cluster.client.client import Client
 from neuro.cluster.client.errors import ClientError
-from neuro.cluster.trust import ca
-from neuro.cluster.trust.ca import TlsFiles
+from neuro.cluster.pki import ca
+from neuro.cluster.pki.ca import TlsFiles
 from tests.nodes.obituary import describe_group, find_ended
 from tests.nodes.program import SOURCES
 from tests.nodes.serving import clean_environment

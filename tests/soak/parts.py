@@ -24,10 +24,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import uvloop
 
-from neuro.config.sites.kinds import OriginEntry
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
-from neuro.edge.settings import EdgeLimits, OriginMember, OriginSettings, OriginsSettings
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.engine.settings import EdgeLimits, OriginMember, OriginSettings, OriginsSettings
 from neuro.http.content.ranges import Unsatisfiable, parse_ranges
 from tests.nodes.edge import CALM, Edge, Origin, run_edge
 from tests.soak.parts_files import OBJECT_BYTES_MAX, SLICE_BYTES, Copy, File, pack

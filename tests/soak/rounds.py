@@ -13,7 +13,7 @@ import time
 from dataclasses import dataclass, field
 
 from neuro.cluster.client.errors import ClientError
-from neuro.testbed.checking.faults import KEYS, History
+from neuro.testbed.checks.faults import KEYS, History
 from neuro.testbed.linearizability import UNKNOWN_END
 from tests.soak.cluster import SETTLE_S, Cluster
 from tests.soak.faults import Fault, choose_fault

@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from neuro.cluster.trust import ca
+from neuro.cluster.pki import ca
 from tests.nodes.serving import clean_environment
 from tests.soak.networks import NamespaceNetwork
 from tests.soak.sharing_world import CLIENT_COUNT, HOST, PAGE_COUNT, Reply, World, fetch

@@ -22,7 +22,7 @@ CLIENT_TIMEOUT_S = 20.0
 """As long as people wait at most; a node that finds no peer has asked the origin long before."""
 LARGE_EVERY = 12
 LARGE_BYTES = 400_000
-"""More than a node reads whole before it goes on (neuro.edge.peer.fetch)."""
+"""More than a node reads whole before it goes on (neuro.peers.fetch)."""
 COLD_PERCENT = 15
 PAUSE_S = 0.02
 HOST = "soak.example"

@@ -29,7 +29,7 @@ from typing import Any
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from neuro.dns import messages
+from neuro.dns.zone import messages
 from neuro.testbed.process import find_strays
 from tests.dns.asking import WWW, ZONE, ask, pack_query, read_values
 from tests.dns.test_rfc_answers import break_queries

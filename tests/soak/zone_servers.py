@@ -11,7 +11,7 @@ import subprocess
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from neuro.dns import messages
+from neuro.dns.zone import messages
 from tests.dns.asking import WWW, ZONE, ask
 from tests.nodes.serving import wait_until
 

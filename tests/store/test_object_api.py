@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from neuro.edge.objects.api import ObjectApi
-from neuro.edge.settings import ObjectApiSettings
+from neuro.engine.settings import ObjectApiSettings
+from neuro.objects.api import ObjectApi
 
 MIB = 1 << 20
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from neuro.errors import InvalidArgument, InvalidFieldError, SlabBusy
-from neuro.http.fields import FieldLine, Fields
-from neuro.store import ObjectHead, ObjectStore
-from neuro.store.files import check_room
+from neuro.http.headers import FieldLine, Fields
+from neuro.storage import ObjectHead, ObjectStore
+from neuro.storage.atomic_files import check_room
 
 LINES = ((b"Content-Type", b"text/plain"), (b"ETag", b'"v1"'))
 

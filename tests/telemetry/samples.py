@@ -10,20 +10,20 @@ from typing import Any
 
 from prometheus_client.metrics_core import Metric
 
-from neuro.cache.habits.visits import REASONS
-from neuro.policy.policy import Policy, Said
-from neuro.policy.staleness import Tally
-from neuro.predict.own_fetches import OwnFetches
-from neuro.predict.price import Outcomes
-from neuro.telemetry.certificate_metrics import CertificateCollector
-from neuro.telemetry.group_metrics import EtcdCollector, PurgeCollector
-from neuro.telemetry.line_metrics import LineCollector
+from neuro.overload.metrics import LineCollector
+from neuro.prefetch.metrics import PolicyCollector
+from neuro.prefetch.predictors.prefetch_budget import Outcomes
+from neuro.prefetch.predictors.prefetch_queue import OwnFetches
+from neuro.prefetch.sessionizer import REASONS
+from neuro.stale.budget import Tally
+from neuro.telemetry.cluster_metrics import EtcdCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
-from neuro.telemetry.prediction_metrics import PolicyCollector
-from neuro.telemetry.reference import render_metrics_reference
+from neuro.telemetry.reference_docs import render_metrics_reference
 from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
-from neuro.telemetry.site_numbers import SiteCounts
+from neuro.telemetry.site_rollups import SiteCounts
+from neuro.tls.metrics import CertificateCollector
+from neuro.tuning.core.controller import Policy, Said
 
 
 def engine_stats(**changes: Any) -> dict[str, Any]:

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from neuro.telemetry.access_line import (
+from neuro.telemetry.access_log import BATCHES_MAX, AccessLog, Batch
+from neuro.telemetry.access_log_format import (
     PENDING_MAX,
     RECORD_BYTES,
     SERIAL_UNLOGGED,
@@ -19,8 +20,7 @@ from neuro.telemetry.access_line import (
     format_json,
     shorten_client,
 )
-from neuro.telemetry.access_log import BATCHES_MAX, AccessLog, Batch
-from neuro.telemetry.access_tap import AccessTap, LineFilter, TapInvalid, parse_filter
+from neuro.telemetry.access_log_tail import AccessTap, LineFilter, TapInvalid, parse_filter
 
 NOON_US = 784_111_777_000_000  # Sun, 06 Nov 1994 08:49:37 GMT
 

@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
-from neuro.telemetry.history import COLUMNS, TIERS, Counters, History, find_quantile, read_counters
 from neuro.telemetry.metrics import OUTCOMES
+from neuro.telemetry.time_series import (
+    COLUMNS,
+    TIERS,
+    Counters,
+    History,
+    find_quantile,
+    read_counters,
+)
 from tests.telemetry.samples import engine_stats, upstream_stats
 
 WALL_S = 1_800_000_000.0

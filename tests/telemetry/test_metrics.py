@@ -11,12 +11,12 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from neuro.cluster.member.replica import AlarmKind
+from neuro.cluster.service.cert_expiry import describe_life
 from neuro.raft import Role
-from neuro.server.expiry import describe_life
-from neuro.telemetry.certificate_metrics import CertificateCollector
-from neuro.telemetry.group_metrics import ALARMS, ROLES, peer_metrics, store_metrics
+from neuro.telemetry.cluster_metrics import ALARMS, ROLES, peer_metrics, store_metrics
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import OUTCOMES
+from neuro.tls.metrics import CertificateCollector
 from tests.telemetry.samples import (
     engine_stats,
     make_metrics,

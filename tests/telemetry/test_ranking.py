@@ -7,7 +7,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.telemetry.ranking import NAMES_MAX, WINDOW_S, WINDOWS, HeavyHitters, Ranking
+from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS, HeavyHitters, Ranking
 
 
 def test_names_are_ranked_by_the_first_figure_over_all_windows() -> None:

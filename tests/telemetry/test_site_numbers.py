@@ -13,11 +13,11 @@ import pytest
 
 from neuro.cli.main import main
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
-from neuro.edge.site.table import OPEN_AT_ONCE
-from neuro.telemetry.line_metrics import LineCollector
+from neuro.overload.metrics import LineCollector
+from neuro.proxy.site_table import OPEN_AT_ONCE
 from neuro.telemetry.metrics import ORIGINS_MAX
 from neuro.telemetry.site_metrics import SITES_MAX, SiteCollector
-from neuro.telemetry.site_numbers import (
+from neuro.telemetry.site_rollups import (
     DAY_S,
     HOUR_S,
     OTHERS,

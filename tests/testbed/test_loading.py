@@ -16,15 +16,15 @@ from neuro import native
 from neuro.errors import UnitError
 from neuro.testbed.bench import parse_target
 from neuro.testbed.errors import LocalClusterError, Unsupported
-from neuro.testbed.loading.load import (
+from neuro.testbed.load.generator import (
     BUCKET_COUNT,
     SUB_BITS,
     Histogram,
     find_bucket,
     find_highest_ns,
 )
-from neuro.testbed.loading.traces import PATH_BYTES_MAX, Asked, read_trace
-from neuro.testbed.loading.workload import HOT_COUNT, TAIL_COUNT, make_trace, make_workload
+from neuro.testbed.load.traces import PATH_BYTES_MAX, Asked, read_trace
+from neuro.testbed.load.workload import HOT_COUNT, TAIL_COUNT, make_trace, make_workload
 from neuro.testbed.origin import find_size, make_answer, make_body
 
 COMMON = (

@@ -21,7 +21,7 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 PLACES = {
     "neuro._core": {"native.py", "wire"},
-    "onnxruntime": {"predict/onnx_expert.py"},
+    "onnxruntime": {"prefetch/predictors/onnx_inference.py"},
     "prometheus_client": {"telemetry", "admin"},
     "rich": {"cli"},
     "starlette": {"admin"},

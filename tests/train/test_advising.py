@@ -13,20 +13,20 @@ pytest.importorskip("gymnasium", reason="the extra `train` is not installed")
 import numpy as np
 from gymnasium.utils.env_checker import check_env
 
-from neuro.policy.adviser import CHOICE_COUNTS, RULE, Action, Rule
-from neuro.train.policy.drawing import KINDS, draw_scenario, draw_times
+from neuro.train.policy.annotated_trace import Traffic, foresee
 from neuro.train.policy.environment import AdviserEnvironment
-from neuro.train.policy.judge import play, sum_costs
-from neuro.train.policy.origin import SlowOrigin
+from neuro.train.policy.evaluation import play, sum_costs
 from neuro.train.policy.scenario import OFF, Conditions, Scenario
-from neuro.train.policy.sites import draw_visits
-from neuro.train.policy.traffic import Traffic, foresee
+from neuro.train.policy.scenario_sampler import KINDS, draw_scenario, draw_times
+from neuro.train.policy.simulated_origin import SlowOrigin
+from neuro.train.policy.synthetic_sites import draw_visits
+from neuro.tuning.core.policy_api import CHOICE_COUNTS, RULE, Action, Rule
 
 pytest.importorskip("torch", reason="the extra `train` is not installed")
 pytest.importorskip("gymnasium")
 
-from neuro.policy import advisers
 from neuro.train.policy import __main__ as command
+from neuro.tuning.core import learned_policy
 
 
 @pytest.fixture(scope="module")
@@ -110,8 +110,10 @@ def test_answers_that_take_more_than_twice_as_long_make_an_origin_busy() -> None
 
 @pytest.mark.slow
 def test_it_writes_files_that_a_node_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(advisers, "path_of", lambda name: tmp_path / name)
+    monkeypatch.setattr(learned_policy, "path_of", lambda name: tmp_path / name)
     monkeypatch.setattr(command, "path_of", lambda name: tmp_path / name)
     monkeypatch.setattr(command, "SITE_REQUESTS", 1_500)
     assert command.main(["--write", "--seeds", "1", "--share", "0.02"]) == 0
-    assert [adviser.name for adviser in advisers.load_advisers()] == list(advisers.SHIPPED)
+    assert [adviser.name for adviser in learned_policy.load_advisers()] == list(
+        learned_policy.SHIPPED
+    )

@@ -12,14 +12,14 @@ pytest.importorskip("torch", reason="the extra `train` is not installed")
 import numpy as np
 import torch
 
-from neuro.predict.model_card import ModelCard, ModelInvalid, read_card
-from neuro.predict.onnx_expert import SPECIAL_COUNT, OnnxExpert
-from neuro.predict.trained import TrainedExpert
-from neuro.train.gpt.contest import Hits, Score, Verdict, count_hits
+from neuro.prefetch.predictors.model_card import ModelCard, ModelInvalid, read_card
+from neuro.prefetch.predictors.model_predictor import TrainedExpert
+from neuro.prefetch.predictors.onnx_inference import SPECIAL_COUNT, OnnxExpert
+from neuro.train.gpt.evaluation import Hits, Score, Verdict, count_hits
 from neuro.train.gpt.fitting import cut_windows, fit
-from neuro.train.gpt.network import Gpt2, GptConfig
-from neuro.train.gpt.onnx_file import write_model
-from neuro.train.policy.traffic import Visit
+from neuro.train.gpt.model import Gpt2, GptConfig
+from neuro.train.gpt.onnx_export import write_model
+from neuro.train.policy.annotated_trace import Visit
 
 REFERENCE = json.loads((Path(__file__).parent / "gpt2_reference.json").read_text())
 """Made by gpt2_reference.py beside it, with `transformers`."""

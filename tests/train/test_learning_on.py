@@ -16,14 +16,14 @@ pytest.importorskip("torch", reason="the extra `train` is not installed")
 import numpy as np
 import torch
 
-from neuro.policy.adviser import INPUT_COUNT
-from neuro.policy.advisers import AdviserInvalid, path_of, read_adviser
-from neuro.predict.access_log import AccessRecord
-from neuro.train.policy import job, lesson, own_traffic
-from neuro.train.policy.sites import draw_visits
-from neuro.train.policy.weights import read_network, write_network
-from neuro.train.ppo.continuing import find_distance, learn_on
-from neuro.train.ppo.settings import PpoSettings
+from neuro.prefetch.predictors.log_parser import AccessRecord
+from neuro.train.policy import fine_tune, job, log_dataset
+from neuro.train.policy.synthetic_sites import draw_visits
+from neuro.train.policy.weights_io import read_network, write_network
+from neuro.train.ppo.fine_tune import find_distance, learn_on
+from neuro.train.ppo.hyperparameters import PpoSettings
+from neuro.tuning.core.learned_policy import AdviserInvalid, path_of, read_adviser
+from neuro.tuning.core.policy_api import INPUT_COUNT
 from tests.policy.test_adviser import make_file
 
 if TYPE_CHECKING:
@@ -113,8 +113,8 @@ def test_at_first_only_the_value_function_learns() -> None:
 def test_a_log_becomes_an_adviser_that_is_judged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(lesson, "SCENARIO_COUNT", 3)
-    monkeypatch.setattr(lesson, "KEPT_SCENARIO_COUNT", 3)
+    monkeypatch.setattr(fine_tune, "SCENARIO_COUNT", 3)
+    monkeypatch.setattr(fine_tune, "KEPT_SCENARIO_COUNT", 3)
     log, start = tmp_path / "access.log", path_of("ppo")
     write_log(log, 4_200)
     options = Namespace(logs=[log], start=start, steps=32, seed=0)
@@ -149,7 +149,7 @@ def test_only_what_a_cache_may_answer_teaches() -> None:
     def make(at_s: float, method: str = "GET", status: int = 200, size: int = 9) -> AccessRecord:
         return AccessRecord("a", at_s, method, "a.test", "/x", status, size, "", "")
 
-    reader = own_traffic.VisitReader()
+    reader = log_dataset.VisitReader()
     reader.take([make(3, status=304, size=0), make(1), make(2, "POST"), make(2, status=404)])
     found = reader.finish()
     assert [(visit.at_s, visit.size_bytes) for visit in found] == [(1, 9), (3, 9)]

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from neuro.cli import admin_client
 from neuro.cli.ctl import training
-from neuro.predict.access_log import AccessLogReader
+from neuro.prefetch.predictors.log_parser import AccessLogReader
 from neuro.units import Address
 
 if TYPE_CHECKING:

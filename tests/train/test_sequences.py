@@ -6,9 +6,9 @@ import pytest
 
 pytest.importorskip("numpy", reason="the extra `train` is not installed")
 
-from neuro.predict.access_log import AccessRecord
-from neuro.predict.onnx_expert import OTHER
-from neuro.train.gpt.sequences import (
+from neuro.prefetch.predictors.log_parser import AccessRecord
+from neuro.prefetch.predictors.onnx_inference import OTHER
+from neuro.train.gpt.dataset import (
     HistoryReader,
     choose_vocabulary,
     make_sequences,

@@ -14,7 +14,7 @@ import pytest
 
 pytest.importorskip("torch", reason="the extra `train` is not installed")
 
-from neuro.predict.model_card import name_model, read_card
+from neuro.prefetch.predictors.model_card import name_model, read_card
 
 VISITS = 500
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 from playwright.async_api import expect
 
-from neuro.admin.look import TOP_COUNT
+from neuro.admin.inspection import TOP_COUNT
 from neuro.cli.main import main
 from tests.nodes.serving import DEADLINE_S, ServedNode, request, served
 from tests.revisions.revision_group import running_origin

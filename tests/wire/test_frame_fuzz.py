@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from neuro.errors import FrameError
-from neuro.wire import FrameDecoder, FrameEncoder
+from neuro.framing import FrameDecoder, FrameEncoder
 from tests.wire.pure_frame import PureFrameDecoder
 
 MESSAGES: list[tuple[dict[str, Any], Any]] = [

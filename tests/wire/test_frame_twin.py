@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from neuro.errors import FrameError
-from neuro.wire import FrameDecoder, FrameEncoder
+from neuro.framing import FrameDecoder, FrameEncoder
 from tests.wire.pure_frame import PureFrameDecoder, PureFrameEncoder
 
 integers = st.integers(-(2**63), 2**64 - 1) | st.sampled_from(

@@ -112,7 +112,7 @@ typedef struct nc_fill_spec {
     const uint8_t *key;         /* full cache key, 1..NC_KEY_BYTES_MAX bytes */
     const uint8_t *fields;      /* response field lines "Name: value\r\n"..., without framing, Age, Cache-Status, Connection */
     const uint8_t *fields_304;  /* the subset sent with 304 (RFC 9110 section 15.4.5) */
-    const uint8_t *meta;        /* opaque to the library; msgpack of neuro.store */
+    const uint8_t *meta;        /* opaque to the library; msgpack of neuro.storage */
     uint64_t body_length;       /* bytes, or NC_LENGTH_UNKNOWN */
     uint32_t key_length;
     uint32_t fields_length;

@@ -24,8 +24,8 @@ from typing import (
 from starlette.responses import JSONResponse, Response
 
 import neuro
-from neuro.admin.access import ACTION_FIELD
 from neuro.admin.api.operation import Access, Call, Error, Operation, Parameter
+from neuro.admin.authorization import ACTION_FIELD
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, TypedDict
 from starlette.requests import ClientDisconnect
 from starlette.routing import Route
 
-from neuro.admin.access import fault, refuse_look, refuse_stranger, refuse_token
+from neuro.admin.authorization import fault, refuse_look, refuse_stranger, refuse_token
 
 if TYPE_CHECKING:
     from starlette.requests import Request

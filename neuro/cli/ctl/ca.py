@@ -12,8 +12,8 @@ import typer
 
 from neuro.cli.app import App, require_one_of
 from neuro.cli.ctl.options import Output
+from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.parsers import whole_number
-from neuro.cli.rows import print_one, print_rows
 
 Directory = Annotated[Path, typer.Argument(metavar="DIRECTORY", help="Directory of the CA.")]
 NodeId = Annotated[
@@ -30,7 +30,7 @@ ca = app.group("ca", "Manage the cluster's certificate authority (CA), stored in
 @ca.command("init", examples=["ctl ca init ./ca"])
 def init(*, directory: Directory, output: Output) -> None:
     """Create a CA."""
-    from neuro.cluster.trust.ca import init_authority
+    from neuro.cluster.pki.ca import init_authority
 
     print_one(output, ("ca",), {"ca": str(init_authority(directory))})
 
@@ -70,7 +70,7 @@ def issue(
 ) -> None:
     """Issue a certificate for a node (`--node`) or a client (`--client`)."""
     from neuro.cluster.api.permissions import ClientRole
-    from neuro.cluster.trust.ca import issue_client, issue_node
+    from neuro.cluster.pki.ca import issue_client, issue_node
 
     require_one_of({"--node": node, "--client": client})
     if node is None:
@@ -92,11 +92,11 @@ def renew(
     output: Output,
 ) -> None:
     """Renew certificates for another year, keeping their keys."""
-    from neuro.cluster.trust import renewal
+    from neuro.cluster.pki import cert_renewal
 
     rows = [
         {"certificate": str(file), "expires_at": f"{expiry:%Y-%m-%d}"}
-        for file, expiry in renewal.renew(directory, files or []).items()
+        for file, expiry in cert_renewal.renew(directory, files or []).items()
     ]
     print_rows(output, ("certificate", "expires_at"), rows)
 
@@ -119,16 +119,16 @@ def revoke(
     This adds them to the revocation list in DIRECTORY. It takes effect on the nodes that you copy
     the list to.
     """
-    from neuro.cluster.trust import identities
-    from neuro.cluster.trust.ca import Identity, IdentityKind
+    from neuro.cluster.pki import trust_store
+    from neuro.cluster.pki.ca import Identity, IdentityKind
 
     require_one_of({"--node": node, "--client": client, "--certificate": certificate})
     if certificate is not None:
-        serials = identities.revoke_file(directory, certificate)
+        serials = trust_store.revoke_file(directory, certificate)
     elif client is not None:
-        serials = identities.revoke(directory, Identity(IdentityKind.CLIENT, client))
+        serials = trust_store.revoke(directory, Identity(IdentityKind.CLIENT, client))
     else:
-        serials = identities.revoke(directory, Identity(IdentityKind.NODE, str(node)))
-    file = directory / identities.REVOKED_NAME
+        serials = trust_store.revoke(directory, Identity(IdentityKind.NODE, str(node)))
+    file = directory / trust_store.REVOKED_NAME
     rows = [{"serial": f"{serial:x}", "file": str(file)} for serial in serials]
     print_rows(output, ("serial", "file"), rows)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from neuro.cli.app import Shared
-from neuro.cli.ctl.finding import (
+from neuro.cli.ctl.node_discovery import (
     DEFAULT_ENDPOINT,
     find_tls_files,
     read_configuration,
@@ -83,7 +83,7 @@ class ClusterOptions:
         files = find_tls_files((self.tls_ca, self.tls_certificate, self.tls_key), self.tls, values)
         context = None
         if files:
-            from neuro.cluster.trust import ca  # noqa: PLC0415 (imports cryptography)
+            from neuro.cluster.pki import ca  # noqa: PLC0415 (imports cryptography)
 
             context = ca.make_client_context(ca.TlsFiles(*files))
         return BlockingClient(self.endpoints or [own], self.timeout_ms, context)

@@ -9,25 +9,25 @@ from typing import Any, Final
 from neuro.cli import exit_codes
 from neuro.cli.admin_client import MissingField
 from neuro.cli.app import App, Group, fail, format_examples
-from neuro.cli.messages import escaping_output
+from neuro.cli.error_output import escaping_output
 from neuro.errors import AdminError, AdminRefused, AdminTimeout, AdminUnreachable, NeuroCacheError
 
 _PANELS: Final = {
     "Cache": {
         "purge": "ctl.purge",
         "explain": "ctl.explain",
-        "objects": "ctl.node",
+        "objects": "ctl.node_commands",
         "top": "ctl.top",
         "log": "ctl.log",
         "stat": "ctl.stat",
         "overload": "ctl.overload",
-        "dashboard": "ctl.node",
+        "dashboard": "ctl.node_commands",
         "sign-url": "ctl.config",
     },
     "Cluster": {
         "status": "ctl.status",
         "health": "ctl.status",
-        "drain": "ctl.node",
+        "drain": "ctl.node_commands",
         "cluster": "ctl.recovery",
         "members": "ctl.members",
         "join-token": "ctl.join_tokens",
@@ -39,10 +39,10 @@ _PANELS: Final = {
         "predict": "ctl.predict",
         "policy": "ctl.policy",
         "model": "ctl.model",
-        "patterns": "ctl.node",
+        "patterns": "ctl.node_commands",
     },
     "Key-value store": dict.fromkeys(
-        ("put", "get", "del", "cas", "txn", "scan", "watch", "compact", "lease"), "ctl.store"
+        ("put", "get", "del", "cas", "txn", "scan", "watch", "compact", "lease"), "ctl.kv"
     ),
     "Recovery": {"snapshot": "ctl.recovery", "wal": "ctl.recovery"},
 }

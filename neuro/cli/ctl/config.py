@@ -10,11 +10,11 @@ import typer
 
 from neuro.cli import exit_codes
 from neuro.cli.app import App, fail
-from neuro.cli.ctl import revisions
+from neuro.cli.ctl import config_revisions
 from neuro.cli.ctl.options import Node, Output
-from neuro.cli.messages import print_detail, print_error, print_warnings
+from neuro.cli.error_output import print_detail, print_error, print_warnings
+from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.parsers import duration, duration_ms
-from neuro.cli.rows import print_json, print_rows
 from neuro.errors import ConfigError
 
 _OK: Final = 200
@@ -23,7 +23,7 @@ _MS_PER_S: Final = 1_000
 
 app = App()
 config = app.group("config", "Manage the configuration of one node, or of the whole cluster.")
-config.add_typer(revisions.commands)
+config.add_typer(config_revisions.commands)
 
 
 @config.command("validate", examples=["ctl config validate neurocache.toml"])
@@ -138,7 +138,7 @@ def sign_url(
 ) -> None:
     """Print a signed URL for a site that has `[site.signed]`."""
     from neuro.config.secret import read_secret  # noqa: PLC0415 (slow to import)
-    from neuro.edge.rules.signed import sign  # noqa: PLC0415
+    from neuro.rules.signed_urls import sign  # noqa: PLC0415
 
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname or not parts.path:

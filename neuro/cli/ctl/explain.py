@@ -9,7 +9,7 @@ import typer
 from neuro.cli.admin_client import AdminClient
 from neuro.cli.app import App
 from neuro.cli.ctl.options import Node, Output
-from neuro.cli.rows import escape, print_json
+from neuro.cli.output_formats import escape, print_json
 
 PATH: Final = "/api/v1/explain"
 _PLACEMENT: Final = "Put these lines before the site's other rules."

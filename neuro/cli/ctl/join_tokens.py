@@ -12,13 +12,13 @@ import typer
 from neuro.cli.app import App
 from neuro.cli.ctl.cluster_options import Cluster
 from neuro.cli.ctl.options import Output
+from neuro.cli.output_formats import print_one
 from neuro.cli.parsers import duration, duration_ms
-from neuro.cli.rows import print_one
 from neuro.units import parse_address
 
 if TYPE_CHECKING:
     from neuro.cluster.client.blocking import BlockingClient
-    from neuro.cluster.enrolment.token import Token
+    from neuro.cluster.join.join_token import Token
 
 DEFAULT_TTL_MS: Final = duration("1h")
 RENAMED: Final = {"--valid": "--ttl"}  # dialect: ok
@@ -39,7 +39,7 @@ tokens = app.group("join-token", "Create and revoke tokens that let new nodes jo
 
 def create_token(client: "BlockingClient", **arguments: int) -> "Token":
     """Register a new join token; `arguments` are those of the `invite` operation."""
-    from neuro.cluster.enrolment import token  # noqa: PLC0415 (imports cryptography)
+    from neuro.cluster.join import join_token as token  # noqa: PLC0415 (imports cryptography)
 
     secret = token.draw_secret()
     made = client.call("invite", invitation=token.name_invitation(secret), **arguments)

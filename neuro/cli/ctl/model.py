@@ -26,8 +26,8 @@ from neuro.cli.ctl.training import (
     fail_training,
     run_training,
 )
-from neuro.cli.messages import print_detail
-from neuro.cli.rows import print_one, print_rows
+from neuro.cli.error_output import print_detail
+from neuro.cli.output_formats import print_one, print_rows
 from neuro.errors import AdminError
 from neuro.units import format_size_rounded
 

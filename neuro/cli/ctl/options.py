@@ -11,7 +11,7 @@ import typer
 from neuro.cli import parsers
 from neuro.cli.admin_client import AdminClient
 from neuro.cli.app import Shared
-from neuro.cli.ctl.finding import DEFAULT_ADMIN, find_admin_address
+from neuro.cli.ctl.node_discovery import DEFAULT_ADMIN, find_admin_address
 from neuro.cli.parsers import duration, duration_ms
 from neuro.units import Address
 

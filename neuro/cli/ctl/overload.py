@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from neuro.cli.app import App
 from neuro.cli.ctl.options import Node, Output
-from neuro.cli.rows import print_json
+from neuro.cli.output_formats import print_json
 
 PATH: Final = "/api/v1/overload"
 _DAY_S: Final = 86_400

@@ -22,8 +22,8 @@ from neuro.cli.ctl.training import (
     fail_training,
     run_training,
 )
-from neuro.cli.messages import print_detail
-from neuro.cli.rows import print_json
+from neuro.cli.error_output import print_detail
+from neuro.cli.output_formats import print_json
 from neuro.errors import AdminError, UnitError
 from neuro.units import format_size_rounded, parse_size_bytes
 
@@ -141,7 +141,7 @@ def train(
 def _save_weights(node: AdminClient, file: Path | None, data: bytes) -> None:
     """Write weights to `file`, or upload them. If the upload fails, keep a temporary copy."""
     if file is not None:
-        from neuro.store.files import replace_file  # noqa: PLC0415 (rarely needed)
+        from neuro.storage.atomic_files import replace_file  # noqa: PLC0415 (rarely needed)
 
         replace_file(file, data)
         return
@@ -181,7 +181,7 @@ def _parse_value(text: str) -> float | str:
 
 
 def _print_knob(output: str, state: dict[str, Any], name: str) -> None:
-    from neuro.policy.knobs import KNOB_ALIASES  # noqa: PLC0415 (keeps `ctl --help` fast)
+    from neuro.tuning.core.knobs import KNOB_ALIASES  # noqa: PLC0415 (keeps `ctl --help` fast)
 
     name = KNOB_ALIASES.get(name, name)
     knob = next(knob for knob in state["knobs"] if knob["name"] == name)

@@ -10,7 +10,7 @@ import typer
 from neuro.cli.admin_client import AdminClient, Document
 from neuro.cli.app import App
 from neuro.cli.ctl.options import Node, Output
-from neuro.cli.rows import print_json, print_rows
+from neuro.cli.output_formats import print_json, print_rows
 from neuro.errors import AdminError
 from neuro.units import format_size_rounded
 

@@ -7,7 +7,7 @@ import typer
 
 from neuro.cli.app import App, fail
 from neuro.cli.ctl.options import Node, Output
-from neuro.cli.rows import print_json
+from neuro.cli.output_formats import print_json
 
 PATH: Final = "/api/v1/purge"
 

@@ -11,9 +11,9 @@ import typer
 from neuro.cli.admin_client import AdminClient
 from neuro.cli.app import App
 from neuro.cli.ctl.options import Node, Output
-from neuro.cli.messages import unescaped
+from neuro.cli.error_output import unescaped
+from neuro.cli.output_formats import print_rows
 from neuro.cli.parsers import duration, duration_ms
-from neuro.cli.rows import print_rows
 from neuro.errors import AdminError
 
 PATH: Final = "/metrics"

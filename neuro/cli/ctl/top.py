@@ -19,10 +19,10 @@ from neuro.cli.admin_client import AdminClient
 from neuro.cli.app import App, fail
 from neuro.cli.ctl.log import RENAMED_FILTERS, Filters, follow_log
 from neuro.cli.ctl.options import Node, Output
-from neuro.cli.messages import unescaped
+from neuro.cli.error_output import unescaped
+from neuro.cli.output_formats import escape, print_json, print_rows
 from neuro.cli.parsers import duration, duration_ms, whole_number
-from neuro.cli.rows import escape, print_json, print_rows
-from neuro.telemetry.ranking import HeavyHitters
+from neuro.telemetry.top_k import HeavyHitters
 from neuro.units import format_size_rounded
 
 DURATIONS_MAX: Final = 10_000

@@ -19,7 +19,7 @@ import typer
 
 from neuro.cli import exit_codes
 from neuro.cli.app import fail
-from neuro.cli.messages import print_detail, unescaped
+from neuro.cli.error_output import print_detail, unescaped
 from neuro.cli.parsers import whole_number
 
 if TYPE_CHECKING:

@@ -16,14 +16,14 @@ import typer
 
 from neuro.cli import exit_codes
 from neuro.cli.app import App, fail
-from neuro.cli.local.loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load, load_running
+from neuro.cli.error_output import print_detail, print_error
+from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load, load_running
 from neuro.cli.local.recipes import RECIPES
-from neuro.cli.messages import print_detail, print_error
 from neuro.cli.serve import render_effective
 from neuro.config import OPTIONS, LoadedConfig, Option, load_config
-from neuro.config.kinds import BOOLEAN, INTEGER
+from neuro.config.cache_sizing import choose_memory_bytes, find_machine_bytes
 from neuro.config.option import COMMON_PATHS
-from neuro.config.sizes import choose_memory_bytes, find_machine_bytes
+from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:

@@ -1,6 +1,6 @@
 """`neurocache doctor`: print the results of the checks, and write a redacted diagnostic bundle.
 
-The checks themselves are in findings.py.
+The checks themselves are in doctor_checks.py.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ import neuro
 from neuro.cli import exit_codes
 from neuro.cli.admin_client import fetch
 from neuro.cli.app import App, fail
-from neuro.cli.local.findings import CheckResult, run_checks
-from neuro.cli.local.loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load_running
-from neuro.cli.messages import unescaped
+from neuro.cli.error_output import unescaped
+from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load_running
+from neuro.cli.local.doctor_checks import CheckResult, run_checks
 from neuro.config import OPTIONS
-from neuro.config.sites.reading import SITES_KEY, hide_credentials
+from neuro.config.sites.site_loader import SITES_KEY, hide_credentials
 from neuro.errors import AdminError, ConfigError
 
 if TYPE_CHECKING:

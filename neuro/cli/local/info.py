@@ -13,10 +13,10 @@ import typer
 import neuro
 from neuro.cli import exit_codes
 from neuro.cli.app import App
-from neuro.cli.local.loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load_running
-from neuro.cli.messages import print_detail, print_error
-from neuro.config.sizes import choose_memory_bytes, describe_sizes, find_machine_bytes
-from neuro.config_files import default_files
+from neuro.cli.error_output import print_detail, print_error
+from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load_running
+from neuro.config.cache_sizing import choose_memory_bytes, describe_sizes, find_machine_bytes
+from neuro.config_paths import default_files
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ import typer
 
 from neuro.cli import exit_codes
 from neuro.cli.app import App, fail
-from neuro.cli.rows import print_rows
+from neuro.cli.output_formats import print_rows
 from neuro.cli.test.options import NameOption, ReportFormat
 from neuro.testbed.bench import Bench, Verdict, parse_target
 from neuro.testbed.cluster import LocalCluster
@@ -23,7 +23,7 @@ from neuro.units import format_size_rounded
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from neuro.testbed.loading.load import LoadReport
+    from neuro.testbed.load.generator import LoadReport
 
 _COLUMNS: Final = (
     "node", "requests", "rate/s", "hits", "bytes/s", "errors", "p50 ms", "p90 ms", "p99 ms",

@@ -13,8 +13,8 @@ from neuro.cli import exit_codes
 from neuro.cli.app import App
 from neuro.cli.test.cluster import say
 from neuro.cli.test.options import NameOption, ReportFormat, SeedOption
-from neuro.testbed.checking import edge, faults, store
-from neuro.testbed.checking.checks import FAIL, PASS, SKIP, Outcome, Run, run_checks
+from neuro.testbed.checks import edge, faults, kv_store
+from neuro.testbed.checks.runner import FAIL, PASS, SKIP, Outcome, Run, run_checks
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.state import choose_place
 
@@ -40,7 +40,7 @@ def check_cluster(
         cluster = LocalCluster.open(place)
         run = make_run(cluster, seed)
         fault_checks = () if quick else faults.CHECKS
-        checks = (*store.CHECKS, *edge.CHECKS, *fault_checks, store.CLEAN)
+        checks = (*kv_store.CHECKS, *edge.CHECKS, *fault_checks, kv_store.CLEAN)
         is_json = output == "json"
         outcomes = run_checks(run, checks, (lambda _: None) if is_json else print_outcome)
     failed = [outcome for outcome in outcomes if outcome.verdict == FAIL]

@@ -14,7 +14,7 @@ import typer
 from neuro.cli import exit_codes
 from neuro.cli.app import App, fail
 from neuro.cli.ctl.options import Output
-from neuro.cli.rows import print_rows
+from neuro.cli.output_formats import print_rows
 from neuro.cli.test.options import MemoryOption, NameOption
 from neuro.testbed.cluster import LocalCluster, show_command
 from neuro.testbed.errors import LocalClusterError

@@ -57,6 +57,6 @@ test = app.group(
 )
 def role(args: list[str]) -> None:
     """Run an internal helper process, such as the demo origin or a load generator."""
-    from neuro.testbed.roles import run_role  # noqa: PLC0415 (slow import)
+    from neuro.testbed.subprocess_roles import run_role  # noqa: PLC0415 (slow import)
 
     raise typer.Exit(run_role(args))

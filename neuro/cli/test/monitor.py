@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final, Literal
 import typer
 
 from neuro.cli.app import App
-from neuro.cli.rows import print_rows
+from neuro.cli.output_formats import print_rows
 from neuro.cli.test.cluster import say
 from neuro.cli.test.options import NameOption, ReportFormat
 from neuro.testbed.cluster import LocalCluster

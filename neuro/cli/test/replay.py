@@ -14,8 +14,8 @@ import typer
 
 from neuro.cli import exit_codes
 from neuro.cli.app import App
+from neuro.cli.output_formats import print_rows
 from neuro.cli.parsers import duration, duration_ms
-from neuro.cli.rows import print_rows
 from neuro.cli.test.bench import showing_progress
 from neuro.cli.test.cluster import say
 from neuro.cli.test.options import MemoryOption, ReportFormat

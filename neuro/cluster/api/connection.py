@@ -11,22 +11,22 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
-from neuro.cluster.api.answers import AnswerHost, Answers
-from neuro.cluster.api.backlog import UNSENT_BYTES_MAX
+from neuro.cluster.api.backpressure import UNSENT_BYTES_MAX
+from neuro.cluster.api.handlers import Message, Requests, answer_write, is_local, take_number
 from neuro.cluster.api.permissions import ClientRole, check_allowed
 from neuro.cluster.api.request_limits import REQUEST_BYTES_MAX
-from neuro.cluster.api.requests import Message, Requests, answer_write, is_local, take_number
+from neuro.cluster.api.response_writer import AnswerHost, Answers
 from neuro.cluster.client.errors import InvalidRequest
 from neuro.errors import FrameError, NeuroCacheError
+from neuro.framing import JSON, MSGPACK, Encoding, FrameDecoder
 from neuro.native import split_puts
-from neuro.wire import JSON, MSGPACK, Encoding, FrameDecoder
 
 if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable
 
     from neuro.cluster.api.stream import Streams
-    from neuro.cluster.machine import Outcome
+    from neuro.cluster.kv import Outcome
     from neuro.cluster.member.replica import Applied, Replica
     from neuro.native import PutRequest
 
@@ -102,7 +102,7 @@ class ApiConnection(Answers):
 
     def _read_role(self, tls: ssl.SSLObject) -> ClientRole:
         # Imported here: a client that loads this package needs no cryptography without TLS.
-        from neuro.cluster.trust.ca import CertificateError, read_role  # noqa: PLC0415
+        from neuro.cluster.pki.ca import CertificateError, read_role  # noqa: PLC0415
 
         try:
             return read_role(tls.getpeercert(binary_form=True) or b"")

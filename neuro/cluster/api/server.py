@@ -16,27 +16,27 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, cast
 
-from neuro.cluster.api.backlog import Backlog
+from neuro.cluster.api.backpressure import Backlog
 from neuro.cluster.api.connection import ApiConnection
+from neuro.cluster.api.handlers import Message, Requests
 from neuro.cluster.api.request_limits import REQUEST_BYTES_MAX
-from neuro.cluster.api.requests import Message, Requests
 from neuro.cluster.api.stream import Streams
 from neuro.cluster.client.errors import ClientError
-from neuro.cluster.member.changes import NotLevel
+from neuro.cluster.member.membership_changes import NotLevel
 from neuro.cluster.member.replica import OutcomeUnknown, ReplicaError, split_member_address
-from neuro.door import Door, bind_listener
 from neuro.errors import FrameError, NeuroCacheError
-from neuro.open_files import share_files
+from neuro.fd_limits import share_files
+from neuro.framing import FrameDecoder, FrameEncoder
+from neuro.listener import Door, bind_listener
 from neuro.raft import NotLeader
-from neuro.wire import FrameDecoder, FrameEncoder
 
 if TYPE_CHECKING:
     import ssl
 
-    from neuro.cluster.machine import KeyValueMachine, Outcome
+    from neuro.cluster.kv import KeyValueMachine, Outcome
     from neuro.cluster.member.replica import Replica
-    from neuro.cluster.trust.identities import Trust
-    from neuro.door import SideDoor
+    from neuro.cluster.pki.trust_store import Trust
+    from neuro.listener import SideDoor
 
 CONNECTION_COUNT_MAX: Final = 4_096
 LISTEN_BACKLOG: Final = 1_024
@@ -105,7 +105,7 @@ class ClientApi:
         if self._trust is None:
             return True
         # Loaded with the trust that is there already: a program without TLS needs none of it.
-        from neuro.cluster.trust.ca import CertificateError  # noqa: PLC0415
+        from neuro.cluster.pki.ca import CertificateError  # noqa: PLC0415
 
         try:
             self._trust.admit(transport)

@@ -10,12 +10,12 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.api.requests import Message, describe, take_flag, take_key, take_number
+from neuro.cluster.api.handlers import Message, describe, take_flag, take_key, take_number
 from neuro.cluster.client.errors import Compacted
-from neuro.cluster.machine.limits import RECORD_OVERHEAD_BYTES
+from neuro.cluster.kv.limits import RECORD_OVERHEAD_BYTES
 
 if TYPE_CHECKING:
-    from neuro.cluster.machine import Batch, Change, KeyValueMachine, Outcome, Watch
+    from neuro.cluster.kv import Batch, Change, KeyValueMachine, Outcome, Watch
     from neuro.cluster.member.replica import Replica
 
 EVENT_CHANGE_COUNT: Final = 256

@@ -11,7 +11,7 @@ import contextlib
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.api.values import make_json_ready
+from neuro.cluster.api.json_bytes import make_json_ready
 from neuro.cluster.client.client import Client
 from neuro.cluster.client.errors import InvalidKey
 

@@ -24,7 +24,7 @@ from neuro.cluster.client.errors import (
     RequestTimeout,
     SessionExpired,
 )
-from neuro.cluster.client.retrying import (
+from neuro.cluster.client.retry import (
     PAUSE_MS_MAX,
     PAUSE_MS_MIN,
     TIMEOUT_MS,

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.api.request_limits import check_request
 from neuro.cluster.client.errors import ClientError, make_client_error
-from neuro.cluster.client.retrying import ConnectionLost, make_unreachable, make_unwelcome
+from neuro.cluster.client.retry import ConnectionLost, make_unreachable, make_unwelcome
 from neuro.errors import FrameError
-from neuro.wire import HEADER_BYTES, MSGPACK, FrameDecoder, FrameEncoder
+from neuro.framing import HEADER_BYTES, MSGPACK, FrameDecoder, FrameEncoder
 
 if TYPE_CHECKING:
     import ssl

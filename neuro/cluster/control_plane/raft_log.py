@@ -10,8 +10,8 @@ import asyncio
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
-from neuro.cluster.control_plane.group_log import LogUnavailable, take_facts
-from neuro.cluster.control_plane.signals import Signal
+from neuro.cluster.control_plane.listeners import Signal
+from neuro.cluster.control_plane.replicated_log import LogUnavailable, take_facts
 from neuro.cluster.metadata import Op, make_command
 from neuro.errors import NeuroCacheError
 from neuro.raft import NotLeader
@@ -19,11 +19,11 @@ from neuro.raft import NotLeader
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from neuro.cluster.machine import Outcome
+    from neuro.cluster.kv import Outcome
     from neuro.cluster.member.replica import Replica
     from neuro.cluster.member.replicated_state import ReplicatedState
     from neuro.cluster.metadata import MetadataMachine
-    from neuro.cluster.metadata.registry import Registry
+    from neuro.cluster.metadata.node_registry import Registry
 
 _IDENTITY_BYTES = 16
 GROUP_POLL_S = 1.0

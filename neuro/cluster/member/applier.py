@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Generic, TypeVar
 
-from neuro.checks import check
-from neuro.cluster.member.control import HASH_INTERVAL, WITHHELD, Control, HashCheck
+from neuro.cluster.feature_versions import VERSION
 from neuro.cluster.member.replica import CONTROL_MARK, RunMachine, StateMachine
-from neuro.cluster.versions import VERSION
+from neuro.cluster.member.system_state import HASH_INTERVAL, WITHHELD, Control, HashCheck
+from neuro.invariants import check
 from neuro.raft import Configuration, Entry, EntryKind, LogIndex, Term
 from neuro.raft.types import ENTRY_OVERHEAD_BYTES
 

@@ -22,15 +22,14 @@ from neuro.cluster.log.disk import Disk
 from neuro.cluster.log.snapshots import StoredSnapshot
 from neuro.cluster.log.storage import Founding, Opened, Storage
 from neuro.cluster.log.wal import SEGMENT_BYTES
-from neuro.cluster.log.writer import Writer
+from neuro.cluster.log.wal_writer import Writer
 from neuro.cluster.member.applier import Applier
-from neuro.cluster.member.ballot import Ballot
-from neuro.cluster.member.changes import change_members, transfer_leadership
-from neuro.cluster.member.control import blocks_growth
-from neuro.cluster.member.deadline import DeadlineTimer
-from neuro.cluster.member.group_version import GroupVersion
+from neuro.cluster.member.cluster_version import GroupVersion
+from neuro.cluster.member.deadline_timer import DeadlineTimer
 from neuro.cluster.member.housekeeping import Housekeeper
-from neuro.cluster.member.messenger import Messenger
+from neuro.cluster.member.membership_changes import change_members, transfer_leadership
+from neuro.cluster.member.message_router import Messenger
+from neuro.cluster.member.pending_requests import Intake, SubmissionDesk, refuse_all
 from neuro.cluster.member.replica import (
     REPLICA_TIMEOUT_MS,
     Alarm,
@@ -49,12 +48,13 @@ from neuro.cluster.member.replica import (
     StateMachine,
     Waiter,
 )
-from neuro.cluster.member.reporter import describe_member, describe_snapshot
-from neuro.cluster.member.seam import MemberTransport, SnapshotOffer, find_peers
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.member.snapshotter import Snapshotter
-from neuro.cluster.member.submission import Intake, SubmissionDesk, refuse_all
-from neuro.cluster.member.waiting import Conditions, Waiting
+from neuro.cluster.member.status_reporter import describe_member, describe_snapshot
+from neuro.cluster.member.system_state import blocks_growth
+from neuro.cluster.member.transport_api import MemberTransport, SnapshotOffer, find_peers
+from neuro.cluster.member.vote_gate import Ballot
+from neuro.cluster.member.waiters import Conditions, Waiting
 from neuro.errors import NeuroCacheError
 from neuro.raft import (
     NOBODY,

@@ -11,13 +11,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from neuro.cluster.member.changes import find_level_peers
-from neuro.cluster.member.control import (
-    encode_alarm,
-    encode_client_address,
-    encode_hash,
-    encode_hash_request,
-)
+from neuro.cluster.member.membership_changes import find_level_peers
 from neuro.cluster.member.replica import (
     Alarm,
     AlarmKind,
@@ -25,8 +19,14 @@ from neuro.cluster.member.replica import (
     StateCorrupt,
     split_member_address,
 )
-from neuro.cluster.member.reporter import Reporter
-from neuro.config.kinds import CLIENT_PORT_BASE
+from neuro.cluster.member.status_reporter import Reporter
+from neuro.cluster.member.system_state import (
+    encode_alarm,
+    encode_client_address,
+    encode_hash,
+    encode_hash_request,
+)
+from neuro.config.value_types import CLIENT_PORT_BASE
 from neuro.errors import UnitError
 from neuro.raft import InvalidTransfer, RaftError, Role
 from neuro.units import format_address, parse_address
@@ -34,8 +34,8 @@ from neuro.units import format_address, parse_address
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.member.control import HashCheck
     from neuro.cluster.member.driver import Driver
+    from neuro.cluster.member.system_state import HashCheck
     from neuro.raft import NodeId
 
 RECLAIM_PAUSE_MS = 10_000

@@ -32,7 +32,7 @@ from neuro.raft import (
     Role,
     Term,
 )
-from neuro.raft.values import dataclass as value
+from neuro.raft.value_decorator import dataclass as value
 
 ResultT_co = TypeVar("ResultT_co", covariant=True)
 ResultT_contra = TypeVar("ResultT_contra", contravariant=True)
@@ -165,7 +165,7 @@ class ReplicaStatus:
     """How far the others are; only a leader knows."""
     version: int = 1
     versions: Mapping[NodeId, int] = field(default_factory=dict)
-    """What the group uses, and what each member knows, see `neuro.cluster.versions`."""
+    """What the group uses, and what each member knows, see `neuro.cluster.feature_versions`."""
 
 
 class ReplicaListener(Protocol):

@@ -17,12 +17,12 @@ from typing import Any, Final
 
 import msgpack
 
-from neuro.cluster.machine import KeyValueMachine, Outcome
+from neuro.cluster.kv import KeyValueMachine, Outcome
 from neuro.cluster.metadata import COMMAND_MARK, MetadataMachine
-from neuro.cluster.metadata.machine import CHAIN_START
-from neuro.cluster.metadata.pieces import gather_shards, load_piece
-from neuro.cluster.metadata.records import PatternRecord, SecretRecord
-from neuro.cluster.metadata.registry import SHARD_COUNT
+from neuro.cluster.metadata.auxiliary_tables import PatternRecord, SecretRecord
+from neuro.cluster.metadata.node_registry import SHARD_COUNT
+from neuro.cluster.metadata.snapshot_chunks import gather_shards, load_piece
+from neuro.cluster.metadata.state_machine import CHAIN_START
 from neuro.raft import Entry
 
 MAGIC: Final = b"NCS1"  # the key-value store's first byte is below 0x09

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from neuro.cluster.versions import VERSION
+from neuro.cluster.feature_versions import VERSION
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,13 +12,13 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.checks import check
 from neuro.cluster.log.disk import PIECE_BYTES, DiskFull
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
 from neuro.cluster.log.snapshots import StoredSnapshot
 from neuro.cluster.member.housekeeping import RECLAIM_PAUSE_MS
 from neuro.cluster.member.replica import NoSpace, ReplicaError, ReplicaStopped, StateCorrupt
-from neuro.cluster.member.seam import SnapshotOffer
+from neuro.cluster.member.transport_api import SnapshotOffer
+from neuro.invariants import check
 
 if TYPE_CHECKING:
     from neuro.cluster.member.driver import Driver

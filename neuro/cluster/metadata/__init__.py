@@ -7,7 +7,7 @@ clock, opens a file or draws a random number: equal logs give equal bytes of sta
 from __future__ import annotations
 
 from neuro.cluster.metadata.commands import COMMAND_MARK, Op, make_command
-from neuro.cluster.metadata.machine import MetadataMachine
-from neuro.cluster.metadata.registry import NodeRecord
+from neuro.cluster.metadata.node_registry import NodeRecord
+from neuro.cluster.metadata.state_machine import MetadataMachine
 
 __all__ = ["COMMAND_MARK", "MetadataMachine", "NodeRecord", "Op", "make_command"]

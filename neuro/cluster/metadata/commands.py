@@ -9,9 +9,9 @@ Plain records instead of msgpack: one command names thousands of objects. Never 
     LEAVE     nothing
     CHANGES   count of announced 4, announced (60 each), withdrawn (16 each)
     COUNTS    key and count (20 each)
-    PURGE     a purge message, see neuro.cache.purging.purge
+    PURGE     a purge message, see neuro.cache.purge_rule
     APPLIED   purge position 8
-    PATTERNS  start of the newest one in wall seconds 8, patterns, see neuro.cache.habits.patterns
+    PATTERNS  start of the newest one in wall seconds 8, patterns, see neuro.cluster.metadata.access_patterns
     SECRET    expected revision 8, length of the name 1, name, value; see SecretRecord
 """
 

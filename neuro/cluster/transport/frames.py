@@ -28,13 +28,13 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, NoReturn
 
-from neuro.cluster.member.seam import SnapshotOffer
+from neuro.cluster.feature_versions import FIRST_VERSION, VERSION
+from neuro.cluster.member.transport_api import SnapshotOffer
 from neuro.cluster.transport.channel import MessageMalformed, PeerRefused
 from neuro.cluster.transport.codec import INTEGER_MAX, decode_message, encode_message
-from neuro.cluster.versions import FIRST_VERSION, VERSION
+from neuro.framing import FRAME_BYTES_MAX, HEADER_BYTES, FrameDecoder, FrameEncoder
 from neuro.raft import Message, NodeId
 from neuro.raft.messages import InstallSnapshot
-from neuro.wire import FRAME_BYTES_MAX, HEADER_BYTES, FrameDecoder, FrameEncoder
 
 PROTOCOL_VERSION: Final = 2
 HELLO_BYTES_MAX: Final = 4_096
@@ -226,7 +226,7 @@ def check_mark(frame: Frame, member: Member) -> None:
 
 
 def read_version(frame: Frame) -> int:
-    """What the sender of a frame says that it knows (`neuro.cluster.versions`)."""
+    """What the sender of a frame says that it knows (`neuro.cluster.feature_versions`)."""
     return _integer(frame.get("v", FIRST_VERSION))
 
 

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from typing import Final, Protocol
 
-from neuro.cluster.member.seam import MemberReceiver, SnapshotOffer
+from neuro.cluster.member.transport_api import MemberReceiver, SnapshotOffer
 from neuro.cluster.transport.channel import Channel, MessageMalformed, PeerRefused, TransportError
 from neuro.cluster.transport.frames import (
     PROTOCOL_VERSION,

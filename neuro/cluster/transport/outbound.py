@@ -19,11 +19,11 @@ from typing import Any, Final
 
 from neuro.cluster.transport.channel import TransportError
 from neuro.cluster.transport.codec import encode_message, weigh_message
-from neuro.cluster.transport.dialog import Dialog, Hub
 from neuro.cluster.transport.frames import MESSAGES_PER_FRAME_MAX, Lane
+from neuro.cluster.transport.outbound_handshake import Dialog, Hub
 from neuro.errors import FrameError, UnitError
+from neuro.framing import FRAME_BYTES_MAX, ITEM_COUNT_MAX
 from neuro.raft import Message, NodeId
-from neuro.wire import FRAME_BYTES_MAX, ITEM_COUNT_MAX
 
 _log = logging.getLogger("neuro.cluster.transport")
 

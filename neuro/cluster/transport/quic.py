@@ -26,10 +26,7 @@ from aioquic.quic.connection import QuicConnection
 from aioquic.quic.packet import QuicErrorCode
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from neuro.checks import check
-from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRefused
-from neuro.cluster.transport.settings import TransportSettings
-from neuro.cluster.trust.ca import (
+from neuro.cluster.pki.ca import (
     CertificateError,
     TlsFiles,
     is_witness,
@@ -37,7 +34,10 @@ from neuro.cluster.trust.ca import (
     make_server_context,
     read_identity,
 )
-from neuro.cluster.trust.identities import Trust
+from neuro.cluster.pki.trust_store import Trust
+from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRefused
+from neuro.cluster.transport.settings import TransportSettings
+from neuro.invariants import check
 from neuro.raft import NodeId
 from neuro.units import Address
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from neuro.cluster.feature_versions import VERSION
+from neuro.cluster.pki.ca import TlsFiles
 from neuro.cluster.transport.channel import InsecureTransport
 from neuro.cluster.transport.frames import Member
-from neuro.cluster.trust.ca import TlsFiles
-from neuro.cluster.versions import VERSION
 from neuro.units import Address
 
 

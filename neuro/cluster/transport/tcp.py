@@ -15,9 +15,7 @@ import weakref
 from collections.abc import Callable
 from typing import cast
 
-from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRefused
-from neuro.cluster.transport.settings import TransportSettings
-from neuro.cluster.trust.ca import (
+from neuro.cluster.pki.ca import (
     CertificateError,
     is_witness,
     make_client_context,
@@ -25,8 +23,10 @@ from neuro.cluster.trust.ca import (
     read_identity,
     reload,
 )
-from neuro.cluster.trust.identities import Trust
-from neuro.door import Door, bind_listener
+from neuro.cluster.pki.trust_store import Trust
+from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRefused
+from neuro.cluster.transport.settings import TransportSettings
+from neuro.listener import Door, bind_listener
 from neuro.raft import NodeId
 from neuro.units import Address
 

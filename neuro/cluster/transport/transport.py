@@ -17,11 +17,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, cast
 
-from neuro.checks import check
 from neuro.cluster.member.replica import split_member_address
-from neuro.cluster.member.seam import MemberReceiver, SnapshotOffer, SnapshotSource
+from neuro.cluster.member.transport_api import MemberReceiver, SnapshotOffer, SnapshotSource
 from neuro.cluster.transport.channel import Carrier, Channel, PeerRefused, TransportError
-from neuro.cluster.transport.dialog import Dialog, Hub
 from neuro.cluster.transport.frames import (
     Frame,
     Hello,
@@ -34,8 +32,10 @@ from neuro.cluster.transport.frames import (
 )
 from neuro.cluster.transport.inbound import Inbound
 from neuro.cluster.transport.outbound import DialState, PeerLink
+from neuro.cluster.transport.outbound_handshake import Dialog, Hub
 from neuro.cluster.transport.settings import TransportSettings
 from neuro.errors import FrameError, UnitError
+from neuro.invariants import check
 from neuro.raft import Message, NodeId
 
 LISTEN_RETRY_S: Final = 1.0

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from neuro.config.kinds import BOOLEAN, DURATION, INTEGER, SIZE, choice
 from neuro.config.option import option
+from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, SIZE, choice
 
 _MIB = 1 << 20
 _GIB = 1 << 30

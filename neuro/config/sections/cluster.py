@@ -9,7 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.kinds import (
+from neuro.config.option import Values, option
+from neuro.config.value_types import (
     ADDRESS,
     BOOLEAN,
     CLIENT_PORT_BASE,
@@ -22,7 +23,6 @@ from neuro.config.kinds import (
     Peer,
     choice,
 )
-from neuro.config.option import Values, option
 from neuro.units import Address
 
 _RAFT_PORT_BASE = 7000

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.config.kinds import ADDRESSES, DURATION, INTEGER, NAME, PATH, Kind
 from neuro.config.option import option
-from neuro.config.sites.kinds import NETWORK, Network
+from neuro.config.sites.site_value_types import NETWORK, Network
+from neuro.config.value_types import ADDRESSES, DURATION, INTEGER, NAME, PATH, Kind
 from neuro.errors import UnitError
 from neuro.units import Address
 

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 from urllib.parse import urlsplit
 
-from neuro.config.kinds import BOOLEAN, DURATION, PATH, Kind, choice
 from neuro.config.option import option
+from neuro.config.value_types import BOOLEAN, DURATION, PATH, Kind, choice
 from neuro.errors import UnitError
 
 if TYPE_CHECKING:

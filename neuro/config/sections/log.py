@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.kinds import BOOLEAN, INTEGER, ORIGIN_URL, PATH, choice
 from neuro.config.option import option
+from neuro.config.value_types import BOOLEAN, INTEGER, ORIGIN_URL, PATH, choice
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

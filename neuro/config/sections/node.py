@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.kinds import BOOLEAN, DURATION, INTEGER, NAME, PATH, SIZE
+from neuro.config.cache_sizing import SIZE_BYTES_MAX, SIZE_BYTES_MIN, choose_size_bytes
 from neuro.config.option import option
-from neuro.config.sizes import SIZE_BYTES_MAX, SIZE_BYTES_MIN, choose_size_bytes
+from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, PATH, SIZE
 
 _HOUR_MS = 3_600_000
 NODE_ID_MAX = 255

@@ -1,7 +1,7 @@
 """The options of the policy: what matters to an operator, and what a node may do for it by itself.
 
 Owns that part of the schema; `schema` puts it beside the others. What the words mean in figures is
-said in neuro.policy.words.
+said in neuro.tuning.core.presets.
 """
 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
@@ -12,8 +12,8 @@ import math
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.kinds import BOOLEAN, INTEGER, ONE_IN, PATH, SIZE, Kind, choice
 from neuro.config.option import option
+from neuro.config.value_types import BOOLEAN, INTEGER, ONE_IN, PATH, SIZE, Kind, choice
 from neuro.errors import UnitError
 
 ORIGIN_COST_PRESETS = ("low", "normal", "high")

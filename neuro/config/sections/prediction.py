@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from neuro.config.kinds import BOOLEAN, INTEGER, URL_PATTERNS
 from neuro.config.option import option
+from neuro.config.value_types import BOOLEAN, INTEGER, URL_PATTERNS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

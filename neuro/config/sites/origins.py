@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from neuro.config.kinds import DURATION, HOST_FIELD, INTEGER, choice
-from neuro.config.sites.kinds import STATUS, TARGET, StatusRange, array
-from neuro.config.table import setting
+from neuro.config.sites.site_value_types import STATUS, TARGET, StatusRange, array
+from neuro.config.toml_table import setting
+from neuro.config.value_types import DURATION, HOST_FIELD, INTEGER, choice
 
 _HOUR_MS = 3_600_000
 _INHERITED = "inherited from `[origin]`"

@@ -13,10 +13,19 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.kinds import BOOLEAN, DURATION, INTEGER, NAME, ONE_IN, PATH, choice
 from neuro.config.secret import read_secret
-from neuro.config.sites.clients import find_password_fault
-from neuro.config.sites.kinds import (
+from neuro.config.sites.client_rules import find_password_fault
+from neuro.config.sites.patterns import (
+    ALLOWED_HEADER_PATTERN,
+    CONSTANT_VALUE,
+    COOKIE_PATTERN,
+    EXACT_HEADER,
+    HEADER_PATTERN,
+    PATH_PATTERN,
+    find_reference_error,
+    find_variable_error,
+)
+from neuro.config.sites.site_value_types import (
     CORS_ORIGIN,
     MEDIA_TYPE,
     NETWORK,
@@ -29,17 +38,8 @@ from neuro.config.sites.kinds import (
     array,
     mapping,
 )
-from neuro.config.sites.patterns import (
-    ALLOWED_HEADER_PATTERN,
-    CONSTANT_VALUE,
-    COOKIE_PATTERN,
-    EXACT_HEADER,
-    HEADER_PATTERN,
-    PATH_PATTERN,
-    find_reference_error,
-    find_variable_error,
-)
-from neuro.config.table import setting, tables
+from neuro.config.toml_table import setting, tables
+from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, ONE_IN, PATH, choice
 from neuro.errors import ConfigError
 
 Fault = tuple[str, str]

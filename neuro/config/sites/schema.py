@@ -11,19 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from neuro.config.kinds import (
-    BOOLEAN,
-    DURATION,
-    HOST_FIELD,
-    INTEGER,
-    NAME,
-    PATH,
-    SERVER_NAME,
-    SIZE,
-    choice,
-)
-from neuro.config.sites.clients import ClientRule, OverloadConfig
-from neuro.config.sites.kinds import HOST_PATTERN, ORIGIN, OriginEntry, array
+from neuro.config.sites.client_rules import ClientRule, OverloadConfig
 from neuro.config.sites.origins import (
     BalanceConfig,
     BreakerConfig,
@@ -55,7 +43,19 @@ from neuro.config.sites.rules import (
     StaleRule,
     TtlRule,
 )
-from neuro.config.table import setting, table, tables
+from neuro.config.sites.site_value_types import HOST_PATTERN, ORIGIN, OriginEntry, array
+from neuro.config.toml_table import setting, table, tables
+from neuro.config.value_types import (
+    BOOLEAN,
+    DURATION,
+    HOST_FIELD,
+    INTEGER,
+    NAME,
+    PATH,
+    SERVER_NAME,
+    SIZE,
+    choice,
+)
 
 DEFAULT_HOST = "*"
 _INHERITED = "inherited from `[cache]`"

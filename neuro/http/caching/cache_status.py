@@ -8,8 +8,8 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
-from neuro.http.structured import is_structured_token, serialize_string
-from neuro.records import record
+from neuro.http.structured_fields import is_structured_token, serialize_string
+from neuro.record_decorator import record
 
 CACHE_NAME: Final = b"NeuroCache"
 # The values of `fwd` that RFC 9211 section 2.2 registers.

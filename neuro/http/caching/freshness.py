@@ -11,7 +11,7 @@ from functools import lru_cache
 from math import sqrt
 from typing import Final
 
-from neuro.http.caching.directives import (
+from neuro.http.caching.cache_control import (
     DEFAULT_TARGETS,
     DELTA_SECONDS_MAX,
     REMEMBERED_MAX,
@@ -21,9 +21,9 @@ from neuro.http.caching.directives import (
     spoken_fields,
 )
 from neuro.http.dates import format_date, parse_date_s
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 from neuro.http.semantics import HEURISTIC_STATUSES
-from neuro.records import record
+from neuro.record_decorator import record
 
 EXPIRES: Final = "expires"
 HEURISTIC: Final = "heuristic"

@@ -9,10 +9,10 @@ from typing import Final
 from urllib.parse import urljoin, urlsplit
 
 from neuro.errors import HttpSyntaxError
-from neuro.http import structured
-from neuro.http.caching.deception import STATIC_SUFFIXES
+from neuro.http import structured_fields
+from neuro.http.caching.cache_deception import STATIC_SUFFIXES
 from neuro.http.caching.validation import stored_etag
-from neuro.http.fields import Fields, is_field_value
+from neuro.http.headers import Fields, is_field_value
 from neuro.http.semantics import is_non_error, is_safe, is_successful
 
 REPEAT_STATUSES: Final = frozenset((301, 307, 308))
@@ -112,13 +112,13 @@ def parse_groups(fields: Fields, name: bytes = CACHE_GROUPS) -> tuple[bytes, ...
     if value is None:
         return ()
     try:
-        members = structured.parse_list(value)
+        members = structured_fields.parse_list(value)
     except HttpSyntaxError:
         return ()
     texts = (
         member.value.encode("ascii")
         for member in members
-        if isinstance(member, structured.Item) and isinstance(member.value, str)
+        if isinstance(member, structured_fields.Item) and isinstance(member.value, str)
     )
     return tuple(dict.fromkeys(text for text in texts if len(text) <= GROUP_BYTES_MAX))[:GROUPS_MAX]
 

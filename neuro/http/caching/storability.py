@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from neuro.http.caching.directives import (
+from neuro.http.caching.cache_control import (
     DEFAULT_TARGETS,
     REMEMBERED_MAX,
     Directives,
@@ -17,14 +17,14 @@ from neuro.http.caching.directives import (
     spoken_fields,
 )
 from neuro.http.caching.vary import parse_vary
-from neuro.http.fields import Fields
+from neuro.http.headers import Fields
 from neuro.http.semantics import (
     FORBIDDEN_STATUSES,
     HEURISTIC_STATUSES,
     REQUEST_FAULT_STATUSES,
     UNDERSTOOD_STATUSES,
 )
-from neuro.records import record
+from neuro.record_decorator import record
 
 # -- A rule that decided something: its word, where it is written, and what it says. It exists so
 # that a verdict carries its own reason: whoever explains a decision reads it from the decision, and

@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from neuro.http.fields import FieldLine, Fields
+from neuro.http.headers import FieldLine, Fields
 
 SURROGATE_CONTROL: Final = b"surrogate-control"
 DEVICE_TOKEN: Final = b"NeuroCache"

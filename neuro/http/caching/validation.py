@@ -10,10 +10,10 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from neuro.http.caching.directives import DEFAULT_TARGETS, response_directives
+from neuro.http.caching.cache_control import DEFAULT_TARGETS, response_directives
 from neuro.http.caching.freshness import single_date_s
 from neuro.http.dates import parse_date_s
-from neuro.http.fields import FieldLine, Fields, split_list
+from neuro.http.headers import FieldLine, Fields, split_list
 from neuro.http.proxying.hop_by_hop import remove_unstorable
 
 _ENTITY_TAG: Final = re.compile(rb'(W/)?"[\x21\x23-\x7e\x80-\xff]*"')

@@ -14,7 +14,7 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from neuro.http.fields import Fields, is_token, split_list
+from neuro.http.headers import Fields, is_token, split_list
 
 _BLANK: Final = b" \t"
 _LANGUAGE: Final = b"accept-language"

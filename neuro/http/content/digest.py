@@ -10,10 +10,10 @@ import hashlib
 from typing import TYPE_CHECKING, Final
 
 from neuro.errors import HttpSyntaxError
-from neuro.http import structured
+from neuro.http import structured_fields
 
 if TYPE_CHECKING:
-    from neuro.http.fields import Fields
+    from neuro.http.headers import Fields
 
 # Of several stated digests the strongest is checked. Source: RFC 9530 section 5.
 _ALGORITHMS: Final = ("sha-512", "sha-256")
@@ -55,11 +55,11 @@ def stated_digest(status: int, fields: Fields) -> BodyDigest | None:
         if value is None:
             continue
         try:
-            members = structured.parse_dictionary(value)
+            members = structured_fields.parse_dictionary(value)
         except HttpSyntaxError:
             continue
         for algorithm in _ALGORITHMS:
             member = members.get(algorithm)
-            if isinstance(member, structured.Item) and isinstance(member.value, bytes):
+            if isinstance(member, structured_fields.Item) and isinstance(member.value, bytes):
                 return BodyDigest(algorithm, member.value)
     return None

@@ -14,8 +14,8 @@ from typing import Final
 from neuro.http.caching.freshness import single_date_s
 from neuro.http.caching.validation import stored_etag, strongly_equal
 from neuro.http.dates import parse_date_s
-from neuro.http.fields import Fields, split_list
-from neuro.records import record
+from neuro.http.headers import Fields, split_list
+from neuro.record_decorator import record
 
 RANGES_MAX: Final = 64
 """Ranges in one request; beyond, the whole is sent. Readers of large documents ask for a dozen."""

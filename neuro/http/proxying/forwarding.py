@@ -12,12 +12,10 @@ from functools import lru_cache
 from typing import Final
 from urllib.parse import urlsplit
 
-from neuro.http.caching.directives import parse_delta_seconds
+from neuro.http.caching.cache_control import parse_delta_seconds
 from neuro.http.caching.freshness import with_date
-from neuro.http.fields import Fields
-from neuro.http.proxying.cookie_names import without_own_cookies
-from neuro.http.proxying.hop_by_hop import HOP_BY_HOP, PROXY_FIELDS, remove_hop_by_hop
-from neuro.http.proxying.request_names import (
+from neuro.http.headers import Fields
+from neuro.http.proxying.header_classes import (
     ADDRESSES,
     HOSTS,
     PORTS,
@@ -27,7 +25,9 @@ from neuro.http.proxying.request_names import (
     is_internal,
     is_url_claim,
 )
-from neuro.records import record
+from neuro.http.proxying.hop_by_hop import HOP_BY_HOP, PROXY_FIELDS, remove_hop_by_hop
+from neuro.http.proxying.ignored_cookies import without_own_cookies
+from neuro.record_decorator import record
 
 _TRACES: Final = frozenset((b"cdn-loop", b"via"))
 _REWRITTEN: Final = frozenset(

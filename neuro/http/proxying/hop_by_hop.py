@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
-from neuro.http.fields import Fields, split_list
+from neuro.http.headers import Fields, split_list
 
 # RFC 9110 section 7.6.1, with the historical Keep-Alive and Proxy-Connection; TE and Trailer
 # because the next hop negotiates anew. HTTP2-Settings goes with the Upgrade it belongs to.

@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from neuro.http.caching.cache_status import CACHE_NAME
-from neuro.http.structured import serialize_string
+from neuro.http.structured_fields import serialize_string
 
 if TYPE_CHECKING:
-    from neuro.http.fields import Fields
+    from neuro.http.headers import Fields
 
 PROXY_STATUS: Final = b"Proxy-Status"
 

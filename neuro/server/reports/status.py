@@ -9,34 +9,34 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from neuro.cache.explaining.question import parse_question
-from neuro.cache.purging.purge import PurgeInvalid
-from neuro.cache.purging.request import parse_document
-from neuro.server.cluster.group import GroupHand
-from neuro.server.reports.attention import find_attention
-from neuro.server.reports.watch import OBJECTS_HOST
+from neuro.cache.purge_rule import PurgeInvalid
+from neuro.cluster.service.membership_admin import GroupHand
+from neuro.proxy.explain_request import parse_question
+from neuro.purge.request import parse_document
+from neuro.server.reports.alerts import find_attention
+from neuro.server.reports.stats_sampler import OBJECTS_HOST
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES, OUTCOMES, NodeMetrics
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-    from neuro.cache.explaining.question import Question
     from neuro.clock import Clock
-    from neuro.edge.ahead.prediction import Prediction
-    from neuro.edge.fetch.costs import Costs
-    from neuro.edge.purge.purger import Purger
-    from neuro.edge.site.table import SiteTable
-    from neuro.server.cluster.group import Control
-    from neuro.server.cluster.shared_cache import SharedCache
-    from neuro.server.models.keeper import ModelKeeper
-    from neuro.server.policy import NodePolicy
+    from neuro.cluster.service.membership_admin import Control
+    from neuro.cluster.service.status import StoreStatus
+    from neuro.prefetch.model_sync import ModelKeeper
+    from neuro.prefetch.scheduler import Prediction
+    from neuro.proxy.explain_request import Question
+    from neuro.proxy.origin_cost import Costs
+    from neuro.proxy.site_table import SiteTable
+    from neuro.purge.purger import Purger
+    from neuro.rollout.commands import Orders
     from neuro.server.reload import Reloader
-    from neuro.server.reports.numbers import SiteNumbers
-    from neuro.server.reports.room import RoomWatch
-    from neuro.server.reports.store_status import StoreStatus
-    from neuro.server.reports.watch import NodeWatch
-    from neuro.server.revisions.orders import Orders
-    from neuro.telemetry.access_tap import AccessTap
+    from neuro.server.reports.capacity_monitor import RoomWatch
+    from neuro.server.reports.site_analytics import SiteNumbers
+    from neuro.server.reports.stats_sampler import NodeWatch
+    from neuro.server.shared_cache import SharedCache
+    from neuro.telemetry.access_log_tail import AccessTap
+    from neuro.tuning.service import NodePolicy
 
 SCHEMA_VERSION = 2
 ATTENTION_MINUTES = 3

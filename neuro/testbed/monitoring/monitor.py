@@ -19,7 +19,11 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.free_ports import reserve_port
-from neuro.testbed.monitoring.outside import OutsidePorts, choose_outside_ports, run_outside
+from neuro.testbed.monitoring.prometheus_grafana import (
+    OutsidePorts,
+    choose_outside_ports,
+    run_outside,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -10,7 +10,7 @@ import torch
 from torch.nn import functional
 
 from neuro.train.adam import Adam
-from neuro.train.gpt.network import Gpt2, GptConfig
+from neuro.train.gpt.model import Gpt2, GptConfig
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

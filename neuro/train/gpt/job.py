@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.train.job import Teller, TooLittle, run_job
-from neuro.train.logs import read_logs
+from neuro.train.log_reader import read_logs
 
 if TYPE_CHECKING:
-    from neuro.train.gpt.sequences import History
+    from neuro.train.gpt.dataset import History
 
 VISITS_MIN: Final = 100
 URLS_MIN: Final = 20
@@ -42,24 +42,24 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
 
     import torch  # noqa: PLC0415 (takes seconds: only when there is something to learn)
 
-    from neuro.predict.model_card import ModelCard  # noqa: PLC0415
-    from neuro.predict.model_folder import ModelFolder  # noqa: PLC0415
-    from neuro.predict.onnx_expert import SPECIAL_COUNT, OnnxExpert  # noqa: PLC0415
-    from neuro.train.gpt import contest, sequences  # noqa: PLC0415
+    from neuro.prefetch.predictors.model_card import ModelCard  # noqa: PLC0415
+    from neuro.prefetch.predictors.model_store import ModelFolder  # noqa: PLC0415
+    from neuro.prefetch.predictors.onnx_inference import SPECIAL_COUNT, OnnxExpert  # noqa: PLC0415
+    from neuro.train.gpt import dataset, evaluation  # noqa: PLC0415
     from neuro.train.gpt.fitting import EPOCHS, fit  # noqa: PLC0415
-    from neuro.train.gpt.network import GptConfig  # noqa: PLC0415
-    from neuro.train.gpt.onnx_file import write_model  # noqa: PLC0415
+    from neuro.train.gpt.model import GptConfig  # noqa: PLC0415
+    from neuro.train.gpt.onnx_export import write_model  # noqa: PLC0415
 
     torch.set_num_threads(1)
-    since_s = sequences.split_by_time(history)
-    tokens = sequences.choose_vocabulary(history, since_s)
+    since_s = dataset.split_by_time(history)
+    tokens = dataset.choose_vocabulary(history, since_s)
     url_count = int((tokens >= SPECIAL_COUNT).sum())
     if url_count < URLS_MIN:
         raise TooLittle(
             f"not enough training data: {url_count} URLs were requested by several clients, and "
             f"at least {URLS_MIN} are required"
         )
-    visits = sequences.make_sequences(history, tokens, since_s)
+    visits = dataset.make_sequences(history, tokens, since_s)
     config = GptConfig(vocab_size=url_count + SPECIAL_COUNT)
     network = fit(
         visits,
@@ -74,7 +74,7 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
             names[token - SPECIAL_COUNT] = history.urls[url]
     card = ModelCard(tuple(names), config.n_positions, {})
     expert = OnnxExpert(write_model(network, card))
-    verdict = contest.compete(
+    verdict = evaluation.compete(
         history, tokens, expert, since_s, lambda share: teller.step("compete", share)
     )
     report = {
@@ -97,7 +97,7 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
 
 def read_history(files: list[Path], teller: Teller) -> tuple[History, dict[str, Any]]:
     """The visits of all logs, and how many lines there were."""
-    from neuro.train.gpt.sequences import HistoryReader  # noqa: PLC0415 (numpy may be missing)
+    from neuro.train.gpt.dataset import HistoryReader  # noqa: PLC0415 (numpy may be missing)
 
     collected = HistoryReader()
     told = read_logs(files, collected.take, teller)

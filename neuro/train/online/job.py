@@ -11,9 +11,9 @@ import os
 import sys
 from typing import Final
 
-from neuro.policy.advisers import read_adviser, write_adviser
-from neuro.policy.practice import Step
 from neuro.train.online.update import improve
+from neuro.tuning.core.exploration import Step
+from neuro.tuning.core.learned_policy import read_adviser, write_adviser
 
 NICENESS: Final = 15
 """Updates yield the CPU to serving."""

@@ -15,19 +15,19 @@ from typing import TYPE_CHECKING
 
 import torch
 
-from neuro.policy.adviser import CHOICE_COUNTS, INPUT_COUNT, RULE
-from neuro.policy.advisers import path_of, read_adviser
-from neuro.train.policy.drawing import KINDS, draw_scenario
+from neuro.train.policy.annotated_trace import foresee
 from neuro.train.policy.environment import AdviserEnvironment
-from neuro.train.policy.judge import gain
-from neuro.train.policy.sites import draw_visits
-from neuro.train.policy.traffic import foresee
-from neuro.train.policy.weights import write_network
-from neuro.train.ppo.settings import PpoSettings
+from neuro.train.policy.evaluation import gain
+from neuro.train.policy.scenario_sampler import KINDS, draw_scenario
+from neuro.train.policy.synthetic_sites import draw_visits
+from neuro.train.policy.weights_io import write_network
+from neuro.train.ppo.hyperparameters import PpoSettings
 from neuro.train.ppo.trainer import train
+from neuro.tuning.core.learned_policy import path_of, read_adviser
+from neuro.tuning.core.policy_api import CHOICE_COUNTS, INPUT_COUNT, RULE
 
 if TYPE_CHECKING:
-    from neuro.train.policy.traffic import Traffic
+    from neuro.train.policy.annotated_trace import Traffic
 
 SITE_COUNT = 12
 SITE_REQUESTS = 6_000

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 import gymnasium
 import numpy as np
 
-from neuro.policy.adviser import CHOICE_COUNTS, INPUT_COUNT
 from neuro.train.policy.episodes import OBSERVATION_MAX, Episodes
+from neuro.tuning.core.policy_api import CHOICE_COUNTS, INPUT_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 class AdviserEnvironment(gymnasium.Env[np.ndarray, np.ndarray]):
     """Each episode is one of the scenarios, drawn by the seed.
 
-    Observation: `neuro.policy.adviser.Observation` as numbers, float32 [INPUT_COUNT].
+    Observation: `neuro.tuning.core.policy_api.Observation` as numbers, float32 [INPUT_COUNT].
     Action: places in `CAUTIONS` (renewals), `CAUTIONS` (what may come next), and in `DARINGS` for
         each kind of object.
     Reward: waits spared less outdated answers and origin work, a request, against the rule.

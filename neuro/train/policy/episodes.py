@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 
-from neuro.policy.adviser import RULE, Action
 from neuro.train.policy.scenario import Play
+from neuro.tuning.core.policy_api import RULE, Action
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -11,9 +11,9 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from neuro.policy.advisers import path_of, read_adviser
 from neuro.train.job import Teller, TooLittle, run_job
-from neuro.train.logs import read_logs
+from neuro.train.log_reader import read_logs
+from neuro.tuning.core.learned_policy import path_of, read_adviser
 
 
 def main(words: list[str] | None = None) -> int:
@@ -31,7 +31,7 @@ def main(words: list[str] | None = None) -> int:
 
 def run(options: argparse.Namespace) -> dict[str, Any]:
     """The whole work."""
-    from neuro.train.policy.own_traffic import REQUESTS_MIN, VisitReader  # noqa: PLC0415 (numpy)
+    from neuro.train.policy.log_dataset import REQUESTS_MIN, VisitReader  # noqa: PLC0415 (numpy)
 
     adviser = read_adviser(options.start.read_bytes())
     teller, reader = Teller(), VisitReader()
@@ -45,7 +45,7 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
 
     import torch  # noqa: PLC0415 (takes seconds: only when there is something to learn)
 
-    from neuro.train.policy.lesson import STEPS, teach  # noqa: PLC0415
+    from neuro.train.policy.fine_tune import STEPS, teach  # noqa: PLC0415
 
     torch.set_num_threads(1)
     lesson = teach(

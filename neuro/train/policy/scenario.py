@@ -12,20 +12,20 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.policy.adviser import RULE, Action
-from neuro.policy.policy import WINDOW_REQUESTS, WINDOW_S, Fetches, Figures, Policy, Said
-from neuro.policy.staleness import KINDS
-from neuro.policy.words import price_of
-from neuro.predict.price import Budgets
-from neuro.train.policy.cache import Bill, SimulatedCache
+from neuro.prefetch.predictors.prefetch_budget import Budgets
+from neuro.stale.budget import KINDS
+from neuro.train.policy.simulated_cache import Bill, SimulatedCache
+from neuro.tuning.core.controller import WINDOW_REQUESTS, WINDOW_S, Fetches, Figures, Policy, Said
+from neuro.tuning.core.policy_api import RULE, Action
+from neuro.tuning.core.presets import price_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.policy.adviser import Adviser, Observation
-    from neuro.predict.price import Outcomes
-    from neuro.train.policy.cache import Changes
-    from neuro.train.policy.traffic import Traffic
+    from neuro.prefetch.predictors.prefetch_budget import Outcomes
+    from neuro.train.policy.annotated_trace import Traffic
+    from neuro.train.policy.simulated_cache import Changes
+    from neuro.tuning.core.policy_api import Adviser, Observation
 
 WINDOW: Final = WINDOW_REQUESTS
 LOOKS: Final = 5
@@ -123,7 +123,7 @@ class Play:
         return Window(policy.seen, cost, cache.bill.waits - before.waits, fetches, outdated)
 
     def _steer(self) -> None:
-        """As neuro.server.policy does it."""
+        """As neuro.tuning.service does it."""
         knobs, price = self.policy.knobs, self.cache.price
         price.floor = knobs["origin_cost"]
         extra, wasted = knobs["extra_requests"] / 100, knobs["wasted_bytes"] / 100

@@ -14,8 +14,8 @@ from torch import Tensor
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.train.ppo.policy import ActorCritic
-    from neuro.train.ppo.settings import Environment, PpoSettings
+    from neuro.train.ppo.actor_critic import ActorCritic
+    from neuro.train.ppo.hyperparameters import Environment, PpoSettings
 
 _EARLIER_RETURNS = 100
 

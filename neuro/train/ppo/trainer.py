@@ -11,13 +11,13 @@ import torch
 from torch import Tensor
 
 from neuro.train.adam import Adam
-from neuro.train.ppo.policy import ActorCritic
+from neuro.train.ppo.actor_critic import ActorCritic
 from neuro.train.ppo.rollout import Player, Rollout, sum_chosen
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.train.ppo.settings import Environment, PpoSettings
+    from neuro.train.ppo.hyperparameters import Environment, PpoSettings
 
 _KL_TOLERANCE = 1.5
 """The usual slack: an estimate from one minibatch jumps."""

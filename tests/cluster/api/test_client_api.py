@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from neuro.cluster.api import stream as api_stream
-from neuro.cluster.api.requests import Requests
+from neuro.cluster.api.handlers import Requests
+from neuro.cluster.api.json_bytes import make_json_ready, take_bytes
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.api.stream import Streams
-from neuro.cluster.api.values import make_json_ready, take_bytes
 from neuro.cluster.client.client import Client
 from neuro.cluster.client.errors import (
     ClientError,
@@ -30,10 +30,10 @@ from neuro.cluster.client.errors import (
     OutcomeUnknown,
     RequestTimeout,
 )
-from neuro.cluster.machine import Op, make_payload
+from neuro.cluster.kv import Op, make_payload
 from neuro.cluster.member.replica import Alarm, AlarmKind, StateCorrupt
 from neuro.cluster.member.replica import OutcomeUnknown as ReplicaOutcomeUnknown
-from neuro.cluster.trust.ca import (
+from neuro.cluster.pki.ca import (
     init_authority,
     issue_client,
     issue_node,

@@ -15,7 +15,7 @@ import pytest
 
 from neuro.cluster.api.connection import REQUEST_COUNT_MAX, ApiConnection
 from neuro.cluster.api.server import ClientApi
-from neuro.wire import FrameDecoder, FrameEncoder
+from neuro.framing import FrameDecoder, FrameEncoder
 from tests.cluster.member.memory_replica import MemoryGroup
 
 OPS = [

@@ -20,8 +20,8 @@ from neuro.cluster.client.errors import (
     OutcomeUnknown,
     RequestTimeout,
 )
-from neuro.cluster.client.retrying import Attempts, MemberSilent, WatchPlace
-from neuro.cluster.machine import KeyValueMachine, Op, make_payload
+from neuro.cluster.client.retry import Attempts, MemberSilent, WatchPlace
+from neuro.cluster.kv import KeyValueMachine, Op, make_payload
 from neuro.units import Address
 from tests.cluster.api.api_harness import serve
 

@@ -10,15 +10,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from neuro import native
-from neuro.cluster.api.requests import answer_write, make_put_checked
-from neuro.cluster.machine import KeyValueMachine, Op, Outcome, make_payload
+from neuro.cluster.api.handlers import answer_write, make_put_checked
+from neuro.cluster.kv import KeyValueMachine, Op, Outcome, make_payload
 from neuro.cluster.member.applier import Applier
+from neuro.cluster.member.pending_requests import SubmissionDesk, split_batches
 from neuro.cluster.member.replicated_state import ReplicatedState
-from neuro.cluster.member.submission import SubmissionDesk, split_batches
 from neuro.cluster.metadata import commands as metadata
 from neuro.errors import NeuroCacheError
+from neuro.framing import FrameDecoder, FrameEncoder
 from neuro.raft import Entry, EntryKind
-from neuro.wire import FrameDecoder, FrameEncoder
 
 KEYS = st.sampled_from(["a", "a/1", "k" * 31, "k" * 32, "k" * 256, "", "é", "a\n", "k" * 2_000])
 VALUES = st.sampled_from([b"", b"v", bytes(255), bytes(256), bytes(70_000)])

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.api import backlog as api_backlog
+from neuro.cluster.api import backpressure as api_backlog
 from neuro.cluster.api import server as client_api
-from neuro.cluster.api.backlog import UNSENT_BYTES_MAX
+from neuro.cluster.api.backpressure import UNSENT_BYTES_MAX
 from neuro.cluster.client.client import Client
-from neuro.wire import FRAME_BYTES_MAX
+from neuro.framing import FRAME_BYTES_MAX
 from tests.cluster.api.api_harness import Cluster, serve
 from tests.waiting import wait_for
 

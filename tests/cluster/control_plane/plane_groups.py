@@ -15,23 +15,23 @@ from typing import Protocol
 
 import pytest
 
-from neuro.cache.habits.patterns import Patterns
-from neuro.cache.peers.metadata import ControlPlane
 from neuro.clock import SystemClock
-from neuro.cluster.control_plane.etcd_client import EtcdAccess, EtcdClient
-from neuro.cluster.control_plane.etcd_log import EtcdLog
-from neuro.cluster.control_plane.etcd_state import LOG_BYTES_MIN, EtcdUpkeep
-from neuro.cluster.control_plane.group_plane import GroupPlane
-from neuro.cluster.control_plane.group_secrets import GroupSecrets
-from neuro.cluster.control_plane.member import GroupMember, PlaneSettings
+from neuro.cluster.control_plane.control_plane import GroupPlane
+from neuro.cluster.control_plane.node_registration import GroupMember, PlaneSettings
 from neuro.cluster.control_plane.raft_log import RaftLog
+from neuro.cluster.control_plane.secret_store import GroupSecrets
+from neuro.cluster.etcd.client import EtcdAccess, EtcdClient
+from neuro.cluster.etcd.replicated_log import EtcdLog
+from neuro.cluster.etcd.snapshots import LOG_BYTES_MIN, EtcdUpkeep
+from neuro.cluster.kv import Outcome
 from neuro.cluster.log.disk import RealDisk
 from neuro.cluster.log.storage import Founding
-from neuro.cluster.machine import Outcome
 from neuro.cluster.member.driver import Driver
-from neuro.cluster.member.machine_clock import MachineClock
 from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.member.settings import DriverSettings
+from neuro.cluster.member.tick_proposer import MachineClock
+from neuro.cluster.metadata.access_patterns import Patterns
+from neuro.cluster.metadata.directory_api import ControlPlane
 from neuro.raft import Configuration
 from neuro.units import parse_address
 from tests.cluster.member.member_group import FAST, MemoryTransport, Network

@@ -1,4 +1,4 @@
-"""The promises of `neuro.cache.peers.metadata`, kept by every control plane."""
+"""The promises of `neuro.cluster.metadata.directory_api`, kept by every control plane."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cache.habits.patterns import BATCH_BYTES_MAX, AccessPattern, Patterns
-from neuro.cache.peers.metadata import Holding, PurgeRefused, PurgeUncertain, hash_key
-from neuro.cache.purging.purge import Kind, Purge, Selector
-from neuro.cluster.control_plane.group_secrets import GroupSecrets
+from neuro.cache.purge_rule import Kind, Purge, Selector
 from neuro.cluster.control_plane.raft_log import RaftLog
-from neuro.cluster.machine import Op as KeyOp
-from neuro.cluster.machine import make_payload
-from neuro.cluster.machine.outcome import Refusal
+from neuro.cluster.control_plane.secret_store import GroupSecrets
+from neuro.cluster.kv import Op as KeyOp
+from neuro.cluster.kv import make_payload
+from neuro.cluster.kv.command_result import Refusal
 from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.metadata import Op, commands, limits, make_command
+from neuro.cluster.metadata.access_patterns import BATCH_BYTES_MAX, AccessPattern, Patterns
+from neuro.cluster.metadata.auxiliary_tables import ANY_REVISION, SecretRecord
 from neuro.cluster.metadata.commands import pack_secret
-from neuro.cluster.metadata.records import ANY_REVISION, SecretRecord
-from neuro.server.https.acme_server import Proof
-from neuro.server.https.proofs import Proofs
+from neuro.cluster.metadata.directory_api import Holding, PurgeRefused, PurgeUncertain, hash_key
+from neuro.tls.acme_challenges import Proofs
+from neuro.tls.acme_client import Proof
 from tests.cluster.control_plane import plane_groups
 from tests.cluster.control_plane.plane_groups import KINDS, PlaneGroup, running_group
 from tests.cluster.member.member_group import FAST
@@ -244,7 +244,7 @@ async def test_without_a_quorum_nodes_find_what_they_knew_and_nobody_purges(
     assert await group.planes[2].purges.append(purge_of(b"a")) >= 1
 
 
-# -- The promises of `neuro.cache.habits.patterns.Patterns`, kept by every control plane.
+# -- The promises of `neuro.cluster.metadata.access_patterns.Patterns`, kept by every control plane.
 
 
 def session(number: int, *, url_bytes: int = 0) -> AccessPattern:

@@ -11,17 +11,17 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.control_plane.etcd_client import (
+from neuro.cluster.control_plane.replicated_log import LogUnavailable
+from neuro.cluster.etcd.client import (
     EtcdAccess,
     EtcdClient,
     EtcdCompacted,
     EtcdRefused,
 )
-from neuro.cluster.control_plane.etcd_layout import end_of
-from neuro.cluster.control_plane.etcd_log import EtcdLog
-from neuro.cluster.control_plane.group_log import LogUnavailable
+from neuro.cluster.etcd.key_layout import end_of
+from neuro.cluster.etcd.replicated_log import EtcdLog
 from neuro.cluster.member.replica import OutcomeUnknown
-from neuro.cluster.trust.ca import init_authority, issue_client, issue_node
+from neuro.cluster.pki.ca import init_authority, issue_client, issue_node
 from neuro.config.secret import Secret
 from neuro.units import Address, parse_address
 from tests.nodes.etcd_server import EtcdServer

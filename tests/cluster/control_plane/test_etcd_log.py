@@ -14,14 +14,14 @@ from typing import Any, cast
 import msgpack
 import pytest
 
-from neuro.cache.peers.metadata import PurgeRefused, hash_key
-from neuro.cluster.control_plane import etcd_state
-from neuro.cluster.control_plane.etcd_client import EtcdAccess, EtcdClient, EtcdCompacted
-from neuro.cluster.control_plane.etcd_layout import EtcdStateWrong, Head, Layout
-from neuro.cluster.control_plane.etcd_state import load_state, put, store_state
+from neuro.cluster.etcd import snapshots
+from neuro.cluster.etcd.client import EtcdAccess, EtcdClient, EtcdCompacted
+from neuro.cluster.etcd.key_layout import EtcdStateWrong, Head, Layout
+from neuro.cluster.etcd.snapshots import load_state, put, store_state
+from neuro.cluster.feature_versions import FIRST_VERSIONS, HEAD_BYTES, VERSION
 from neuro.cluster.metadata import MetadataMachine, Op, make_command
 from neuro.cluster.metadata.commands import pack_secret
-from neuro.cluster.versions import FIRST_VERSIONS, HEAD_BYTES, VERSION
+from neuro.cluster.metadata.directory_api import PurgeRefused, hash_key
 from neuro.units import parse_address
 from tests.cluster.control_plane.plane_groups import EtcdGroup
 from tests.cluster.control_plane.test_control_plane import (
@@ -295,12 +295,12 @@ async def test_a_state_without_secrets_is_as_nodes_of_before_know_it(has_secret:
     machine = MetadataMachine()
     if has_secret:
         machine.apply(1, 1, make_command(Op.SECRET, 1, 0, pack_secret("a", b"b", 0)), 0)
-    pieces = list(etcd_state._freeze(machine))
+    pieces = list(snapshots._freeze(machine))
     fields = msgpack.unpackb(pieces[0][4:][: int.from_bytes(pieces[0][:4], "little")])
     assert len(fields) == 2 + has_secret
     digest = blake2b(b"".join(pieces), digest_size=16).hexdigest()
     head = Head("test", revision=1, piece_count=len(pieces), digest=digest)
     client = cast("Any", Pieces(pieces))
-    loaded = await etcd_state.load_state(client, Layout("test"), head, 1)
+    loaded = await snapshots.load_state(client, Layout("test"), head, 1)
     assert loaded.secrets.items("") == machine.secrets.items("")
     assert loaded.chain == machine.chain

@@ -21,14 +21,17 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.cluster.client.client import Client
 from neuro.cluster.client.errors import ClientError
-from neuro.cluster.enrolment import knock as knocks
-from neuro.cluster.enrolment.doorkeeper import INVITATIONS, LOOK_S
-from neuro.cluster.enrolment.invitations import Invitation, Invitations
-from neuro.cluster.enrolment.knock import NoAnswer, ask_door, write_knock
-from neuro.cluster.enrolment.renewer import is_due, renew_at
-from neuro.cluster.enrolment.token import EnrolmentError, Token, draw_secret, name_invitation
+from neuro.cluster.join import join_protocol as knocks
+from neuro.cluster.join.cert_renewer import is_due, renew_at
+from neuro.cluster.join.join_protocol import NoAnswer, ask_door, write_knock
+from neuro.cluster.join.join_server import INVITATIONS, LOOK_S
+from neuro.cluster.join.join_token import EnrolmentError, Token, draw_secret, name_invitation
+from neuro.cluster.join.token_registry import Invitation, Invitations
 from neuro.cluster.metadata import Op, commands, make_command
-from neuro.cluster.metadata.records import ANY_REVISION
+from neuro.cluster.metadata.auxiliary_tables import ANY_REVISION
+from neuro.cluster.pki import ca
+from neuro.cluster.pki.trust_store import read_certificate
+from neuro.cluster.service.raft_control_plane import ControlPlane
 from neuro.cluster.transport.codec import encode_message
 from neuro.cluster.transport.frames import (
     PROTOCOL_VERSION,
@@ -40,14 +43,11 @@ from neuro.cluster.transport.frames import (
     encode_refusal,
     encode_welcome,
 )
-from neuro.cluster.trust import ca
-from neuro.cluster.trust.identities import read_certificate
 from neuro.config import load_config
-from neuro.edge.peer.request import QuestionError
+from neuro.peers.listener import identify_node
+from neuro.peers.request import QuestionError
 from neuro.raft import Change, ChangeKind
 from neuro.raft.messages import Propose
-from neuro.server.cluster.content import identify_node
-from neuro.server.cluster.control import ControlPlane
 from neuro.units import Address, parse_address
 from tests.certificate_files import write
 from tests.ports import reserve_ports

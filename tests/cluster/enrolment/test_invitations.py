@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.cluster.enrolment.invitations import (
+from neuro.cluster.join.join_token import EnrolmentError, Token
+from neuro.cluster.join.token_registry import (
     COUNT_MAX,
     KEPT_S,
     Invitation,
     Invitations,
     plan_changes,
 )
-from neuro.cluster.enrolment.token import EnrolmentError, Token
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.raft import Change, ChangeKind, Configuration
 from neuro.raft.configuration import change_configuration, leave_joint

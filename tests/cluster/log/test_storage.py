@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.log import offline
+from neuro.cluster.log import recovery
 from neuro.cluster.log.disk import RealDisk, replace_file
 from neuro.cluster.log.identity import IdentityError, load_identity, save_identity
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
@@ -16,7 +16,7 @@ from neuro.cluster.log.snapshots import SnapshotStore
 from neuro.cluster.log.storage import Founding, Opened, Storage
 from neuro.cluster.log.wal import segment_name
 from neuro.cluster.log.wal_format import Base, Reset, WalCorrupt
-from neuro.cluster.member.control import WITHHELD
+from neuro.cluster.member.system_state import WITHHELD
 from neuro.raft import (
     EMPTY_BASE,
     Configuration,
@@ -237,7 +237,7 @@ def used_disk() -> FaultDisk:
 
 
 def test_dump_tells_every_record() -> None:
-    lines = list(offline.dump(used_disk()))
+    lines = list(recovery.dump(used_disk()))
     assert [line.kind for line in lines] == [
         "segment",
         "command",
@@ -251,7 +251,7 @@ def test_dump_tells_every_record() -> None:
 
 def test_verify_reads_everything_and_finds_damage_in_any_file() -> None:
     disk = used_disk()
-    report = offline.verify(disk)
+    report = recovery.verify(disk)
     assert (report.first_index, report.last_index, report.snapshot_index) == (4, 4, 3)
     assert report.snapshot_bytes == 5
     for name in disk.names():
@@ -259,10 +259,10 @@ def test_verify_reads_everything_and_finds_damage_in_any_file() -> None:
         middle = len(content.rstrip(b"\0")) // 2
         content[middle] ^= 1
         with pytest.raises((WalCorrupt, SnapshotCorrupt, IdentityError)):
-            offline.verify(disk)
+            recovery.verify(disk)
         content[middle] ^= 1
-    with pytest.raises(offline.NotUsable):
-        offline.verify(FaultDisk())
+    with pytest.raises(recovery.NotUsable):
+        recovery.verify(FaultDisk())
 
 
 @pytest.mark.parametrize("prefix", ["wal-0", "snapshot-"])
@@ -270,14 +270,14 @@ def test_missing_files_are_named_by_a_start_and_by_verify(prefix: str) -> None:
     disk = used_disk()
     for name in [name for name in disk.names() if name.startswith(prefix)]:
         disk.remove(name)
-    for read in (offline.verify, open_storage):
+    for read in (recovery.verify, open_storage):
         with pytest.raises((WalCorrupt, IdentityError), match="missing"):
             read(disk)
 
 
 def test_force_new_leaves_one_voter_and_removes_the_others_for_ever() -> None:
     disk = used_disk()
-    configuration = offline.force_new(disk, "rescued")
+    configuration = recovery.force_new(disk, "rescued")
     assert configuration.voters == (1,)
     assert configuration.removed == (2, 3)
     with pytest.raises(IdentityError):
@@ -288,8 +288,8 @@ def test_force_new_leaves_one_voter_and_removes_the_others_for_ever() -> None:
     assert Configuration.from_bytes(opened.entries[-1].data) == configuration
     assert opened.hard_state == HardState(3, 1, 5)
     assert not storage.identity.is_voteless
-    with pytest.raises(offline.NotUsable, match="cluster ID"):
-        offline.force_new(disk, "rescued")
+    with pytest.raises(recovery.NotUsable, match="cluster ID"):
+        recovery.force_new(disk, "rescued")
 
 
 def test_force_new_can_be_repeated_after_a_crash_at_any_moment() -> None:
@@ -300,13 +300,13 @@ def test_force_new_can_be_repeated_after_a_crash_at_any_moment() -> None:
         disk.settle()
         disk.operation_count, disk.fail_at = 0, failing
         try:
-            offline.force_new(disk, "rescued")
+            recovery.force_new(disk, "rescued")
             is_cut_short = False
         except OSError:
             disk.lose_power(Random(failing))
             # Refused where all of it was durable before the crash.
-            with suppress(offline.NotUsable):
-                offline.force_new(disk, "rescued")
+            with suppress(recovery.NotUsable):
+                recovery.force_new(disk, "rescued")
         disk.fail_at = 0
         storage, opened = open_storage(disk, Founding("rescued", 1, FOUNDERS, list))
         assert [each.index for each in opened.entries] == [4, 5]
@@ -323,9 +323,9 @@ def test_a_backup_begins_a_new_group(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     backup.write_bytes(b"".join(store.read_file(store.latest)))
     disk = RealDisk(tmp_path / "data")
-    assert offline.restore(disk, backup, "restored", 7, "host:1") == 3
-    with pytest.raises(offline.NotUsable):
-        offline.restore(disk, backup, "restored", 7)
+    assert recovery.restore(disk, backup, "restored", 7, "host:1") == 3
+    with pytest.raises(recovery.NotUsable):
+        recovery.restore(disk, backup, "restored", 7)
     storage, opened = Storage.open(disk, Founding("restored", 7, None, list))
     assert opened.base.configuration.voters == (7,)
     assert opened.base.configuration.removed == (1, 2, 3)
@@ -343,7 +343,7 @@ def test_a_damaged_backup_is_refused_before_anything_is_written(tmp_path: Path) 
     backup.write_bytes(content)
     disk = FaultDisk()
     with pytest.raises(SnapshotCorrupt):
-        offline.restore(disk, backup, "restored", 7)
+        recovery.restore(disk, backup, "restored", 7)
     assert disk.names() == []
 
 
@@ -351,9 +351,9 @@ def test_a_witness_is_neither_rescued_nor_a_backup(tmp_path: Path) -> None:
     disk = used_disk()
     store = SnapshotStore(disk)
     stored = store.write(SnapshotMeta(4, 2, FOUNDERS), WITHHELD, ())
-    with pytest.raises(offline.NotUsable, match="witness"):
-        offline.force_new(disk, "rescued")
+    with pytest.raises(recovery.NotUsable, match="witness"):
+        recovery.force_new(disk, "rescued")
     backup = tmp_path / "backup"
     backup.write_bytes(b"".join(store.read_file(stored)))
-    with pytest.raises(offline.NotUsable, match="witness"):
-        offline.restore(FaultDisk(), backup, "restored", 7)
+    with pytest.raises(recovery.NotUsable, match="witness"):
+        recovery.restore(FaultDisk(), backup, "restored", 7)

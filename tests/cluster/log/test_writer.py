@@ -15,8 +15,8 @@ from neuro.cluster.log.disk import RealDisk
 from neuro.cluster.log.storage import Founding, Storage
 from neuro.cluster.log.wal import Wal, WalFailed
 from neuro.cluster.log.wal_format import Base, Record
-from neuro.cluster.log.writer import DiskThread, Writer
-from neuro.cluster.member.seam import SnapshotOffer
+from neuro.cluster.log.wal_writer import DiskThread, Writer
+from neuro.cluster.member.transport_api import SnapshotOffer
 from neuro.raft import (
     Configuration,
     Entry,

@@ -1,4 +1,4 @@
-"""A second, slow statement of what commands mean: the oracle for `neuro.cluster.machine`.
+"""A second, slow statement of what commands mean: the oracle for `neuro.cluster.kv`.
 
 Keeps a copy of all keys for each revision, and searches where the product indexes.
 """

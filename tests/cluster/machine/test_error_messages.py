@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from neuro import cluster
-from neuro.cluster.machine import Outcome, explain_key
-from neuro.cluster.machine.error_messages import describe_rejection, translate_reason
+from neuro.cluster.kv import Outcome, explain_key
+from neuro.cluster.kv.error_messages import describe_rejection, translate_reason
 
 SOURCES = ("machine/execution", "machine/commands", "metadata/commands", "metadata/machine")
 

@@ -7,7 +7,7 @@ from hashlib import blake2b
 import msgpack
 import pytest
 
-from neuro.cluster.machine import Op, limits, make_payload
+from neuro.cluster.kv import Op, limits, make_payload
 from neuro.cluster.member.replicated_state import ReplicatedState
 
 VALUE = b"\1" * (limits.VALUE_BYTES_MAX - 1)
@@ -52,7 +52,7 @@ def test_a_session_keeps_results_up_to_a_bound_in_bytes() -> None:
 
 
 def test_all_sessions_together_keep_results_up_to_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("neuro.cluster.machine.sessions.SESSIONS_BYTES_MAX", 3 << 20)
+    monkeypatch.setattr("neuro.cluster.kv.sessions.SESSIONS_BYTES_MAX", 3 << 20)
     log = Log()
     log.run(Op.PUT, "k", VALUE, 0)
     sessions = []

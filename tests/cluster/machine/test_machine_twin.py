@@ -16,9 +16,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from neuro import native
-from neuro.cluster.api.requests import make_put_checked
-from neuro.cluster.machine import KeyValueMachine, Op, Outcome, make_payload
-from neuro.cluster.machine.ordered_keys import OrderedKeys
+from neuro.cluster.api.handlers import make_put_checked
+from neuro.cluster.kv import KeyValueMachine, Op, Outcome, make_payload
+from neuro.cluster.kv.ordered_keys import OrderedKeys
 from tests.cluster.machine.naive_machine import NaiveMachine
 
 KEYS = st.sampled_from(["a", "a/1", "a/2", "a/2/x", "b", "é", "é/1", "\U0001f600"])
@@ -218,8 +218,8 @@ HISTORY_PROGRAM = """
 import random
 from hashlib import sha256
 from neuro import native
-from neuro.cluster.api.requests import make_put_checked
-from neuro.cluster.machine import KeyValueMachine, Op, Outcome, make_payload
+from neuro.cluster.api.handlers import make_put_checked
+from neuro.cluster.kv import KeyValueMachine, Op, Outcome, make_payload
 random = random.Random(7)
 machine = KeyValueMachine()
 for index in range(2, 3_000):

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from neuro.cluster.machine import Op as KeyOp
-from neuro.cluster.machine import make_payload
+from neuro.cluster.kv import Op as KeyOp
+from neuro.cluster.kv import make_payload
 from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.metadata import commands
 from neuro.cluster.metadata.commands import Op, make_command, pack_changes

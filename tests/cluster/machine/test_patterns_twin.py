@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from neuro.cluster.machine import Op as KeyOp
-from neuro.cluster.machine import make_payload
+from neuro.cluster.kv import Op as KeyOp
+from neuro.cluster.kv import make_payload
 from neuro.cluster.member import replicated_state
 from neuro.cluster.member.replicated_state import ReplicatedState
-from neuro.cluster.metadata import Op, commands, make_command, records
+from neuro.cluster.metadata import Op, auxiliary_tables, commands, make_command
 from neuro.cluster.metadata.limits import PATTERNS_BATCH_BYTES_MAX
 
 COUNT_MAX, BYTES_MAX, AGE_S_MAX = 5, 100, 50
@@ -20,9 +20,9 @@ STEPS = st.lists(st.tuples(st.integers(0, 200), st.binary(min_size=1, max_size=6
 @pytest.fixture(autouse=True, scope="module")
 def _small_limits() -> object:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(records, "PATTERNS_COUNT_MAX", COUNT_MAX)
-        patch.setattr(records, "PATTERNS_BYTES_MAX", BYTES_MAX)
-        patch.setattr(records, "PATTERNS_AGE_S_MAX", AGE_S_MAX)
+        patch.setattr(auxiliary_tables, "PATTERNS_COUNT_MAX", COUNT_MAX)
+        patch.setattr(auxiliary_tables, "PATTERNS_BYTES_MAX", BYTES_MAX)
+        patch.setattr(auxiliary_tables, "PATTERNS_AGE_S_MAX", AGE_S_MAX)
         yield
 
 

@@ -13,9 +13,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from neuro import native
-from neuro.cluster.machine import KeyValueMachine, Op, make_payload, snapshot_form
-from neuro.cluster.machine.history import ChangeGroup, Record, make_group
-from neuro.cluster.machine.state import State
+from neuro.cluster.kv import KeyValueMachine, Op, make_payload, snapshot_codec
+from neuro.cluster.kv.revision_history import ChangeGroup, Record, make_group
+from neuro.cluster.kv.state import State
 from tests.cluster.machine.test_machine_twin import COMMANDS, fill_in
 
 
@@ -50,7 +50,7 @@ def test_a_snapshot_has_the_bytes_of_its_rows(
     for index, unfilled in enumerate(commands, 2):
         op, *arguments = fill_in(unfilled, machine.time_ms)
         machine.apply(index, 1, make_payload(Op[op.upper()], *arguments))
-    with patch.object(snapshot_form, "BLOCK_BYTES", block_bytes):
+    with patch.object(snapshot_codec, "BLOCK_BYTES", block_bytes):
         assert list(machine.snapshot()) == write_slowly(machine._state, block_bytes)
 
 
@@ -83,7 +83,7 @@ PLAIN = st.recursive(
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.lists(PLAIN, max_size=4), max_size=3), st.integers(1, 400))
 def test_few_rows_are_written_as_msgpack_does(rows: list[list[Any]], bytes_max: int) -> None:
-    source = snapshot_form._PlainRows(iter(rows))
+    source = snapshot_codec._PlainRows(iter(rows))
     assert b"".join(iter(lambda: source.take(bytes_max), b"")) == b"".join(map(msgpack.packb, rows))
 
 
@@ -92,7 +92,7 @@ def test_what_msgpack_refuses_is_refused(row: list[Any]) -> None:
     with pytest.raises((OverflowError, TypeError, ValueError)):
         msgpack.packb(row)
     with pytest.raises((OverflowError, TypeError, ValueError)):
-        snapshot_form._PlainRows(iter([row])).take(1)
+        snapshot_codec._PlainRows(iter([row])).take(1)
 
 
 @pytest.mark.slow

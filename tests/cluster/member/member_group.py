@@ -12,13 +12,13 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from neuro.cluster.feature_versions import VERSION
 from neuro.cluster.log.disk import Disk
 from neuro.cluster.log.storage import Founding
 from neuro.cluster.member.driver import Driver
 from neuro.cluster.member.replica import ReplicaError
-from neuro.cluster.member.seam import MemberReceiver, SnapshotSource
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.versions import VERSION
+from neuro.cluster.member.transport_api import MemberReceiver, SnapshotSource
 from neuro.raft import Configuration, LogIndex, Message, NodeId, Options, Term
 from tests.waiting import wait_for
 

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import TypeVar
 
-from neuro.cluster.machine import KeyValueMachine, Outcome
+from neuro.cluster.kv import KeyValueMachine, Outcome
 from neuro.cluster.member.replica import (
     REPLICA_TIMEOUT_MS,
     Alarm,

@@ -8,7 +8,6 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.member.control import Control
 from neuro.cluster.member.replica import (
     Alarm,
     AlarmKind,
@@ -18,6 +17,7 @@ from neuro.cluster.member.replica import (
     StateCorrupt,
 )
 from neuro.cluster.member.settings import DriverSettings
+from neuro.cluster.member.system_state import Control
 from neuro.raft import Change, ChangeKind, NodeId, NotLeader, Role
 from tests.cluster.log.fault_disk import FaultDisk
 from tests.cluster.member.member_group import Group

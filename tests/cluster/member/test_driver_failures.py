@@ -9,11 +9,11 @@ from unittest.mock import patch
 
 import pytest
 
-from neuro.checks import check
 from neuro.cluster.log.disk import Disk
 from neuro.cluster.member.replica import OutcomeUnknown, ReplicaError
 from neuro.cluster.member.settings import DriverSettings
 from neuro.errors import NeuroCacheError
+from neuro.invariants import check
 from neuro.raft import NodeId, Options
 from tests.cluster.log.fault_disk import FaultDisk
 from tests.cluster.member.member_group import DEADLINE_S, Group

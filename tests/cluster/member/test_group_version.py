@@ -11,10 +11,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from neuro.cluster.machine import commands as key_commands
-from neuro.cluster.member.replica import OutcomeUnknown
-from neuro.cluster.metadata import commands as metadata_commands
-from neuro.cluster.versions import (
+from neuro.cluster.feature_versions import (
     FIRST_VERSION,
     FIRST_VERSIONS,
     HEAD_BYTES,
@@ -22,6 +19,9 @@ from neuro.cluster.versions import (
     BuildTooOld,
     MembersTooOld,
 )
+from neuro.cluster.kv import commands as key_commands
+from neuro.cluster.member.replica import OutcomeUnknown
+from neuro.cluster.metadata import commands as metadata_commands
 from neuro.errors import NeuroCacheError
 from neuro.raft import Busy, Change, ChangeKind, NodeId
 from tests.cluster.log.fault_disk import FaultDisk

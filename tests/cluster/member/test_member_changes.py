@@ -11,7 +11,7 @@ import pytest
 from neuro.cluster.client.client import Client
 from neuro.cluster.client.errors import InvalidRequest
 from neuro.cluster.log.identity import new_identity
-from neuro.cluster.member.ballot import Ballot
+from neuro.cluster.member.vote_gate import Ballot
 from neuro.raft import (
     Change,
     ChangeKind,

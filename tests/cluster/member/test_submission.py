@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.member.replica import OutcomeUnknown, ReplicaTimeout
-from neuro.cluster.member.submission import (
+from neuro.cluster.member.pending_requests import (
     OVERHEAD_BYTES,
     Intake,
     SubmissionDesk,
     refuse_all,
     split_batches,
 )
-from neuro.cluster.member.waiting import Waiting
+from neuro.cluster.member.replica import OutcomeUnknown, ReplicaTimeout
+from neuro.cluster.member.waiters import Waiting
 from neuro.raft import Busy, NotLeader
 from tests.raft.raft_group import Group
 

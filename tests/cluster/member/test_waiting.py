@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from neuro.cluster.member.replica import Applied, OutcomeUnknown, ReplicaStopped
-from neuro.cluster.member.waiting import Waiting
+from neuro.cluster.member.waiters import Waiting
 from neuro.raft import Code, NotLeader, PayloadTooLarge, ProposalState, ReadState
 
 Future = asyncio.Future[Applied[str]]

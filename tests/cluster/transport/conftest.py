@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 import uvloop
 
+from neuro.cluster.pki import ca
+from neuro.cluster.pki.ca import TlsFiles
 from neuro.cluster.transport import (
     CarrierKind,
     Member,
@@ -18,9 +20,7 @@ from neuro.cluster.transport import (
     TransportSettings,
     make_transport,
 )
-from neuro.cluster.trust import ca
-from neuro.cluster.trust.ca import TlsFiles
-from neuro.testbed.relays import Relay
+from neuro.testbed.fault_proxy import Relay
 from neuro.units import Address
 from tests.cluster.transport.transport_contract import RecordingDriver
 

@@ -11,7 +11,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from neuro.checks import InvariantError
 from neuro.cluster.transport.channel import MessageMalformed
 from neuro.cluster.transport.codec import (
     CONFIGURATION_BYTES_MAX,
@@ -21,9 +20,10 @@ from neuro.cluster.transport.codec import (
     encode_message,
     weigh_message,
 )
+from neuro.framing import FrameDecoder, FrameEncoder
+from neuro.invariants import InvariantError
 from neuro.raft import Code, Configuration, Entry, EntryKind, Message, SnapshotMeta
 from neuro.raft import messages as kinds
-from neuro.wire import FrameDecoder, FrameEncoder
 
 NUMBERS = st.integers(0, INTEGER_MAX)
 NODES = st.integers(1, INTEGER_MAX)

@@ -11,6 +11,10 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.cluster.api.permissions import ClientRole
+from neuro.cluster.feature_versions import VERSION
+from neuro.cluster.pki import ca
+from neuro.cluster.pki import trust_store as trust
+from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind, TlsFiles
 from neuro.cluster.transport import (
     CarrierKind,
     InsecureTransport,
@@ -20,13 +24,9 @@ from neuro.cluster.transport import (
     TransportSettings,
     make_transport,
 )
-from neuro.cluster.trust import ca
-from neuro.cluster.trust import identities as trust
-from neuro.cluster.trust.ca import CertificateError, Identity, IdentityKind, TlsFiles
-from neuro.cluster.versions import VERSION
+from neuro.framing import FrameDecoder, FrameEncoder
 from neuro.raft import messages as kinds
 from neuro.units import Address
-from neuro.wire import FrameDecoder, FrameEncoder
 from tests.certificate_files import write
 from tests.cluster.transport.transport_contract import MemorySource, keep_sending
 from tests.waiting import wait_for

@@ -1,6 +1,6 @@
 """What the tests of the transports share: a recording driver, a source of snapshots, and waiting.
 
-Owns fakes only. What cuts links between members is `neuro.testbed.relays`.
+Owns fakes only. What cuts links between members is `neuro.testbed.fault_proxy`.
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
+from neuro.cluster.feature_versions import BuildTooOld
 from neuro.cluster.member.replica import ReplicaError
-from neuro.cluster.member.seam import SnapshotOffer
+from neuro.cluster.member.transport_api import SnapshotOffer
 from neuro.cluster.transport import MemberTransport
-from neuro.cluster.versions import BuildTooOld
 from neuro.raft import Configuration, Message, NodeId, SnapshotMeta, Term
 from neuro.raft.messages import InstallSnapshot
 from tests.waiting import wait_for

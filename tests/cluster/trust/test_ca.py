@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from neuro.cluster.trust import ca
-from neuro.cluster.trust.ca import CertificateError, Identity, IdentityKind
+from neuro.cluster.pki import ca
+from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind
 
 
 @pytest.fixture

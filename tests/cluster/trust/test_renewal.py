@@ -12,9 +12,9 @@ from cryptography import x509
 from neuro.cli import exit_codes
 from neuro.cli.main import main
 from neuro.cluster.api.permissions import ClientRole
-from neuro.cluster.trust import ca, identities
-from neuro.cluster.trust.ca import CertificateError, Identity, IdentityKind
-from neuro.cluster.trust.renewal import find_lives, is_ending, renew
+from neuro.cluster.pki import ca, trust_store
+from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind
+from neuro.cluster.pki.cert_renewal import find_lives, is_ending, renew
 from tests.certificate_files import issue, write
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -45,7 +45,7 @@ def test_a_renewed_certificate_says_the_same_for_another_year_and_needs_no_other
         }
         ca.make_server_context(each)  # the key fits
     # Both can be taken back by name.
-    assert len(identities.revoke(tmp_path, Identity(IdentityKind.NODE, "1"))) == 2
+    assert len(trust_store.revoke(tmp_path, Identity(IdentityKind.NODE, "1"))) == 2
 
 
 def test_an_authority_that_ends_first_is_renewed_too_and_both_are_believed(tmp_path: Path) -> None:
@@ -70,7 +70,7 @@ def test_what_was_taken_back_or_is_a_strangers_is_not_renewed(tmp_path: Path) ->
     with pytest.raises(CertificateError, match="pass the files"):
         renew(tmp_path / "ca")
     good, bad = (ca.issue_node(tmp_path / "ca", node).certificate for node in (1, 2))
-    identities.revoke(tmp_path / "ca", Identity(IdentityKind.NODE, "2"))
+    trust_store.revoke(tmp_path / "ca", Identity(IdentityKind.NODE, "2"))
     assert list(renew(tmp_path / "ca")) == [good]
     with pytest.raises(CertificateError, match="revoked"):
         renew(tmp_path / "ca", [bad])

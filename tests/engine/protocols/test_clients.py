@@ -10,7 +10,7 @@ import pytest
 from aioquic.quic.events import ConnectionTerminated
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from neuro.edge.settings import ClientCheck
+from neuro.engine.settings import ClientCheck
 from neuro.errors import InvalidArgument
 from tests.certificate_files import Issued, issue, write
 from tests.certificates import make_certificate

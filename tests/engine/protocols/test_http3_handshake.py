@@ -15,7 +15,7 @@ from aioquic.quic.packet import QuicStreamFrame
 from aioquic.tls import ClientHello, Epoch, Group, SessionTicket
 from cryptography.hazmat.primitives import hashes
 
-from neuro.edge.settings import ClientCheck
+from neuro.engine.settings import ClientCheck
 from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.hostile import LIFETIME_S, seeds

@@ -9,9 +9,9 @@ from dataclasses import replace
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-from neuro.edge.settings import Certificate
+from neuro.engine.settings import Certificate
 from neuro.errors import InvalidArgument
-from neuro.server.https.pem import make_served
+from neuro.tls.pem import make_served
 from tests.certificate_files import Issued, Key, issue
 from tests.engine.engine_driver import EngineDriver
 from tests.engine.protocols.test_tls import SecureClient

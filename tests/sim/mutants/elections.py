@@ -238,7 +238,7 @@ ELECTIONS = (
     plant_core(
         28,
         "a hung disk does not cost leadership",
-        "transfer",
+        "leadership_transfer",
         "    if core.is_disk_stalled():\n        resign(core)",
         "    pass",
     ),

@@ -118,7 +118,7 @@ FILES = (
     plant_store(
         68,
         "an alarm is never cleared",
-        "member.control",
+        "member.system_state",
         "                self.alarms.discard(alarm)",
         "                self.alarms.add(alarm)",
     ),

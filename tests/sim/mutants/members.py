@@ -11,21 +11,21 @@ MEMBERS = (
     plant_core(
         31,
         "a transfer's target asks for pre-votes",
-        "transfer",
+        "leadership_transfer",
         "core.may_campaign():\n        election.start_election(core, is_transfer=True)",
         "core.may_campaign():\n        election.start_pre_vote(core)",
     ),
     plant_core(
         32,
         "a failed transfer blocks proposals for ever",
-        "transfer",
+        "leadership_transfer",
         "        core.transfer_target = NOBODY\n\n\ndef resign_if",
         "        pass\n\n\ndef resign_if",
     ),
     plant_core(
         0,
         "asking again prolongs a transfer",
-        "transfer",
+        "leadership_transfer",
         "    if core.transfer_target == NOBODY:\n        # Asking",
         "    if core.transfer_target in (NOBODY, target):\n        # Asking",
     ),
@@ -34,12 +34,12 @@ MEMBERS = (
         "leadership is offered to learners",
         (
             Edit(
-                "neuro.raft.transfer",
+                "neuro.raft.leadership_transfer",
                 "    if target == core.id or target not in configuration.voters:",
                 "    if target == core.id or target not in configuration.members():",
             ),
             Edit(
-                "neuro.raft.transfer",
+                "neuro.raft.leadership_transfer",
                 "    if not configuration.may_lead(target):\n        raise",
                 "    if target in configuration.witnesses:\n        raise",
             ),
@@ -48,7 +48,7 @@ MEMBERS = (
     plant_core(
         35,
         "reads before the term's first commit",
-        "reading",
+        "read_index",
         "    core.read_count += len(requests)\n"
         "    if core.log.commit_index < core.term_start_index:",
         "    core.read_count += len(requests)\n    if core.log.commit_index < 0:",
@@ -56,14 +56,14 @@ MEMBERS = (
     plant_core(
         36,
         "a leader answers reads by itself",
-        "reading",
+        "read_index",
         "    core.reads_pending.append(read)\n    core.is_round_due = True",
         "    _answer(core, read, Code.OK)",
     ),
     plant_core(
         37,
         "a read is confirmed by an older round",
-        "reading",
+        "read_index",
         "core.log.commit_index, core.round + 1)",
         "core.log.commit_index, core.round)",
     ),
@@ -86,12 +86,12 @@ MEMBERS = (
         "the lease survives a transfer",
         (
             Edit(
-                "neuro.raft.transfer",
+                "neuro.raft.leadership_transfer",
                 "        core.may_use_lease = False\n",
                 "",
             ),
             Edit(
-                "neuro.raft.reading",
+                "neuro.raft.read_index",
                 "if not core.may_use_lease or core.transfer_target != NOBODY:",
                 "if not core.may_use_lease:",
             ),
@@ -107,7 +107,7 @@ MEMBERS = (
     plant_core(
         41,
         "one acknowledgement confirms a read",
-        "reading",
+        "read_index",
         "    return quorum.quorum_value(core.log.configuration, core.acked_rounds(core.round))",
         "    is_alone = len(core.log.configuration.voters) == 1\n"
         "    return core.round if is_alone else max(core.acked_rounds(0).values())",

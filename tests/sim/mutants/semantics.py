@@ -11,35 +11,35 @@ SEMANTICS = (
     plant_store(
         72,
         "a retry is executed again",
-        "machine.sessions",
+        "kv.sessions",
         "        known = found.results.get(sequence)",
         "        known = found.results.get(-sequence)",
     ),
     plant_store(
         73,
         "sessions are not in the snapshot",
-        "machine.snapshot_form",
+        "kv.snapshot_codec",
         '        (["session", *row] for row in state.sessions.freeze()),\n',
         "",
     ),
     plant_store(
         73,
         "a session's floor is not in the snapshot",
-        "machine.sessions",
+        "kv.sessions",
         "        added.floor = floor\n",
         "",
     ),
     plant_store(
         77,
         "compare-and-set is not decided at apply",
-        "machine.execution",
+        "kv.apply",
         "    if not holds:",
         "    if not holds and state.revision % 5:",
     ),
     plant_store(
         77,
         "a transaction does both of its branches",
-        "machine.execution",
+        "kv.apply",
         "    chosen = both[0] if succeeded else both[1]",
         "    chosen = both[0]",
     ),
@@ -54,7 +54,7 @@ SEMANTICS = (
     plant_store(
         79,
         "a watch on a member that lags starts over",
-        "machine.watching",
+        "kv.watch",
         "        last = self._machine.revision\n",
         "        last = self._machine.revision\n"
         "        self.next_revision = min(self.next_revision, last + 1)\n",
@@ -62,7 +62,7 @@ SEMANTICS = (
     plant_store(
         79,
         "a restored member tells its last change again",
-        "machine.watching",
+        "kv.watch",
         "        stop = min(last, self.next_revision + SCAN_COUNT_MAX - 1)\n",
         "        stop = min(last, self.next_revision + SCAN_COUNT_MAX - 1)\n"
         "        if self.next_revision == last + 1 and last > self._machine.compacted_revision:\n"
@@ -71,14 +71,14 @@ SEMANTICS = (
     plant_store(
         80,
         "a watch does not tell of deletes",
-        "machine.watching",
+        "kv.watch",
         "for change in group if self.matches(change.key)",
         "for change in group if self.matches(change.key) and change.record",
     ),
     plant_store(
         80,
         "progress is told ahead of the changes",
-        "machine.watching",
+        "kv.watch",
         "        return Batch(tuple(changes), self.next_revision - 1, self.next_revision <= last)",
         "        self.next_revision = stop + 1\n"
         "        return Batch(tuple(changes), self.next_revision - 1, self.next_revision <= last)",
@@ -86,28 +86,28 @@ SEMANTICS = (
     plant_store(
         80,
         "a watch does not notice compaction",
-        "machine.watching",
+        "kv.watch",
         "        return compacted if self.next_revision <= compacted else None",
         "        self.next_revision = max(self.next_revision, compacted + 1)\n        return None",
     ),
     plant_store(
         82,
         "time is counted again after a change of leader",
-        "machine.ticker",
+        "kv.ticker",
         "self._time_ms, self._measured_from_ms, self._proposed_at_ms = time_ms, now_ms, None",
         "self._time_ms, self._proposed_at_ms = time_ms, None",
     ),
     plant_store(
         82,
         "a lease runs from before it was granted",
-        "machine.leases",
+        "kv.leases",
         "            found.deadline_ms = time_ms + found.ttl_ms\n",
         "            found.deadline_ms = time_ms + found.ttl_ms - 600\n",
     ),
     plant_store(
         82,
         "a keepalive does not renew",
-        "machine.leases",
+        "kv.leases",
         "        found.deadline_ms = None\n"
         "        self._waiting[int(lease)] = None  # type: ignore[call-overload]\n",
         "",
@@ -115,14 +115,14 @@ SEMANTICS = (
     plant_store(
         82,
         "a lease is forgotten when it expires, its keys are not",
-        "machine.execution",
+        "kv.apply",
         "    state.commit([state.delete(key) for key in keys])\n",
         "    state.commit([state.delete(key) for key in keys[:1]])\n",
     ),
     plant_store(
         82,
         "deadlines are not in the snapshot",
-        "machine.leases",
+        "kv.leases",
         "        if deadline_ms is None:\n            self._waiting[lease] = None",
         "        if deadline_ms is not None:\n            self._waiting[lease] = None",
     ),

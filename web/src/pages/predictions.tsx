@@ -21,7 +21,7 @@ const BUDGET_LABELS: [string, string][] = [
   ["wasted_bytes", "wasted bytes"],
 ];
 /**
- * Request count buckets, as in neuro/predict/lifetimes.py. Its first row (no requests) is not
+ * Request count buckets, as in neuro/prefetch/predictors/refresh_ahead.py. Its first row (no requests) is not
  * shown.
  */
 const CURRENT_BUCKETS = ["1", "2", "3–5", "6–9", "10–14", "15–24", "25 or more"];

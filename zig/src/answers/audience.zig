@@ -1,7 +1,7 @@
 //! Whether a stored response may answer the client of a request, as far as credentials and cookies tell.
 //!
 //! Owns: that question, for every answer that the engine gives by itself. Never: what a response is stored for
-//! (neuro/cache/audience.py says so, in two flags), nor the names of cookies that mean nobody
+//! (neuro/cache/shareability.py says so, in two flags), nor the names of cookies that mean nobody
 //! (bridge/cookies.zig). Why here: a page that is kept for a while because nobody forbade it is right for
 //! strangers alone; whoever may have signed in gets his own from the origin.
 

@@ -1,7 +1,7 @@
 //! Date and Expires of a head that was confirmed since it was stored.
 //!
 //! Owns: their move to the moment from which the object counts its age. A 304 that changes nothing but these
-//! two, and both alike, changes the times of a large object and leaves its bytes alone (neuro.cache.moments is
+//! two, and both alike, changes the times of a large object and leaves its bytes alone (neuro.cache.date_rebase is
 //! the twin, and decides when that may be). Never: heads whose dates have another form than a server writes.
 
 const std = @import("std");

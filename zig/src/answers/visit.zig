@@ -2,7 +2,7 @@
 //!
 //! Owns: that judgement, as far as only the request can tell. It is a positive one: what is not known to be
 //! harmless has no bit. Never: what was answered, which URL it was, or who keeps anything
-//! (neuro/cache/habits/visits.py). Why here: Python never sees a hit.
+//! (neuro/prefetch/sessionizer.py). Why here: Python never sees a hit.
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");

@@ -1,7 +1,7 @@
 //! The removal journal: what must not come back when the machine dies.
 //!
 //! Owns: two halves of page 0 with records of 24 bytes, the table that finds the newest record of a hash,
-//! and their way to the disk. Never: rules of prefixes or tags (neuro.store keeps those).
+//! and their way to the disk. Never: rules of prefixes or tags (neuro.storage keeps those).
 //!
 //! A removed object's header is marked in memory at once, which is enough when only the process dies. After
 //! a machine crash the header on the disk may be any older version of itself, so each removal also leaves a

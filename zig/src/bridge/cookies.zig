@@ -2,7 +2,7 @@
 //!
 //! Owns: a site's list of their names, and the one look at a request's cookies, which most hits of browsers pay for.
 //! Never: the names themselves, or what follows for an answer (answers/audience.zig). Python's twin is
-//! neuro/http/proxying/cookie_names.py.
+//! neuro/http/proxying/ignored_cookies.py.
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");

@@ -2,7 +2,7 @@
 //!
 //! Owns: one question about a request's head, on whose answer its cache key depends. Frameworks give scripts a part
 //! of a page, programs JSON and prefetches nothing, mostly without a word of it in Vary. Never: which of such
-//! answers is whose; those are variants (neuro/cache/variants.py). Python's twin is neuro/http/proxying/asking.py,
+//! answers is whose; those are variants (neuro/cache/variants.py). Python's twin is neuro/http/proxying/implicit_vary.py,
 //! with the table's sources; docs/development/decisions/0241.
 
 const std = @import("std");

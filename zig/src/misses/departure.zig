@@ -1,7 +1,7 @@
 //! Whether the engine may ask the origin for a request by itself, and with which question.
 //!
 //! Owns: what has to be so for that: nothing is stored, or a plain response that has become stale; nobody else asks; no
-//! other node is to be asked first. Never: what is done where it is not so. neuro/cache/lifecycle.py has all cases.
+//! other node is to be asked first. Never: what is done where it is not so. neuro/cache/request_planner.py has all cases.
 
 const std = @import("std");
 const types = @import("../bridge/types.zig");
@@ -117,7 +117,7 @@ fn writeFlightKey(errand: *const Errand, request: *const Request, route: *const 
 }
 
 /// The owner of a key asks the origin, unless another node may have the response. The twin of `rank_nodes` in
-/// neuro/cache/peers/placement.py.
+/// neuro/cache/rendezvous_hash.py.
 fn checkGroup(errand: *const Errand, nodes: []const u8, is_stored: bool) Cloud!void {
     const key = errand.primaryKey();
     var names = std.mem.splitScalar(u8, nodes, ',');

@@ -222,7 +222,7 @@ pub const Errand = struct {
         self.destroy();
     }
 
-    /// The reader is `Begun` in neuro/edge/origin/exchange.py.
+    /// The reader is `Begun` in neuro/upstream/exchange.py.
     fn attach(self: *Errand, blob: *events.Blob, fetch: *Fetch) Cloud!void {
         const head = self.sentHead();
         var note = Text{ .out = try allocator.alloc(u8, 64 + self.flight.len + head.len) };

@@ -1,7 +1,7 @@
 //! What Python has decided for each way in which clients ask and origins speak, as one thread remembers it.
 //!
 //! Owns: questions, their answers, and who waits for one. Never: what either means. A question holds all that its answer
-//! depends on, so the rules stay in Python (neuro/edge/alone) and each is asked once.
+//! depends on, so the rules stay in Python (neuro/fastpath) and each is asked once.
 
 const std = @import("std");
 const events = @import("../answers/events.zig");

@@ -1,7 +1,7 @@
 //! The meta of a stored response, as far as it differs between responses that speak alike: times and variants.
 //!
 //! Owns: those holes in its msgpack form. Never: the rest, which comes from Python as bytes (`EntryMeta.to_template` in
-//! neuro/cache/entry.py).
+//! neuro/cache/entry_meta.py).
 
 const std = @import("std");
 const Cloud = @import("errand.zig").Cloud;

@@ -1,7 +1,7 @@
 //! The head that the client of an errand gets.
 //!
 //! Owns: the lines that say what the cache did (RFC 9211), and the command that begins the answer. The twin of
-//! neuro/edge/site/answerer.py, for what the engine fetches by itself. Never: framing.
+//! neuro/proxy/responder.py, for what the engine fetches by itself. Never: framing.
 
 const types = @import("../bridge/types.zig");
 const errand_of = @import("errand.zig");

@@ -1,6 +1,6 @@
 //! What Python hears of errands that it has had no part in.
 //!
-//! Owns: which ones are told, and the bytes of a report; its reader is neuro/edge/alone/reports.py. All are told while
+//! Owns: which ones are told, and the bytes of a report; its reader is neuro/fastpath/shadow_check.py. All are told while
 //! there are few, and a sample where there are many, with how many it stands for. Each that the access log shows is, and
 //! each that Python is to judge again; that one has all that was sent, answered and stored.
 

@@ -1,7 +1,7 @@
 //! The way of a request to its origin: what Python says once for all requests that ask alike, and the head that follows.
 //!
 //! Owns: what "alike" is, which is the host, the method and the names of the fields in their order, and writing that head. Never:
-//! which field may pass, or which origin is asked. The other half is neuro/edge/alone/routes.py.
+//! which field may pass, or which origin is asked. The other half is neuro/fastpath/request_templates.py.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -98,7 +98,7 @@ pub const Question = struct {
     codings: ?[]const u8 = null,
 };
 
-/// The twin of `Forwarder` in neuro/edge/origin/forward.py, for what a route allows.
+/// The twin of `Forwarder` in neuro/proxy/forward.py, for what a route allows.
 pub fn writeHead(errand: *const Errand, request: *const Request, route: *const Route, question: Question, out: *Text) Cloud!void {
     const authority = request.authority.slice();
     const compresses = errand.site.codings.len > 0;

@@ -31,7 +31,7 @@ const Text = @import("../answers/text.zig").Text;
 const gathering_ms = 20;
 /// Others may want to follow a longer body as it comes.
 const gathered_bytes_max = 262144;
-/// Longer bodies stay where they are when only their dates move; as KEPT_BODY_BYTES in neuro/cache/moments.py.
+/// Longer bodies stay where they are when only their dates move; as KEPT_BODY_BYTES in neuro/cache/date_rebase.py.
 const kept_body_bytes = 65536;
 
 /// A response with all that is known of it.

@@ -2,7 +2,7 @@
 //!
 //! Owns: what "alike" is: the status, the names of all lines, the values of a few, and of dates and tags whether they are
 //! valid. And the twin of `apply_terms` in neuro/http/caching/freshness.py (RFC 9111 section 4.2). Never: a directive,
-//! or any other rule. The other half is neuro/edge/alone/verdicts.py.
+//! or any other rule. The other half is neuro/fastpath/response_templates.py.
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");

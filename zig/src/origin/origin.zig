@@ -1,7 +1,7 @@
 //! One origin, or another node, as all threads know it: its limits, its counters, how many may ask it alone.
 //!
 //! Owns: that record, which lasts as long as the engine, so that nobody has to count who names it. Never: its address
-//! or its health; Python dials it and judges it (neuro/edge/origin).
+//! or its health; Python dials it and judges it (neuro/upstream).
 
 const std = @import("std");
 const Atomic = std.atomic.Value;

@@ -1,6 +1,6 @@
 //! Fetches whose response Python wants: its commands, and the events that tell it how they go on.
 //!
-//! Owns: that translation. Never: a decision. Python's half is neuro/edge/origin/exchange.py. A fetch is destroyed with
+//! Owns: that translation. Never: a decision. Python's half is neuro/upstream/exchange.py. A fetch is destroyed with
 //! its last event; a command that comes later is dropped.
 
 const std = @import("std");

@@ -25,7 +25,7 @@ pub const Change = extern struct {
 };
 
 /// BLAKE2b of the key: one on all nodes, unlike the hash of the index, whose key is a secret of the arena.
-/// The twin of `hash_key` in neuro/cache/peers/metadata.py.
+/// The twin of `hash_key` in neuro/cluster/metadata/directory_api.py.
 pub fn digestOf(key: []const u8) [16]u8 {
     var out: [16]u8 = undefined;
     Blake2b128.hash(key, &out, .{ .context = "nc-cache-key\x00\x00\x00\x00".* });

@@ -34,7 +34,7 @@ const compact_bytes_max = 4 << 20;
 /// quarters of what they may have, only up to the second.
 const inline_bytes_scarce = size_class.granule_bytes;
 const inline_bytes_crowded = 2048;
-/// So much of a body does not wait for what others have written. The twin is in neuro/store/transfers.py.
+/// So much of a body does not wait for what others have written. The twin is in neuro/storage/async_io.py.
 const early_bytes = 256 << 10;
 
 pub const Spec = struct {

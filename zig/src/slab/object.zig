@@ -202,7 +202,7 @@ pub const Object = extern struct {
     pub fn setExpires(self: *Object, moment: u32) void {
         self.expires_word.store(steady.fromWall(moment), .release);
     }
-    /// Markers and slices have no freshness of their own: what they belong to becomes stale (neuro/cache/slicing/slices.py).
+    /// Markers and slices have no freshness of their own: what they belong to becomes stale (neuro/cache/slices/manifest.py).
     pub fn isLasting(self: *const Object) bool {
         return self.flags() & flag_needs_python != 0 and self.expires() >= std.math.maxInt(u32) - 1;
     }

@@ -1,7 +1,7 @@
 //! Purges: which stored objects must not be used any more, and how they leave.
 //!
 //! Owns: the rules in force, the question whether an object is struck by one, and the sweep that makes the
-//! rules superfluous. Never: decides what is purged, orders or keeps purges (neuro.edge.purge.purger does).
+//! rules superfluous. Never: decides what is purged, orders or keeps purges (neuro.purge.purger does).
 //!
 //! A purge is in force once its rules are: from then on a struck object is not found, although it is still
 //! in the index. That costs a hit one load while nothing is purged. A sweep then walks the headers and takes

@@ -1,0 +1,120 @@
+"""The access log as it goes by: server-sent events, a JSON object each.
+
+Owns the form on the wire and status codes. Never: what a line says.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Annotated, Final, Literal, NotRequired, Protocol, TypedDict
+
+from starlette.responses import Response, StreamingResponse
+
+from neuro.admin.api.operation import EVENTS, Access, Call, Operation, Parameter
+from neuro.admin.authorization import fault
+from neuro.telemetry.access_log_format import AccessLine, format_json
+from neuro.telemetry.access_log_tail import PATTERN_LENGTH_MAX, TapInvalid, parse_filter
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterator
+
+    from neuro.telemetry.access_log_tail import AccessTap, LineFilter
+
+SILENCE_S: Final = 10.0
+"""After so long a comment is sent, so that whoever has left is noticed."""
+_FILTERS: Final = (
+    ("site", "Site name"),
+    ("host", "Request host"),
+    ("status", "Status code such as `404`, or class such as `4xx`"),
+    ("cache_status", "Cache status such as `MISS`"),
+    ("path", "Pattern for the path and query, with `*` and `?`"),
+)
+
+
+class LogView(Protocol):
+    """What the route asks of a node."""
+
+    def find_access_tap(self) -> AccessTap | None:
+        """Where the access log goes by; None where it is off."""
+        ...
+
+    def is_host_of(self, site: str, authority: str) -> bool:
+        """Whether that site answers for it; any thread may ask."""
+        ...
+
+
+def list_log_operations(view: LogView) -> Iterator[Operation]:
+    """The stream of lines."""
+
+    async def follow(call: Call) -> Response:
+        tap = view.find_access_tap()
+        if tap is None:
+            text = "access log not available: the node is still starting; try again shortly"
+            return fault(409, "access_log_off", text)
+        try:
+            body = _follow(tap, parse_filter(dict(call.request.query_params), view.is_host_of))
+            # Up to its first event, so that whoever asks is told of a refusal in the status.
+            await anext(body)
+        except TapInvalid as error:
+            return fault(400, error.code, error.message)
+        return StreamingResponse(body, media_type=EVENTS)
+
+    yield Operation(
+        path="/api/v1/log",
+        text="Stream the access log as server-sent events, to at most 8 clients. An `event: "
+        "lost` reports how many entries were dropped because the client read too slowly",
+        run=follow,
+        access=Access.LOOK,
+        code=TapInvalid.code,
+        parameters=tuple(
+            Parameter(name, text, "", maximum=PATTERN_LENGTH_MAX) for name, text in _FILTERS
+        ),
+        form=LogLine,
+        media_type=EVENTS,
+        refusals={409: "The node is still starting"},
+    )
+
+
+async def _follow(tap: AccessTap, wanted: LineFilter) -> AsyncIterator[str]:
+    listener = tap.listen(wanted)
+    try:
+        yield ""
+        yield ": follows\n\n"
+        async for lines, lost in listener.follow(SILENCE_S):
+            events = [f"event: lost\ndata: {json.dumps({'lost': lost})}\n\n"] if lost else []
+            events += [f"data: {_format(line)}\n\n" for line in lines]
+            yield "".join(events) or ": silence\n\n"
+    finally:
+        tap.leave(listener)
+
+
+def _format(line: AccessLine) -> str:
+    fields = [text.split(":", 1) for text in line.selecting.split("\n") if text]
+    return format_json(line, headers=fields)
+
+
+class LogLine(TypedDict):
+    """One access log entry."""
+
+    ts: Annotated[str, "Time at which the request arrived, RFC 3339"]
+    client: str | None
+    scheme: NotRequired[Literal["http", "https"]]
+    host: str
+    method: str
+    target: str
+    protocol: str
+    status: int
+    bytes: Annotated[int, "Response body size"]
+    duration_s: float
+    aborted: NotRequired[
+        Annotated[bool, "Whether the client disconnected before the response was complete"]
+    ]
+    cache: Annotated[str, "Cache status, such as `HIT` or `MISS`"]
+    reason: str
+    referer: str
+    user_agent: str
+    headers: Annotated[
+        list[tuple[str, str]],
+        "Request headers that commonly select a variant. For credentials and cookies, only "
+        "their presence is shown",
+    ]

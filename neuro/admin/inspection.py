@@ -1,0 +1,174 @@
+"""What is shown of URLs, objects and settings, to whoever may see them.
+
+Owns the bounds of a search and of the slab's map. Never: what is found.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from starlette.responses import JSONResponse, Response
+
+from neuro.admin.api.operation import Access, Call, Operation, Parameter
+from neuro.admin.authorization import fault
+from neuro.admin.schemas.objects import ObjectList, SlabPages
+from neuro.admin.schemas.stats import Analytics, Settings, Site, Top
+from neuro.telemetry.site_rollups import SPANS
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+TOP_COUNT: Final = 20
+TOP_KEPT_S: Final = 1.0
+"""However many dashboards are open, the minutes that it tells of are added up once a second."""
+SEARCH_LENGTH_MAX: Final = 1_024
+SLAB_PAGES_DEFAULT: Final = 4_096
+SLAB_PAGES_MAX: Final = 16_384
+"""Pages in one answer: about 300 kB of JSON, made in some milliseconds."""
+_PAGE_MAX: Final = 999_999_999
+_SITE: Final = Parameter("site", "Site name; empty for all sites", "", maximum=SEARCH_LENGTH_MAX)
+
+
+class LookView(Protocol):
+    """What is asked of a node."""
+
+    def describe_top(self, count: int, site: str) -> dict[str, Any]:
+        """URLs and hosts that are asked for most, of all sites or one."""
+        ...
+
+    def describe_site(self, name: str) -> dict[str, Any] | None:
+        """Its hosts and origins; None where no site is called so."""
+        ...
+
+    async def describe_numbers(self, span: str, site: str, node: int) -> dict[str, Any]:
+        """What all nodes have answered, or one, for all sites or one."""
+        ...
+
+    def describe_settings(self) -> dict[str, Any]:
+        """The configuration in force, and where each value comes from."""
+        ...
+
+    async def search_objects(self, text: str, site: str) -> dict[str, Any]:
+        """The largest stored objects whose URL contains a text, of all sites or one."""
+        ...
+
+    def describe_slab_pages(self, first: int, count: int) -> dict[str, Any]:
+        """Up to `count` pages from `first` on."""
+        ...
+
+
+def list_site_operations(view: LookView) -> Iterator[Operation]:
+    """Numbers by site and by node, and what belongs to a site."""
+    spans = ", ".join(f"`{span}`" for span in SPANS)
+
+    async def show(call: Call) -> Response:
+        return JSONResponse(await view.describe_numbers(**call.values))
+
+    async def show_site(call: Call) -> Response:
+        name = call.values["name"]
+        if (found := view.describe_site(name)) is None:
+            return fault(404, "no_site", f"site `{name}` does not exist on this node")
+        return JSONResponse(found)
+
+    yield Operation(
+        path="/api/v1/analytics",
+        text="Get the traffic of the cluster by site, by node and over time",
+        run=show,
+        access=Access.LOOK,
+        code="analytics_invalid",
+        parameters=(
+            Parameter(
+                "span", f"Period to report, ending now: {spans}", "hour", choices=tuple(SPANS)
+            ),
+            _SITE,
+            Parameter("node", "Node ID; 0 for all nodes", 0, maximum=_PAGE_MAX),
+        ),
+        form=Analytics,
+    )
+    yield Operation(
+        path="/api/v1/site",
+        text="Get the hosts and origins of a site",
+        run=show_site,
+        access=Access.LOOK,
+        code="site_invalid",
+        parameters=(
+            Parameter(
+                "name", "Site name, as in `/api/v1/analytics`", "", maximum=SEARCH_LENGTH_MAX
+            ),
+        ),
+        form=Site,
+        refusals={404: "Site not found"},
+    )
+
+
+def list_look_operations(view: LookView) -> Iterator[Operation]:
+    """The ranking, the settings, the search and the map."""
+    turn = asyncio.Lock()  # one search walks the memory at a time
+
+    rankings: dict[str, bytes] = {}
+
+    async def show_top(call: Call) -> Response:
+        site = call.values["site"]
+        if site not in rankings:
+            rankings[site] = bytes(JSONResponse(view.describe_top(TOP_COUNT, site)).body)
+            asyncio.get_running_loop().call_later(TOP_KEPT_S, rankings.pop, site)
+        return Response(rankings[site], media_type="application/json")
+
+    async def show_settings(_: Call) -> Response:
+        return JSONResponse(view.describe_settings())
+
+    async def search(call: Call) -> Response:
+        async with turn:
+            return JSONResponse(
+                await view.search_objects(call.values["contains"], call.values["site"])
+            )
+
+    async def show_pages(call: Call) -> Response:
+        return JSONResponse(view.describe_slab_pages(call.values["first"], call.values["count"]))
+
+    yield Operation(
+        path="/api/v1/top",
+        text="List the most requested URLs and hosts of the last minutes",
+        run=show_top,
+        access=Access.LOOK,
+        code="top_invalid",
+        parameters=(_SITE,),
+        form=Top,
+    )
+    yield Operation(
+        path="/api/v1/settings",
+        text="List the active settings with their sources, descriptions and whether a reload "
+        "can change them",
+        run=show_settings,
+        access=Access.LOOK,
+        form=Settings,
+    )
+    yield Operation(
+        path="/api/v1/objects",
+        text="Search cached objects by URL. At most 500,000 objects are scanned",
+        run=search,
+        access=Access.LOOK,
+        code="search_invalid",
+        parameters=(
+            Parameter(
+                "contains",
+                "Substring of the URL; empty for all objects",
+                "",
+                maximum=SEARCH_LENGTH_MAX,
+            ),
+            _SITE,
+        ),
+        form=ObjectList,
+    )
+    yield Operation(
+        path="/api/v1/slab/pages",
+        text="Get the occupancy of slab pages",
+        run=show_pages,
+        code="pages_invalid",
+        parameters=(
+            Parameter("first", "Index of the first page", 0, maximum=_PAGE_MAX),
+            Parameter("count", "Number of pages", SLAB_PAGES_DEFAULT, 1, SLAB_PAGES_MAX),
+        ),
+        form=SlabPages,
+    )

@@ -1,0 +1,102 @@
+"""The live stream of the dashboard: server-sent events, one document a second for everybody.
+
+Owns the pace and the number of those who follow. Never makes the document, and never queues: who
+is slow gets the newest one next, not all that he missed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from starlette.responses import JSONResponse, Response, StreamingResponse
+
+from neuro.admin.api.operation import EVENTS, Call, Operation
+from neuro.admin.authorization import fault
+from neuro.admin.schemas.stats import History, LiveEvent
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Iterator
+
+FOLLOWERS_MAX: Final = 64
+TURN_S: Final = 1.0
+
+
+class LiveView(Protocol):
+    """What the routes ask of a node."""
+
+    def describe_live(self) -> dict[str, Any]:
+        """What has changed since a second ago, and the status document."""
+        ...
+
+    def describe_history(self) -> dict[str, Any]:
+        """Rates of a day."""
+        ...
+
+
+class LiveFeed:
+    """One event a second, made once however many follow, and only while somebody does."""
+
+    def __init__(self, view: LiveView) -> None:
+        self._view = view
+        self._next: asyncio.Future[str] | None = None
+        self.followers = 0
+
+    async def follow(self) -> AsyncGenerator[str, None]:
+        """Events without end; the first at once."""
+        self.followers += 1
+        try:
+            yield self._make()
+            while True:
+                yield await asyncio.shield(self._find_next())
+        finally:
+            self.followers -= 1
+
+    def _find_next(self) -> asyncio.Future[str]:
+        if self._next is None:
+            loop = asyncio.get_running_loop()
+            self._next = loop.create_future()
+            loop.call_later(TURN_S - loop.time() % TURN_S, self._tell)
+        return self._next
+
+    def _tell(self) -> None:
+        told, self._next = self._next, None
+        if told is not None:
+            told.set_result(self._make())
+
+    def _make(self) -> str:
+        return f"data: {json.dumps(self._view.describe_live(), separators=(',', ':'))}\n\n"
+
+
+def list_live_operations(view: LiveView) -> Iterator[Operation]:
+    """The stream and the history: bare figures, as the status document, so anybody may look."""
+    feed = LiveFeed(view)
+
+    async def follow(_: Call) -> Response:
+        if feed.followers >= FOLLOWERS_MAX:
+            return fault(
+                503,
+                "live_busy",
+                f"too many live streams: the limit is {FOLLOWERS_MAX}; close a dashboard tab",
+            )
+        return StreamingResponse(feed.follow(), media_type=EVENTS)
+
+    async def show_history(_: Call) -> Response:
+        return JSONResponse(view.describe_history())
+
+    yield Operation(
+        path="/api/v1/live",
+        text="Stream the node's state as one server-sent event per second, to at most "
+        f"{FOLLOWERS_MAX} clients",
+        run=follow,
+        form=LiveEvent,
+        media_type=EVENTS,
+        refusals={503: "Too many open streams"},
+    )
+    yield Operation(
+        path="/api/v1/history",
+        text="Get request rates and latencies of the last 5 minutes, hour and day",
+        run=show_history,
+        form=History,
+    )

@@ -1,0 +1,204 @@
+"""Figures over time, what is asked for most, and settings."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, NotRequired, TypedDict
+
+from neuro.admin.schemas.overload import Overload
+from neuro.admin.schemas.policy import Policy
+from neuro.admin.schemas.prediction import Prediction
+from neuro.admin.schemas.status import Status
+
+Point = list[float]
+
+
+class Readiness(TypedDict):
+    """Whether the node should receive traffic."""
+
+    ready: bool
+    reasons: Annotated[list[str], "Stable codes that say why the node is not ready"]
+    warnings: NotRequired[
+        Annotated[list[str], "Stable codes of problems that do not affect readiness"]
+    ]
+
+
+class Tier(TypedDict):
+    """A time series at one resolution."""
+
+    interval_s: int
+    points: Annotated[list[Point], "Oldest first; each point has one value per column"]
+
+
+class History(TypedDict):
+    """Request rates and latencies of the last 5 minutes, hour and day. Survives restarts."""
+
+    schema_version: int
+    columns: list[str]
+    tiers: list[Tier]
+
+
+class Alert(TypedDict):
+    """A problem that needs an operator's attention."""
+
+    level: Literal["error", "warning"]
+    text: str
+    command: Annotated[str, "Command that shows details or fixes the problem"]
+
+
+class LiveEvent(TypedDict):
+    """The event that the dashboard receives every second."""
+
+    now: Annotated[float, "Unix time"]
+    points: Annotated[list[Point | None], "The newest point of each tier of the history"]
+    alerts: list[Alert]
+    status: Status
+    prediction: Prediction
+    overload: NotRequired[Overload]
+    policy: NotRequired[Annotated[Policy | None, "Null or absent if the node runs no policy"]]
+
+
+class Ranked(TypedDict):
+    """Traffic of one URL or host."""
+
+    name: str
+    requests: int
+    hits: int
+    bytes: int
+
+
+class Costly(TypedDict):
+    """Origin time spent on one URL, ignoring its query string."""
+
+    name: str
+    taken_s: Annotated[float, "Sum of the times to first byte"]
+    requests: int
+    cacheable: Annotated[int, "Responses that were cacheable or revalidated a cached response"]
+
+
+class Missed(TypedDict):
+    """A recent cache miss."""
+
+    url: str
+    age_s: int
+    status: int
+    is_cacheable: Annotated[
+        bool, "Whether the response was cacheable or revalidated a cached response"
+    ]
+
+
+class Top(TypedDict):
+    """The most requested URLs and hosts of the last minutes, estimated from a sample. Totals cover
+    all sites."""
+
+    schema_version: int
+    seconds: Annotated[float, "Length of the period"]
+    requests: int
+    hits: int
+    bytes: int
+    unnamed: Annotated[int, "Responses that could not be attributed to a URL"]
+    urls: list[Ranked]
+    hosts: list[Ranked]
+    costly: Annotated[list[Costly], "URLs with the most origin time; exact, not sampled"]
+    missed: Annotated[list[Missed], "Recent misses, newest first"]
+
+
+class Site(TypedDict):
+    """A site of the active configuration."""
+
+    schema_version: int
+    name: str
+    hosts: Annotated[list[str], "Host names as configured, including wildcards"]
+    origins: Annotated[
+        list[str], "Origin URLs as in the status document; other sites may use the same origins"
+    ]
+
+
+class Traffic(TypedDict):
+    """Statistics of completed responses."""
+
+    requests: int
+    bytes: Annotated[int, "Body bytes"]
+    hits: int
+    lookups: Annotated[int, "Responses to requests that could have been served from the cache"]
+    status_2xx: int
+    status_3xx: int
+    status_4xx: int
+    status_5xx: int
+    mean_s: Annotated[
+        float | None, "Mean time from receiving the request headers to sending the last byte"
+    ]
+    durations: Annotated[
+        list[int], "Histogram: responses below 1, 4, 16, 64, 256 and 1,024 ms, then all slower ones"
+    ]
+
+
+class TrafficSite(Traffic):
+    """Traffic of one site."""
+
+    name: Annotated[
+        str,
+        "Empty for traffic that matches no active site, and for sites with too little "
+        "traffic to be tracked separately",
+    ]
+
+
+class TrafficNode(Traffic):
+    """Traffic of one node."""
+
+    node: int
+
+
+class TrafficPeriod(Traffic):
+    """Traffic of one minute, hour, day or month (UTC)."""
+
+    time: Annotated[int, "Start of the period, Unix time"]
+
+
+class Analytics(TypedDict):
+    """Traffic of the whole cluster. Data from other nodes lags by up to one minute."""
+
+    schema_version: int
+    span: str
+    total: Traffic
+    sites: Annotated[
+        list[TrafficSite], "All sites, busiest first; restricted to the `node` parameter if given"
+    ]
+    nodes: Annotated[list[TrafficNode], "All nodes; restricted to the `site` parameter if given"]
+    points: Annotated[list[TrafficPeriod], "Oldest first; the last period is incomplete"]
+
+
+class Setting(TypedDict):
+    """One value of the active configuration."""
+
+    path: str
+    value: Annotated[str, "Credentials are redacted"]
+    source: Annotated[str, "Where the value was set"]
+    text: Annotated[str, "Description of the option"]
+    is_live: Annotated[bool, "Whether a reload can change it without a restart"]
+
+
+class Settings(TypedDict):
+    """The active configuration."""
+
+    schema_version: int
+    settings: list[Setting]
+
+
+class Change(TypedDict):
+    """A changed configuration value. An empty string means that the value is not set."""
+
+    path: str
+    old: str
+    new: str
+
+
+class Reload(TypedDict):
+    """The result of a configuration reload or of its dry run."""
+
+    applied: bool
+    changes: list[Change]
+    needs_restart: Annotated[list[str], "Changed keys that take effect only after a restart"]
+    errors: Annotated[list[str], "Why the configuration was rejected, with line numbers"]
+    warnings: Annotated[
+        list[str], "Deprecated options, and options that are set but have no effect"
+    ]

@@ -1,0 +1,147 @@
+"""How a browser gets a session: a code for a token, a cookie and a proof for the code.
+
+Owns status codes and the cookie. Never: how long anything lasts (neuro.admin.session_store).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Annotated, Final, NotRequired, TypedDict
+
+from starlette.responses import JSONResponse, Response
+
+from neuro.admin.api.operation import Access, Call, Operation
+from neuro.admin.authorization import fault, find_session, is_from_here, refuse_look, refuse_token
+from neuro.admin.session_store import CODE_LIFE_S, SESSION_LIFE_S
+from neuro.units import Address
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from neuro.http.bearer import Tokens
+
+BODY_BYTES_MAX: Final = 1_024
+_HINT: Final = (
+    "cannot open a session over unencrypted HTTP from another host; use HTTPS, or a "
+    "tunnel such as `ssh -L 9001:127.0.0.1:9001 HOST`"
+)
+
+
+def list_session_operations(tokens: Tokens) -> Iterator[Operation]:
+    """For codes, and for sessions."""
+
+    async def make_code(call: Call) -> Response:
+        is_read_only = call.document.get("read_only") is True
+        now_s = asyncio.get_running_loop().time()
+        is_operator = refuse_token(call.request, tokens, "", is_operator=True) is None
+        code = call.request.app.state.sessions.invite(
+            now_s, may_change=not is_read_only, may_operate=is_operator and not is_read_only
+        )
+        return JSONResponse({"code": code, "valid_s": CODE_LIFE_S, "read_only": is_read_only})
+
+    async def show(call: Call) -> Response:
+        """What whoever asks may do, so that a page need not try."""
+        session = find_session(call.request)
+        return JSONResponse(
+            {
+                "can_read": refuse_look(call.request, tokens) is None,
+                "can_purge": session is not None and session.may_change,
+                "can_operate": session is not None and session.may_operate,
+                "is_local": is_from_here(call.request),
+            }
+        )
+
+    yield Operation(
+        path="/api/v1/session/code",
+        method="POST",
+        text="Create a single-use login code for the dashboard, like `neurocache ctl dashboard`",
+        run=make_code,
+        access=Access.CHANGE,
+        what="login codes",
+        code="session_invalid",
+        body=CodeRequest,
+        body_bytes_max=BODY_BYTES_MAX,
+        form=Code,
+    )
+    yield Operation(
+        path="/api/v1/session",
+        text="Get the permissions of the caller",
+        run=show,
+        form=Session,
+    )
+    yield Operation(
+        path="/api/v1/session",
+        method="POST",
+        text="Exchange a login code for a session cookie and its `proof`",
+        run=_open,
+        code="session_invalid",
+        body=CodeUse,
+        body_bytes_max=BODY_BYTES_MAX,
+        form=Opened,
+        refusals={403: "The code is used or expired, or it was sent unencrypted from another host"},
+    )
+
+
+async def _open(call: Call) -> Response:
+    request = call.request
+    peer = request.client.host if request.client is not None else ""
+    if request.url.scheme != "https" and not Address(peer, 0).is_loopback:
+        return fault(403, "session_requires_tls", _HINT)
+    sessions = request.app.state.sessions
+    now_s = asyncio.get_running_loop().time()
+    secrets = sessions.open(str(call.document.get("code", "")), now_s)
+    if secrets is None:
+        text = (
+            "login link is invalid, expired or already used; create a new one with "
+            "`neurocache ctl dashboard`"
+        )
+        return fault(403, "code_invalid", text)
+    cookie, proof = secrets
+    answer = JSONResponse({"proof": proof})
+    answer.set_cookie(
+        sessions.cookie_name,
+        cookie,
+        max_age=int(SESSION_LIFE_S),
+        path=None,  # that of the API, also where a proxy has put it below another one
+        httponly=True,
+        samesite="strict",
+        secure=request.url.scheme == "https",
+    )
+    return answer
+
+
+class CodeRequest(TypedDict):
+    """Options for a login code."""
+
+    read_only: NotRequired[Annotated[bool, "Open a session that cannot change anything"]]
+
+
+class Code(TypedDict):
+    """A single-use login code for the dashboard."""
+
+    code: str
+    valid_s: Annotated[float, "Time until the code expires"]
+    read_only: bool
+
+
+class CodeUse(TypedDict):
+    """A login code to exchange for a session."""
+
+    code: str
+
+
+class Opened(TypedDict):
+    """A new session."""
+
+    proof: Annotated[str, "Value to send in `X-NeuroCache-Action` together with the session cookie"]
+
+
+class Session(TypedDict):
+    """The permissions of the caller."""
+
+    can_read: Annotated[bool, "May read URLs, client addresses and settings"]
+    can_purge: Annotated[bool, "Has a session that may purge"]
+    can_operate: Annotated[
+        bool, "Has a session that may change the cluster, its configuration, models and knobs"
+    ]
+    is_local: Annotated[bool, "Whether this is a local request"]

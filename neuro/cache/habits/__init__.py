@@ -1,1 +1,0 @@
-"""What clients ask for, as far as a node may learn from it."""

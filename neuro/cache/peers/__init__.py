@@ -1,1 +1,0 @@
-"""What nodes tell each other about what they hold, and who of them is asked."""

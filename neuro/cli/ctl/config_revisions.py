@@ -1,0 +1,255 @@
+"""The `neurocache ctl config` commands for the cluster configuration and its revisions.
+
+Any node accepts them. The cluster completes a rollout by itself, so interrupting a command does not
+stop it.
+"""
+
+import base64
+import dataclasses
+import time
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+import typer
+
+from neuro.cli import exit_codes
+from neuro.cli.admin_client import AdminClient
+from neuro.cli.app import App, fail
+from neuro.cli.ctl.options import Node, Output
+from neuro.cli.error_output import print_detail, print_error, print_warnings
+from neuro.cli.output_formats import print_json, print_rows
+from neuro.cli.parsers import duration_ms, whole_number
+from neuro.errors import ConfigError
+
+PATH: Final = "/api/v1/config/"
+POLL_S: Final = 0.1
+SUBMIT_TIMEOUT_MS: Final = 60_000
+"""The node validates a revision before it responds, and thousands of new sites take seconds."""
+STALL_S: Final = 90.0
+"""Longer than any timeout of a rollout. After that, the cluster has probably lost quorum."""
+_JSON: Final = ("json", "jsonl")
+_MS_PER_S: Final = 1_000
+
+commands = App()
+
+
+def _revision_argument(metavar: str, text: str) -> Any:
+    return typer.Argument(metavar=metavar, parser=whole_number, help=text, show_default=False)
+
+
+@commands.command(
+    "push",
+    examples=["ctl config push site.toml --dry-run", "ctl config push site.toml --canary 2m"],
+    renamed={"--taste": "--canary"},  # dialect: ok
+)
+def push(
+    *,
+    file: Annotated[
+        Path,
+        typer.Argument(metavar="FILE", help="Configuration file. Files it refers to are included."),
+    ],
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only print what would change.")
+    ] = False,
+    note: Annotated[str, typer.Option("--note", metavar="TEXT", help="Note for the history.")] = "",
+    canary_ms: Annotated[
+        int | None,
+        typer.Option(
+            "--canary",
+            metavar="DURATION",
+            parser=duration_ms,
+            help="Duration of the canary phase. `0s` skips it, and also the connection check of "
+            "new origins. Default: 30s.",
+        ),
+    ] = None,
+    base: Annotated[
+        int | None,
+        typer.Option(
+            "--base", metavar="N", parser=whole_number, help="Fail unless revision N is active."
+        ),
+    ] = None,
+    node: Node,
+    output: Output,
+) -> None:
+    """Roll out a configuration (sites, HTTPS, origin, cache and policy) to all nodes.
+
+    Every node validates it. The busiest node then runs it as a canary, before all nodes activate
+    it. If the canary performs worse than the other nodes, the revision is rolled back and the exit
+    code is 1. An invalid file gives exit code 2.
+    """
+    from neuro.config.revision import gather_files, read_text  # noqa: PLC0415 (slow to import)
+
+    base = node.get(PATH + "history")["stable"] if base is None else base
+    try:
+        revision = gather_files(read_text(file), file.parent)
+    except ConfigError as error:
+        fail(f"{file}: {error.message}")
+    request = {
+        "text": revision.text,
+        "name": str(file),
+        "files": {name: base64.b64encode(data).decode() for name, data in revision.files.items()},
+        "base": base,
+        "note": note,
+        "dry_run": dry_run,
+    }
+    if canary_ms is not None:
+        request["canary_s"] = -(-canary_ms // _MS_PER_S)
+    response = _submit(node, output, "push", request)
+    if response["number"]:
+        _follow_rollout(node, output, response["number"])
+    elif output in _JSON:
+        print_json(output, response)
+    elif dry_run:
+        print(*response["replay"], "dry run: nothing was applied", sep="\n")
+    else:
+        print(f"nothing has changed: revision {base} stays active")
+
+
+@commands.command("get", examples=["ctl config get > site.toml", "ctl config get 16"])
+def get(
+    *,
+    number: Annotated[int, _revision_argument("[N]", "Revision. Default: the active one.")] = 0,
+    node: Node,
+    output: Output,
+) -> None:
+    """Print a revision of the cluster configuration."""
+    revision = node.get(f"{PATH}revision?number={number}")
+    if output in _JSON:
+        print_json(output, revision)
+    else:
+        print(revision["text"], end="")
+
+
+@commands.command("history", examples=["ctl config history"])
+def show_history(*, node: Node, output: Output) -> None:
+    """List the revisions of the cluster configuration and their states."""
+    history = node.get(PATH + "history")
+    if output in _JSON:
+        print_json(output, history)
+        return
+    rows = [
+        {
+            **row,
+            "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(row["at"])),
+            "run_by": ",".join(
+                str(each["node"]) for each in history["nodes"] if each["revision"] == row["number"]
+            ),
+        }
+        for row in history["revisions"]
+    ]
+    print_rows(output, ("number", "state", "run_by", "at", "note", "decision"), rows)
+    _warn_about_nodes(history)
+
+
+@commands.command("diff", examples=["ctl config diff", "ctl config diff 16 17"])
+def diff(
+    *,
+    old: Annotated[int, _revision_argument("[OLD]", "Revision. Default: the previous one.")] = 0,
+    new: Annotated[int, _revision_argument("[NEW]", "Revision. Default: the active one.")] = 0,
+    node: Node,
+    output: Output,
+) -> None:
+    """Show the differences between two revisions."""
+    found = node.get(f"{PATH}diff?old={old}&new={new}")
+    if output in _JSON:
+        print_json(output, found)
+    else:
+        print(
+            f"--- revision {found['old']}\n+++ revision {found['new']}", *found["lines"], sep="\n"
+        )
+
+
+@commands.command(
+    "rollback", examples=["ctl config rollback", "ctl config rollback 12 --keep-cache"]
+)
+def roll_back(
+    *,
+    number: Annotated[int, _revision_argument("[N]", "Revision. Default: the previous one.")] = 0,
+    keep_cache: Annotated[
+        bool, typer.Option("--keep-cache", help="Do not purge anything.")
+    ] = False,
+    node: Node,
+    output: Output,
+) -> None:
+    """Abort the rollout in progress, or roll back to an earlier revision.
+
+    A rollback creates a new revision, which has no canary phase. Sites whose caching rules differ
+    from those of the active revision are purged.
+    """
+    stop = 0 if number else node.get(PATH + "history")["next"]
+    request = {"stop": stop} if stop else {"to": number, "keep_cache": keep_cache}
+    created = _submit(node, output, "rollback", request)["number"]
+    _follow_rollout(node, output, created, is_stopped=bool(stop))
+
+
+def _submit(node: AdminClient, output: str, action: str, request: object) -> dict[str, Any]:
+    patient = dataclasses.replace(node, timeout_ms=max(node.timeout_ms, SUBMIT_TIMEOUT_MS))
+    response = patient.post(PATH + action, request)
+    if response["lines"] and output not in _JSON:
+        print(*response["lines"], sep="\n", flush=True)
+    return response
+
+
+def _follow_rollout(
+    node: AdminClient, output: str, number: int, *, is_stopped: bool = False
+) -> None:
+    """Print the progress of a rollout until all nodes run the same revision."""
+    is_reported = is_stopped or output in _JSON
+    last, deadline_s = None, 0.0
+    while True:
+        history = node.get(PATH + "history")
+        row = next(each for each in history["revisions"] if each["number"] == number)
+        is_over = history["next"] != number
+        if not is_reported and (is_over or history["canary_node"]):
+            is_reported = True
+            for line in history["replay"] if row is history["revisions"][0] else ():
+                print(line, flush=True)
+            if not is_over:
+                canary = history["canary_node"]
+                print(f"node {canary} runs it as a canary for {row['canary_s']}s", flush=True)
+        done = (each["revision"] == history["stable"] or each["error"] for each in history["nodes"])
+        if is_over and (history["next"] or all(done)):
+            _report_result(output, history, row, is_stopped=is_stopped)
+            return
+        if history != last:
+            last, deadline_s = history, time.monotonic() + STALL_S
+        if time.monotonic() > deadline_s:
+            text = f"the rollout of revision {number} has stalled: the cluster may have no quorum"
+            fail(text, "neurocache ctl config history", exit_codes.FAILED)
+        time.sleep(POLL_S)
+
+
+def _report_result(
+    output: str, history: dict[str, Any], row: dict[str, Any], *, is_stopped: bool
+) -> None:
+    number, is_accepted = row["number"], row["state"] != "aborted"
+    if output in _JSON:
+        print_json(output, history)
+    elif is_accepted:
+        if row["decision"]:
+            print(row["decision"])
+        count = sum(node["revision"] >= number for node in history["nodes"])
+        print(f"revision {number} is active on {count} of {len(history['nodes'])} nodes")
+    elif is_stopped:
+        print(f"revision {number} was stopped; revision {history['stable']} stays active")
+    else:
+        print_error(f"revision {number} was aborted; revision {history['stable']} stays active")
+        print_detail(row["decision"])
+        if "requests failed" in row["decision"]:
+            print_detail("if the revision is meant to reject them, push with `--canary 0s`")
+    _warn_about_nodes(history)
+    if not (is_accepted or is_stopped):
+        raise typer.Exit(exit_codes.FAILED)
+
+
+def _warn_about_nodes(history: dict[str, Any]) -> None:
+    print_warnings(
+        f"node {node['node']} is behind: {node['error']}"
+        for node in history["nodes"]
+        if node["error"]
+    )
+    print_warnings(
+        f"node {node} does not use the cluster configuration: "
+        "start it with this version and `--shared-config`"
+        for node in history["unmanaged_nodes"]
+    )

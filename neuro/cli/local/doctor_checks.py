@@ -1,0 +1,425 @@
+"""The checks of `neurocache doctor`, one function per subject.
+
+Every problem is reported with a suggested fix. The checks change nothing on the host; the only file
+that they write is a temporary one for measuring disk latency.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import resource
+import shutil
+import socket
+import stat
+import tempfile
+import time
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from urllib.parse import urlsplit
+
+from neuro.cli.admin_client import fetch
+from neuro.cli.local.config_loading import TIMEOUT_MS
+from neuro.cli.local.dns_delegation import PORT, find_changes, is_authoritative, read_resolvers
+from neuro.config import cache_sizing
+from neuro.dns.peer_probes import is_own
+from neuro.errors import AdminError, ConfigError, StartError
+from neuro.fd_limits import BESIDE_CLIENTS
+from neuro.units import format_size_rounded
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from neuro.config import Config
+
+Level = Literal["ok", "warn", "fail"]
+
+SYNC_COUNT: Final = 5
+SYNC_MS_MAX: Final = 50
+"""Raft heartbeats wait for the disk, so a slower disk causes elections under load."""
+UNRESPONSIVE_S_MAX: Final = 10
+"""The dashboard uses the same threshold."""
+_MS_PER_S: Final = 1_000
+_OPERATIONS_GUIDE: Final = "docs/guides/cluster/cluster-operations.md"
+_FIXES: Final = {
+    "store_no_leader": "start the members that are down, or check the log for connection errors; "
+    f"if quorum is permanently lost, see {_OPERATIONS_GUIDE}",
+    "store_starting": "wait until the node has caught up with the leader",
+    "config_missing": "wait for the cluster configuration; `neurocache ctl config history` shows "
+    "any errors",
+    "config_behind": "fix the error that `neurocache ctl config history` shows, then reload or "
+    "push the configuration",
+    "purges_replaying": "wait until the node has applied the purges that it missed while down",
+    "warming": "wait until the node has copied the most popular objects from its peers",
+    "etcd_unreachable": "start etcd; `neurocache ctl status` shows the connection error",
+    "store_corrupt": f"repair or replace the corrupt member, see {_OPERATIONS_GUIDE}",
+    "store_ended": "the Raft member has failed, so this node misses purges: find `raft member "
+    "failed` in the log, fix the cause, and restart the node",
+    "store_removed": "stop the node; to rejoin, start it with `--join`, an empty data directory "
+    "and an ID that has never been used",
+    "draining": "none needed: the node is draining before it stops",
+    "purges_failing": "free up space on the disk that holds the data directory",
+}
+
+
+class CheckResult(NamedTuple):
+    """The result of one check, with a suggested fix if there is a problem."""
+
+    level: Level
+    subject: str
+    text: str
+    fix: str = ""
+
+
+def run_checks(config: Config) -> Iterator[CheckResult]:
+    """Run all checks. A check that raises `OSError` is reported as failed."""
+    node = check_node(config)
+    yield node or CheckResult("ok", "node", f"not running at {config.admin.bind}")
+    checks: list[Callable[[Config], Iterator[CheckResult]]] = [
+        *(check_data, check_cache, check_files, check_disk, check_origins),
+        *(check_certificates, check_https, check_members, check_zone),
+    ]
+    if node is None:
+        checks.insert(0, check_ports)
+    for check in checks:
+        try:
+            yield from check(config)
+        except OSError as error:
+            subject = check.__name__.removeprefix("check_")
+            yield CheckResult("fail", subject, f"{error.filename or ''} {error.strerror}".strip())
+
+
+def check_node(config: Config) -> CheckResult | None:
+    """Check the readiness of the node. Return None if nothing responds at its admin address."""
+    address = config.admin.bind
+    try:
+        _, body = fetch(address, "/readyz", timeout_ms=TIMEOUT_MS)
+        document = json.loads(body)
+        reasons = [str(reason) for reason in document["reasons"]]
+        warnings = [str(warning) for warning in document.get("warnings", ())]
+    except AdminError:
+        return None
+    except (ValueError, KeyError, TypeError):
+        return CheckResult(
+            "fail",
+            "node",
+            f"another program is listening on {address}",
+            "stop that program, or choose another address with `--admin HOST:PORT`",
+        )
+    if not reasons and not warnings:
+        return CheckResult("ok", "node", f"ready at {address}")
+    fix = "; ".join(_FIXES[code] for code in reasons or warnings if code in _FIXES)
+    if reasons:
+        return CheckResult("fail", "node", f"not ready: {', '.join(reasons)}", fix)
+    text = f"ready at {address}, with warnings: {', '.join(warnings)}"
+    # A failed Raft member does not recover without an operator.
+    return CheckResult("fail" if "store_ended" in warnings else "warn", "node", text, fix)
+
+
+def check_ports(config: Config) -> Iterator[CheckResult]:
+    """Check that the node could bind its listening addresses."""
+    from neuro.server.startup_resources import probe_address  # noqa: PLC0415  (slow import)
+
+    cluster = config.cluster
+    for address, option in (
+        (config.edge.bind, "--edge"),
+        (config.admin.bind, "--admin"),
+        (cluster.client_bind, "--client-bind"),
+        (cluster.raft_bind, "--raft-bind"),
+    ):
+        try:
+            probe_address(address, option)
+        except StartError as error:
+            yield CheckResult("fail", f"port {address.port}", error.message, error.hint)
+        else:
+            yield CheckResult("ok", f"port {address.port}", f"available for `{option}`")
+
+
+def check_data(config: Config) -> Iterator[CheckResult]:
+    """Check the owner, permissions and free space of the data directory."""
+    data = config.node.data_dir
+    existing = next(path for path in (data, *data.parents) if path.exists())
+    if not os.access(existing, os.W_OK | os.X_OK):
+        fix = "run this command as the node's user, or choose another directory with `--data`"
+        yield CheckResult("fail", "data", f"{existing} is not writable by this user", fix)
+        return
+    if data.exists() and data.stat().st_mode & 0o077:
+        text = f"{data} is accessible to other users"
+        is_shared = data.stat().st_uid != os.geteuid() or data.stat().st_mode & stat.S_ISVTX
+        own = f"use a dedicated directory: `--data {data / 'neurocache'}`"
+        yield CheckResult("warn", "data", text, own if is_shared else f"chmod 700 {data}")
+    free, wanted = _measure_space(config)
+    shown = f"{format_size_rounded(free)} free at {existing}"
+    if free < wanted:
+        fix = "free up disk space, or lower `--cache-size`"
+        text = f"{shown}, but the cache needs another {format_size_rounded(wanted)}"
+        yield CheckResult("fail", "data", text, fix)
+    else:
+        yield CheckResult("ok", "data", shown)
+
+
+def _measure_space(config: Config) -> tuple[int, int]:
+    """Return the free bytes on the disk and the bytes that the cache has yet to allocate."""
+    arena = config.node.data_dir.absolute() / cache_sizing.ARENA_FILE_NAME
+    held = arena.stat().st_blocks * 512 if arena.exists() else 0
+    free = shutil.disk_usage(next(path for path in arena.parents if path.exists())).free
+    return free, max(0, config.node.cache_size_bytes - held)
+
+
+def check_cache(config: Config) -> Iterator[CheckResult]:
+    """Check the disk and memory sizes of the cache.
+
+    A running node is the better source: it has measured disk reads, and it may be in another cgroup
+    than this process.
+    """
+    try:
+        _, body = fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)
+        slab = json.loads(body)["slab"]
+        text = cache_sizing.describe_sizes(slab["arena_bytes"], slab["memory_bytes_max"])
+        if slab["disk_read_mean_s"] is not None:
+            text += f"; mean disk read latency {slab['disk_read_mean_s'] * _MS_PER_S:.1f} ms"
+        warnings = [
+            cache_sizing.Trouble(one["code"], one["text"], one["fix"]) for one in slab["warnings"]
+        ]
+    except (AdminError, ValueError, KeyError, TypeError):
+        size, requested = config.node.cache_size_bytes, config.node.memory_bytes
+        memory = cache_sizing.choose_memory_bytes(
+            size, requested, cache_sizing.find_machine_bytes()
+        )
+        text = cache_sizing.describe_sizes(size, memory)
+        warnings = [*cache_sizing.judge_sizes(config.node.data_dir, size, requested, memory)]
+        free, wanted = _measure_space(config)
+        if free >= wanted:  # Otherwise `check_data` has reported it.
+            warnings += cache_sizing.judge_room(free - wanted)
+    yield CheckResult("ok", "cache", text)
+    for warning in warnings:
+        yield CheckResult("warn", warning.word.partition("_")[0], warning.text, warning.fix)
+
+
+def check_files(config: Config) -> Iterator[CheckResult]:
+    """Check that the open file limit allows the configured number of connections."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    edge = config.edge
+    wanted = edge.connections_max + edge.tunnels_max + BESIDE_CLIENTS
+    if resource.RLIM_INFINITY != hard < wanted:
+        text = f"the limit is {hard}, but {edge.connections_max} connections need {wanted}"
+        fix = (
+            f"set `LimitNOFILE={wanted}` in the systemd unit, or run `ulimit -Hn {wanted}` as root"
+        )
+        yield CheckResult("warn", "open files", text, fix)
+    else:
+        yield CheckResult("ok", "open files", "the limit is sufficient for all connections")
+
+
+def check_disk(config: Config) -> Iterator[CheckResult]:
+    """Measure the fsync latency of the disk that holds the data directory."""
+    data = config.node.data_dir
+    existing = next(path for path in (data, *data.parents) if path.exists())
+    if not os.access(existing, os.W_OK):
+        return
+    times_ms = []
+    with tempfile.TemporaryFile(dir=existing) as file:
+        for _ in range(SYNC_COUNT):
+            started_s = time.perf_counter()
+            os.write(file.fileno(), bytes(4_096))
+            os.fdatasync(file.fileno())
+            times_ms.append((time.perf_counter() - started_s) * _MS_PER_S)
+    median_ms = sorted(times_ms)[SYNC_COUNT // 2]
+    text = f"median fsync latency {median_ms:.1f} ms"
+    if median_ms > SYNC_MS_MAX:
+        yield CheckResult(
+            "warn", "disk", text, "move `--data` to a faster disk, such as a dedicated SSD"
+        )
+    else:
+        yield CheckResult("ok", "disk", text)
+
+
+def check_origins(config: Config) -> Iterator[CheckResult]:
+    """Check that each origin accepts connections."""
+    urls = dict.fromkeys(entry.url for site in config.sites for entry in site.origins)
+    if not urls:
+        fix = "set an origin, for example `--origin http://127.0.0.1:9000`"
+        yield CheckResult(
+            "warn", "origin", "no origin is configured, so only the object API is served", fix
+        )
+    for url in urls:
+        path = url.removeprefix("unix:")
+        fix = f"start the origin or check the firewall, then test with: curl -I {url}"
+        try:
+            if path == url:
+                parts = urlsplit(url)
+                port = parts.port or (443 if parts.scheme == "https" else 80)
+                socket.create_connection((parts.hostname, port), TIMEOUT_MS / _MS_PER_S).close()
+            else:
+                fix = f"start the origin and let the node's user write to its socket: ls -l {path}"
+                with socket.socket(socket.AF_UNIX) as local:
+                    local.settimeout(TIMEOUT_MS / _MS_PER_S)
+                    local.connect(path)
+        except OSError as error:
+            yield CheckResult("fail", "origin", f"{url}: {error.strerror or error}", fix)
+        else:
+            yield CheckResult("ok", "origin", f"{url} accepts connections")
+
+
+def check_certificates(config: Config) -> Iterator[CheckResult]:
+    """Check the expiry of the node's cluster certificate and of the cluster CA."""
+    own, ca_file = config.cluster.tls_certificate_file, config.cluster.tls_ca_file
+    if own is None or ca_file is None:
+        return
+    from neuro.cluster.pki.cert_renewal import find_lives, is_ending  # noqa: PLC0415  (slow import)
+
+    validity, now = find_lives([own, ca_file]), datetime.now(UTC)
+    if own not in validity:
+        yield CheckResult(
+            "fail",
+            "certificate",
+            f"{own} contains no certificate",
+            "issue one with `neurocache ctl ca issue`",
+        )
+    for file, (begin, end) in validity.items():
+        text = f"{file} expires in {(end - now).days} days"
+        if not is_ending(begin, end, now):
+            yield CheckResult("ok", "certificate", text)
+            continue
+        fix = "run `neurocache ctl ca renew ./ca`, then copy the new certificate to this host"
+        if end < now:
+            yield CheckResult("fail", "certificate", f"{file} has expired", fix)
+        else:
+            yield CheckResult("warn", "certificate", text, fix)
+
+
+def check_members(config: Config) -> Iterator[CheckResult]:
+    """Check that all members respond and support the same features.
+
+    This requires a running node. Only the leader knows which members are unresponsive.
+    """
+    try:
+        _, body = fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)
+        members = json.loads(body)["store"]["members"]
+        versions = {int(member["node"]): int(member["version"]) for member in members}
+        silent = {int(member["node"]): float(member["silent_s"] or 0) for member in members}
+    except (AdminError, ValueError, KeyError, TypeError):
+        return
+    for node, silent_s in silent.items():
+        if silent_s > UNRESPONSIVE_S_MAX:
+            text = f"node {node} has not responded for {silent_s:.0f} s"
+            yield CheckResult(
+                "warn",
+                "members",
+                text,
+                "start the node, or remove it with `neurocache ctl members remove`",
+            )
+    old = [str(node) for node, version in versions.items() if 0 < version < max(versions.values())]
+    if old:
+        text = f"node {', '.join(old)} runs an older build; newer cluster features are disabled"
+        yield CheckResult(
+            "warn", "builds", text, "upgrade it to the build that the other nodes run"
+        )
+    elif len(versions) > 1:
+        yield CheckResult("ok", "builds", "all members support the same features")
+
+
+def check_zone(config: Config) -> Iterator[CheckResult]:
+    """Check that the nodes serve the DNS zone and that it is delegated to them only."""
+    try:
+        dns = json.loads(fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)[1])[
+            "dns"
+        ]
+        zone, nodes = dns["zone"], dns["nodes"]
+    except (AdminError, ValueError, KeyError, TypeError):
+        return
+    if dns["error"]:
+        yield CheckResult("fail", "zone", dns["error"])
+    own = [node["addresses"][0] for node in nodes if node["node"] == config.node.id]
+    for node in nodes:
+        if node["state"] == "unreached":
+            text = f"other nodes cannot connect to node {node['node']} at {node['addresses'][0]}"
+            fix = "open the node's edge port in the firewall, or correct its `dns.addresses`"
+            yield CheckResult("fail", "zone", text, fix)
+        host = node["addresses"][0]
+        if (
+            node["is_server"]
+            and node["state"] != "silent"
+            and not is_authoritative((host, PORT), zone)
+        ):
+            yield report_unresponsive_server(node["name"], host, own)
+    regions = {node["region"] or "none" for node in nodes}
+    tables = (*config.zone.networks, *config.zone.countries, *config.zone.continents)
+    for region in sorted({region for _, region in tables} - regions):
+        fix = f"use one of the nodes' regions: {', '.join(sorted(regions))}"
+        yield CheckResult(
+            "warn", "zone", f"`[zone]` refers to region `{region}`, which has no nodes", fix
+        )
+    try:
+        changes = find_changes(dns, read_resolvers()) if nodes else None
+    except OSError as error:
+        text = f"cannot check the delegation of {zone}: {error}"
+        yield CheckResult("warn", "zone", text, f"check it manually with `dig +trace NS {zone}`")
+        return
+    for is_danger, text, fix in changes or ():
+        yield CheckResult("fail" if is_danger else "warn", "zone", text, fix)
+    if changes == []:
+        yield CheckResult("ok", "zone", f"{zone} is delegated to the nodes of the cluster")
+
+
+def report_unresponsive_server(name: str, host: str, own: Sequence[str]) -> CheckResult:
+    """Report a name server that does not respond. `own` lists this host's public addresses."""
+    text = f"name server {name} at {host} does not respond to queries from this host"
+    ports = f"port {PORT} (UDP and TCP)"
+    if host not in own or ":" in host or is_own(host):  # IPv6 does not use NAT.
+        return CheckResult("warn", "zone", text, f"open {ports} on that server")
+    text += "; the address belongs to this host's router, which may not support hairpin NAT"
+    fix = f"test from another network with `dig @{host} {name}`; if that fails, forward {ports}"
+    return CheckResult("warn", "zone", text, fix)
+
+
+def check_https(config: Config) -> Iterator[CheckResult]:
+    """Check the certificates that clients receive."""
+    source = config.https.certificates
+    if source == "acme":
+        yield from _check_acme(config)
+    if isinstance(source, str):
+        return
+    from neuro.cluster.pki.cert_renewal import is_ending  # noqa: PLC0415  (slow import)
+    from neuro.tls.pem import read_certificates  # noqa: PLC0415  (slow import)
+
+    try:
+        certificates = read_certificates(source)
+    except ConfigError as error:
+        for fault in error.faults:
+            yield CheckResult("fail", "https", fault)
+        return
+    now = datetime.now(UTC)
+    for certificate in certificates:
+        days = int(certificate.days_left(now) // 1)
+        text = f"the certificate for {certificate.title} expires in {days} days"
+        for remark in certificate.remarks:
+            yield CheckResult("fail" if days < 0 else "warn", "https", remark)
+        if not is_ending(certificate.not_before, certificate.not_after, now):
+            yield CheckResult("ok", "https", text)
+        elif days >= 0:
+            yield CheckResult(
+                "warn", "https", text, "renew it; the node reloads the file automatically"
+            )
+
+
+def _check_acme(config: Config) -> Iterator[CheckResult]:
+    """Report the state of the running node's ACME orders."""
+    try:
+        _, body = fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)
+        names = json.loads(body)["https"]["acme"] or ()
+    except (AdminError, ValueError, KeyError, TypeError):
+        return
+    for name in names:
+        if name["has_certificate"] and not name["failures"]:
+            yield CheckResult("ok", "https", f"{name['name']} has a certificate")
+        else:
+            level: Level = "warn" if name["has_certificate"] else "fail"
+            reason = name["reason"] or "waiting for the ACME server"
+            text = f"no new certificate for {name['name']}: {reason}"
+            yield CheckResult(
+                level,
+                "https",
+                text,
+                f"the node retries automatically; next attempt: {name['next_try_at'] or 'now'}",
+            )

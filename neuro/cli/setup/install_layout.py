@@ -1,0 +1,315 @@
+"""The files, ports and settings of a host's node, shared by `up` and `join`.
+
+A configuration that belongs to another node is never overwritten. Everything that can be checked is
+checked before a file is written or a join token is redeemed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from neuro.cli import exit_codes
+from neuro.cli.app import fail
+from neuro.cli.error_output import print_detail, print_error, print_warnings
+from neuro.cli.serve import read_flags
+from neuro.cluster.pki.ca import TlsFiles
+from neuro.config import OPTIONS, Config, load_config
+from neuro.config.aliases import Diagnostics
+from neuro.config.flags import resolve_arguments
+from neuro.config.load import load_values
+from neuro.config.sections.node import find_data_home
+from neuro.config.value_types import BOOLEAN, INTEGER
+from neuro.config_paths import CONFIG_VARIABLE, default_files
+from neuro.errors import ConfigError, NeuroCacheError, StartError, UnitError
+from neuro.server.startup_resources import probe_address
+from neuro.units import Address, format_address, parse_address
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from neuro.config import Option
+
+Settings = dict[str, str]
+"""Option values as text, by option path."""
+PORT: Final = 7001
+PORT_COUNT: Final = 3
+"""Consecutive ports: Raft; the KV API and the join endpoint; cache sharing."""
+SYSTEM_FILE: Final = Path("/etc/neurocache/config.toml")
+_PORT_MAX: Final = 65_535
+AddressOption = Annotated[
+    str | None,
+    typer.Option(
+        "--address",
+        metavar="HOST",
+        help="Address at which other nodes reach this host. Default: detected automatically.",
+    ),
+]
+PortOption = Annotated[
+    int,
+    typer.Option(
+        "--port",
+        metavar="PORT",
+        min=1,
+        max=_PORT_MAX + 1 - PORT_COUNT,
+        help=f"First of {PORT_COUNT} consecutive TCP ports for traffic between nodes.",
+    ),
+]
+_AUTOMATIC_OPTIONS: Final = (
+    *("node.id", "cluster.enabled", "cluster.control_plane", "cluster.peers", "cluster.join"),
+    *("cluster.tls_", "cluster.managed_ca", "cluster.witness", "cluster.raft_bind"),
+    *("cluster.client_bind", "sharing.content_bind", "cluster.shared_", "cluster.initial_"),
+)
+_HEADER: Final = """\
+# Settings of this node, written by `neurocache {command}`. Sites, HTTPS and other settings that all
+# nodes share are in the cluster configuration: docs/getting-started/deploy-a-cluster.md
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Home:
+    """Where a host's node is installed. `given` holds the options set by flag or environment."""
+
+    file: Path
+    data_dir: Path
+    given: Settings
+    port: int
+
+    @classmethod
+    def find(cls, args: Sequence[str], port: int) -> Home:
+        """Parse the options of `serve`. Locations default to those that `ctl` searches."""
+        flags, file, _ = read_flags(args)
+        given = _read_given(flags)
+        if file is None:
+            is_system = os.geteuid() == 0 and not os.environ.get("XDG_CONFIG_HOME")
+            usual = SYSTEM_FILE if is_system else default_files(os.environ, Path())[1]
+            file = Path(os.environ.get(CONFIG_VARIABLE) or usual)
+        data_dir = given.get("node.data_dir") or find_data_home(os.environ) / "member"
+        return cls(file.absolute(), Path(data_dir), given, port)
+
+    @property
+    def tls(self) -> TlsFiles:
+        """The cluster TLS files. They are in the data directory, because the node renews them."""
+        directory = self.data_dir / "tls"
+        return TlsFiles(directory / "ca.pem", directory / "node.pem", directory / "node.key")
+
+    def read_member(self) -> dict[str, Any] | None:
+        """Return the options of the node that `up` or `join` installed here, if any.
+
+        Raises:
+            StartError: The files belong to another node. A configuration without sites, as
+                installed by the Debian package, does not count.
+        """
+        if self.file.exists():
+            values = load_values(self.file, {})
+            if values["cluster.managed_ca"]:
+                return values
+            config = load_config({}, {}, config_file=self.file).config
+            if config.sites or config.cluster.peers or config.cluster.control_plane:
+                raise StartError(
+                    f"`{self.file}` contains the configuration of another node",
+                    hint="stop that node and move the file, or choose another file with `--config`",
+                )
+        if (self.data_dir / "raft").exists():
+            raise StartError(
+                f"`{self.data_dir}` contains the data of another node",
+                hint="move it, or choose another directory with `--data DIR`",
+            )
+        return None
+
+    def make_member_error(self, values: Mapping[str, Any], fix: str) -> StartError:
+        """Return the error for a host that is already a cluster member."""
+        return StartError(
+            f"this host is already node {values['node.id']} of a cluster",
+            hint=f"{fix}; to start over, stop the node and remove `{self.file}` and "
+            f"`{values['node.data_dir']}`",
+        )
+
+    def resume(self, values: Mapping[str, Any], host: str) -> None:
+        """Accept a repeated command, or raise `StartError` if it gives another address."""
+        own = find_own_address(values)
+        if host not in ("", own.host):
+            raise self.make_member_error(
+                values, f"the node's address is {own.host} and cannot be changed"
+            )
+        print(f"this host is already node {values['node.id']}; keeping the settings in {self.file}")
+
+    def make_settings(self, host: str, *, is_witness: bool = False) -> Settings:
+        """Return all settings except the node's identity. A witness does not bind 80 or 443."""
+        wildcard = _get_wildcard(host)
+        cluster_host = host if parse_address(format_address(host, 0)).is_loopback else wildcard
+        settings = {
+            "node.data_dir": str(self.data_dir),
+            "admin.bind": "127.0.0.1:9001",
+            "cluster.raft_bind": format_address(cluster_host, self.port),
+            "cluster.client_bind": format_address(cluster_host, self.port + 1),
+            "sharing.content_bind": format_address(cluster_host, self.port + 2),
+        }
+        if is_witness:
+            settings |= {"edge.bind": "127.0.0.1:0", "edge.threads": "1", "node.cache_size": "8MiB"}
+            settings |= {"prediction.enabled": "false", "https.certificates": "off"}
+        elif "edge.bind" not in self.given:
+            settings["edge.bind"] = format_address(wildcard, 443)
+            named = filter(None, self.given.get("dns.addresses", "").split(","))
+            others = set(map(_get_wildcard, named)) - {wildcard}
+            also = [(wildcard, 80), *((other, port) for other in others for port in (443, 80))]
+            settings["edge.extra_binds"] = ",".join(format_address(*each) for each in also)
+        return settings | self.given
+
+    def write(self, command: str, settings: Settings, node: int, peers: str) -> None:
+        """Write the configuration file. This comes last, because it marks the node as set up."""
+        tls = self.tls
+        settings = settings | {
+            "node.id": str(node),
+            "cluster.peers": peers,
+            "cluster.managed_ca": "true",
+            "cluster.tls_ca_file": str(tls.ca),
+            "cluster.tls_certificate_file": str(tls.certificate),
+            "cluster.tls_key_file": str(tls.key),
+        }
+        if self.file.exists():
+            backup = self.file.replace(self.file.with_name(f"{self.file.name}.before"))
+            print(f"saved the previous configuration as {backup}")
+        write_file(self.file, (_HEADER.format(command=command) + render(settings)).encode(), 0o644)
+        print(f"wrote {self.file}; data and keys are in {self.data_dir}")
+
+
+def _read_given(flags: Mapping[str, str]) -> Settings:
+    """Return what flags and environment set, under the current names; exit if they are invalid."""
+    diagnostics = Diagnostics()
+    from_environment, from_flags = resolve_arguments(flags, os.environ, diagnostics)
+    if diagnostics.errors:
+        fail(diagnostics.errors[0], "neurocache serve --help-all")
+    print_warnings(list(diagnostics.warnings.values()))
+    given, arguments = Settings(), from_environment | from_flags
+    for option in OPTIONS:
+        if option.path.startswith(_AUTOMATIC_OPTIONS) and option.path in from_flags:
+            flag = from_flags[option.path].source
+            fail(
+                f"`{flag}` is not allowed: this command sets it automatically",
+                "omit it, or configure the node manually with `neurocache serve`",
+            )
+        if option.path in arguments and not option.path.startswith(_AUTOMATIC_OPTIONS):
+            given[option.path] = _normalize(option, arguments[option.path].text)
+    return given
+
+
+def _get_wildcard(host: str) -> str:
+    return "::" if ":" in host else "0.0.0.0"  # noqa: S104
+
+
+def find_own_address(values: Mapping[str, Any]) -> Address:
+    """Return the Raft address of the node with these options."""
+    address: Address = next(p.raft for p in values["cluster.peers"] if p.node == values["node.id"])
+    return address
+
+
+def check(settings: Settings, sites: str = "") -> Config:
+    """Validate the settings, except for the TLS files, and return the configuration.
+
+    Raises:
+        ConfigError: The settings are invalid.
+    """
+    with tempfile.TemporaryDirectory() as directory:
+        file = Path(directory, "settings")
+        file.touch(0o600)
+        # Validation only checks that the TLS files exist, so any file will do.
+        tls = {f"cluster.tls_{name}_file": str(file) for name in ("ca", "certificate", "key")}
+        file.write_text(render(settings | tls) + sites, encoding="utf-8")
+        return load_config({}, {}, config_file=file, directory=Path(directory)).config
+
+
+def probe(config: Config) -> None:
+    """Raise `StartError` unless the node could bind all of its addresses."""
+    for address in (config.edge.bind, *config.edge.extra_binds):
+        probe_address(address, "--edge")
+    probe_address(config.admin.bind, "--admin")
+    cluster = config.cluster
+    try:
+        for address in (cluster.raft_bind, cluster.client_bind, config.sharing.content_bind):
+            probe_address(address, "--port")
+    except StartError as error:
+        raise StartError(
+            error.message, hint="choose three other ports with `--port PORT`"
+        ) from error
+
+
+def read_host(text: str) -> str:
+    """Parse a host name or IP address without a port, or exit with a usage error."""
+    try:
+        return parse_address(format_address(text.strip("[]"), 0)).host
+    except UnitError:
+        fail(
+            f"invalid address `{text}`: expected a host name or IP address without a port",
+            "--address 203.0.113.7",
+        )
+
+
+def render(settings: Settings) -> str:
+    """Render settings as TOML, in schema order."""
+    lines, section = list[str](), ""
+    for option in OPTIONS:
+        if (text := settings.get(option.path)) is None:
+            continue
+        if option.section != section:
+            section = option.section
+            lines.append(f"\n[{section}]\n")
+        is_bare = option.kind in (BOOLEAN, INTEGER)
+        lines.append(f"{option.key} = {text if is_bare else quote(text)}\n")
+    return "".join(lines)
+
+
+def quote(text: str) -> str:
+    """Quote text as a TOML string."""
+    return json.dumps(text, ensure_ascii=False)
+
+
+def write_file(file: Path, data: bytes, mode: int) -> None:
+    """Write a file atomically. Its permissions never exceed `mode`."""
+    file.parent.mkdir(parents=True, exist_ok=True)
+    handle, temporary = tempfile.mkstemp(dir=file.parent, prefix=".")
+    with os.fdopen(handle, "wb") as stream:
+        os.fchmod(handle, mode)
+        stream.write(data)
+        stream.flush()
+        os.fsync(handle)
+    Path(temporary).replace(file)
+
+
+@contextlib.contextmanager
+def reporting_errors() -> Iterator[None]:
+    """Turn an error of `up` or `join` into a message with a fix, and an exit code."""
+    try:
+        yield
+    except ConfigError as error:
+        print_error(error.message)
+        for fault in error.faults:
+            print_detail(fault)
+        raise typer.Exit(exit_codes.USAGE) from error
+    except NeuroCacheError as error:
+        fail(error.message, getattr(error, "hint", ""), exit_codes.FAILED)
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        message = f"cannot access `{error.filename}`: {error.strerror}"
+        fail(message, "run the same command as root", exit_codes.FAILED)
+
+
+def _normalize(option: Option, text: str) -> str:
+    """Normalize a value for the file. Paths become absolute, so the node can start wildcard."""
+    try:
+        value = option.kind.parse(text)
+    except UnitError as error:
+        fail(f"invalid value for `{option.flag}`: {error.message}", "neurocache serve --help-all")
+    if isinstance(value, Path):
+        value = value.expanduser().absolute()
+    elif option.kind.is_path and isinstance(value, tuple):
+        value = tuple(each.expanduser().absolute() for each in value)
+    return option.format(value)

@@ -1,0 +1,214 @@
+"""Starting the host's node as a long-running service, and waiting until it is ready.
+
+If root sets up the system-wide configuration, the node runs as a systemd unit under a dedicated
+user. Otherwise it runs as a detached process, with a warning that it does not survive a reboot.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import os
+import pwd
+import subprocess
+import time
+from importlib import resources
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cli.admin_client import fetch
+from neuro.cli.error_output import print_warnings
+from neuro.cli.local.dns_delegation import list_records
+from neuro.cli.setup.install_layout import SYSTEM_FILE, write_file
+from neuro.config.load import load_values
+from neuro.config.sections.dns import is_in_zone
+from neuro.errors import AdminError, StartError
+from neuro.testbed.process import ProcessId, program_environment, program_words, spawn
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+Status = dict[str, Any]
+UNIT: Final = "neurocache.service"
+USER: Final = "neurocache"
+STATE: Final = Path("/var/lib/neurocache")
+"""The directory that the unit makes writable for the node."""
+POLL_S: Final = 0.2
+HTTPS_S: Final = 20.0
+"""How long to wait for ACME orders. Slower orders continue in the background."""
+_ACME_REQUIREMENTS: Final = """\
+  The name's DNS records must point only to nodes of this cluster, with ports 80 and 443 open.
+  The order is retried automatically, and immediately whenever a node joins."""
+_PACKAGED: Final = "/usr/bin/neurocache"
+_HIDDEN: Final = ("root", "home", "tmp")
+"""Top-level directories that the unit hides from the node."""
+_TIMEOUT_MS: Final = 3_000
+_LOG_TAIL_BYTES: Final = 2_000
+
+
+def has_systemd(file: Path) -> bool:
+    """Whether the node with this configuration file is run by the systemd unit."""
+    return file == SYSTEM_FILE and os.geteuid() == 0 and Path("/run/systemd/system").is_dir()
+
+
+def stop_idle_node(file: Path) -> None:
+    """Stop the node without sites that the Debian package starts, because it holds the ports."""
+    if has_systemd(file) and file.exists() and _run("systemctl", "stop", UNIT) == 0:
+        print(f"stopped {UNIT}, which had no site configured")
+
+
+def let_group_read(file: Path, group: int) -> None:
+    """Make a file readable by a Unix group and inaccessible to other users."""
+    os.chown(file, -1, group)
+    file.chmod(0o640)
+
+
+class Service:
+    """The node that runs with one configuration file."""
+
+    def __init__(self, file: Path) -> None:
+        self._file = file
+        self.values = load_values(file, {})
+        self._log = self.values["node.data_dir"] / "node.log"
+        self._process: ProcessId | None = None
+        self.log_hint = f"journalctl -u {UNIT}" if has_systemd(file) else f"tail {self._log}"
+
+    def start(self) -> None:
+        """Start the node unless it is running, and print options it was started.
+
+        Raises:
+            StartError: A `systemctl` command failed.
+        """
+        if self.fetch_status() is not None:
+            print("the node is already running")
+            return
+        if has_systemd(self._file) and self._prepare_unit():
+            for action in ("daemon-reload", f"enable {UNIT}", f"restart {UNIT}"):
+                if _run("systemctl", *action.split()) != 0:
+                    raise StartError(f"`systemctl {action}` failed", hint=self.log_hint)
+            print(f"started {UNIT} and enabled it at boot")
+            return
+        command = (*program_words(), "serve", "--config", str(self._file))
+        directory, self.log_hint = self._log.parent, f"tail {self._log}"
+        self._process = spawn(
+            command, directory=directory, log=self._log, environment=program_environment()
+        )
+        print(f"started the node as process {self._process.pid}, logging to {self._log}")
+        fix = f"run `neurocache serve --config {self._file}` at boot"
+        print_warnings([f"no systemd unit was installed, so the node stops at a reboot; {fix}"])
+
+    def fetch_status(self) -> Status | None:
+        """Return the node's status document, or None if the node does not respond."""
+        try:
+            _, body = fetch(self.values["admin.bind"], "/api/v1/status", timeout_ms=_TIMEOUT_MS)
+            status: Status = json.loads(body)
+            return status if status["id"] == str(self.values["node.id"]) else None
+        except (AdminError, ValueError, KeyError, TypeError):
+            return None
+
+    def wait_for(self, condition: Callable[[Status], object], seconds: float) -> Status | None:
+        """Poll until the status meets `condition` and return it, or None after `seconds`.
+
+        Raises:
+            StartError: The node exited. The message includes the end of its log.
+        """
+        deadline_s = time.monotonic() + seconds
+        while time.monotonic() < deadline_s:
+            if (status := self.fetch_status()) is not None and condition(status):
+                return status
+            if self._process is not None and not self._process.is_running():
+                last = self._log.read_bytes()[-_LOG_TAIL_BYTES:].decode(errors="replace")
+                raise StartError(
+                    f"the node exited; its log ends with:\n{last.rstrip()}",
+                    hint=f"fix the problem in `{self._file}`, then run the same command again",
+                )
+            time.sleep(POLL_S)
+        return None
+
+    def print_delegation(self, removed: int = 0) -> None:
+        """Print the records that the parent zone needs, if the cluster serves a DNS zone.
+
+        Args:
+            removed: ID of a node that has just been removed, which the status may still list.
+        """
+
+        def is_settled(status: Status) -> bool:
+            return not status["dns"] or status["dns"]["is_listening"] or status["dns"]["error"]
+
+        status = self.wait_for(is_settled, HTTPS_S)
+        if status is None or not (dns := status["dns"]):
+            return
+        dns["nodes"] = [node for node in dns["nodes"] if node["node"] != removed]
+        print(
+            f"open port 53 (UDP and TCP), and delegate {dns['zone']} in its parent zone "
+            "with exactly these records:"
+        )
+        print("".join(f"  {line}\n" for line in list_records(dns)), end="")
+        print_warnings([dns["error"]] if dns["error"] else [])
+        own = (node for node in dns["nodes"] if node["node"] == self.values["node.id"])
+        for host in (host for node in own for host in node["addresses"]):
+            if not ipaddress.ip_address(host).is_global:
+                fix = "set `dns.addresses` to a public address and restart the node"
+                print_warnings([f"the zone lists this node with the private address {host}; {fix}"])
+
+    def print_certificates(self, host: str) -> None:
+        """Print for each ACME name whether it has a certificate, or why it has none."""
+
+        def list_names(status: Status | None) -> list[dict[str, Any]]:
+            return (status and status["https"]["acme"]) or []
+
+        def is_settled(status: Status) -> bool:
+            return all(each["has_certificate"] or each["reason"] for each in list_names(status))
+
+        status = self.wait_for(is_settled, HTTPS_S) or self.fetch_status()
+        zone = status["dns"]["zone"] if status and status["dns"] else None
+        for each in list_names(status):
+            record = f"add a CNAME to {zone}" if zone else f"point its DNS record to {host}"
+            note = "" if is_in_zone(each["name"], zone) else f"; you can now {record}"
+            if each["has_certificate"]:
+                print(f"https://{each['name']} is served by this node{note}")
+            else:
+                reason = each["reason"] or "the order is pending"
+                print(
+                    f"https://{each['name']} has no certificate yet: {reason}\n{_ACME_REQUIREMENTS}"
+                )
+
+    def _prepare_unit(self) -> bool:
+        """Create the user and unit if missing. Return False if that user cannot run the node."""
+        data_dir: Path = self.values["node.data_dir"]
+        _run("useradd", "--system", "--home-dir", str(STATE), "--shell", "/bin/false", USER)
+        try:
+            user = pwd.getpwnam(USER)
+        except KeyError:
+            return False
+        program = program_words()
+        is_hidden = Path(program[0]).parts[1] in _HIDDEN
+        as_user = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": (), "cwd": "/"}
+        if is_hidden or not data_dir.is_relative_to(STATE) or _run(*program, "-V", **as_user) != 0:
+            needs = f"a binary that user `{USER}` can run, for example in /usr/local/bin"
+            print_warnings(
+                [f"cannot use {UNIT}: it needs {needs}, and the data directory in {STATE}"]
+            )
+            return False
+        self._file.parent.chmod(0o755)  # Regardless of root's umask.
+        if (first := self.values["cluster.initial_config"]) is not None:
+            let_group_read(first, user.pw_gid)
+        os.chown(STATE, user.pw_uid, user.pw_gid)
+        # Do not follow symlinks: an attacker who compromised the node could have planted one.
+        _run("chown", "-hR", f"{user.pw_uid}:{user.pw_gid}", str(data_dir))
+        if _run("systemctl", "cat", UNIT) != 0:
+            text = resources.files(__package__).joinpath(UNIT).read_text(encoding="utf-8")
+            text = text.replace(_PACKAGED, " ".join(program))
+            write_file(Path("/etc/systemd/system", UNIT), text.encode(), 0o644)
+            print(f"wrote /etc/systemd/system/{UNIT}")
+        return True
+
+
+def _run(*command: str, **options: Any) -> int:
+    """Run a system program and return its exit code, or 1 if it cannot be executed."""
+    try:
+        environment = program_environment()
+        ran = subprocess.run(command, env=environment, capture_output=True, check=False, **options)  # noqa: S603
+    except OSError:
+        return 1
+    return ran.returncode

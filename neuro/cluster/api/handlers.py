@@ -1,0 +1,459 @@
+"""What each request of the client API does with the replica and the machine.
+
+Owns the operations and the check of their arguments. Never sees a socket or an encoding. A write is
+checked by the state machine when it is applied; here only what must not enter the log is refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro import native
+from neuro.cluster.api.json_bytes import take_bytes
+from neuro.cluster.client.errors import InvalidKey, InvalidRequest, make_client_error
+from neuro.cluster.kv import KeyValueMachine, Op, Outcome, Record, explain_key, make_payload
+from neuro.cluster.kv.error_messages import describe_rejection, translate_reason
+from neuro.cluster.kv.limits import TXN_ITEM_COUNT_MAX
+from neuro.cluster.kv.state_machine import PAGE_COUNT_MAX
+from neuro.cluster.member.replica import Replica, ReplicaStatus, split_member_address
+from neuro.config.sections.node import NODE_ID_MAX
+from neuro.errors import UnitError
+from neuro.raft import Change, ChangeKind, Configuration
+from neuro.units import parse_address
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+Message = dict[str, Any]
+Proposal = tuple[bytes, bool]
+"""A command's payload, and whether it frees space."""
+_INTEGER_MAX: Final = (1 << 63) - 1
+
+
+def take_number(message: Message, name: str, default: int = 0) -> int:
+    """A whole number of 0 or more.
+
+    Raises:
+        InvalidRequest: it is something else.
+    """
+    value = message.get(name, default)
+    if type(value) is not int or not 0 <= value <= _INTEGER_MAX:
+        raise InvalidRequest(
+            f"invalid `{name}`: expected a non-negative 64-bit integer, got {value!r:.40}",
+            remote_code="invalid_request",
+        )
+    return value
+
+
+def take_flag(message: Message, name: str) -> bool:
+    """True or false; false where it is missing."""
+    value = message.get(name, False)
+    if not isinstance(value, bool):
+        raise InvalidRequest(f"invalid `{name}`: expected true or false, got {value!r:.40}")
+    return value
+
+
+def take_key(message: Message, name: str = "key", *, may_be_empty: bool = False) -> str:
+    """A key, or a prefix, which may be empty."""
+    value = message.get(name, "" if may_be_empty else None)
+    if may_be_empty and value == "":
+        return ""
+    reason = explain_key(value)
+    if reason is not None:
+        raise InvalidKey(translate_reason(reason))
+    return str(value)
+
+
+def take_value(message: Message, name: str = "value") -> bytes:
+    """A value that has to be there."""
+    value = take_bytes(message, name)
+    if value is None:
+        raise InvalidRequest(f"`{name}` is missing")
+    return value
+
+
+def describe(key: str, record: Record, *, with_value: bool = True) -> Message:
+    """A key as clients see it."""
+    shown: Message = {"key": key}
+    if with_value:
+        shown["value"] = record.value
+    shown.update(
+        create_revision=record.create_revision,
+        mod_revision=record.mod_revision,
+        version=record.version,
+        lease=record.lease,
+    )
+    return shown
+
+
+def _make_outcome_error(outcome: Outcome) -> Exception:
+    text = describe_rejection(outcome)
+    error = {**outcome.facts, "code": outcome.code, "message": text, "certain": True}
+    if "reason" in error:
+        error["reason"] = text
+    return make_client_error(error)
+
+
+class Requests:
+    """The operations, by name, over one replica and its machine."""
+
+    def __init__(self, replica: Replica[Outcome], machine: KeyValueMachine) -> None:
+        self._replica = replica
+        self._machine = machine
+        self.writes: dict[str, Callable[[Message], Proposal]] = {
+            "put": _put,
+            "delete": _delete,
+            "cas": _cas,
+            "txn": _txn,
+            "lease_grant": _lease_grant,
+            "lease_keepalive": _lease_keepalive,
+            "lease_revoke": _lease_revoke,
+            "session_open": _session_open,
+            "session_close": _session_close,
+            "compact": _compact,
+        }
+        """What a write puts into the log; its answer is `answer_write`."""
+        self.reads: dict[str, Callable[[Message], Message]] = {
+            "get": self._get,
+            "scan": self._scan,
+            "lease_list": self._lease_list,
+            "lease_show": self._lease_show,
+            "members": self._members,
+        }
+        """The answer out of the local state; unless `is_local`, after a read barrier."""
+        self.calls: dict[str, Callable[[Message, int], Awaitable[Message]]] = {
+            "status": self._status,
+            "health": self._health,
+            "member_change": self._member_change,
+            "transfer": self._transfer,
+            "snapshot_take": self._snapshot_take,
+            "alarms": self._alarms,
+            "invite": _refuse_invitations,
+            "uninvite": _refuse_invitations,
+        }
+        """Everything else."""
+
+    def _get(self, message: Message) -> Message:
+        key = take_key(message)
+        record = self._machine.get(key)
+        if record is None:
+            raise _make_outcome_error(Outcome("not_found", 0, {}))
+        return {"revision": self._machine.revision, **describe(key, record)}
+
+    def _scan(self, message: Message) -> Message:
+        prefix = take_key(message, "prefix", may_be_empty=True)
+        after = take_key(message, "after", may_be_empty=True)
+        limit = take_number(message, "limit", PAGE_COUNT_MAX)
+        if not 1 <= limit <= PAGE_COUNT_MAX:
+            raise InvalidRequest(f"invalid `limit`: expected 1 to {PAGE_COUNT_MAX}, got {limit}")
+        keys_only = take_flag(message, "keys_only")
+        revision = take_number(message, "revision")
+        page = self._machine.scan(prefix, after=after, count_max=limit, revision=revision)
+        if page is None:
+            compacted = self._machine.compacted_revision
+            raise _make_outcome_error(Outcome("compacted", 0, {"compacted": compacted}))
+        items = [describe(key, record, with_value=not keys_only) for key, record in page.items]
+        return {"revision": page.revision, "items": items, "more": page.has_more}
+
+    def _lease_list(self, _message: Message) -> Message:
+        return {"revision": self._machine.revision, "leases": self._machine.lease_ids()}
+
+    def _lease_show(self, message: Message) -> Message:
+        lease = take_number(message, "lease")
+        shown = self._machine.describe_lease(lease)
+        if shown is None:
+            raise _make_outcome_error(Outcome("lease_not_found", 0, {"lease": lease}))
+        return {"revision": self._machine.revision, **shown}
+
+    async def _status(self, _message: Message, _timeout_ms: int) -> Message:
+        status = self._replica.status()
+        machine = self._machine
+        return {
+            **describe_status(status),
+            "revision": machine.revision,
+            "compacted_revision": machine.compacted_revision,
+            "keys": machine.key_count,
+            "state_bytes": machine.size_bytes,
+            "leases": machine.lease_count,
+            "sessions": machine.session_count,
+        }
+
+    async def _health(self, _message: Message, timeout_ms: int) -> Message:
+        """Healthy is who can serve a linearizable read; the failure says why it can not."""
+        await self._replica.read_barrier(timeout_ms=timeout_ms)
+        return {"healthy": True, "alarms": self._list_alarms()}
+
+    def _members(self, _message: Message) -> Message:
+        status = self._replica.status()
+        return {"members": _describe_members(status, status.configuration)}
+
+    async def _member_change(self, message: Message, timeout_ms: int) -> Message:
+        changes = [_take_change(item) for item in _take_list(message, "changes")]
+        after = await self._replica.change_members(changes, timeout_ms=timeout_ms)
+        return {"members": _describe_members(self._replica.status(), after)}
+
+    async def _transfer(self, message: Message, timeout_ms: int) -> Message:
+        target = take_number(message, "target")
+        status = self._replica.status()
+        if target == status.node == status.leader.node:
+            return {"leader": target}
+        await self._replica.transfer_leadership(target, timeout_ms=timeout_ms)
+        return {"leader": target}
+
+    async def _snapshot_take(self, _message: Message, _timeout_ms: int) -> Message:
+        info = await self._replica.take_snapshot()
+        return {"index": info.index, "term": info.term, "size_bytes": info.size_bytes}
+
+    async def _alarms(self, _message: Message, _timeout_ms: int) -> Message:
+        return {"alarms": self._list_alarms()}
+
+    def _list_alarms(self) -> list[Message]:
+        return [{"node": alarm.node, "kind": str(alarm.kind)} for alarm in self._replica.alarms()]
+
+
+async def _refuse_invitations(_message: Message, _timeout_ms: int) -> Message:
+    """A member that keeps its group's door puts its own operations in the place of this."""
+    raise InvalidRequest(
+        "this node cannot manage join tokens: use a member that stores data and was set up by "
+        "`neurocache up` or `neurocache join`, or has `cluster.managed_ca` enabled"
+    )
+
+
+def answer_write(outcome: Outcome) -> Message:
+    """What the client of a command is told.
+
+    Raises:
+        ClientError: the machine refused it.
+    """
+    if not outcome.is_ok:
+        raise _make_outcome_error(outcome)
+    answer = {"revision": outcome.revision}
+    answer.update(outcome.facts)
+    return answer
+
+
+def is_local(message: Message) -> bool:
+    """`local` reads take what this member has, which may be old; others are linearizable."""
+    return take_flag(message, "local")
+
+
+def _propose(message: Message, op: Op, *arguments: Any, frees: bool = False) -> Proposal:
+    if not ("session" in message or "sequence" in message or "acknowledged" in message):
+        return make_payload(op, *arguments), frees
+    payload = make_payload(
+        op,
+        *arguments,
+        session=take_number(message, "session"),
+        sequence=take_number(message, "sequence"),
+        acknowledged=take_number(message, "acknowledged"),
+    )
+    return payload, frees
+
+
+def _put(message: Message) -> Proposal:
+    # Nearly all of them; the rest is judged, and refused with a reason, below.
+    payload = native.make_put(message)
+    if payload is not None:
+        return payload, False
+    return make_put_checked(message)
+
+
+def make_put_checked(message: Message) -> Proposal:
+    """A put of any kind.
+
+    Raises:
+        InvalidKey, InvalidRequest: it is none.
+    """
+    key, value = take_key(message), take_value(message)
+    return _propose(message, Op.PUT, key, value, take_number(message, "lease"))
+
+
+def _delete(message: Message) -> Proposal:
+    is_prefix = take_flag(message, "prefix")
+    key = take_key(message, may_be_empty=is_prefix)
+    return _propose(message, Op.DELETE, key, is_prefix, frees=True)
+
+
+def _cas(message: Message) -> Proposal:
+    revision = None
+    if "expected_revision" in message:
+        revision = take_number(message, "expected_revision")
+    expected = take_bytes(message, "expected")
+    if revision is None and expected is None:
+        raise InvalidRequest("`cas` requires `expected_revision` or `expected`")
+    key, value = take_key(message), take_value(message)
+    arguments = (key, revision, expected, value, take_number(message, "lease"))
+    return _propose(message, Op.CAS, *arguments)
+
+
+def _txn(message: Message) -> Proposal:
+    compares = [_take_compare(item) for item in _take_list(message, "compares")]
+    branches = [
+        [_take_operation(item) for item in _take_list(message, name)] for name in ("then", "else")
+    ]
+    frees = not any(item[0] == "put" for branch in branches for item in branch)
+    return _propose(message, Op.TXN, compares, *branches, frees=frees)
+
+
+def _lease_grant(message: Message) -> Proposal:
+    return _propose(message, Op.LEASE_GRANT, take_number(message, "ttl_ms"))
+
+
+def _lease_keepalive(message: Message) -> Proposal:
+    return _propose(message, Op.LEASE_KEEPALIVE, take_number(message, "lease"))
+
+
+def _lease_revoke(message: Message) -> Proposal:
+    return _propose(message, Op.LEASE_REVOKE, take_number(message, "lease"), frees=True)
+
+
+def _session_open(_message: Message) -> Proposal:
+    return _propose({}, Op.SESSION_OPEN)
+
+
+def _session_close(message: Message) -> Proposal:
+    return _propose({}, Op.SESSION_CLOSE, take_number(message, "session"), frees=True)
+
+
+def _compact(message: Message) -> Proposal:
+    return _propose(message, Op.COMPACT, take_number(message, "revision"), frees=True)
+
+
+def _take_list(message: Message, name: str) -> list[Message]:
+    items = message.get(name, [])
+    if not isinstance(items, list) or not all(isinstance(item, dict) for item in items):
+        raise InvalidRequest(f"invalid `{name}`: expected a list of objects")
+    if len(items) > TXN_ITEM_COUNT_MAX:
+        raise InvalidRequest(
+            f"too many items in `{name}`: {len(items)}, the limit is {TXN_ITEM_COUNT_MAX}"
+        )
+    return items
+
+
+def _take_compare(item: Message) -> list[Any]:
+    field = item.get("field", "value")
+    is_value = field == "value"
+    operand = take_value(item, "operand") if is_value else take_number(item, "operand")
+    return [take_key(item), field, item.get("relation", "="), operand]
+
+
+def _take_operation(item: Message) -> list[Any]:
+    kind = item.get("op")
+    if kind == "put":
+        return ["put", take_key(item), take_value(item), take_number(item, "lease")]
+    if kind in ("get", "delete"):
+        return [kind, take_key(item)]
+    raise InvalidRequest(
+        f"invalid `op` in a transaction: expected `put`, `get` or `delete`, got {kind!r:.40}"
+    )
+
+
+def _take_change(item: Message) -> Change:
+    try:
+        kind = ChangeKind[str(item.get("kind", "")).upper()]
+    except KeyError:
+        kinds = ", ".join(f"`{known.name.lower()}`" for known in ChangeKind)
+        raise InvalidRequest(
+            f"invalid `kind`: expected one of {kinds}, got {item.get('kind')!r:.40}"
+        ) from None
+    address = item.get("address", "")
+    if not isinstance(address, str):
+        raise InvalidRequest(f"invalid `address`: expected a string, got {address!r:.40}")
+    node = take_number(item, "node")
+    if kind not in (ChangeKind.REMOVE, ChangeKind.DEMOTE):
+        check_newcomer(node, address)
+    return Change(kind, node, take_flag(item, "promote"), address)
+
+
+def _describe_members(status: ReplicaStatus, configuration: Configuration) -> list[Message]:
+    return describe_members(configuration, status.leader.node, status.versions)
+
+
+def describe_status(status: ReplicaStatus) -> Message:
+    """A member's view of itself and its group."""
+    return {
+        "cluster_id": status.cluster_id,
+        "node": status.node,
+        "incarnation": status.incarnation,
+        "role": status.role.name.lower(),
+        "term": status.term,
+        "leader": status.leader.node,
+        "leader_address": split_member_address(status.leader.address)[1] or status.leader.address,
+        "commit_index": status.commit_index,
+        "applied_index": status.applied_index,
+        "first_index": status.first_index,
+        "last_index": status.last_index,
+        "snapshot_index": status.snapshot.index if status.snapshot else 0,
+        "snapshot_bytes": status.snapshot.size_bytes if status.snapshot else 0,
+        "alarms": [{"node": alarm.node, "kind": str(alarm.kind)} for alarm in status.alarms],
+        "state_hash": status.state_hash,
+        "peers": [
+            {"node": peer.node, "match_index": peer.match_index, "silent_s": peer.silent_ms / 1_000}
+            for peer in status.peers
+        ],
+        "removed": status.is_removed,
+        "voteless": status.is_voteless,
+        "version": status.versions.get(status.node, 0),
+        "group_version": status.version,
+        "disk_free_bytes": status.disk.free_bytes,
+        "wal_bytes": status.disk.wal_bytes,
+        "sync_us_p50": status.disk.sync_us_p50,
+        "sync_us_p99": status.disk.sync_us_p99,
+    }
+
+
+# -- Members in requests of the client API: who may be named, and how they are shown.
+
+
+def check_newcomer(node: int, address: str) -> None:
+    """Refuses a member that could never run, or never be reached.
+
+    Args:
+        address: as `format_member_address` makes it; empty for one that is known.
+
+    Raises:
+        InvalidRequest: with the reason.
+    """
+    if not 1 <= node <= NODE_ID_MAX:
+        raise InvalidRequest(f"invalid node ID {node}: expected 1 to {NODE_ID_MAX}")
+    if not address:
+        return
+    raft_address, client_address = split_member_address(address)
+    for part in (raft_address, client_address or raft_address):
+        try:
+            port = parse_address(part).port
+        except UnitError as error:
+            raise InvalidRequest(error.message) from error
+        if not port:
+            raise InvalidRequest(
+                f"invalid address `{part}`: expected the port that node {node} listens on, got 0"
+            )
+
+
+def describe_members(
+    configuration: Configuration, leader: int, versions: Mapping[int, int]
+) -> list[dict[str, Any]]:
+    """The members, by id.
+
+    Args:
+        versions: what each knows (`neuro.cluster.feature_versions`); 0 stands for who has not said so yet.
+    """
+    addresses = dict(configuration.addresses)
+    voters = {*configuration.voters, *configuration.outgoing}
+    members = []
+    for node in sorted({*voters, *configuration.learners}):
+        raft_address, client_address = split_member_address(addresses.get(node, ""))
+        is_witness = node in configuration.witnesses
+        role = "witness" if is_witness else "voter" if node in voters else "learner"
+        members.append(
+            {
+                "node": node,
+                "role": role,
+                "leader": node == leader,
+                "raft_address": raft_address,
+                "client_address": client_address,
+                "version": versions.get(node, 0),
+            }
+        )
+    return members

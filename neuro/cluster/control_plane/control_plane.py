@@ -1,0 +1,252 @@
+"""The control plane of a node: metadata, leases and purges, over the log that its group has.
+
+Owns the way from the edge's words to commands, and from what was applied to the edge's listeners.
+Never waits for the log in `find`: that reads the local replica. Without a quorum `find` goes on
+with what was known last, words wait, and purges are refused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from typing import TYPE_CHECKING, Any
+
+from neuro.cluster.control_plane.node_registration import GroupMember, PlaneSettings
+from neuro.cluster.control_plane.purge_log import GroupPurgeLog
+from neuro.cluster.control_plane.replicated_log import LeaseLost
+from neuro.cluster.control_plane.secret_store import GroupSecrets
+from neuro.cluster.metadata import Op, commands
+from neuro.cluster.metadata.access_patterns import PatternsInvalid, pack_patterns, read_patterns
+from neuro.cluster.metadata.directory_api import NodeInfo
+from neuro.errors import NeuroCacheError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sequence
+
+    from neuro.cluster.control_plane.replicated_log import GroupLog
+    from neuro.cluster.metadata import NodeRecord
+    from neuro.cluster.metadata.access_patterns import AccessPattern
+    from neuro.cluster.metadata.directory_api import CacheEntry, Holding
+    from neuro.cluster.metadata.node_registry import Registry
+
+_log = logging.getLogger("neuro.cluster")
+
+
+class GroupPlane:
+    """One node's `ControlPlane`, `Metadata` and `Membership` in one; `start`, then `stop`."""
+
+    def __init__(
+        self, log: GroupLog, content_address: str, *, settings: PlaneSettings | None = None
+    ) -> None:
+        self._log = log
+        self._address = content_address
+        self._settings = settings or PlaneSettings()
+        self.member = GroupMember(self, self._settings)
+        self.purges = GroupPurgeLog(log, self.member, self._settings)
+        self.patterns = GroupPatterns(log, propose_ms=self._settings.propose_ms)
+        self.secrets = GroupSecrets(log, propose_ms=self._settings.propose_ms)
+        self._seen: tuple[Registry, int] | None = None
+        self._seen_nodes: tuple[NodeInfo, ...] = ()
+        self._leave: Callable[[], None] | None = None
+        self._watch: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Takes part."""
+        self._leave = self._log.watch(self._note_applied)
+        self.purges.start()
+        self._watch = asyncio.create_task(self._join_company(), name="wait for peers")
+
+    async def stop(self) -> None:
+        """Leaves the group of those who share; the log goes on."""
+        if self._watch is not None:
+            self._watch.cancel()
+        await self.patterns.stop()
+        await self.member.stop()
+        await self.purges.stop()
+        if self._leave is not None:
+            self._leave()
+            self._leave = None
+
+    async def _join_company(self) -> None:
+        await self._log.wait_company()
+        self.member.start()
+
+    @property
+    def metadata(self) -> GroupPlane:
+        """See `ControlPlane`."""
+        return self
+
+    @property
+    def membership(self) -> GroupPlane:
+        """See `ControlPlane`."""
+        return self
+
+    @property
+    def entry_count(self) -> int:
+        """Entries in the replica, those that wait for the sweep included."""
+        return len(self._log.machine.entries)
+
+    @property
+    def memory_bytes(self) -> int:
+        """What the entries take."""
+        return self._log.machine.entries.memory_bytes
+
+    # ------------------------------------------------------------- metadata
+
+    def find(self, key_hash: bytes) -> CacheEntry | None:
+        """See `Metadata`."""
+        return self._log.machine.find(key_hash)
+
+    def announce(self, holding: Holding) -> None:
+        """See `Metadata`."""
+        self.member.announce(holding)
+
+    def withdraw(self, key_hash: bytes) -> None:
+        """See `Metadata`."""
+        self.member.withdraw(key_hash)
+
+    def count_access(self, key_hash: bytes, count: int = 1) -> None:
+        """See `Metadata`."""
+        self.member.counts.add(key_hash, count)
+
+    def nodes(self) -> tuple[NodeInfo, ...]:
+        """See `Metadata`."""
+        registry = self._log.machine.registry
+        if self._seen != (registry, registry.version):
+            self._seen = registry, registry.version
+            self._seen_nodes = tuple(_describe(record) for record in registry.live())
+        return self._seen_nodes
+
+    def report_load(self, load: int) -> None:
+        """See `Metadata`."""
+        self.member.report_load(load)
+
+    # ------------------------------------------------------------- membership
+
+    @property
+    def own(self) -> NodeInfo | None:
+        """See `Membership`."""
+        record = self._log.machine.registry.find(self._log.node, self.member.epoch)
+        return _describe(record) if record is not None else None
+
+    def watch_epoch(self, listener: Callable[[int], None]) -> Callable[[], None]:
+        """See `Membership`."""
+        if self.member.epoch:
+            listener(self.member.epoch)
+        return self.member.on_epoch.watch(listener)
+
+    def begin_anew(self) -> None:
+        """See `Membership`."""
+        self.member.lose_lease(self.member.epoch)
+
+    # ------------------------------------------------------------- log
+
+    def _note_applied(self) -> None:
+        epoch = self.member.epoch
+        known = self._log.machine.registry.nodes.get(self._log.node)
+        if known is not None and known.epoch == epoch and not known.is_alive:
+            self.member.lose_lease(epoch)
+        self.purges.note_applied()
+        self.secrets.note_applied()
+
+    # ------------------------------------------------------------- channel
+
+    async def join(self, load: int) -> int:
+        """See `Channel`."""
+        head = commands.JOIN_HEAD.pack(self._settings.lease_ttl_ms, load, self.purges.position)
+        facts = await self._say(Op.JOIN, 0, head + self._address.encode())
+        return int(facts["epoch"])
+
+    async def renew(self, epoch: int, load: int) -> None:
+        """See `Channel`."""
+        await self._say(Op.RENEW, epoch, commands.LOAD.pack(load))
+
+    async def leave(self, epoch: int) -> None:
+        """See `Channel`."""
+        with contextlib.suppress(LeaseLost):
+            await self._say(Op.LEAVE, epoch)
+
+    async def send_changes(self, epoch: int, changes: dict[bytes, bytes | None]) -> int:
+        """See `Channel`."""
+        announced = [record for record in changes.values() if record is not None]
+        withdrawn = [key for key, record in changes.items() if record is None]
+        body = commands.pack_changes(announced, withdrawn)
+        facts = await self._say(Op.CHANGES, epoch, body)
+        return int(facts.get("refused", 0))
+
+    async def send_counts(self, epoch: int, counts: bytes) -> None:
+        """See `Channel`."""
+        await self._say(Op.COUNTS, epoch, counts)
+
+    async def _say(self, op: Op, epoch: int, body: bytes = b"") -> dict[str, Any]:
+        return await self._log.say(op, epoch, body, timeout_ms=self._settings.propose_ms)
+
+
+def _describe(record: NodeRecord) -> NodeInfo:
+    return NodeInfo(record.node, record.address, record.epoch, record.is_alive, record.load)
+
+
+# -- Access patterns through the group's log, kept by every replica of its state within bounds.
+
+
+class GroupPatterns:
+    """See `neuro.cluster.metadata.access_patterns.Patterns`."""
+
+    def __init__(self, log: GroupLog, *, propose_ms: int) -> None:
+        self._log = log
+        self._propose_ms = propose_ms
+        self._sending: asyncio.Task[None] | None = None
+        self.lost = 0
+        """Patterns that were shared and never told."""
+
+    async def stop(self) -> None:
+        """Ends what is under way."""
+        sending, self._sending = self._sending, None
+        if sending is not None:
+            sending.cancel()
+            await asyncio.wait([sending])
+
+    @property
+    def batch_count(self) -> int:
+        """Batches that are kept."""
+        return len(self._log.machine.patterns)
+
+    @property
+    def size_bytes(self) -> int:
+        """What they take."""
+        return self._log.machine.patterns.size_bytes
+
+    def share(self, patterns: Sequence[AccessPattern]) -> None:
+        """See `Patterns`."""
+        if not patterns:
+            return
+        if self._sending is not None and not self._sending.done():
+            self.lost += len(patterns)
+            return
+        data, count = pack_patterns(patterns)
+        self.lost += len(patterns) - count
+        if count:
+            newest_s = max(pattern.started_s for pattern in patterns[:count])
+            body = commands.STARTED.pack(newest_s) + data
+            self._sending = asyncio.create_task(self._send(body, count), name="share patterns")
+
+    def recent(self) -> Iterator[tuple[AccessPattern, ...]]:
+        """See `Patterns`."""
+        return _read_all(self._log.machine.patterns.after(0))
+
+    async def _send(self, body: bytes, count: int) -> None:
+        try:
+            await self._log.say(Op.PATTERNS, 0, body, timeout_ms=self._propose_ms)
+        except NeuroCacheError as error:
+            self.lost += count
+            _log.debug("publishing access patterns failed", extra={"reason": error.message})
+
+
+def _read_all(batches: Iterable[bytes]) -> Iterator[tuple[AccessPattern, ...]]:
+    for data in batches:
+        try:
+            yield read_patterns(data)
+        except PatternsInvalid as error:
+            # Of another program: there is enough to learn from without them.
+            _log.debug("invalid access pattern batch skipped", extra={"reason": error.message})

@@ -1,0 +1,561 @@
+"""As much of an etcd v3 client as a control plane needs: range, txn, leases, watch, compaction.
+
+Owns the choice of a member, authentication, paging, and what a failure means for whoever asked.
+Never knows what keys are for. A request that may have had its effect is not repeated here.
+
+    ReplicaError
+    ├── LogUnavailable          log_unavailable         certainly no effect
+    ├── OutcomeUnknown          outcome_unknown
+    ├── EtcdRefused             etcd_refused            status
+    └── EtcdCompacted           etcd_compacted
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from base64 import b64decode, b64encode
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import h11
+
+from neuro.cluster.control_plane.replicated_log import LogUnavailable
+from neuro.cluster.member.replica import OutcomeUnknown, ReplicaError
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+
+    from neuro.config.secret import Secret
+    from neuro.units import Address
+
+CONNECT_S: Final = 2.0
+VERSION_MIN: Final = (3, 4)
+"""The first with `/v3/` paths, fragments of watches and comparisons of leases."""
+PAGE_BYTES: Final = 1 << 20
+"""Some 10 ms for the event loop. Some versions of the gateway give no answer above 4 MiB."""
+PAGE_COUNT_MAX: Final = 4_096
+_HTTP_OK: Final = 200
+_HTTP_NOT_FOUND: Final = 404
+DENIED: Final = 7
+_INVALID, _EXHAUSTED, _OUT_OF_RANGE, _UNAUTHENTICATED = 3, 8, 11, 16
+_REFUSALS: Final = frozenset({_INVALID, 5, DENIED, _EXHAUSTED, 9, _OUT_OF_RANGE, _UNAUTHENTICATED})
+"""gRPC codes of answers that certainly changed nothing."""
+_TOKEN_WORDS: Final = ("invalid auth token", "user name is empty", "auth store is old")
+READ_BYTES: Final = 256 << 10
+ANSWER_BYTES_MAX: Final = 64 << 20
+"""Pages are asked for so that they stay below 4 MiB; more than this is no answer of etcd."""
+IDLE_COUNT_MAX: Final = 4
+"""Words, the lease, purges and their positions may be under way at once."""
+
+
+class EtcdRefused(ReplicaError):
+    """etcd does not want to; `status` is gRPC's. Nothing was changed."""
+
+    code = "etcd_refused"
+    status: int = 0
+
+
+class EtcdCompacted(ReplicaError):
+    """That revision is forgotten, or yet to come: read anew."""
+
+    code = "etcd_compacted"
+
+
+@dataclass(frozen=True, slots=True)
+class EtcdAccess:
+    """Where etcd is, and who asks."""
+
+    endpoints: tuple[Address, ...]
+    tls: ssl.SSLContext | None = None
+    user: str = ""
+    password: Secret | None = None
+
+
+class Item(NamedTuple):
+    """A key as it is, or an event: `is_deleted` ones have no value."""
+
+    key: bytes
+    value: bytes
+    mod_revision: int
+    is_deleted: bool = False
+
+
+class Page(NamedTuple):
+    """Keys as of one revision."""
+
+    revision: int
+    items: list[Item]
+
+
+class Events(NamedTuple):
+    """What a watch tells at once; `is_whole` False: more of the last revision follows."""
+
+    revision: int
+    items: list[Item]
+    is_whole: bool
+
+
+def text(data: bytes) -> str:
+    """Bytes as etcd's JSON has them."""
+    return b64encode(data).decode("ascii")
+
+
+class EtcdClient:
+    """Asks one member, and another one when that fails. Belongs to one event loop."""
+
+    def __init__(self, access: EtcdAccess, *, timeout_s: float = 3.0) -> None:
+        self._access = access
+        self._timeout_s = timeout_s
+        self._endpoints = [Endpoint(address, access.tls) for address in access.endpoints]
+        self._token = ""
+        self.is_well = False
+        """Whether the last answer was one; a write in doubt is not begun while it is False."""
+        self.request_count = 0
+        self.failure_count = 0
+
+    @property
+    def endpoint(self) -> str:
+        """Whom it asks now."""
+        return str(self._endpoints[0].address)
+
+    def close(self) -> None:
+        """Closes connections that nobody uses."""
+        for endpoint in self._endpoints:
+            endpoint.close()
+
+    # ------------------------------------------------------------- calls
+
+    async def check_version(self) -> None:
+        """Asks who is there.
+
+        Raises:
+            LogUnavailable: nobody.
+            EtcdRefused: it is no etcd, or one that is too old.
+        """
+        status, answer = await self._send("GET", "/version", b"", is_read=True)
+        version = str(answer.get("etcdserver", "")) if status == _HTTP_OK else ""
+        numbers = tuple(int(part) for part in version.split(".")[:2] if part.isdecimal())
+        if len(numbers) < len(VERSION_MIN) or numbers < VERSION_MIN:
+            found = f"runs version {version}" if numbers else "is not etcd"
+            raise EtcdRefused(
+                f"the server at {self.endpoint} {found}: etcd 3.4 or later is required"
+            )
+
+    async def read(self, key: bytes, end: bytes = b"", *, revision: int = 0) -> Page:
+        """A key, or all from `key` to before `end`, in as many pages as it takes.
+
+        Raises:
+            LogUnavailable, EtcdRefused.
+            EtcdCompacted: `revision` is forgotten.
+        """
+        items: list[Item] = []
+        limit = 8
+        while True:
+            wanted = {"key": text(key), "range_end": text(end), "limit": limit}
+            try:
+                answer = await self._call(
+                    "/v3/kv/range", {**wanted, "revision": revision}, is_read=True
+                )
+            except EtcdRefused as error:
+                if error.status != _EXHAUSTED or limit == 1:
+                    raise
+                limit = max(1, limit // 8)  # larger values follow smaller ones
+                continue
+            found = [_item(kv) for kv in answer.get("kvs", ())]
+            items += found
+            revision = revision or int(answer["header"]["revision"])
+            if not answer.get("more"):
+                return Page(revision, items)
+            key = found[-1].key + b"\0"
+            # The next page is as long as fits, if its values are as this one's.
+            mean_bytes = 1 + max(len(item.value) for item in found)
+            limit = max(1, min(2 * limit, PAGE_COUNT_MAX, PAGE_BYTES // mean_bytes))
+
+    async def txn(
+        self, compare: Sequence[dict[str, Any]], success: Sequence[dict[str, Any]]
+    ) -> tuple[bool, int]:
+        """Does everything if every comparison holds; whether it did, and the revision.
+
+        Raises:
+            LogUnavailable, EtcdRefused: nothing was done.
+            OutcomeUnknown: it may have been done, or may yet be.
+        """
+        answer = await self._call("/v3/kv/txn", {"compare": compare, "success": success})
+        return bool(answer.get("succeeded")), int(answer["header"]["revision"])
+
+    async def put(self, key: bytes, value: bytes) -> int:
+        """Writes a key and gives its revision; for large values this costs half of what `txn` does.
+
+        Raises:
+            LogUnavailable, EtcdRefused: nothing was written.
+            OutcomeUnknown: it may have been written, or may yet be.
+        """
+        answer = await self._call("/v3/kv/put", {"key": text(key), "value": text(value)})
+        return int(answer["header"]["revision"])
+
+    async def delete(self, key: bytes, end: bytes) -> None:
+        """Deletes a range in steps, so that nobody waits for one long transaction."""
+        while True:
+            answer = await self._call(
+                "/v3/kv/range",
+                {"key": text(key), "range_end": text(end), "limit": 1_000, "keys_only": True},
+                is_read=True,
+            )
+            found = answer.get("kvs")
+            if not found:
+                return
+            last = b64decode(found[-1]["key"]) + b"\0"
+            await self._call("/v3/kv/deleterange", {"key": text(key), "range_end": text(last)})
+
+    async def grant_lease(self, ttl_s: int) -> int:
+        """A lease for so many seconds."""
+        answer = await self._call("/v3/lease/grant", {"TTL": ttl_s})
+        return int(answer["ID"])
+
+    async def keep_lease(self, lease: int) -> bool:
+        """Whether the lease runs on."""
+        answer = await self._call("/v3/lease/keepalive", {"ID": str(lease)}, is_read=True)
+        return int(answer.get("result", answer).get("TTL", 0)) > 0
+
+    async def revoke_lease(self, lease: int) -> None:
+        """Ends a lease; its keys go with it."""
+        await self._call("/v3/lease/revoke", {"ID": str(lease)})
+
+    async def compact(self, revision: int) -> None:
+        """Lets etcd forget what was before."""
+        with contextlib.suppress(EtcdCompacted):
+            await self._call("/v3/kv/compaction", {"revision": str(revision)})
+
+    async def watch(self, key: bytes, end: bytes, start: int) -> AsyncGenerator[Events, None]:
+        """Everything that happens to a range from revision `start` on; first once without events.
+
+        Raises:
+            LogUnavailable, OutcomeUnknown: the connection broke; go on from where it was.
+            EtcdCompacted: what was then is forgotten, or yet to come.
+            EtcdRefused.
+        """
+        request = {"key": text(key), "range_end": text(end), "start_revision": start}
+        body = json.dumps({"create_request": {**request, "fragment": True}}).encode()
+        if not self._token:
+            await self.authenticate()
+        endpoint = self._endpoints[0]
+        try:
+            async with asyncio.timeout(CONNECT_S):
+                exchange = await endpoint.take()
+        except (TimeoutError, LogUnavailable) as error:
+            self._pass_over(endpoint)
+            raise LogUnavailable(f"etcd at {endpoint.address} does not respond") from error
+        try:
+            async for line in exchange.listen("/v3/watch", body, self._fields()):
+                if line:
+                    yield _take_events(_parse(line), start)
+        except EtcdRefused:
+            self._token = ""  # it may have ended, which a watch is told in many words
+            raise
+        except (OutcomeUnknown, asyncio.CancelledError):
+            self._pass_over(endpoint)
+            raise
+        finally:
+            exchange.close()
+        raise LogUnavailable(f"etcd at {endpoint.address} closed the watch")
+
+    # ------------------------------------------------------------- one request
+
+    def _pass_over(self, endpoint: Endpoint) -> None:
+        """That member has failed somebody: another one is asked from now on."""
+        if self._endpoints[0] is endpoint:
+            self._endpoints.append(self._endpoints.pop(0))
+
+    async def authenticate(self) -> None:
+        """Gets a token for the user, if there is one.
+
+        Raises:
+            LogUnavailable; EtcdRefused: the password is wrong.
+        """
+        access = self._access
+        if access.password is None:
+            return
+        body = json.dumps({"name": access.user, "password": access.password.reveal()}).encode()
+        status, answer = await self._send("POST", "/v3/auth/authenticate", body, is_read=True)
+        if status != _HTTP_OK:
+            raise EtcdRefused(
+                f"etcd authentication failed for user `{access.user}`: {_reason(answer)}",
+                status=DENIED,
+            )
+        self._token = str(answer["token"])
+
+    def _fields(self) -> dict[str, str]:
+        return {"Authorization": self._token} if self._token else {}
+
+    async def _call(
+        self, path: str, message: dict[str, Any], *, is_read: bool = False
+    ) -> dict[str, Any]:
+        body = json.dumps(message).encode()
+        status, answer = await self._send("POST", path, body, is_read=is_read)
+        if status != _HTTP_OK and any(word in _reason(answer) for word in _TOKEN_WORDS):
+            # A token ends with the member that gave it, and after a while.
+            if self._access.password is None:
+                raise EtcdRefused(
+                    "etcd requires a user name and a password", status=_UNAUTHENTICATED
+                )
+            await self.authenticate()
+            status, answer = await self._send("POST", path, body, is_read=is_read)
+        if status != _HTTP_OK:
+            raise _failure(status, answer, self.endpoint)
+        return answer
+
+    async def _send(
+        self, method: str, path: str, body: bytes, *, is_read: bool
+    ) -> tuple[int, dict[str, Any]]:
+        """Asks each member in turn until one answers; after a write in doubt, no other."""
+        self.request_count += 1
+        failure: ReplicaError = LogUnavailable("etcd does not respond")
+        for _ in self._endpoints:
+            endpoint = self._endpoints[0]
+            try:
+                async with asyncio.timeout(self._timeout_s):
+                    status, data = await endpoint.ask(method, path, body, self._fields())
+                answer = _parse(data)
+                if status == _HTTP_OK or _is_refusal(status, answer):
+                    self.is_well = True
+                    return status, answer
+                failure = _failure(status, answer, str(endpoint.address))
+            except TimeoutError:
+                failure = OutcomeUnknown(f"etcd at {endpoint.address} does not respond")
+            except (LogUnavailable, OutcomeUnknown) as error:
+                failure = error
+            self.failure_count += 1
+            self.is_well = False
+            self._pass_over(endpoint)
+            if isinstance(failure, OutcomeUnknown) and not is_read:
+                raise failure
+        raise LogUnavailable(failure.message) from failure
+
+
+def _parse(data: bytes) -> dict[str, Any]:
+    try:
+        answer = json.loads(data)
+    except ValueError:
+        answer = None
+    return answer if isinstance(answer, dict) else {"message": data[:200].decode("latin-1")}
+
+
+def _item(kv: dict[str, Any], *, is_deleted: bool = False) -> Item:
+    value = b64decode(kv.get("value", ""))
+    return Item(b64decode(kv["key"]), value, int(kv["mod_revision"]), is_deleted)
+
+
+def _reason(answer: dict[str, Any]) -> str:
+    return str(answer.get("message") or answer.get("error") or "no reason given")
+
+
+def _is_refusal(status: int, answer: dict[str, Any]) -> bool:
+    return status == _HTTP_NOT_FOUND or answer.get("code") in _REFUSALS
+
+
+def _failure(status: int, answer: dict[str, Any], endpoint: str) -> ReplicaError:
+    reason, code = _reason(answer), answer.get("code", 0)
+    if code == _OUT_OF_RANGE:
+        return EtcdCompacted(reason)
+    if _is_refusal(status, answer):
+        return EtcdRefused(f"etcd at {endpoint} rejected the request: {reason}", status=code)
+    # Of all that may be wrong for a while, only this is said before anything is tried.
+    kind = LogUnavailable if "no leader" in reason else OutcomeUnknown
+    return kind(f"etcd at {endpoint} is temporarily unavailable: {reason}")
+
+
+def _take_events(line: dict[str, Any], start: int) -> Events:
+    if "result" not in line:
+        error = line.get("error", line)
+        raise EtcdRefused(f"etcd rejected the watch: {_reason(error)}")
+    result = line["result"]
+    revision = int(result["header"].get("revision", 0))
+    if result.get("canceled"):
+        if int(result.get("compact_revision", 0)):
+            raise EtcdCompacted("the watched revision has been compacted")
+        raise EtcdRefused(f"etcd canceled the watch: {result.get('cancel_reason', '')}")
+    if result.get("created") and revision < start - 1:
+        raise EtcdCompacted("etcd's revision decreased: it was restored from a backup")
+    items = [
+        _item(event["kv"], is_deleted=event.get("type") == "DELETE")
+        for event in result.get("events", ())
+    ]
+    return Events(revision, items, not result.get("fragment", False))
+
+
+# -- HTTP/1.1 with one member of etcd: JSON there and back, on connections that are kept. etcd's
+# gateway translates JSON into the calls of its gRPC API; why not gRPC itself stands in
+# docs/development/decisions/0001-dependencies.md.
+
+
+class Exchange:
+    """One connection, one request at a time."""
+
+    def __init__(
+        self, address: Address, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        self._address = address
+        self._reader = reader
+        self._writer = writer
+        self._http = h11.Connection(h11.CLIENT)
+
+    @classmethod
+    async def open(cls, address: Address, tls: ssl.SSLContext | None) -> Exchange:
+        """Connects.
+
+        Raises:
+            LogUnavailable: nobody answers there, or not as the certificates ask.
+        """
+        try:
+            reader, writer = await asyncio.open_connection(
+                address.host, address.port, ssl=tls, limit=READ_BYTES
+            )
+        except OSError as error:  # those of TLS are some
+            reason = error.strerror or str(error)
+            raise LogUnavailable(f"cannot connect to etcd at {address}: {reason}") from error
+        return cls(address, reader, writer)
+
+    @property
+    def is_reusable(self) -> bool:
+        """Whether another request may follow: the last one is over, and etcd did not hang up."""
+        is_over = self._http.our_state is h11.IDLE and self._http.their_state is h11.IDLE
+        return is_over and not self._reader.at_eof() and not self._writer.is_closing()
+
+    def close(self) -> None:
+        """Idempotent."""
+        with contextlib.suppress(OSError, RuntimeError):
+            self._writer.close()
+
+    async def ask(
+        self, method: str, path: str, body: bytes, fields: dict[str, str]
+    ) -> tuple[int, bytes]:
+        """The status and the whole answer.
+
+        Raises:
+            OutcomeUnknown: the connection broke with the request under way.
+        """
+        pieces: list[bytes] = []
+        size_bytes = 0
+        status = await self._begin(method, path, body, fields)
+        async for piece in self._read_body():
+            pieces.append(piece)
+            size_bytes += len(piece)
+            if size_bytes > ANSWER_BYTES_MAX:
+                raise OutcomeUnknown(
+                    f"the response from etcd at {self._address} exceeds {ANSWER_BYTES_MAX >> 20} "
+                    "MiB"
+                )
+        if self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
+            self._http.start_next_cycle()
+        return status, b"".join(pieces)
+
+    async def listen(self, path: str, body: bytes, fields: dict[str, str]) -> AsyncIterator[bytes]:
+        """An answer without an end, line by line.
+
+        Raises:
+            OutcomeUnknown: the connection broke.
+        """
+        await self._begin("POST", path, body, fields)
+        pending: list[bytes] = []
+        async for piece in self._read_body():
+            first, *others = piece.split(b"\n")
+            pending.append(first)
+            for other in others:
+                yield b"".join(pending)
+                pending = [other]
+        yield b"".join(pending)
+
+    async def _begin(self, method: str, path: str, body: bytes, fields: dict[str, str]) -> int:
+        head = h11.Request(
+            method=method,
+            target=path,
+            headers=[
+                ("Host", str(self._address)),
+                ("Content-Type", "application/json"),
+                ("Content-Length", str(len(body))),
+                *fields.items(),
+            ],
+        )
+        try:
+            self._writer.write(self._http.send(head) or b"")
+            if body:
+                self._writer.write(self._http.send(h11.Data(data=body)) or b"")
+            self._http.send(h11.EndOfMessage())
+            await self._writer.drain()
+        except OSError as error:
+            raise self._broken(error) from error
+        while True:
+            event = await self._next_event()
+            if isinstance(event, h11.Response):
+                return event.status_code
+
+    async def _read_body(self) -> AsyncIterator[bytes]:
+        while isinstance(event := await self._next_event(), h11.Data):
+            yield bytes(event.data)
+
+    async def _next_event(self) -> Any:
+        try:
+            while (event := self._http.next_event()) is h11.NEED_DATA:
+                self._http.receive_data(await self._reader.read(READ_BYTES))
+        except (OSError, h11.RemoteProtocolError) as error:
+            raise self._broken(error) from error
+        if isinstance(event, h11.ConnectionClosed):
+            raise self._broken(None)
+        return event
+
+    def _broken(self, error: Exception | None) -> OutcomeUnknown:
+        reason = str(error or "") or "closed"
+        return OutcomeUnknown(f"lost the connection to etcd at {self._address}: {reason}")
+
+
+class Endpoint:
+    """One member of etcd, and the connections to it that wait for the next request."""
+
+    def __init__(self, address: Address, tls: ssl.SSLContext | None) -> None:
+        self.address = address
+        self._tls = tls
+        self._idle: list[Exchange] = []
+        self._keeps_idle = True
+
+    async def ask(
+        self, method: str, path: str, body: bytes, fields: dict[str, str]
+    ) -> tuple[int, bytes]:
+        """See `Exchange.ask`; whoever is cancelled leaves no connection in doubt behind.
+
+        Raises:
+            LogUnavailable: nothing was asked.
+            OutcomeUnknown: the connection broke with the request under way.
+        """
+        exchange = await self.take()
+        try:
+            answer = await exchange.ask(method, path, body, fields)
+        except BaseException:
+            exchange.close()
+            raise
+        if self._keeps_idle and exchange.is_reusable and len(self._idle) < IDLE_COUNT_MAX:
+            self._idle.append(exchange)
+        else:
+            exchange.close()
+        return answer
+
+    async def take(self) -> Exchange:
+        """A connection for whoever asks next, and closes it.
+
+        Raises:
+            LogUnavailable: there is none to be had.
+        """
+        while self._idle:
+            exchange = self._idle.pop()
+            if exchange.is_reusable:
+                return exchange
+            exchange.close()
+        return await Exchange.open(self.address, self._tls)
+
+    def close(self) -> None:
+        """Closes what is idle, and each connection that is in use when its answer is there."""
+        self._keeps_idle = False
+        while self._idle:
+            self._idle.pop().close()

@@ -1,0 +1,333 @@
+"""The group's log in etcd: commands are keys, their order is that of etcd's revisions.
+
+Owns this node's replica of the state, the watch that keeps it current, and the node's lease. Every
+node applies the same commands in the same order, so all know the same; etcd never learns what they
+mean. When a lease ends, its key goes, and everybody sees that in the same order too.
+
+A command's result is known when the watch brings it back. So whoever said something and hears
+nothing knows that the watch is dead, and begins it anew.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import secrets
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cluster.control_plane.listeners import Signal
+from neuro.cluster.control_plane.replicated_log import (
+    NO_IDENTITY,
+    LeaseLost,
+    LogUnavailable,
+    take_facts,
+)
+from neuro.cluster.etcd.client import DENIED, EtcdCompacted, EtcdRefused, Item
+from neuro.cluster.etcd.key_layout import Head, Layout, end_of
+from neuro.cluster.etcd.snapshots import has_lease, is_unchanged, load_state, put
+from neuro.cluster.feature_versions import FIRST_VERSION, MembersTooOld, find_needed
+from neuro.cluster.member.replica import OutcomeUnknown
+from neuro.cluster.metadata import MetadataMachine, Op, commands, make_command
+from neuro.errors import NeuroCacheError
+from neuro.tasks import keep_running
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from neuro.cluster.etcd.client import EtcdClient
+    from neuro.cluster.kv import Outcome
+
+_log = logging.getLogger("neuro.cluster")
+
+RETRY_S: Final = 0.25
+KEY_COST_BYTES: Final = 256
+"""About what etcd needs for a key beside its value."""
+_MS_PER_S: Final = 1_000
+
+
+class EtcdLog:
+    """A `GroupLog` for one node; `start`, then `stop`."""
+
+    def __init__(self, client: EtcdClient, group: str, node: int, *, silence_s: float) -> None:
+        """Begins nothing yet.
+
+        Args:
+            silence_s: Longer than between two renewals of this node's lease. Each comes back by the
+                watch, so one that is silent for so long is dead.
+        """
+        self._client = client
+        self._silence_s = silence_s
+        self.layout = Layout(group)
+        self.node = node
+        self.machine = MetadataMachine()
+        self.identity = NO_IDENTITY
+        self.head: tuple[Head, int] | None = None
+        """The head and its revision as this node knows them; None before the first contact."""
+        self.revision = 0
+        """Up to here everything is applied."""
+        self.log_bytes = 0
+        """About what the log takes in etcd since the state was stored last."""
+        self.restore_count = 0
+        self.fault = "not connected to etcd yet"
+        """Why this node does not hear of others; empty while it does."""
+        self.removed = ()
+        """Nobody says in etcd that a node will not come back."""
+        self._is_loaded = False  # False also while the state has to be read anew
+        self._lease = 0
+        self._is_whole = True
+        self._done: set[bytes] = set()  # of the newest revision, should more of it follow
+        self._word_count = 0
+        self._writer = b"%d-%s" % (node, secrets.token_hex(4).encode())
+        self._waiting: dict[bytes, asyncio.Future[Outcome]] = {}
+        self._on_applied: Signal[[]] = Signal()
+        self._is_current = asyncio.Event()
+        self._head_moved = asyncio.Event()
+        self._patience: asyncio.Timeout | None = None
+        self._follower: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Begins to follow; etcd need not be there."""
+        self._follower = keep_running(self._follow, "etcd watch")
+
+    async def stop(self) -> None:
+        """Ends. A lease that is not given back by a LEAVE runs out."""
+        if self._follower is not None:
+            self._follower.cancel()
+            await asyncio.wait([self._follower])
+        self._client.close()
+
+    @property
+    def is_keeper(self) -> bool:
+        """Whether it falls to this node to keep etcd tidy: to the lowest id that is there."""
+        live = self.machine.registry.live()
+        return self._is_loaded and not self.fault and bool(live) and live[0].node == self.node
+
+    # ------------------------------------------------------------- group log
+
+    async def wait_removal(self) -> None:
+        """Never returns, see `removed`."""
+        await asyncio.Event().wait()
+
+    async def wait_company(self) -> None:
+        """Others come without being announced: a node is always there for them."""
+
+    async def wait_current(self) -> None:
+        """See `GroupLog`."""
+        await self._is_current.wait()
+
+    async def forget_past(self) -> None:
+        """The past is etcd's; `EtcdUpkeep` shortens it in time."""
+
+    def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
+        """See `GroupLog`."""
+        return self._on_applied.watch(listener)
+
+    async def say(
+        self, op: Op, epoch: int, body: bytes = b"", *, timeout_ms: int
+    ) -> dict[str, Any]:
+        """See `GroupLog`; leases are etcd's own."""
+        is_begun = False
+        try:
+            async with asyncio.timeout(timeout_ms / _MS_PER_S):
+                if not self._client.is_well:
+                    # Nothing is written in doubt: a question that changes nothing goes first.
+                    await self._client.read(self.layout.head)
+                is_begun = True
+                if op is Op.LEAVE:
+                    await self._client.revoke_lease(self._lease)
+                    return {}
+                if op is Op.RENEW:
+                    return await self._renew(body)
+                if op is Op.JOIN:
+                    return await self._join(body)
+                return await self._append(op, epoch, body)
+        except TimeoutError as error:
+            self._client.is_well = False
+            kind = OutcomeUnknown if is_begun else LogUnavailable
+            raise kind("the request to etcd timed out") from error
+
+    async def _join(self, body: bytes) -> dict[str, Any]:
+        ttl_ms, load, _ = commands.JOIN_HEAD.unpack_from(body)
+        if self._lease:
+            with contextlib.suppress(EtcdRefused):  # it has ended by itself
+                await self._client.revoke_lease(self._lease)
+        self._lease = await self._client.grant_lease(-(-ttl_ms // _MS_PER_S))
+        beat = put(self.layout.node(self.node), commands.LOAD.pack(load), self._lease)
+        # The command goes with the lease: who reads the log later finds only nodes that live.
+        return await self._append(Op.JOIN, 0, body, lease=self._lease, others=[beat])
+
+    async def _renew(self, body: bytes) -> dict[str, Any]:
+        if not await self._client.keep_lease(self._lease):
+            raise LeaseLost("this node's lease has expired")
+        key = self.layout.node(self.node)
+        beat = put(key, body, self._lease)
+        if await self._write(key, [has_lease(key, self._lease)], beat) is None:
+            _log.warning(
+                "duplicate node id",
+                extra={"member": self.node, "fix": "give each node its own `--id`"},
+            )
+            raise LeaseLost(f"another node uses the same node ID ({self.node})")
+        return {}
+
+    async def _append(
+        self, op: Op, epoch: int, body: bytes, *, lease: int = 0, others: Sequence[Any] = ()
+    ) -> dict[str, Any]:
+        command, own = make_command(op, self.node, epoch, body), self.layout.node(self.node)
+        if find_needed(command) > FIRST_VERSION:
+            raise MembersTooOld(
+                "this command requires a newer cluster version, and clusters on etcd do not "
+                "negotiate versions"
+            )
+        while self.head is not None:
+            (head, revision), moved = self.head, self._head_moved
+            self._word_count += 1
+            start = self.layout.log_of(head.generation)
+            key = b"%b%b/%d" % (start, self._writer, self._word_count)
+            compare = [is_unchanged(self.layout.head, revision)]
+            if epoch:
+                compare.append(has_lease(own, self._lease))
+            outcome = await self._write(key, compare, put(key, command, lease), *others)
+            if outcome is not None:
+                return take_facts(op, outcome)
+            page = await self._client.read(self.layout.head)
+            if page.items and page.items[0].mod_revision == revision:
+                raise LeaseLost("this node's lease has expired")
+            await moved.wait()  # somebody has stored the state: the watch will say so
+        raise LogUnavailable(f"the cluster state has not been loaded from etcd yet: {self.fault}")
+
+    async def _write(
+        self, key: bytes, compare: Sequence[Any], *writes: dict[str, Any]
+    ) -> Outcome | None:
+        """Writes, and waits until the watch brings `key` back; None: a comparison did not hold."""
+        result: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        self._waiting[key] = result
+        is_written = False
+        try:
+            is_written, _ = await self._client.txn(compare, writes)
+            return await result if is_written else None
+        finally:
+            del self._waiting[key]
+            if is_written and result.cancelled() and self._patience is not None:
+                # In etcd, and not seen here: the watch is dead, whatever its connection says.
+                with contextlib.suppress(RuntimeError):  # it has ended meanwhile
+                    self._patience.reschedule(0)
+
+    # ------------------------------------------------------------- replica
+
+    async def _follow(self) -> None:
+        while True:
+            try:
+                if not self._is_loaded:
+                    await self._load()
+                await self._listen()
+            except EtcdCompacted as error:
+                _log.info("reloading cluster state from etcd", extra={"reason": error.message})
+                self._is_loaded = False
+            except TimeoutError:
+                self._note_fault("the etcd watch timed out")
+            except NeuroCacheError as error:
+                is_denied = isinstance(error, EtcdRefused) and error.status == DENIED
+                hint = f"; the user needs `readwrite` on the prefix `{self.layout.prefix.decode()}`"
+                self._note_fault(error.message + (hint if is_denied else ""))
+            except (KeyError, ValueError, TypeError) as error:
+                self._note_fault(f"the data in etcd is not in NeuroCache's format: {error!r}")
+                self._is_loaded = False
+            await asyncio.sleep(RETRY_S)
+
+    def _note_fault(self, fault: str) -> None:
+        if fault != self.fault:
+            _log.warning("etcd watch failed", extra={"reason": fault})
+        self.fault = fault
+
+    async def _listen(self) -> None:
+        """Applies what happens, until the watch ends."""
+        loop, layout = asyncio.get_running_loop(), self.layout
+        start = self.revision + self._is_whole
+        watch = self._client.watch(layout.head, layout.watched_end, start)
+        async with asyncio.timeout(self._silence_s) as self._patience, aclosing(watch):
+            async for events in watch:
+                self._patience.reschedule(loop.time() + self._silence_s)
+                if self.fault:
+                    _log.info("etcd watch established", extra={"revision": start})
+                    self.fault = ""
+                for item in events.items:
+                    self._take(item)
+                self._is_whole = events.is_whole
+                if events.items:
+                    self._on_applied()
+
+    def _take(self, item: Item) -> None:
+        if item.mod_revision != self.revision:
+            self.revision = item.mod_revision
+            self._done.clear()
+        elif item.key in self._done:
+            return  # a watch that broke within a revision begins with it again
+        self._done.add(item.key)
+        if item.key == self.layout.head:
+            head = Head.from_bytes(item.value) if not item.is_deleted else None
+            if head is None or self.head is None or head.identity != self.head[0].identity:
+                raise EtcdCompacted("the cluster was bootstrapped again")
+            self._set_head(head, item.mod_revision)
+        elif item.key.startswith(self.layout.nodes):
+            self._take_node(self.machine, item)
+        elif not item.is_deleted:
+            self._take_command(self.machine, item)
+
+    def _set_head(self, head: Head, revision: int, log_bytes: int = 0) -> None:
+        self.head = head, revision
+        self.log_bytes = log_bytes
+        self._head_moved.set()
+        self._head_moved = asyncio.Event()
+
+    def _take_command(self, machine: MetadataMachine, item: Item) -> None:
+        self.log_bytes += len(item.value) + KEY_COST_BYTES
+        self._settle(item.key, machine.apply(item.mod_revision, 0, item.value, 0))
+
+    def _take_node(self, machine: MetadataMachine, item: Item) -> None:
+        node = self.layout.node_of(item.key)
+        known = machine.registry.nodes.get(node)
+        if known is not None and known.is_alive:
+            op = Op.LEAVE if item.is_deleted else Op.RENEW
+            command = make_command(op, node, known.epoch, item.value)
+            self._settle(item.key, machine.apply(item.mod_revision, 0, command, 0))
+
+    def _settle(self, key: bytes, outcome: Outcome) -> None:
+        waiting = self._waiting.get(key)
+        if waiting is not None and not waiting.done():
+            waiting.set_result(outcome)
+
+    async def _load(self) -> None:
+        """Takes the state over as of one revision: what was stored, and the log since."""
+        client, layout = self._client, self.layout
+        await client.check_version()
+        page = await client.read(layout.head)
+        if not page.items:
+            first = Head(secrets.token_hex(len(NO_IDENTITY)))
+            await client.txn([is_unchanged(layout.head, 0)], [put(layout.head, first.to_bytes())])
+            page = await client.read(layout.head)
+        revision, head = page.revision, Head.from_bytes(page.items[0].value)
+        machine = await load_state(client, layout, head, revision)
+        nodes = await client.read(layout.nodes, end_of(layout.nodes), revision=revision)
+        log = await client.read(layout.log, end_of(layout.log), revision=revision)
+        # First the ends of leases, which are in no log: nodes that came later need the room.
+        live = {layout.node_of(item.key) for item in nodes.items}
+        for record in machine.registry.live():
+            if record.node not in live:
+                self._take_node(machine, Item(layout.node(record.node), b"", revision, True))
+        self.log_bytes = 0
+        for item in sorted(log.items, key=lambda item: item.mod_revision):
+            if item.mod_revision > head.revision:
+                self._take_command(machine, item)
+                await asyncio.sleep(0)
+        for item in nodes.items:
+            self._take_node(machine, item)
+        # All at once: whoever stores a state needs the head, the state and its revision to fit.
+        self.machine, self.revision, self._is_whole = machine, revision, True
+        self._set_head(head, page.items[0].mod_revision, self.log_bytes)
+        self._is_loaded = True
+        self.identity = bytes.fromhex(head.identity)
+        self.restore_count += 1
+        self._is_current.set()
+        self._on_applied()

@@ -1,0 +1,93 @@
+"""A member's certificate, renewed by its group with a third of its life left.
+
+Owns when and whom a node asks. Its key stays what and where it is; whoever watches the files takes
+the new certificate into use. No majority is needed: any member with data can sign, this one too,
+which is how a group comes back whose machines were all off until their certificates had ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import logging
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any, Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from neuro.cluster.join.join_protocol import NoAnswer, ask_door, write_knock
+from neuro.cluster.join.join_token import EnrolmentError, hash_authority
+from neuro.cluster.member.replica import split_member_address
+from neuro.cluster.pki.ca import CertificateError, read_key
+from neuro.cluster.pki.cert_renewal import replace_certificates
+from neuro.cluster.pki.trust_store import read_certificate
+from neuro.units import parse_address
+
+if TYPE_CHECKING:
+    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.pki.ca import TlsFiles
+
+LOOK_S: Final = 5.0
+"""Short for a machine that wakes up, or whose clock is set; a look reads one small file."""
+AGAIN_S_MAX: Final = 600.0
+_log = logging.getLogger("neuro.cluster")
+
+
+def is_due(certificate: x509.Certificate, now: datetime) -> bool:
+    """Also before its beginning: one of two clocks is wrong, and the answer says by how much."""
+    begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    return not begin <= now < end - (end - begin) / 3
+
+
+async def keep_certificate(files: TlsFiles, driver: Driver[Any]) -> None:
+    """Renews it whenever it is due, for as long as it runs."""
+    pause_s = LOOK_S
+    while True:
+        try:
+            if is_due(read_certificate(files.certificate), datetime.now(UTC)):
+                await _ask_members(files, driver)
+            pause_s = LOOK_S
+        except (EnrolmentError, CertificateError) as error:
+            facts = {"reason": error.message, "fix": getattr(error, "hint", "")}
+            _log.warning("member certificate renewal failed", extra=facts)
+            pause_s = min(2 * pause_s, AGAIN_S_MAX)
+        await asyncio.sleep(pause_s)
+
+
+async def _ask_members(files: TlsFiles, driver: Driver[Any]) -> None:
+    """Itself only where nobody else answers: nobody notices that its own clock is wrong."""
+    own, group = driver.node.id, driver.node.configuration
+    others = {*(group.members() or driver.seeds)} - {own, *group.witnesses}
+    failure: EnrolmentError = NoAnswer("no member is known")
+    for node in (*sorted(others), own):
+        door = split_member_address(driver.address_of(node))[1]
+        is_refused = not isinstance(failure, NoAnswer)
+        if not door or (node == own and (is_refused or own in group.witnesses)):
+            continue
+        try:
+            return await renew_at(door, files)
+        except EnrolmentError as error:
+            failure = failure if is_refused else error
+    raise failure
+
+
+async def renew_at(door: str, files: TlsFiles) -> None:
+    """Has one member sign, and replaces the files.
+
+    Raises:
+        EnrolmentError: it does not, or its clock and this machine's are far apart.
+        CertificateError: a file can not be read or written.
+    """
+    authority = read_certificate(files.ca)
+    old = base64.b64encode(read_certificate(files.certificate).public_bytes(Encoding.DER))
+    knock = write_knock({"op": "renew", "certificate": old.decode()}, read_key(files.key), None)
+    answer = await ask_door(parse_address(door), knock, hash_authority(authority))
+    answer.check_clock()
+    if answer.authority.not_valid_after_utc > authority.not_valid_after_utc:
+        further = x509.load_pem_x509_certificates(files.ca.read_bytes())[1:]
+        replace_certificates(files.ca, answer.authority, *further)
+    new = x509.load_pem_x509_certificate(answer.fields["certificate"].encode())
+    replace_certificates(files.certificate, new)
+    until = f"{new.not_valid_after_utc:%Y-%m-%d}"
+    _log.info("member certificate renewed", extra={"by": door, "expires_at": until})

@@ -1,0 +1,212 @@
+"""What is said at a group's door: one signed line to it, and one signed line back.
+
+Owns both forms and the asking side. Nothing in them is secret, so there is no TLS, which would fail
+just those who have to come: a machine without a certificate, with one that has ended, or with a
+wrong clock. A knock is signed by the keys that it names; whoever repeats it gets what its maker
+got. An answer is signed by the authority together with the knock, which is never the same twice,
+and that includes refusals: no stranger's words reach an operator's terminal.
+
+    K body . signature by the machine's key [. signature by the invitation's key]
+    body . signature by the authority's key . the authority's certificate
+
+Each part is base64, a body JSON. What is signed begins with words that no certificate and no
+handshake does, so a signature made here is good for nothing else.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import hashlib
+import json
+import secrets
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from neuro.cluster.join.join_token import (
+    EnrolmentError,
+    derive_key,
+    hash_authority,
+    name_invitation,
+)
+from neuro.units import format_duration_ms
+
+if TYPE_CHECKING:
+    from neuro.units import Address
+
+MARK: Final = b"K"
+"""Neither TLS nor a frame begins with it, so the port of the store's clients serves as the door."""
+KNOCK_BYTES_MAX: Final = 4_096
+ANSWER_BYTES_MAX: Final = 65_536
+"""The addresses of 64 members, and two certificates."""
+ANSWER_S: Final = 20.0
+CLOCKS_DIFFER_S_MAX: Final = 3_600
+"""Certificates are valid from a day before they are made; a time zone is the common mistake."""
+_KNOCK: Final = b"neurocache knock\0"
+_ANSWER: Final = b"neurocache answer\0"
+_ECDSA: Final = ec.ECDSA(hashes.SHA256())
+_UNREADABLE: Final = (
+    *(ValueError, TypeError, KeyError, RecursionError),
+    *(InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion),
+)
+_MINUTE_S: Final = 60
+
+
+class NoAnswer(EnrolmentError):
+    """The group has said nothing; the same knock may be tried again."""
+
+    code = "door_silent"
+
+
+@dataclass(frozen=True, slots=True)
+class Knock:
+    """Its maker has the private half of `key`, and the secret of `invitation` if there is one."""
+
+    fields: dict[str, Any]
+    key: ec.EllipticCurvePublicKey
+    invitation: str
+
+    @property
+    def key_name(self) -> str:
+        """The machine's key as text."""
+        return _name_key(self.key)
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """What the group has said; `ahead_s` is by how much this machine's clock is ahead of its."""
+
+    fields: dict[str, Any]
+    authority: x509.Certificate
+    ahead_s: int
+    own_host: str
+    """This end of the connection."""
+
+    def check_clock(self) -> None:
+        """Raises EnrolmentError where the two would not believe each other's certificates."""
+        if abs(self.ahead_s) >= CLOCKS_DIFFER_S_MAX - _MINUTE_S:
+            span = format_duration_ms(round(abs(self.ahead_s) / _MINUTE_S) * _MINUTE_S * 1_000)
+            side = "ahead of" if self.ahead_s > 0 else "behind"
+            raise EnrolmentError(
+                f"this host's clock is {span} {side} the cluster's",
+                hint="correct the wrong clock with `timedatectl set-ntp true`",
+            )
+
+
+def write_knock(
+    fields: dict[str, Any], key: ec.EllipticCurvePrivateKey, secret: bytes | None
+) -> bytes:
+    """The line of a machine with this key, and perhaps an invitation."""
+    said = {**fields, "key": _name_key(key.public_key()), "nonce": secrets.token_hex(16)}
+    if secret is not None:
+        said["invitation"] = name_invitation(secret)
+    body = json.dumps(said).encode()
+    parts = [body, key.sign(_KNOCK + body, _ECDSA)]
+    if secret is not None:
+        parts.append(derive_key(secret).sign(_KNOCK + body))
+    return MARK + _join(parts)
+
+
+def read_knock(line: bytes) -> Knock | None:
+    """None: it is none, or not signed by all whom it names."""
+    try:
+        body, by_machine, *more = _split(line.removeprefix(MARK))
+        fields = json.loads(body)
+        point = bytes.fromhex(fields["key"])
+        key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point)
+        key.verify(by_machine, _KNOCK + body, _ECDSA)
+        if "invitation" not in fields:
+            return Knock(fields, key, "")
+        (by_invitation,) = more
+        invitation = bytes.fromhex(fields["invitation"])
+        Ed25519PublicKey.from_public_bytes(invitation).verify(by_invitation, _KNOCK + body)
+    except _UNREADABLE:
+        return None
+    return Knock(fields, key, invitation.hex())
+
+
+def write_answer(
+    knock: bytes,
+    fields: dict[str, Any],
+    authority: x509.Certificate,
+    key: ec.EllipticCurvePrivateKey,
+) -> bytes:
+    """The line of the group, which is good for this knock alone."""
+    body = json.dumps({**fields, "now_s": int(time.time())}).encode()
+    der = authority.public_bytes(Encoding.DER)
+    return _join([body, key.sign(_bind(knock, der, body), _ECDSA), der])
+
+
+async def ask_door(door: Address, knock: bytes, authority_hash: bytes) -> Answer:
+    """What the group with this authority says to a knock.
+
+    Raises:
+        NoAnswer: nobody answers, or somebody else.
+        EnrolmentError: the group refuses, and says why.
+    """
+    try:
+        async with asyncio.timeout(ANSWER_S):
+            reader, writer = await asyncio.open_connection(*door, limit=ANSWER_BYTES_MAX)
+            try:
+                own_host = writer.get_extra_info("sockname")[0]
+                writer.write(knock)
+                line = await reader.readline()
+            finally:
+                writer.close()
+    except (OSError, ValueError) as error:
+        raise NoAnswer(
+            f"no response from the join endpoint `{door}`: {str(error) or 'timed out'}",
+            hint="check that the member is running and that its firewall allows this host on TCP "
+            f"port {door.port}",
+        ) from error
+    found = _read_answer(line, knock, authority_hash)
+    if found is None:
+        raise NoAnswer(
+            f"the response from `{door}` is not signed by the cluster's CA",
+            hint="check that a member with `cluster.managed_ca` runs at that address; no secret "
+            "was sent",
+        )
+    fields, authority = found
+    if "error" in fields:
+        raise EnrolmentError(fields["error"], hint=fields["hint"])
+    return Answer(fields, authority, int(time.time()) - fields["now_s"], own_host)
+
+
+def _read_answer(
+    line: bytes, knock: bytes, authority_hash: bytes
+) -> tuple[dict[str, Any], x509.Certificate] | None:
+    try:
+        body, signature, der = _split(line)
+        authority = x509.load_der_x509_certificate(der)
+        key = authority.public_key()
+        is_meant = hash_authority(authority) == authority_hash
+        if not is_meant or not isinstance(key, ec.EllipticCurvePublicKey):
+            return None
+        key.verify(signature, _bind(knock, der, body), _ECDSA)
+        return json.loads(body), authority
+    except _UNREADABLE:
+        return None
+
+
+def _bind(knock: bytes, authority: bytes, body: bytes) -> bytes:
+    return _ANSWER + hashlib.sha256(knock).digest() + hashlib.sha256(authority).digest() + body
+
+
+def _name_key(key: ec.EllipticCurvePublicKey) -> str:
+    return key.public_bytes(Encoding.X962, PublicFormat.CompressedPoint).hex()
+
+
+def _join(parts: list[bytes]) -> bytes:
+    return b".".join(map(base64.b64encode, parts)) + b"\n"
+
+
+def _split(line: bytes) -> list[bytes]:
+    return [base64.b64decode(part, validate=True) for part in line.removesuffix(b"\n").split(b".")]

@@ -1,0 +1,315 @@
+"""A member at its group's door: invites, answers knocks, and as leader makes members of who came.
+
+Owns the authority's key in the log, and what is signed with it. A machine chooses its key and says
+its address; id, role and names in its certificate are the group's choice. It is added once it
+listens, so a line that was pasted in vain leaves no member behind, and until then its certificate
+opens no store (`Trust.is_member`). A stranger's knock costs three signatures, and writes nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import functools
+import ipaddress
+import logging
+import time
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from neuro.cluster.api.handlers import take_flag, take_number
+from neuro.cluster.api.permissions import ClientRole
+from neuro.cluster.client.errors import InvalidRequest
+from neuro.cluster.join.join_protocol import KNOCK_BYTES_MAX, read_knock, write_answer
+from neuro.cluster.join.join_token import INVITE, EnrolmentError, hash_authority
+from neuro.cluster.join.token_registry import (
+    VALID_S,
+    VALID_S_MAX,
+    Invitation,
+    Invitations,
+    plan_changes,
+)
+from neuro.cluster.member.replica import format_member_address, split_member_address
+from neuro.cluster.pki import ca
+from neuro.cluster.pki.cert_renewal import sign_again
+from neuro.errors import NeuroCacheError, UnitError
+from neuro.units import parse_address
+
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import Callable, Mapping
+    from pathlib import Path
+
+    from neuro.cluster.api.handlers import Message
+    from neuro.cluster.control_plane.secret_store import GroupSecrets
+    from neuro.cluster.join.join_protocol import Knock
+    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.pki.trust_store import Trust
+    from neuro.raft import Configuration
+
+AUTHORITY: Final = "enrolment/authority"
+INVITATIONS: Final = "enrolment/invitations"
+MEMBER_DAYS: Final = 90
+KNOCK_S: Final = 5.0
+LOOK_S: Final = 0.5
+_REACH_S: Final = 2.0
+_ADDRESS_LENGTH_MAX: Final = 260
+_NAME_LENGTH: Final = 64
+_log = logging.getLogger("neuro.cluster")
+ResultT = TypeVar("ResultT")
+Authority = tuple[x509.Certificate, ec.EllipticCurvePrivateKey]
+
+
+class Doorkeeper:
+    """Of one member with data."""
+
+    def __init__(
+        self,
+        driver: Driver[Any],
+        secrets: GroupSecrets,
+        trust: Trust,
+        directory: Path,
+        options: Mapping[str, str],
+    ) -> None:
+        """`directory` is that of `ca.pem`; `options` are those in which members have to agree."""
+        self._directory = directory
+        self._driver = driver
+        self._secrets = secrets
+        self._trust = trust
+        self._options = options
+        self._told: dict[int, str] = {}  # why a machine is not a member yet
+
+    async def bring_authority(self) -> None:
+        """Gives the group this machine's authority, if it has none and the key is here.
+
+        Raises:
+            CertificateError: it can not be read.
+            NeuroCacheError: the group does not take it now.
+        """
+        await self._driver.read_barrier()
+        if self._find_authority() is None and (self._directory / "ca.key").exists():
+            certificate, key = ca.read_authority(self._directory)
+            both = ca.encode_key(key) + certificate.public_bytes(serialization.Encoding.PEM)
+            await self._secrets.bring(AUTHORITY, both, is_newest=False)
+
+    # ------------------------------------------------------------- operators
+
+    async def invite(self, message: Message, _timeout_ms: int) -> Message:
+        """The operation `invite`: what a token needs beside its secret, which stays where it is."""
+        name, valid_s = message.get("invitation"), take_number(message, "valid_s", VALID_S)
+        if not isinstance(name, str) or len(name) != _NAME_LENGTH or not name.isascii():
+            raise InvalidRequest(
+                f"invalid `invitation`: expected an Ed25519 public key as {_NAME_LENGTH} "
+                "hexadecimal digits"
+            )
+        if not 1 <= valid_s <= VALID_S_MAX:
+            raise InvalidRequest(
+                f"invalid join token lifetime {valid_s} s: expected 1 s to {VALID_S_MAX // 86400} "
+                "days"
+            )
+        await self.bring_authority()
+        authority = self._find_authority()
+        if authority is None:
+            raise InvalidRequest(
+                "the cluster has no CA key: start one member with `ca.key` in the same directory "
+                "as its `ca.pem`"
+            )
+        now_s = int(time.time())
+        kind = take_flag(message, "witness"), take_number(message, "replaces")
+        wanted = Invitation(now_s + valid_s, *kind)
+        try:
+            made = await self._change(lambda all_: all_.add(name, wanted, self._group, now_s))
+        except EnrolmentError as error:
+            raise InvalidRequest(f"{error.message}; {error.hint}") from error
+        return {
+            "door": split_member_address(self._driver.address_of(self._driver.node.id))[1],
+            "authority": hash_authority(authority[0]).hex(),
+            "ends_s": made.ends_s,
+        }
+
+    async def uninvite(self, _message: Message, _timeout_ms: int) -> Message:
+        """The operation `uninvite`."""
+        return {"withdrawn": await self._change(lambda all_: all_.withdraw(self._group))}
+
+    def list_void(self) -> set[int]:
+        """See `Invitations.list_void`."""
+        return self._read().list_void(self._group)
+
+    # ------------------------------------------------------------- machines
+
+    async def answer(self, client: socket.socket) -> None:
+        """Reads one knock and answers it; what is none gets no word.
+
+        Raises:
+            OSError: the other side has left, or is too slow.
+        """
+        loop, line = asyncio.get_running_loop(), b""
+        host = client.getpeername()[0]
+        async with asyncio.timeout(KNOCK_S):
+            while not line.endswith(b"\n"):
+                more = await loop.sock_recv(client, KNOCK_BYTES_MAX)
+                line += more
+                if not more or len(line) > KNOCK_BYTES_MAX:
+                    return
+        knock, authority = read_knock(line), self._find_authority()
+        if knock is None or authority is None:
+            return
+        try:
+            fields = await self._hear(knock, host, authority)
+        except EnrolmentError as error:
+            fields = {"error": error.message, "hint": error.hint}
+        except NeuroCacheError as error:
+            text = f"the cluster cannot process the join request now: {error.message}"
+            fields = {"error": text, "hint": "try again when a quorum of its members is running"}
+        async with asyncio.timeout(KNOCK_S):
+            await loop.sock_sendall(client, write_answer(line, fields, *authority))
+
+    async def _hear(self, knock: Knock, host: str, authority: Authority) -> dict[str, Any]:
+        op = knock.fields.get("op")
+        if op == "renew":
+            return {"certificate": self._renew(knock, authority)}
+        name, key, now_s = knock.invitation, knock.key_name, int(time.time())
+        # This replica first: who has no invitation makes the group do nothing.
+        found = self._read().find(name, key, self._group, now_s)
+        if op == "look":
+            return {"witness": found.is_witness, "seen": host}
+        if op != "take":
+            raise EnrolmentError(
+                f"this member does not support the join operation {op!r:.40}",
+                hint="upgrade that member",
+            )
+        address = self._read_address(knock)
+        taken = await self._change(lambda all_: all_.take(name, key, address, self._group, now_s))
+        if not found.key:
+            facts = {"member": taken.node, "address": taken.address, "from": host}
+            _log.warning("join token redeemed", extra=facts)
+        own = parse_address(taken.address.split()[0]).host
+        role = ClientRole.READER if taken.is_witness else None
+        certificate = ca.sign_node(*authority, taken.node, knock.key, (own,), MEMBER_DAYS, role)
+        members = {node: self._driver.address_of(node) for node in self._group.members()}
+        members.pop(taken.replaces, None)
+        return {
+            "node": taken.node,
+            "replaces": taken.replaces,
+            "certificate": _encode(certificate),
+            "members": sorted({**members, taken.node: taken.address}.items()),
+            "options": dict(self._options),
+        }
+
+    def _read_address(self, knock: Knock) -> str:
+        """Where the machine says that members, and clients, reach it."""
+        own = split_member_address(self._driver.address_of(self._driver.node.id))[0]
+        try:
+            raft, client = (parse_address(str(knock.fields.get(n))) for n in ("raft", "client"))
+        except UnitError as error:
+            raise EnrolmentError(
+                error.message, hint="set this host's address with `--address HOST`"
+            ) from error
+        is_nowhere = False
+        with contextlib.suppress(ValueError):  # a name
+            is_nowhere = ipaddress.ip_address(raft.host).is_unspecified
+        is_hidden = raft.is_loopback and not parse_address(own).is_loopback
+        is_whole = raft.host == client.host and 0 not in (raft.port, client.port)
+        if is_nowhere or is_hidden or not is_whole or len(str(raft)) > _ADDRESS_LENGTH_MAX:
+            raise EnrolmentError(
+                "other members could not reach this host at the address that it advertises",
+                hint="set a reachable address with `--address HOST`",
+            )
+        return format_member_address(str(raft), str(client))
+
+    def _renew(self, knock: Knock, authority: Authority) -> str:
+        """The same for the same key, also after its end: a machine may have been off for long."""
+        with contextlib.suppress(ValueError, x509.InvalidVersion, ca.CertificateError):
+            der = base64.b64decode(str(knock.fields.get("certificate")))
+            self._trust.check(der)
+            old, node = x509.load_der_x509_certificate(der), ca.read_identity(der).node
+            if node in self._group.members() and old.public_key() == knock.key:
+                return _encode(sign_again(old, *authority, MEMBER_DAYS))
+        raise EnrolmentError("this host is not a member of the cluster", hint=INVITE)
+
+    # ------------------------------------------------------------- the leader
+
+    async def admit_machines(self) -> None:
+        """Takes each machine that has an invitation one step further, for as long as it runs."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            if self._driver.node.leader == self._driver.node.id:
+                await asyncio.gather(*map(self._admit, self._read().known.values()))
+                await self._forget_ended()
+
+    async def _forget_ended(self) -> None:
+        """Through the log: by its clock alone, a member that was away would shut out who came."""
+        now_s = int(time.time())
+        if self._read().forget_ended(now_s):
+            with contextlib.suppress(NeuroCacheError):  # at the next look, or by the next leader
+                await self._change(lambda all_: all_.forget_ended(now_s))
+
+    async def _admit(self, invitation: Invitation) -> None:
+        node = invitation.node
+        if not plan_changes(invitation, self._group, int(time.time())):
+            return
+        try:
+            if node not in self._group.members():
+                await _reach(split_member_address(invitation.address)[1])
+            changes = plan_changes(invitation, self._group, int(time.time()))
+            if changes and invitation in self._read().known.values():
+                await self._driver.change_members(changes)
+                done = [f"{change.kind.name.lower()} {change.node}" for change in changes]
+                _log.warning(
+                    "cluster membership changed", extra={"by": "join token", "changes": done}
+                )
+        except (OSError, NeuroCacheError) as error:
+            reason = str(error) or f"no response from `{invitation.address}`"
+            if self._told.get(node) != reason:
+                _log.info("joining node not added yet", extra={"member": node, "reason": reason})
+            self._told[node] = reason
+
+    # ------------------------------------------------------------- the log
+
+    @property
+    def _group(self) -> Configuration:
+        return self._driver.node.configuration
+
+    def _read(self) -> Invitations:
+        return Invitations.from_bytes(self._secrets.find(INVITATIONS)[1])
+
+    async def _change(self, change: Callable[[Invitations], ResultT]) -> ResultT:
+        """On what the group has now; begun anew where somebody else was quicker."""
+        while True:
+            await self._driver.read_barrier()
+            revision, before = self._secrets.find(INVITATIONS)
+            invitations = Invitations.from_bytes(before)
+            result = change(invitations)
+            after = invitations.to_bytes()
+            if after == before or await self._secrets.swap(INVITATIONS, after, revision):
+                return result
+
+    def _find_authority(self) -> Authority | None:
+        both = self._secrets.find(AUTHORITY)[1]
+        return _load_authority(both, datetime.now(UTC).year) if both else None
+
+
+@functools.lru_cache(maxsize=1)
+def _load_authority(both: bytes, _year: int) -> Authority:
+    """In its last years it is made anew for the same key, and goes out with each renewal."""
+    certificate = x509.load_pem_x509_certificate(both)
+    key = serialization.load_pem_private_key(both, password=None)
+    assert isinstance(key, ec.EllipticCurvePrivateKey)
+    if certificate.not_valid_after_utc < datetime.now(UTC) + timedelta(days=2 * 365):
+        certificate = sign_again(certificate, certificate, key, ca.AUTHORITY_DAYS)
+    return certificate, key
+
+
+def _encode(certificate: x509.Certificate) -> str:
+    return certificate.public_bytes(serialization.Encoding.PEM).decode("ascii")
+
+
+async def _reach(address: str) -> None:
+    async with asyncio.timeout(_REACH_S):
+        _, writer = await asyncio.open_connection(*parse_address(address))
+    writer.close()

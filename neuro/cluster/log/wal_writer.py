@@ -1,0 +1,345 @@
+"""The disk's turn: Readies become durable in order, many with one sync, off the event loop.
+
+Owns the queue in front of the log and the thread that writes it. Never blocks the loop, never
+reorders, never tries a failed sync again. While one commit runs, Readies gather for the next:
+that is the group commit. A full disk is waited for: nothing was written, and a member that
+can not write is just slow to the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from queue import SimpleQueue
+from threading import Thread
+from typing import Final
+
+from neuro import native
+from neuro.cluster.log.disk import DiskFull
+from neuro.cluster.log.storage import Storage
+from neuro.cluster.log.wal_format import Base, Record, Reset
+from neuro.cluster.member.transport_api import SnapshotOffer
+from neuro.raft import HardState, Message, Ready, SnapshotMeta
+from neuro.raft.messages import AppendReply
+
+FULL_RETRY_S: Final = 0.25
+Action = Callable[[], None]
+Told = Callable[[BaseException | None], None]
+ToldOfWrite = Callable[[OSError | None, int], None]
+
+
+class Writer:
+    """Feeds one member's storage; all methods belong to the event loop."""
+
+    def __init__(
+        self,
+        storage: Storage,
+        on_durable: Callable[[list[Ready]], None],
+        on_failed: Callable[[BaseException], None],
+        take_offer: Callable[[SnapshotMeta], SnapshotOffer],
+        reserve_bytes: int,
+    ) -> None:
+        """Begins idle.
+
+        Args:
+            on_durable: told of Readies, in order, once they and all before are durable.
+            on_failed: told once; nothing is written after it.
+            reserve_bytes: room that only what is urgent may take.
+            take_offer: the verified incoming snapshot that a Ready tells to install.
+        """
+        self._storage = storage
+        self._on_durable = on_durable
+        self._on_failed = on_failed
+        self._take_offer = take_offer
+        self._reserve_bytes = reserve_bytes
+        self._loop = asyncio.get_running_loop()
+        self._disk_thread = DiskThread(self._loop)
+        self._background = ThreadPoolExecutor(1, thread_name_prefix="wal-spare")
+        self._queue: list[Ready] = []
+        self._hint: HardState | None = None
+        self._base: SnapshotMeta | None = None
+        self._is_base_urgent = False
+        self._is_writing = False
+        self._is_syncing = False
+        self._is_preparing = False
+        self._is_over = False
+        self.is_full = False
+        """True while the disk has no room for what is waiting."""
+        self.is_short = False
+        """True while the next segment can not be made without touching the reserve."""
+
+    @property
+    def is_writing(self) -> bool:
+        """True while a commit that syncs is under way."""
+        return self._is_syncing
+
+    @property
+    def is_idle(self) -> bool:
+        """True when nothing waits and nothing is under way."""
+        return not self._is_writing and not self._queue
+
+    def add(self, ready: Ready) -> None:
+        """Takes the next Ready."""
+        if self._queue and not ready.entries and ready.snapshot is None:
+            # A disk may hang or be full for hours, while peers go on asking.
+            ready = _merge(self._queue.pop(), ready)
+        self._queue.append(ready)
+        self._start()
+
+    def try_absorb(self, ready: Ready) -> bool:
+        """Takes a Ready that needs no sync while nothing else is under way; it is done then.
+
+        Only the commit hint may have moved: it goes with the next commit that syncs anyway.
+        """
+        if ready.must_sync or not self.is_idle or self._is_over:
+            return False
+        self._hint = ready.hard_state or self._hint
+        return True
+
+    def compact(self, base: SnapshotMeta, *, is_urgent: bool = False) -> None:
+        """The log may begin at `base` from the next commit on; an urgent one is made for it."""
+        self._base = base
+        self._is_base_urgent = is_urgent
+        self._start()
+
+    def _start(self) -> None:
+        is_urgent = self._base is not None and self._is_base_urgent
+        if self._is_writing or self._is_over or not (self._queue or is_urgent):
+            return
+        readies, self._queue = self._queue, []
+        for ready in readies:
+            self._hint = ready.hard_state or self._hint
+        if not is_urgent and not any(ready.must_sync for ready in readies):
+            # Only the commit hint moved: it goes with the next commit that syncs anyway.
+            self._is_writing = True
+            self._loop.call_soon(self._finish, readies)
+            return
+        records, installs = self._collect(readies)
+        self._is_writing = self._is_syncing = True
+        self._submit(readies, records, installs)
+
+    def _collect(self, readies: list[Ready]) -> tuple[list[Record], list[SnapshotOffer]]:
+        records: list[Record] = []
+        installs: list[SnapshotOffer] = []
+        for ready in readies:
+            if ready.snapshot is not None:
+                installs.append(self._take_offer(ready.snapshot))
+                records.append(Reset(ready.snapshot))
+                self._base = None
+            records.extend(ready.entries)
+        if self._hint is not None:
+            records.append(self._hint)
+            self._hint = None
+        if self._base is not None:
+            records.append(Base(self._base))
+            self._base = None
+            self._is_base_urgent = False
+        return records, installs
+
+    def _submit(
+        self, readies: list[Ready], records: list[Record], installs: list[SnapshotOffer]
+    ) -> None:
+        if self._is_over:
+            return
+        wal = self._storage.wal
+        # What also removes files is for the thread that may wait for that.
+        is_plain = not installs and not isinstance(records[-1], Base)
+        plan = wal.plan(records) if is_plain else None
+
+        def finish(error: BaseException | None) -> None:
+            if self._is_over:
+                return
+            if error is None:
+                self.is_full = False
+                self._finish(readies)
+            elif isinstance(error, DiskFull):
+                self.is_full = True
+                self._loop.call_later(FULL_RETRY_S, self._submit, readies, records, installs)
+            else:
+                self._is_over = True
+                self._on_failed(error)
+
+        if plan is None:
+            self._disk_thread.start(partial(self._storage.commit, records, installs), finish)
+            return
+
+        def finish_write(error: OSError | None, sync_us: int) -> None:
+            if error is None:
+                wal.note_written(plan, records, sync_us)
+            else:
+                wal.note_failed(error)
+            finish(error)
+
+        self._disk_thread.write(plan.descriptor, plan.offset, plan.data, finish_write)
+
+    def _finish(self, readies: list[Ready]) -> None:
+        self._is_writing = self._is_syncing = False
+        if self._is_over:
+            return
+        if readies:
+            self._on_durable(readies)
+        self._start()
+        self._prepare_spare()
+
+    def _prepare_spare(self) -> None:
+        """Has the next segment made ready, unless that would take the reserve."""
+        if self._is_over or self._is_preparing or not self._storage.wal.needs_spare:
+            return
+        self._is_preparing = True
+        spare = self._loop.run_in_executor(self._background, self._make_spare)
+        spare.add_done_callback(self._note_spare)
+
+    def _make_spare(self) -> None:
+        if self._storage.disk.free_bytes() < self._reserve_bytes:
+            raise DiskFull("free disk space is below the reserve")
+        self._storage.wal.prepare_spare()
+
+    def _note_spare(self, done: asyncio.Future[None]) -> None:
+        if self._is_over or done.cancelled():
+            return
+        error = done.exception()
+        self.is_short = isinstance(error, DiskFull)
+        if error is None:
+            self._is_preparing = False
+        elif self.is_short:
+            self._loop.call_later(FULL_RETRY_S, self._retry_spare)
+        else:
+            self._is_over = True
+            self._on_failed(error)
+
+    def _retry_spare(self) -> None:
+        self._is_preparing = False
+        self._prepare_spare()
+
+    async def run(self, action: Callable[[], None]) -> None:
+        """Does something else on the log's thread, in turn with the commits.
+
+        Raises:
+            Whatever the action raises.
+        """
+        done: asyncio.Future[None] = self._loop.create_future()
+
+        def finish(error: BaseException | None) -> None:
+            if done.cancelled():
+                return
+            if error is None:
+                done.set_result(None)
+            else:
+                done.set_exception(error)
+
+        self._disk_thread.start(action, finish)
+        await done
+
+    async def close(self) -> None:
+        """Waits for the commit under way; what is queued is dropped."""
+        self._is_over = True
+        await self._disk_thread.close()
+        await asyncio.to_thread(self._background.shutdown, wait=True, cancel_futures=True)
+
+
+def _merge(first: Ready, second: Ready) -> Ready:
+    """Both as one, where the second brings no entries; only what the writer and `advance` need.
+
+    One commit would cover both anyway.
+    """
+    later = second.messages_after_persist
+    messages = first.messages_after_persist
+    if messages and later:
+        messages = tuple([message for message in messages if not _is_outdated(message, later)])
+    return Ready(
+        second.number,
+        None,
+        second.hard_state or first.hard_state,
+        first.must_sync or second.must_sync,
+        first.snapshot,
+        first.entries,
+        (),
+        messages + later,
+        (),
+        (),
+        (),
+    )
+
+
+def _is_outdated(message: Message, later: tuple[Message, ...]) -> bool:
+    """Whether its receiver is told the same, or what is newer, by one that leaves with it."""
+    for other in later:
+        if type(other) is not type(message) or other.to != message.to:
+            continue
+        if not isinstance(message, AppendReply) or not isinstance(other, AppendReply):
+            return True
+        if (other.term, other.match_index) >= (message.term, message.match_index):
+            return True
+    return False
+
+
+# -- The threads that wait for the disk, so that the event loop never does. One does whatever it is
+# given, in order, in Python. The other only writes and syncs, in native code: that is what every
+# write of a client waits for, and a thread of Python's would wait for the interpreter's lock as
+# well.
+
+
+class DiskThread:
+    """Does actions one after another, in order; each one's end is told on the event loop."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._queue: SimpleQueue[tuple[Action, Told] | None] = SimpleQueue()
+        self.is_closing = False
+        self._worker = Thread(target=self._run, name="wal", daemon=True)
+        self._worker.start()
+        self._native = native.SyncThread()
+        self._told_of_write: ToldOfWrite | None = None
+        loop.add_reader(self._native.fileno(), self._end_write)
+
+    def write(self, descriptor: int, offset: int, data: bytes, told: ToldOfWrite) -> None:
+        """Writes all of the data there and syncs the file; one such call at a time.
+
+        Args:
+            told: Called on the loop with what went wrong, or None, and microseconds of the sync;
+                never after `close`.
+        """
+        self._told_of_write = told
+        self._native.start(descriptor, offset, data)
+
+    def _end_write(self) -> None:
+        ended, told = self._native.finish(), self._told_of_write
+        if ended is None or told is None:
+            return
+        self._told_of_write = None
+        number, sync_us = ended
+        told(OSError(number, os.strerror(number)) if number else None, sync_us)
+
+    def start(self, action: Action, told: Told) -> None:
+        """Queues an action.
+
+        Args:
+            action: Called on the thread.
+            told: Called on the loop with what the action raised, or None; never after `close`
+                where the action had not begun.
+        """
+        self._queue.put((action, told))
+
+    async def close(self) -> None:
+        """Waits for what is under way; actions that have not begun are dropped."""
+        self.is_closing = True
+        self._loop.remove_reader(self._native.fileno())
+        self._queue.put(None)
+        await asyncio.to_thread(self._worker.join)
+        await asyncio.to_thread(self._native.close)
+
+    def _run(self) -> None:
+        while (item := self._queue.get()) is not None and not self.is_closing:
+            action, told = item
+            error: BaseException | None = None
+            try:
+                action()
+            except BaseException as raised:  # noqa: BLE001  (whoever waits decides, on the loop)
+                error = raised
+            # A loop that is closed has nobody left to tell.
+            with contextlib.suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(told, error)

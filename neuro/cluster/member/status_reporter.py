@@ -1,0 +1,179 @@
+"""What an operator learns of a member: its status, and in its log leaders, alarms, a removal.
+
+Owns what was told, so that each change is told once. Looks once in a while, never decides anything,
+and says only to a member without a log what it can not know: whether its id was removed.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cluster.member.replica import AlarmKind, DiskStatus, ReplicaStatus, SnapshotInfo
+from neuro.cluster.member.transport_api import find_peers
+from neuro.raft import NOBODY, Role
+from neuro.raft.messages import PreVote
+
+if TYPE_CHECKING:
+    from neuro.cluster.log.snapshots import StoredSnapshot
+    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.member.replica import Alarm
+    from neuro.raft import NodeId, Term
+
+LEADERLESS_ROUND_COUNT: Final = 5
+"""An election takes one to three seconds: this one has failed, or nobody can win."""
+VOTELESS_ROUND_COUNT: Final = 15
+"""Rounds after which an operator should know that a member has no vote."""
+_MEANING: Final = {
+    AlarmKind.NO_SPACE: "the member's disk is nearly full; puts are rejected while this applies "
+    "to the leader or to most voters",
+    AlarmKind.CORRUPT: "the member's state differs from that of most voters, or no majority "
+    "agrees, so it rejects KV requests; see `Repair a damaged member` in "
+    "docs/guides/cluster/cluster-operations.md",
+}
+_log = logging.getLogger("neuro.cluster")
+
+
+def describe_member(driver: Driver[Any], free_bytes: int) -> ReplicaStatus:
+    """See `Replica.status`."""
+    node, identity, latest = driver.node, driver.storage.identity, driver.storage.snapshots.latest
+    wal = driver.storage.wal.status()
+    return ReplicaStatus(
+        cluster_id=identity.cluster_id,
+        node=node.id,
+        incarnation=identity.incarnation,
+        role=Role.FOLLOWER if driver.is_over else node.role,
+        term=node.term,
+        leader=driver.leader_hint(),
+        commit_index=node.commit_index,
+        applied_index=driver.applier.applied_index,
+        first_index=node.first_index,
+        last_index=node.last_index,
+        snapshot=describe_snapshot(latest) if latest else None,
+        configuration=driver.applier.control.correct_addresses(node.configuration),
+        alarms=driver.alarms(),
+        state_hash=driver.applier.machine.state_hash.hex(),
+        is_removed=node.is_removed,
+        is_voteless=driver.ballot.is_voteless,
+        disk=DiskStatus(
+            free_bytes=free_bytes,
+            wal_bytes=wal.size_bytes,
+            segment_count=wal.segment_count,
+            sync_count=wal.sync_count,
+            sync_us_p50=wal.sync_us_p50,
+            sync_us_p99=wal.sync_us_p99,
+            sync_us_sum=wal.sync_us_sum,
+            sync_us_counts=wal.sync_us_counts,
+        ),
+        peers=() if driver.is_over else node.peers(),
+        version=driver.applier.control.version,
+        versions=driver.applier.control.versions,
+    )
+
+
+def describe_snapshot(stored: StoredSnapshot) -> SnapshotInfo:
+    """A stored snapshot as operators are told of it."""
+    meta = stored.meta
+    return SnapshotInfo(meta.index, meta.term, stored.size_bytes, stored.head.taken_ms)
+
+
+class Reporter:
+    """The news of one member; belongs to its event loop."""
+
+    def __init__(self, driver: Driver[Any]) -> None:
+        self._driver = driver
+        self._told_leader: tuple[Term, NodeId] = (0, NOBODY)
+        self._told_alarms: set[Alarm] = set()
+        self._leaderless_rounds = 0
+        self._voteless_rounds = 0
+        self._is_removal_told = False
+
+    def look(self) -> None:
+        """Tells what has changed since the last look."""
+        node = self._driver.node
+        self._tell_alarms()
+        if node.is_removed:
+            self._tell_removal()
+        elif self._driver.ballot.is_voteless:
+            self._mind_vote()
+        else:
+            self._tell_leader()
+
+    def _tell_leader(self) -> None:
+        node = self._driver.node
+        leader = (node.term, node.leader)
+        if node.leader == NOBODY:
+            self._leaderless_rounds += 1
+            if self._leaderless_rounds == LEADERLESS_ROUND_COUNT:
+                self._told_leader = (0, NOBODY)
+                _log.warning(
+                    "no raft leader",
+                    extra={
+                        "voters": node.configuration.voters,
+                        "effect": "writes fail, and only `--local` reads are served",
+                        "fix": "make sure that a quorum of voters is running and connected",
+                    },
+                )
+            return
+        self._leaderless_rounds = 0
+        if leader != self._told_leader:
+            self._told_leader = leader
+            _log.info("raft leader elected", extra={"leader": node.leader, "term": node.term})
+
+    def _tell_alarms(self) -> None:
+        alarms = self._driver.applier.control.alarms
+        for alarm in sorted(alarms - self._told_alarms):
+            meaning, kind = _MEANING[alarm.kind], str(alarm.kind)
+            _log.error(
+                "alarm raised", extra={"member": alarm.node, "alarm": kind, "reason": meaning}
+            )
+        for alarm in sorted(self._told_alarms - alarms):
+            _log.info("alarm cleared", extra={"member": alarm.node, "alarm": str(alarm.kind)})
+        self._told_alarms = set(alarms)
+
+    def _tell_removal(self) -> None:
+        if self._is_removal_told:
+            return
+        self._is_removal_told = True
+        _log.error(
+            "node removed from cluster",
+            extra={
+                "member": self._driver.node.id,
+                "fix": "stop this node; its ID cannot be reused. To reuse the host, empty its "
+                "data directory, add it under a new ID with `neurocache ctl members add` "
+                "and start it with `--join`",
+            },
+        )
+
+    def _mind_vote(self) -> None:
+        driver, node = self._driver, self._driver.node
+        peers = find_peers(node.configuration, driver.seeds, node.id)
+        if not node.configuration.members():
+            # Nobody sends anything to an id that was removed, but whoever is asked for a vote says
+            # so. A log without an entry wins none.
+            driver.messenger.send([PreVote(node.id, peer, node.term + 1, 0, 0) for peer in peers])
+        self._voteless_rounds += 1
+        if self._voteless_rounds != VOTELESS_ROUND_COUNT:
+            return
+        if not node.configuration.members():
+            _log.warning(
+                "node not a cluster member yet",
+                extra={
+                    "member": node.id,
+                    "peers": sorted(peers),
+                    "fix": "no leader has contacted this node: add it with `neurocache ctl "
+                    "members add`, and check that the members can reach it",
+                },
+            )
+            return
+        _log.warning(
+            "node cannot vote yet",
+            extra={
+                "member": node.id,
+                "missing": list(driver.ballot.unheard),
+                "reason": "its data directory was empty, and it has neither reached all initial "
+                "members nor caught up with a leader",
+                "fix": "for a new cluster, start and connect all initial members; after a disk "
+                "loss, the node catches up once the other voters form a quorum",
+            },
+        )

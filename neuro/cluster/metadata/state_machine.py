@@ -1,0 +1,229 @@
+"""The state machine of the metadata: what committed commands mean.
+
+Owns `apply`, the rolling hash, and the reads of local state. Never waits, and never judges whether
+an announcement is true: nodes verify what they fetch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from hashlib import blake2b
+from typing import Any, Final
+
+import msgpack
+
+from neuro import native
+from neuro.cache.purge_rule import MESSAGE_BYTES_MAX
+from neuro.cluster.kv import command_result as codes
+from neuro.cluster.kv.command_result import Outcome, Refusal
+from neuro.cluster.metadata import commands, limits
+from neuro.cluster.metadata.auxiliary_tables import PatternRecord, PurgeRecord, SecretRecord
+from neuro.cluster.metadata.commands import Command, Op
+from neuro.cluster.metadata.directory_api import LOAD_MAX, CacheEntry
+from neuro.cluster.metadata.node_registry import SHARD_COUNT, NodeRecord, Registry
+
+CHAIN_START: Final = bytes(16)
+_NOTHING: Final[dict[str, Any]] = {}
+_pack = msgpack.Packer().pack
+
+
+class MetadataMachine:
+    """Deterministic: equal logs give equal results, hashes and snapshots."""
+
+    __slots__ = ("_cursor", "chain", "entries", "patterns", "purges", "registry", "secrets")
+
+    def __init__(self, *, entry_count_max: int = limits.ENTRY_COUNT_MAX) -> None:
+        self.entries = native.MetadataTable(entry_count_max)
+        self.registry = Registry()
+        self.purges = PurgeRecord()
+        self.patterns = PatternRecord()
+        self.secrets = SecretRecord()
+        self.chain = CHAIN_START
+        self._cursor = 0
+
+    # ------------------------------------------------------------- commands
+
+    def apply(self, index: int, term: int, payload: bytes, time_ms: int) -> Outcome:
+        """Executes a committed command; a refusal is a result like any other."""
+        try:
+            result = Outcome(codes.OK, 0, self._execute(index, payload, time_ms))
+        except Refusal as refusal:
+            result = Outcome(refusal.code, 0, refusal.facts)
+        self._sweep()
+        link = b"%b%d %d %d %b%b" % (self.chain, index, term, len(payload), payload, _pack(result))
+        self.chain = blake2b(link, digest_size=len(CHAIN_START)).digest()
+        return result
+
+    def pass_time(self, time_ms: int) -> None:
+        """The machine's time is now this: leases may have run out."""
+        if self.registry.expire(time_ms):
+            self.entries.set_live(self.registry.live_mask)
+        self._sweep()
+
+    def _execute(self, index: int, payload: bytes, time_ms: int) -> dict[str, Any]:
+        try:
+            command = commands.parse_command(payload)
+            step = _STEPS.get(command.op)
+            if step is None:
+                raise ValueError("no such command")
+            return step(self, command, index, time_ms)
+        except ValueError as error:
+            raise Refusal(codes.INVALID_REQUEST, reason=str(error)) from None
+
+    def _join(self, command: Command, index: int, time_ms: int) -> dict[str, Any]:
+        head = commands.JOIN_HEAD
+        if len(command.body) < head.size:
+            raise ValueError("a join is cut")
+        ttl_ms, load, position = head.unpack_from(command.body)
+        address = command.body[head.size :]
+        is_good = limits.TTL_MS_MIN <= ttl_ms <= limits.TTL_MS_MAX and load <= LOAD_MAX
+        if not is_good or len(address) > limits.ADDRESS_BYTES_MAX or not command.node:
+            raise ValueError("a join is out of range")
+        registry = self.registry
+        registry.end(command.node)
+        if (slot := registry.free_slot()) is None and registry.dirty_mask:
+            self.entries.sweep(0, limits.ENTRY_COUNT_MAX, registry.dirty_mask)
+            registry.note_swept(SHARD_COUNT)
+            slot = registry.free_slot()
+        if slot is None:
+            self.entries.set_live(registry.live_mask)
+            raise Refusal(codes.LIMIT_REACHED, limit="nodes")
+        registry.join(
+            NodeRecord(
+                *(command.node, index, slot, ttl_ms, time_ms + ttl_ms, load),
+                *(address.decode("utf-8"), position),
+            )
+        )
+        self.entries.set_live(registry.live_mask)
+        return {"epoch": index}
+
+    def _renew(self, command: Command, _index: int, time_ms: int) -> dict[str, Any]:
+        record = self._find(command)
+        (load,) = _unpack(commands.LOAD, command.body)
+        if load > LOAD_MAX:
+            raise ValueError("a load is out of range")
+        deadline_ms = time_ms + record.ttl_ms
+        self.registry.put(record._replace(deadline_ms=deadline_ms, load=load))
+        return _NOTHING
+
+    def _leave(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+        self.registry.end(self._find(command).node)
+        self.entries.set_live(self.registry.live_mask)
+        return _NOTHING
+
+    def _change(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+        record = self._find(command)
+        announced, withdrawn = commands.split_changes(command.body)
+        self.entries.withdraw(record.slot, withdrawn)
+        refused = self.entries.announce(record.slot, announced)
+        return {"refused": refused} if refused else _NOTHING
+
+    def _count(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+        self._find(command)
+        if len(command.body) % commands.COUNTED.size:
+            raise ValueError("records are cut")
+        self.entries.count_accesses(command.body)
+        return _NOTHING
+
+    def _purge(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+        if not 0 < len(command.body) <= MESSAGE_BYTES_MAX:
+            raise ValueError("a purge is out of range")
+        return {"sequence": self.purges.append(command.body)}
+
+    def _note_applied(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+        record = self._find(command)
+        (position,) = _unpack(commands.POSITION, command.body)
+        if record.position < position <= self.purges.last_sequence:
+            self.registry.put(record._replace(position=position))
+        return _NOTHING
+
+    def _keep_patterns(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
+        head, body = commands.STARTED, command.body
+        if not head.size < len(body) <= head.size + limits.PATTERNS_BATCH_BYTES_MAX:
+            raise ValueError("access patterns are out of range")
+        self.patterns.append(head.unpack_from(body)[0], body[head.size :])
+        return _NOTHING
+
+    def _keep_secret(self, command: Command, index: int, _time_ms: int) -> dict[str, Any]:
+        name, value, expected = commands.split_secret(command.body)
+        if len(value) > limits.SECRET_BYTES_MAX:
+            raise ValueError("a secret is out of range")
+        self.secrets.put(index, name, value, expected)
+        return _NOTHING
+
+    def _find(self, command: Command) -> NodeRecord:
+        record = self.registry.find(command.node, command.epoch)
+        if record is None:
+            raise Refusal(codes.LEASE_NOT_FOUND, node=command.node)
+        return record
+
+    def _sweep(self) -> None:
+        """A step of the way through all entries, while somebody's slot is to be freed."""
+        mask = self.registry.dirty_mask
+        if not mask:
+            return
+        swept = self.entries.sweep(self._cursor, limits.SWEEP_ENTRY_COUNT, mask)
+        self.registry.note_swept(swept)
+        self._cursor = (self._cursor + swept) % SHARD_COUNT
+
+    # ------------------------------------------------------------- reads
+
+    def find(self, key_hash: bytes) -> CacheEntry | None:
+        """An entry as of the last command applied; None when no live node holds it."""
+        found = self.entries.find(key_hash)
+        if found is None:
+            return None
+        content, size_bytes, expires_at, count, slots = found
+        node_of = self.registry.node_of
+        nodes = tuple(sorted(node_of(slot) for slot in slots))
+        return CacheEntry(key_hash, content, size_bytes, nodes, expires_at, count)
+
+    # ------------------------------------------------------------- snapshots
+
+    def head_fields(self) -> list[Any]:
+        """Everything but entries, patterns and secrets, for a snapshot."""
+        return [
+            *(self.chain, self._cursor),
+            *(self.registry.to_fields(), self.purges.to_fields()),
+        ]
+
+    def freeze_entries(self) -> Iterator[bytes]:
+        """The entries as of now, one piece for each shard."""
+        return self.entries.freeze()
+
+    def forget_entries(self) -> None:
+        """Empties the table, for who only looks whether its pieces are whole."""
+        self.entries = native.MetadataTable(limits.ENTRY_COUNT_MAX)
+
+    def restore_head(self, fields: list[Any]) -> None:
+        """What `head_fields` gave, into an empty machine.
+
+        Raises:
+            ValueError, TypeError: it is not that.
+        """
+        chain, self._cursor, registry, purges = fields
+        self.chain = bytes(chain)
+        self.registry = Registry.from_fields(registry)
+        self.purges = PurgeRecord.from_fields(purges)
+        self.entries.set_live(self.registry.live_mask)
+
+
+Step = Callable[[MetadataMachine, Command, int, int], dict[str, Any]]
+_STEPS: Final[dict[int, Step]] = {
+    Op.JOIN: MetadataMachine._join,
+    Op.RENEW: MetadataMachine._renew,
+    Op.LEAVE: MetadataMachine._leave,
+    Op.CHANGES: MetadataMachine._change,
+    Op.COUNTS: MetadataMachine._count,
+    Op.PURGE: MetadataMachine._purge,
+    Op.APPLIED: MetadataMachine._note_applied,
+    Op.PATTERNS: MetadataMachine._keep_patterns,
+    Op.SECRET: MetadataMachine._keep_secret,
+}
+
+
+def _unpack(form: Any, body: bytes) -> tuple[int, ...]:
+    if len(body) != form.size:
+        raise ValueError("a command is cut")
+    values: tuple[int, ...] = form.unpack(body)
+    return values

@@ -1,0 +1,159 @@
+"""Certificates of the group end: when, and others for the same keys.
+
+Owns the new dates. A renewed certificate says what the old one said and belongs to the same key, so
+that one file is to be copied, nothing in it is secret, and old and new ones get along with each
+other while nodes change over. Never touches a key.
+
+Source: RFC 5280 sections 4.1.2.5 (validity), 4.2.1.1 (the issuer is found by its key).
+"""
+
+from __future__ import annotations
+
+import os
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from neuro.cluster.pki.ca import (
+    AUTHORITY_DAYS,
+    CERTIFICATE_DAYS,
+    ISSUED_NAME,
+    CertificateError,
+    add_authority_key_id,
+    append_line,
+    read_authority,
+    read_identity,
+    start_certificate,
+)
+from neuro.cluster.pki.trust_store import REVOKED_NAME, has_signed, read_certificate, read_revoked
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from pathlib import Path
+
+_WARNING: Final = timedelta(days=14)
+_ISSUED = ("node-*.pem", "client-*.pem")
+
+
+def is_ending(begin: datetime, end: datetime, now: datetime) -> bool:
+    """Whether somebody has to look: two weeks before the end, or a sixth of a shorter life.
+
+    Whatever renews certificates by itself has done it with a third left.
+    """
+    return end - now < min(_WARNING, (end - begin) / 6)
+
+
+def find_lives(files: Iterable[Path]) -> dict[Path, tuple[datetime, datetime]]:
+    """From when until when the certificates in files are valid.
+
+    Of several authorities, as in a `ca.pem` that changes, the one that ends last counts; of a chain
+    its first, which is the one that is shown. A file that cannot be read, or holds none, is left
+    out.
+    """
+    found = {}
+    for file in files:
+        try:
+            certificates = x509.load_pem_x509_certificates(file.read_bytes())
+            counts = certificates[0]
+            if _is_authority(counts):
+                counts = max(certificates, key=lambda each: each.not_valid_after_utc)
+        except (OSError, ValueError):
+            continue
+        found[file] = (counts.not_valid_before_utc, counts.not_valid_after_utc)
+    return found
+
+
+def renew(authority: Path, files: Sequence[Path] = ()) -> dict[Path, datetime]:
+    """Replaces certificates by such with a whole life before them; when these end, by file.
+
+    Args:
+        files: certificates of the authority; none: all nodes' and clients' beside it that were not
+            revoked. The authority's own is renewed with them when it would end before them.
+
+    Raises:
+        CertificateError: there is none, or one is not of this authority, is revoked, or can not be
+            read or written.
+    """
+    issuer, key = read_authority(authority)
+    revoked = read_revoked(authority / REVOKED_NAME)
+    chosen = {file: read_certificate(file) for file in files or _find_issued(authority)}
+    if not files:
+        chosen = {file: old for file, old in chosen.items() if old.serial_number not in revoked}
+    if not chosen:
+        raise CertificateError(
+            f"no certificates found next to `{authority / 'ca.pem'}`: pass the files to renew"
+        )
+    for file, old in chosen.items():
+        if not has_signed(issuer, old):
+            raise CertificateError(f"`{file}` was not issued by this CA", path=str(file))
+        if old.serial_number in revoked:
+            raise CertificateError(f"`{file}` is revoked: issue a new certificate", path=str(file))
+    ends = {}
+    is_root = issuer.subject == issuer.issuer  # Only its own issuer can renew an intermediate.
+    if not is_root and issuer.not_valid_after_utc < datetime.now(UTC):
+        raise CertificateError(
+            f"the intermediate CA in `{authority / 'ca.pem'}` has expired: have its issuer renew it"
+        )
+    if is_root and issuer.not_valid_after_utc < datetime.now(UTC) + timedelta(CERTIFICATE_DAYS):
+        file = authority / "ca.pem"
+        others = x509.load_pem_x509_certificates(file.read_bytes())[1:]
+        issuer = sign_again(issuer, issuer, key, AUTHORITY_DAYS)
+        replace_certificates(file, issuer, *others)
+        ends[file] = issuer.not_valid_after_utc
+    for file, old in chosen.items():
+        new = sign_again(old, issuer, key, CERTIFICATE_DAYS)
+        # First the record: what is not in it could not be revoked by name.
+        urn = read_identity(new.public_bytes(Encoding.DER)).urn
+        append_line(authority / ISSUED_NAME, f"{new.serial_number:x} {urn}")
+        replace_certificates(file, new)
+        ends[file] = new.not_valid_after_utc
+    return ends
+
+
+def _is_authority(certificate: x509.Certificate) -> bool:
+    try:
+        basic = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
+    except x509.ExtensionNotFound:
+        return False
+    return basic.value.ca
+
+
+def _find_issued(authority: Path) -> list[Path]:
+    return [file for pattern in _ISSUED for file in sorted(authority.glob(pattern))]
+
+
+def sign_again(
+    old: x509.Certificate, issuer: x509.Certificate, key: ec.EllipticCurvePrivateKey, days: int
+) -> x509.Certificate:
+    """What `old` says, for so many days from now."""
+    public = old.public_key()
+    if not isinstance(public, ec.EllipticCurvePublicKey):
+        raise CertificateError(
+            f"the certificate of `{old.subject.rfc4514_string()}` does not have an elliptic curve "
+            "key"
+        )
+    # The Subject Key Identifier of a CA must not change: issued certificates refer to it.
+    builder = start_certificate(old.subject, issuer.subject, public, days, has_key_id=False)
+    for extension in old.extensions:
+        if isinstance(extension.value, x509.AuthorityKeyIdentifier):
+            builder = add_authority_key_id(builder, issuer)
+        else:
+            builder = builder.add_extension(extension.value, critical=extension.critical)
+    return builder.sign(key, hashes.SHA256())
+
+
+def replace_certificates(file: Path, *certificates: x509.Certificate) -> None:
+    """Whole or not at all: a node may read it at any time."""
+    draft = file.with_name(f".{file.name}")
+    try:
+        with draft.open("wb") as stream:
+            stream.write(b"".join(each.public_bytes(Encoding.PEM) for each in certificates))
+            stream.flush()
+            os.fsync(stream.fileno())
+        draft.replace(file)
+    except OSError as error:
+        raise CertificateError(f"cannot write `{file}`: {error}", path=str(file)) from error

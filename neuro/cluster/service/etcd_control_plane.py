@@ -1,0 +1,195 @@
+"""The control plane of a node whose group agrees in etcd: no member of a store runs here.
+
+Owns the connection to etcd and this node's part in the group, with the same face as `control`. etcd
+need not be there when the node starts, nor stay: the node serves on, as without a quorum.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cluster.api.server import refuse_clients
+from neuro.cluster.control_plane.control_plane import GroupPlane
+from neuro.cluster.control_plane.node_registration import PlaneSettings
+from neuro.cluster.etcd.client import EtcdAccess, EtcdClient
+from neuro.cluster.etcd.replicated_log import EtcdLog
+from neuro.cluster.etcd.snapshots import EtcdUpkeep
+from neuro.cluster.pki.ca import CertificateError, make_server_context
+from neuro.cluster.service.member_certificates import (
+    CertificateWatch,
+    ContentTls,
+    find_tls_files,
+    watch_certificates,
+)
+from neuro.config.secret import read_secret
+from neuro.errors import StartError
+from neuro.server.startup_resources import describe_bind_error
+from neuro.units import format_address
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from neuro.cluster.service.status import StoreStatus
+    from neuro.config import Config
+    from neuro.config.sections.cluster import EtcdConfig
+
+_MS_PER_S: Final = 1_000
+
+
+class EtcdControl:
+    """One node's part; `start` once, then `stop` once.
+
+    `content_address` is where other nodes get objects from this one; empty: nowhere.
+    """
+
+    has_peers = True
+    """Others may come, and may have purged, without a word to this node."""
+    company = None
+
+    def __init__(self, config: Config, content_address: str = "") -> None:
+        self._config = config
+        self._content_address = content_address
+        self._stack = contextlib.AsyncExitStack()
+        self._client: EtcdClient | None = None
+        self._log: EtcdLog | None = None
+        self._certificates: list[CertificateWatch] = []
+        self._upkeep: EtcdUpkeep | None = None
+        self.content_tls: ContentTls | None = None
+        self.status: StoreStatus | None = None
+        self.plane: GroupPlane | None = None
+        self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        self.client_address = ""
+
+    def describe_door(self) -> None:
+        """No member connects to this one: they meet in etcd."""
+
+    async def start(self) -> None:
+        """Begins to take part; returns whether or not etcd answers.
+
+        Raises:
+            StartError: an address or a certificate can not be used, and why.
+            ConfigError: the password file holds no password.
+        """
+        async with contextlib.AsyncExitStack() as stack:
+            await self._start_parts(stack)
+            self._stack = stack.pop_all()
+
+    async def stop(self) -> None:
+        """Gives the lease back, so that nobody asks this node any more."""
+        await self._stack.aclose()
+
+    async def _start_parts(self, stack: contextlib.AsyncExitStack) -> None:
+        config = self._config
+        await self._refuse_store(stack)
+        settings = PlaneSettings()
+        client = self._client = EtcdClient(self._make_access(stack))
+        silence_s = settings.lease_ttl_ms / _MS_PER_S
+        log = self._log = EtcdLog(client, config.cluster.name, config.node.id, silence_s=silence_s)
+        log.start()
+        stack.push_async_callback(log.stop)
+        upkeep = EtcdUpkeep(client, log, history_s=config.etcd.history_ms / _MS_PER_S)
+        self._upkeep = upkeep
+        upkeep.start()
+        stack.push_async_callback(upkeep.stop)
+        self.plane = GroupPlane(log, self._content_address, settings=settings)
+        self.plane.start()
+        stack.push_async_callback(self.plane.stop)
+
+    async def _refuse_store(self, stack: contextlib.AsyncExitStack) -> None:
+        """Reads the node's certificates, and tells clients of the store that there is none."""
+        config, files, context = self._config, find_tls_files(self._config), None
+        if files is not None:
+            try:
+                context = make_server_context(files)
+                tls = self.content_tls = ContentTls.make(files)
+            except CertificateError as error:
+                raise StartError(
+                    error.message,
+                    hint="issue the node's certificate with `neurocache ctl ca issue`",
+                ) from error
+            watch = watch_certificates(files, (context, tls.server, tls.client), [tls.trust.reload])
+            stack.push_async_callback(watch.close)
+            self._certificates.append(watch)
+        bind = config.cluster.client_bind
+        reason = (
+            f"node {config.node.id} has no key-value store because its cluster uses etcd "
+            f"({', '.join(map(str, config.cluster.control_plane))}); use `etcdctl` for keys and "
+            "`neurocache ctl status` for nodes"
+        )
+        try:
+            server = await refuse_clients(bind.host, bind.port, reason, tls=context)
+        except OSError as error:
+            raise describe_bind_error(error, bind, "--client-bind") from error
+        stack.callback(server.close)
+        self.client_address = format_address(*server.sockets[0].getsockname()[:2])
+
+    def _make_access(self, stack: contextlib.AsyncExitStack) -> EtcdAccess:
+        config, context = self._config.etcd, None
+        if config.tls_ca_file is not None:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            load = partial(_load_etcd_files, context, config)
+            try:
+                load()
+            except CertificateError as error:
+                raise StartError(
+                    error.message,
+                    hint="check the files given with `--etcd-ca`, `--etcd-cert` and `--etcd-key`",
+                ) from error
+            files = (config.tls_ca_file, config.tls_certificate_file, config.tls_key_file)
+            watch = CertificateWatch([file for file in files if file is not None], [load])
+            watch.start()
+            stack.push_async_callback(watch.close)
+            self._certificates.append(watch)
+        password = None
+        if config.password_file is not None:
+            password = read_secret(config.password_file, bytes_min=1)
+        endpoints = self._config.cluster.control_plane
+        return EtcdAccess(endpoints, context, config.user or "", password)
+
+    def describe_certificates(self) -> list[dict[str, Any]]:
+        """Those that nodes show each other and etcd, and how long they last."""
+        return [row for watch in self._certificates for row in watch.describe()]
+
+    def list_members(self) -> Sequence[int]:
+        """The nodes of the group: nobody is ever removed from it, so those that live."""
+        return [] if self.plane is None else [node.id for node in self.plane.nodes()]
+
+    def find_faults(self) -> Sequence[str]:
+        """Why this node may not know what its group decides; `describe` has the words for it."""
+        return ["etcd_unreachable"] if self._log is None or self._log.fault else []
+
+    def describe(self) -> dict[str, Any]:
+        """How this node gets on with etcd, for the status document and the metrics."""
+        client, log, upkeep = self._client, self._log, self._upkeep
+        if client is None or log is None or upkeep is None:
+            return {"kind": "etcd"}
+        return {
+            "kind": "etcd",
+            "endpoint": client.endpoint,
+            "following": not log.fault,
+            "error": log.fault,
+            "revision": log.revision,
+            "log_bytes": log.log_bytes,
+            "requests": client.request_count,
+            "failures": client.failure_count,
+            "restores": log.restore_count,
+            "states_stored": upkeep.stored_count,
+        }
+
+
+def _load_etcd_files(context: ssl.SSLContext, config: EtcdConfig) -> None:
+    """New connections to etcd use what the files hold now.
+
+    Raises:
+        CertificateError: one can not be used.
+    """
+    try:
+        context.load_verify_locations(config.tls_ca_file)
+        if config.tls_certificate_file is not None:
+            context.load_cert_chain(config.tls_certificate_file, config.tls_key_file)
+    except (OSError, ValueError) as error:
+        raise CertificateError(f"cannot load the TLS certificates for etcd: {error}") from error

@@ -1,0 +1,164 @@
+"""This node's certificates among the nodes of its group, renewed while it runs.
+
+Owns both ends of connections that carry content, when files are looked at, and who is told that a
+certificate ends. What can not be used changes nothing: the old certificate serves on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cluster.pki.ca import (
+    CertificateError,
+    TlsFiles,
+    make_client_context,
+    make_server_context,
+    reload,
+)
+from neuro.cluster.pki.cert_renewal import find_lives
+from neuro.cluster.pki.trust_store import Trust, find_revoked
+from neuro.cluster.service.cert_expiry import EndWarning, describe_life
+from neuro.tasks import keep_running
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Callable, Sequence
+    from pathlib import Path
+
+    from neuro.config import Config
+
+POLL_S = 10.0
+RENEW: Final = "neurocache ctl ca renew ./ca"
+RENEW_ENROLLED: Final = (
+    "renewal is automatic; search the log for `member certificate renewal failed`"
+)
+_log = logging.getLogger("neuro.server")
+_Stamp = tuple[tuple[int, int, int], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ContentTls:
+    """Both ends of connections between nodes; renewed with the certificates."""
+
+    server: ssl.SSLContext
+    client: ssl.SSLContext
+    trust: Trust
+    files: TlsFiles
+
+    @classmethod
+    def make(cls, files: TlsFiles) -> ContentTls:
+        """Reads the files.
+
+        Raises:
+            CertificateError: one can not be used.
+        """
+        return cls(make_server_context(files), make_client_context(files), Trust(files), files)
+
+
+def find_tls_files(config: Config) -> TlsFiles | None:
+    """The node's certificate in its group; None where it has none."""
+    cluster = config.cluster
+    files = (cluster.tls_ca_file, cluster.tls_certificate_file, cluster.tls_key_file)
+    found: list[Path] = [file for file in files if file is not None]
+    return TlsFiles(*found) if len(found) == len(files) else None
+
+
+def watch_certificates(
+    files: TlsFiles,
+    contexts: Sequence[ssl.SSLContext],
+    others: Sequence[Callable[[], None]] = (),
+    remedy: str = RENEW,
+) -> CertificateWatch:
+    """Has contexts, and whoever else is named, use new files as they come; it runs."""
+    reloads: list[Callable[[], None]] = [partial(reload, context, files) for context in contexts]
+    reloads += others
+    watch = CertificateWatch(
+        (files.ca, files.certificate, files.key),
+        reloads,
+        optional=(find_revoked(files.ca),),
+        remedy=remedy,
+    )
+    watch.start()
+    return watch
+
+
+class CertificateWatch:
+    """Calls what reloads a use of the files whenever one of them is another."""
+
+    def __init__(
+        self,
+        files: Sequence[Path],
+        reloads: Sequence[Callable[[], None]],
+        poll_s: float = POLL_S,
+        *,
+        optional: Sequence[Path] = (),
+        remedy: str = "",
+    ) -> None:
+        """Begins to look with `start`; only files that are not `optional` have to be there, and
+        `remedy` is the command that renews them, if there is one."""
+        self._files = files
+        self._optional = optional
+        self._reloads = reloads
+        self._poll_s = poll_s
+        self._remedy = remedy
+        self._seen = self._stamp()
+        self._lives = find_lives(files)
+        self._warning = EndWarning()  # without it the nodes would part on the day, all at once
+        self._fault = ""  # why the newest files are not used
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Begins to look."""
+        self._task = keep_running(self._run, "watch certificates")
+
+    async def close(self) -> None:
+        """Looks no more."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    def describe(self) -> list[dict[str, Any]]:
+        """Each file with certificates, and how long these last, for the status document."""
+        now = datetime.now(UTC)
+        return [
+            {"file": str(file), **describe_life(begin, end, now), "fix": self._remedy}
+            for file, (begin, end) in self._lives.items()
+        ]
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(self._poll_s)
+            stamp = self._stamp()
+            if stamp and stamp != self._seen and self._reload():
+                self._seen = stamp
+                self._lives = find_lives(self._files)
+            self._warning.give(self.describe)
+
+    def _reload(self) -> bool:
+        """Whether the new ones are used. Key and certificate are two files: between their renewals
+        they do not fit, and a file may be readable later without a change of its own."""
+        try:
+            for reload in self._reloads:
+                reload()
+        except CertificateError as error:
+            if error.message != self._fault:
+                _log.warning("cluster certificate reload failed", extra={"reason": error.message})
+            self._fault = error.message
+            return False
+        self._fault = ""
+        _log.info("cluster certificates reloaded")
+        return True
+
+    def _stamp(self) -> _Stamp:
+        """Tells one content of the files from another; empty while one is missing."""
+        try:
+            stats = [file.stat() for file in self._files]
+            stats += [file.stat() for file in self._optional if file.exists()]
+        except OSError:
+            return ()
+        return tuple((stat.st_mtime_ns, stat.st_ino, stat.st_size) for stat in stats)

@@ -1,0 +1,412 @@
+"""The member of the replicated store that runs in this node: its parts, and their order.
+
+Owns disk, transport, driver and client API of one member, and the ticks that make the store's time
+pass. Never decides anything about consensus. If the member fails (a disk error, a broken
+invariant), `ended` resolves and the edge keeps serving as it does without a quorum. The member is
+not restarted in this process: after a failed sync, only a fresh read of the log shows what is
+durable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from typing import TYPE_CHECKING, Any
+
+from neuro.clock import BootClock, SystemClock
+from neuro.cluster.api.server import ClientApi
+from neuro.cluster.client.client import Client
+from neuro.cluster.control_plane.control_plane import GroupPlane
+from neuro.cluster.control_plane.raft_log import RaftLog
+from neuro.cluster.feature_versions import find_spoken_version
+from neuro.cluster.log.disk import DiskFull
+from neuro.cluster.log.identity import WrongMember, load_identity, name_group
+from neuro.cluster.log.slow_disk import open_disk
+from neuro.cluster.log.storage import Founding
+from neuro.cluster.member.driver import COMMIT_DELAY_MS, Driver
+from neuro.cluster.member.replica import format_member_address
+from neuro.cluster.member.replicated_state import ReplicatedState
+from neuro.cluster.member.settings import DriverSettings
+from neuro.cluster.member.tick_proposer import MachineClock
+from neuro.cluster.pki.ca import CertificateError, make_server_context
+from neuro.cluster.service.join_service import Enrolment
+from neuro.cluster.service.member_certificates import (
+    RENEW,
+    RENEW_ENROLLED,
+    ContentTls,
+    find_tls_files,
+    watch_certificates,
+)
+from neuro.cluster.service.rejoin import MembershipRecorder, find_peers_to_rejoin
+from neuro.cluster.service.status import StoreStatus
+from neuro.cluster.transport import CarrierKind, Member, TransportSettings, make_transport
+from neuro.errors import NeuroCacheError, StartError
+from neuro.raft import NOBODY, Configuration, Options
+from neuro.server.startup_resources import describe_bind_error
+from neuro.tasks import keep_running
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+    from neuro.cluster.kv import Outcome
+    from neuro.cluster.log.disk import Disk
+    from neuro.cluster.pki.ca import TlsFiles
+    from neuro.cluster.service.member_certificates import CertificateWatch
+    from neuro.cluster.transport import MemberTransport
+    from neuro.config import Config
+    from neuro.raft import NodeId
+
+_log = logging.getLogger("neuro.server")
+
+DIRECTORY_NAME = "raft"
+_DAMAGE = ("wal_corrupt", "snapshot_corrupt", "identity_wrong")
+CATCH_UP_POLL_S = 0.05
+_HAND_OVER_S = 1.0
+"""A few round trips; an heir that takes longer is elected without this member's help."""
+
+
+class ControlPlane:
+    """One member; `start` once, then `stop` once.
+
+    `content_address` is where other nodes get objects from this one; empty: nowhere.
+    """
+
+    def __init__(self, config: Config, content_address: str = "") -> None:
+        self._config = config
+        self._content_address = content_address
+        self.content_tls: ContentTls | None = None
+        self._stack = contextlib.AsyncExitStack()
+        self._clock = SystemClock()
+        self._state = ReplicatedState(is_native=True)
+        # No member starts so often that it overtakes the clock, so a directory that was emptied
+        # is later than all its former incarnations.
+        self._first_incarnation = self._clock.wall_ms()
+        self._driver: Driver[Outcome] | None = None
+        self._is_joining = config.cluster.join
+        self._former_peers: dict[NodeId, str] = {}
+        self._certificates: CertificateWatch | None = None
+        self.status: StoreStatus | None = None
+        self.plane: GroupPlane | None = None
+        self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        self.raft_address = config.cluster.raft_bind
+        self.client_address = str(config.cluster.client_bind)
+        self.company = asyncio.Event()
+        """Set once there are other nodes, or may be."""
+
+    async def start(self) -> None:
+        """Opens the data, listens, and takes part; there may be no leader yet.
+
+        Raises:
+            StartError: an address, a certificate or the data can not be used, and why.
+        """
+        async with contextlib.AsyncExitStack() as stack:
+            await self._start_parts(stack)
+            self._stack = stack.pop_all()
+
+    async def stop(self) -> None:
+        """Ends the member; a leader hands over first, so that nobody waits for an election."""
+        await self.resign()
+        await self._stack.aclose()
+
+    async def _start_parts(self, stack: contextlib.AsyncExitStack) -> None:
+        config = self._config.cluster
+        directory = self._config.node.data_dir / DIRECTORY_NAME
+        tls = find_tls_files(self._config)
+        try:
+            context = make_server_context(tls) if tls is not None else None
+            if tls is not None:
+                self.content_tls = ContentTls.make(tls)
+            disk = open_disk(directory)
+            self._decide_rejoin(disk)
+            transport = make_transport(self._settings(disk, tls))
+            driver = self._driver = await self._start_driver(disk, transport)
+        except StartError:
+            raise
+        except CertificateError as error:
+            raise StartError(
+                error.message, hint="issue the node's certificate with `neurocache ctl ca issue`"
+            ) from error
+        except DiskFull as error:
+            raise StartError(f"cannot write to `{directory}`: {error.message}") from error
+        except NeuroCacheError as error:
+            raise StartError(
+                f"cannot use the Raft data in `{directory}`: {error.message}",
+                hint=_find_remedy(error, directory, self._config),
+            ) from error
+        stack.push_async_callback(driver.close)
+        if not driver.ballot.is_voteless:
+            self._check_founding(driver.node.configuration, directory)
+        recorder = MembershipRecorder(driver, self._config.node.data_dir)
+        stack.push_async_callback(_cancel, keep_running(recorder.run, "record the membership"))
+        self.raft_address, self.company = transport.address, transport.company
+        api = ClientApi(driver, self._state.keys)
+        stack.push_async_callback(api.close)
+        enrolment = None
+        if config.managed_ca and tls is not None and self.content_tls is not None:
+            enrolment = Enrolment(tls, self.content_tls.trust, driver, transport)
+            stack.push_async_callback(enrolment.close)
+        try:
+            host, port = await api.start(
+                config.client_bind.host,
+                config.client_bind.port,
+                tls=context,
+                trust=self.content_tls.trust if self.content_tls is not None else None,
+            )
+        except OSError as error:
+            raise describe_bind_error(error, config.client_bind, "--client-bind") from error
+        self.client_address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        driver.client_port = port
+        self.status = StoreStatus(driver, self._state.keys, transport, api, self._clock)
+        watch = asyncio.create_task(self._watch_start(driver, self.status))
+        stack.callback(watch.cancel)
+        if tls is not None and context is not None and self.content_tls is not None:
+            contexts = (context, self.content_tls.server, self.content_tls.client)
+            others = [self.content_tls.trust.reload, transport.carrier.reload]
+            remedy = RENEW_ENROLLED if config.managed_ca else RENEW
+            self._certificates = watch_certificates(tls, contexts, others, remedy)
+            stack.push_async_callback(self._certificates.close)
+        stack.callback(asyncio.create_task(self._watch_failure(driver)).cancel)
+        if not config.witness:
+            secrets = self._start_plane(stack, driver).secrets
+            if enrolment is not None:
+                enrolment.keep_door(api, secrets, config)
+
+    def _start_plane(self, stack: contextlib.AsyncExitStack, driver: Driver[Outcome]) -> GroupPlane:
+        """What only a member with data does."""
+        clock = MachineClock(driver, self._state, self._clock)
+        clock.start()
+        stack.push_async_callback(clock.close)
+        log = RaftLog(driver, self._state)
+        stack.callback(log.close)
+        plane = self.plane = GroupPlane(log, self._content_address)
+        plane.start()
+        stack.push_async_callback(plane.stop)
+        return plane
+
+    def open_client(self, timeout_ms: int) -> Client:
+        """A client of the group that begins with this member, and finds the leader."""
+        tls = None if self.content_tls is None else self.content_tls.client
+        return Client([self.client_address], timeout_ms=timeout_ms, tls=tls)
+
+    async def resign(self) -> None:
+        """Gives leadership away, if this member has it."""
+        if self._driver is not None and not self.ended.done():
+            await _resign(self._driver)
+
+    def describe(self) -> dict[str, Any]:
+        """Which control plane this is; the rest stands under `store`."""
+        return {"kind": "raft"}
+
+    def describe_certificates(self) -> list[dict[str, Any]]:
+        """Those that members show each other, and how long they last."""
+        return [] if self._certificates is None else self._certificates.describe()
+
+    def find_faults(self) -> Sequence[str]:
+        """Why this node may not know what its group decides; stable words."""
+        return [] if self.status is None else self.status.find_faults()
+
+    def list_members(self) -> Sequence[int]:
+        """The nodes of the group, also those that are down."""
+        return () if self._driver is None else self._driver.node.configuration.members()
+
+    def describe_door(self) -> str | None:
+        """Where other members are heard; None while there are none."""
+        return str(self.raft_address) if self.company.is_set() else None
+
+    @property
+    def has_peers(self) -> bool:
+        """Whether other nodes may have purged while this one was down."""
+        config = self._config.cluster
+        return len(self.list_members()) > 1 or self._is_joining or len(config.peers or ()) > 1
+
+    def _decide_rejoin(self, disk: Disk) -> None:
+        """Join instead of bootstrapping if the log is lost and other members may still run."""
+        identity, founders = load_identity(disk), self._founders()
+        has_log = identity is not None and identity.is_complete and not identity.is_voteless
+        if has_log or founders is None:
+            return
+        peers = find_peers_to_rejoin(self._config, founders)
+        if peers is not None:
+            self._is_joining, self._former_peers = True, peers
+            fix = (
+                "if no other member is left, restore a snapshot "
+                "(docs/guides/cluster/backup-and-recovery.md)"
+            )
+            _log.warning("raft log missing, rejoining", extra={"peers": sorted(peers), "fix": fix})
+
+    async def _start_driver(self, disk: Disk, transport: MemberTransport) -> Driver[Outcome]:
+        config = self._config
+        founding = Founding(
+            config.cluster.name,
+            config.node.id,
+            self._founders(),
+            lambda: ReplicatedState().snapshot(),
+            self._first_incarnation,
+        )
+        seeds = {peer.node: _address_of(peer) for peer in config.cluster.peers or ()}
+        seeds = self._former_peers | seeds
+        seeds.pop(config.node.id, None)
+        has_lease = config.cluster.lease_reads
+        try:
+            return await Driver.start(
+                disk,
+                founding,
+                self._state,
+                transport,
+                options=Options(commit_delay_ms=COMMIT_DELAY_MS, lease_reads=has_lease),
+                settings=DriverSettings(version=find_spoken_version()),
+                seeds=seeds,
+                # A leader that wakes up may have been replaced long ago.
+                clock=BootClock() if has_lease else self._clock,
+            )
+        except OSError as error:
+            await transport.close()
+            bind = config.cluster.raft_bind
+            if error.filename is None:
+                raise describe_bind_error(error, bind, "--raft-bind") from error
+            raise StartError(f"cannot access `{error.filename}`: {error.strerror}") from error
+
+    def _founders(self) -> Configuration | None:
+        """The configuration every founder begins with; it must be the same on each."""
+        config = self._config
+        if self._is_joining:
+            return None
+        peers = config.cluster.peers
+        if not peers:
+            raft, client = config.cluster.raft_bind, config.cluster.client_bind
+            # A port that the kernel chooses is another one after a restart: nobody is told it.
+            known = raft.port and client.port
+            address = format_member_address(str(raft), str(client)) if known else ""
+            return Configuration(
+                voters=(config.node.id,),
+                addresses=((config.node.id, address),) if known else (),
+                group=name_group(config.cluster.name, (config.node.id,)),
+            )
+        voters = tuple(peer.node for peer in peers)
+        return Configuration(
+            voters=voters,
+            addresses=tuple((peer.node, _address_of(peer)) for peer in peers),
+            group=name_group(config.cluster.name, voters),
+        )
+
+    def _check_founding(self, configuration: Configuration, directory: Path) -> None:
+        """Refuses to found a group with `--peers`, or to join one, on a node that is one by itself.
+
+        Members that came or went since the founding are no reason: the log knows better than
+        `--peers` who they are.
+        """
+        node, cluster = self._config.node.id, self._config.cluster
+        strangers = {peer.node for peer in cluster.peers or ()} - {node, *configuration.removed}
+        if not strangers or configuration.members() != (node,):
+            return
+        if cluster.join:
+            raise StartError(
+                f"node {node} already forms a single-node cluster and cannot join another cluster",
+                hint=f"if you do not need the data in its KV store, move `{directory}` away and "
+                "restart the node; to keep it standalone, start it without `--join` and "
+                "`--peers`",
+            )
+        names = ", ".join(map(str, sorted(strangers)))
+        own = next((_address_of(peer) for peer in cluster.peers or () if peer.node == node), "")
+        move = ""
+        if own != dict(configuration.addresses).get(node, ""):
+            name = f"{cluster.name}-2"
+            # It began without a word on how others reach it: at an address of this machine alone.
+            move = (
+                f"make it reachable with `neurocache ctl cluster force-new {directory} "
+                f"--cluster-id {name} --address '{own}' --yes`, set `--cluster-name {name}` on "
+                "every node, "
+            )
+        raise StartError(
+            f"node {node} already forms a single-node cluster and cannot bootstrap a new one with "
+            f"`--peers`; these nodes would wait for it indefinitely: {names}",
+            hint=f"if you do not need the data in its KV store, move `{directory}` away so that "
+            f"the nodes bootstrap together; otherwise {move}start it without `--peers`, add "
+            "the other nodes with `neurocache ctl members add` and start them with `--join "
+            "--peers ...`",
+        )
+
+    def _settings(self, disk: Disk, tls: TlsFiles | None) -> TransportSettings:
+        config = self._config
+        own = [peer for peer in config.cluster.peers or () if peer.node == config.node.id]
+        identity = load_identity(disk)
+        # The driver raises it when it opens the directory; nobody else can, it is locked.
+        is_known = identity is not None and identity.is_complete
+        incarnation = 1 + (
+            identity.incarnation if identity is not None and is_known else self._first_incarnation
+        )
+        return TransportSettings(
+            Member(config.cluster.name, config.node.id, incarnation),
+            config.cluster.raft_bind,
+            advertise=str(own[0].raft) if own else "",
+            tls=tls,
+            is_insecure=config.node.insecure,
+            carrier=CarrierKind(config.cluster.transport),
+            waits_for_peers=not self._is_joining,
+            version=find_spoken_version(),
+        )
+
+    async def _watch_start(self, driver: Driver[Outcome], status: StoreStatus) -> None:
+        """Notes when the member has caught up: one linearizable read would be served."""
+        while not driver.is_over:
+            try:
+                await driver.read_barrier()
+            except NeuroCacheError as error:
+                is_witness = driver.node.id in driver.node.configuration.witnesses
+                if not (is_witness and driver.node.leader):
+                    _log.debug("kv store not ready yet", extra={"reason": error.message})
+                    await asyncio.sleep(CATCH_UP_POLL_S)
+                    continue
+            status.has_caught_up = True
+            _log.info("kv store ready", extra={"leader": driver.node.leader})
+            return
+
+    async def _watch_failure(self, driver: Driver[Outcome]) -> None:
+        reason = await asyncio.shield(driver.ended)
+        self.ended.set_result(reason)
+        fields = {"reason": reason, "fix": "fix the cause, then restart the node"}
+        _log.error("raft member failed", extra=fields, exc_info=driver.failure)
+
+
+def _find_remedy(error: NeuroCacheError, directory: Path, config: Config) -> str:
+    if isinstance(error, WrongMember):
+        flags = []
+        if error.cluster_id != config.cluster.name:
+            flags.append(f"--cluster-name {error.cluster_id}")
+        if error.node != config.node.id:
+            flags.append(f"--id {error.node}")
+        return f"start it with `{' '.join(flags)}`, or choose another directory with `--data DIR`"
+    if error.code not in _DAMAGE:
+        return ""
+    return (
+        f"list all damage with `neurocache ctl wal verify {directory}`; if the other members are "
+        "healthy, move the directory away and restart the node to copy the data from them "
+        "(`Repair a damaged member` in docs/guides/cluster/cluster-operations.md); restore a "
+        "standalone node from a backup (`neurocache ctl snapshot restore`)"
+    )
+
+
+async def _cancel(task: asyncio.Task[None]) -> None:
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
+
+
+def _address_of(peer: Any) -> str:
+    return format_member_address(str(peer.raft), str(peer.client))
+
+
+async def _resign(driver: Driver[Outcome]) -> None:
+    """Gives leadership, if the member has it, to the voter that has most of the log; returns when
+    another leads, or is not known to in time."""
+    node = driver.node
+    if node.leader != node.id or len(node.configuration.members()) == 1:
+        return
+    node.resign(driver.now_ms)
+    driver.wake()
+    with contextlib.suppress(NeuroCacheError, TimeoutError):
+        async with asyncio.timeout(_HAND_OVER_S):
+            await driver.conditions.add(
+                lambda: node.leader not in (NOBODY, node.id), needs_leadership=False
+            )

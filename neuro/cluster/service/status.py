@@ -1,0 +1,211 @@
+"""What the member of the store in this node says of itself: one document for page and metrics.
+
+Owns its shape, and when the member counts as ready. Reads, changes nothing.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cluster.member.replica import split_member_address
+from neuro.raft import Role
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from neuro.clock import Clock
+    from neuro.cluster.api.server import ClientApi
+    from neuro.cluster.kv import KeyValueMachine, Outcome
+    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.member.replica import ReplicaStatus
+    from neuro.cluster.transport import MemberTransport
+    from neuro.raft import LogIndex, NodeId, Term
+
+CHANGES_MAX: Final = 100
+_MS_PER_S: Final = 1_000
+
+
+class StoreStatus:
+    """One running member, seen from outside."""
+
+    def __init__(
+        self,
+        driver: Driver[Outcome],
+        machine: KeyValueMachine,
+        transport: MemberTransport,
+        api: ClientApi,
+        clock: Clock,
+    ) -> None:
+        self._driver = driver
+        self._machine = machine
+        self._transport = transport
+        self._api = api
+        self._clock = clock
+        self._terms = TermLog(clock)
+        driver.subscribe(self._terms)
+        self.has_caught_up = False
+        """True once the state was as new as a linearizable read asks for, since the start."""
+
+    def find_faults(self) -> Sequence[str]:
+        """Why the node may not know what its group decides: one of the words below, or none."""
+        if self._driver.node.is_removed:
+            return ["store_removed"]
+        if self._driver.is_over:
+            return ["store_ended"]
+        if not self._driver.node.leader:
+            return ["store_no_leader"]
+        return [] if self.has_caught_up else ["store_starting"]
+
+    def find_unready_reasons(self) -> Sequence[str]:
+        """Why clients of the store should ask another member; stable words."""
+        driver, reasons = self._driver, []
+        if driver.is_over:
+            return ["store_ended"]
+        if not driver.node.leader:
+            reasons.append("store_no_leader")
+        if not self.has_caught_up:
+            reasons.append("store_starting")
+        if driver.is_corrupt:
+            reasons.append("store_corrupt")
+        if driver.node.is_removed:
+            reasons.append("store_removed")
+        return reasons
+
+    def describe(self) -> dict[str, Any]:
+        """The `store` part of the status document; durations in seconds, ids are numbers."""
+        status, machine, desk = self._driver.status(), self._machine, self._driver.desk
+        snapshot = status.snapshot
+        age_s = None
+        if snapshot is not None and snapshot.taken_ms:
+            age_s = max(0, self._clock.wall_ms() - snapshot.taken_ms) / 1_000
+        reasons = self.find_unready_reasons()
+        stats = self._transport.stats
+        return {
+            "cluster_id": status.cluster_id,
+            "node": status.node,
+            "incarnation": status.incarnation,
+            "ready": not reasons,
+            "reasons": list(reasons),
+            "version": status.version,
+            "role": status.role.name.lower(),
+            "votes": not status.is_voteless,
+            "term": status.term,
+            "leader": status.leader.node,
+            "leader_address": split_member_address(status.leader.address)[1],
+            "first_index": status.first_index,
+            "last_index": status.last_index,
+            "commit_index": status.commit_index,
+            "applied_index": status.applied_index,
+            "state_hash": status.state_hash,
+            "revision": machine.revision,
+            "keys": machine.key_count,
+            "bytes": machine.size_bytes,
+            "leases": machine.lease_count,
+            "sessions": machine.session_count,
+            "alarms": [{"node": alarm.node, "kind": str(alarm.kind)} for alarm in status.alarms],
+            "snapshot": {
+                "index": snapshot.index if snapshot else 0,
+                "bytes": snapshot.size_bytes if snapshot else 0,
+                "age_s": age_s,
+            },
+            "disk": {
+                "free_bytes": status.disk.free_bytes,
+                "wal_bytes": status.disk.wal_bytes,
+                "segments": status.disk.segment_count,
+                "syncs": status.disk.sync_count,
+                "sync_p50_s": status.disk.sync_us_p50 / 1_000_000,
+                "sync_p99_s": status.disk.sync_us_p99 / 1_000_000,
+            },
+            "queues": {
+                "commands": desk.command_count,
+                "command_bytes": desk.command_bytes,
+                "uncommitted": status.last_index - status.commit_index,
+                "unapplied": status.commit_index - status.applied_index,
+                "clients": self._api.connection_count,
+            },
+            "counts": {
+                "commands": desk.commands_taken,
+                "reads": desk.reads_taken,
+                "leader_changes": self._driver.leader_change_count,
+                "restores": self._driver.restore_count,
+                "messages_sent": stats.messages_sent,
+                "messages_lost": stats.messages_lost,
+                "channels_refused": stats.channels_refused,
+                "snapshots_delivered": stats.snapshots_delivered,
+                "snapshots_failed": stats.snapshots_failed,
+            },
+            "terms": self._terms.describe(),
+            "members": self._describe_members(status),
+        }
+
+    def stats(self) -> dict[str, Any]:
+        """What the metrics are made from: the document, and the durations of syncs."""
+        disk = self._driver.status().disk
+        return {
+            **self.describe(),
+            "sync_us_sum": disk.sync_us_sum,
+            "sync_us_counts": disk.sync_us_counts,
+        }
+
+    def _describe_members(self, status: ReplicaStatus) -> list[dict[str, Any]]:
+        """Every member; how far it is only its leader knows, and everybody of itself."""
+        node, configuration = self._driver.node, status.configuration
+        positions = {position.node: position for position in status.peers}
+        links = {link.node: link for link in self._transport.peers()}
+        rows = []
+        for member in sorted(configuration.members()):
+            position, link = positions.get(member), links.get(member)
+            match = position.match_index if position else None
+            if member == node.id:
+                match = node.last_index if status.role is Role.LEADER else None
+            raft, client = split_member_address(self._driver.address_of(member))
+            rows.append(
+                {
+                    "node": member,
+                    "kind": _kind_of(member, configuration),
+                    "leader": member == status.leader.node,
+                    "raft_address": raft,
+                    "client_address": client,
+                    "version": status.versions.get(member, 0),
+                    "progress": position.state.name.lower() if position else None,
+                    "match_index": match,
+                    "lag": status.last_index - match if match is not None else None,
+                    "silent_s": position.silent_ms / 1_000 if position else None,
+                    "link": str(link.state) if link else None,
+                    "queue_messages": link.queue_count if link else 0,
+                    "queue_bytes": link.queue_bytes if link else 0,
+                }
+            )
+        return rows
+
+
+def _kind_of(member: int, configuration: Any) -> str:
+    if member in configuration.witnesses:
+        return "witness"
+    return "voter" if configuration.is_voter(member) else "learner"
+
+
+# -- Who led the store when: the last changes, as this member saw them.
+
+
+class TermLog:
+    """A `ReplicaListener` that notes changes of the leader; leader 0 is none."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._changes: deque[tuple[float, int, int]] = deque(maxlen=CHANGES_MAX)
+
+    def on_applied(self, index: LogIndex) -> None:
+        """Of no interest."""
+
+    def on_restored(self, index: LogIndex) -> None:
+        """Of no interest."""
+
+    def on_leadership(self, term: Term, leader: NodeId, is_leader: bool) -> None:  # noqa: ARG002
+        """Notes the moment."""
+        self._changes.append((self._clock.wall_ms() / _MS_PER_S, term, leader))
+
+    def describe(self) -> list[dict[str, Any]]:
+        """For JSON, the oldest first; times in seconds since 1970."""
+        return [{"at": at, "term": term, "leader": leader} for at, term, leader in self._changes]

@@ -1,0 +1,240 @@
+"""The sites of a configuration: read from the file, joined with `--origin`, told as flat lines.
+
+Owns what concerns all sites together. Never the schema of one site (schema.py).
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+import os
+import re
+import tomllib
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from neuro.config.aliases import RENAMED_KEYS
+from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig, find_site_conflicts
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.config.toml_table import Locate, TableReader, Where, keys_of, subtables_of
+
+if TYPE_CHECKING:
+    from neuro.config.value_types import Kind
+
+SITES_KEY = "site"
+SITES_MAX = 50_000
+NAMES_FILE = re.compile(r"file(?<![a-z]file)\b")
+"""Finds each key of a site that does, and little else."""
+_SITE_BEGINS = "\n[[site]]"
+_PLAIN_TEXTS = r'(\["[!#-\[\]-~]*"(?:, "[!#-\[\]-~]*")*\])'  # the same in TOML and JSON
+_USUAL_HEAD = re.compile(rf"\[\[site\]\]\nhosts = {_PLAIN_TEXTS}\norigins = {_PLAIN_TEXTS}\n")
+_RULES_KEPT = 256
+"""Thousands of sites are written by a program, from a few patterns."""
+_PLAIN_SITE = SiteConfig()
+_RULE_TABLES = {
+    *subtables_of(SiteConfig),
+    *(key.old for key in RENAMED_KEYS.values() if key.table == SITES_KEY),
+}
+_STAND_IN = {"hosts": [DEFAULT_HOST], "origins": ["http://localhost"]}
+
+
+def split_sites(text: str) -> list[str]:
+    """What stands before the first `[[site]]`, then each with all that follows it."""
+    first, *others = f"\n{text}".split(_SITE_BEGINS)
+    pieces = [f"{first}\n"[1:], *(f"{_SITE_BEGINS[1:]}{piece}\n" for piece in others)]
+    pieces[-1] = pieces[-1][:-1]
+    return pieces
+
+
+def parse_text(text: str) -> tuple[dict[str, Any], str]:
+    """The document of a configuration, and its text with empty lines for the sites that are read.
+
+    A site whose text is as it was before is not read again, and stays the same object.
+
+    Raises:
+        TOMLDecodeError: it is no TOML.
+    """
+    pieces = split_sites(text)
+    known: list[SiteConfig | None] = [None]
+    warned = set[str]()
+    for site, subjects in map(_read_alone, pieces[1:]):
+        # The first site with a deprecated name is read again, to warn with its line number.
+        known.append(site if subjects <= warned else None)
+        warned |= subjects
+    rest = "".join(
+        piece if site is None else "\n" * piece.count("\n")
+        for piece, site in zip(pieces, known, strict=True)
+    )
+    try:
+        # A piece that is no TOML by itself may end within a string.
+        alone = [tomllib.loads(p) for p, site in zip(pieces, known, strict=True) if site is None]
+        document = tomllib.loads(rest)
+    except tomllib.TOMLDecodeError:
+        return tomllib.loads(text), text
+    if SITES_KEY in alone[0] or any(len(each[SITES_KEY]) != 1 for each in alone[1:]):
+        return tomllib.loads(text), text
+    if len(pieces) > 1:
+        unread = iter(document.get(SITES_KEY, ()))
+        document[SITES_KEY] = [site or next(unread) for site in known[1:]]
+    return document, rest
+
+
+@functools.lru_cache(maxsize=SITES_MAX)
+def _read_alone(text: str) -> tuple[SiteConfig | None, frozenset[str]]:
+    """Parse the text of one site. Return the site and the subjects of its warnings.
+
+    The site is None if the text names a file, contains another section or has an error.
+    """
+    if NAMES_FILE.search(text):
+        return None, frozenset()
+    head = _USUAL_HEAD.match(text)
+    try:
+        document = _parse_rules(text[head.end() :]) if head else tomllib.loads(text)
+    except tomllib.TOMLDecodeError:
+        return None, frozenset()
+    if len(document) != 1 or len(document[SITES_KEY]) != 1:
+        return None, frozenset()
+    own = {"hosts": json.loads(head[1]), "origins": json.loads(head[2])} if head else {}
+    reader = TableReader(lambda *_: "", lambda _: Path(os.devnull, "none"))
+    site: SiteConfig | None = reader.read(SiteConfig, document[SITES_KEY][0] | own, SITES_KEY)
+    return site, frozenset(reader.diagnostics.warnings)
+
+
+@functools.lru_cache(maxsize=_RULES_KEPT)
+def _parse_rules(text: str) -> dict[str, Any]:
+    """A site by what follows its hosts and origins, which many have in common."""
+    return tomllib.loads(f"[[site]]\nhosts = []\norigins = []\n{text}")
+
+
+def read_sites(
+    value: object, where: Where, locate: Locate
+) -> tuple[tuple[SiteConfig, ...], list[str], dict[str, str]]:
+    """The sites of a file, its faults and warnings; with faults the sites are incomplete.
+
+    Rules without any `[[site]]` above them make a site without origins: `origin.url` is to be that.
+    """
+    reader = TableReader(where, locate)
+    warnings = reader.diagnostics.warnings
+    if isinstance(value, dict) and value and value.keys() <= _RULE_TABLES:
+        rules = reader.read(SiteConfig, value | _STAND_IN, SITES_KEY)
+        return (replace(rules, origins=()),) if rules else (), reader.faults, warnings
+    sites = reader.read_array(SiteConfig, value, SITES_KEY, count_max=SITES_MAX)
+    if not reader.faults:
+        for index, key, reason in find_site_conflicts(sites):
+            reader.fault((SITES_KEY, str(index), key), reason)
+    return sites, reader.faults, warnings
+
+
+def find_origin_conflicts(
+    values: Mapping[str, Any], sites: tuple[SiteConfig, ...]
+) -> Iterator[str]:
+    """Why `origin.url` and the sites do not go together: the option's path and the reason."""
+    if _are_only_rules(sites):
+        if values["origin.url"] is None:
+            yield (
+                "the file has site rules but no site; set `--origin URL`, or add `[[site]]` above "
+                "the rules"
+            )
+    elif values["origin.url"] is not None:
+        for site in sites:
+            if site.is_default:
+                yield (
+                    f"conflicts with site `{site.title}`, which already matches every host; "
+                    "remove one of them"
+                )
+            elif site.title == _DEFAULT_TITLE:
+                yield (
+                    "creates a site named `default`, but that name is taken; rename the other site"
+                )
+
+
+_DEFAULT_TITLE = "default"
+
+
+def join_sites(values: Mapping[str, Any], sites: tuple[SiteConfig, ...]) -> tuple[SiteConfig, ...]:
+    """The file's sites, and the default site that `origin.url` makes."""
+    url = values["origin.url"]
+    if url is None:
+        return sites
+    rules, others = (sites[0], ()) if _are_only_rules(sites) else (SiteConfig(), sites)
+    default = replace(
+        rules,
+        hosts=(DEFAULT_HOST,),
+        origins=(OriginEntry(url),),
+        name=_DEFAULT_TITLE,
+        origin_host=values["origin.host"],
+        tls_ca_file=values["origin.tls_ca_file"],
+        tls_server_name=values["origin.tls_server_name"],
+    )
+    return (*others, default)
+
+
+def _are_only_rules(sites: tuple[SiteConfig, ...]) -> bool:
+    return len(sites) == 1 and not sites[0].origins
+
+
+def describe_sites(sites: tuple[SiteConfig, ...]) -> dict[str, str]:
+    """Each key that differs from its default, as `site.NAME.key` and the value's text."""
+    lines: dict[str, str] = {}
+    for site in sites:
+        lines.update(_describe(site, f"{SITES_KEY}.{site.title}"))
+    return lines
+
+
+def hide_credentials(path: str, text: str) -> str:
+    """A setting for other eyes than its owner's: origins are often sent a secret as a field."""
+    is_sent = path.startswith(f"{SITES_KEY}.") and ".request_headers[" in path
+    return "(hidden)" if is_sent and path.endswith("].set") else text
+
+
+def _describe(table: Any, path: str) -> Iterator[tuple[str, str]]:
+    for key in keys_of(type(table)).values():
+        value = getattr(table, key.attribute)
+        if value != key.default:
+            text = "none" if value is None else key.kind.format(value)
+            yield f"{path}.{key.name}", text
+    for name, (_, is_array) in subtables_of(type(table)).items():
+        value = getattr(table, name)
+        if is_array:
+            for index, item in enumerate(value):
+                yield from _describe(item, f"{path}.{name}[{index + 1}]")
+        elif value is not getattr(_PLAIN_SITE, name, None) and value != type(value)():
+            yield from _describe(value, f"{path}.{name}")
+
+
+def render_tables(table_type: type[Any], path: str, *, is_array: bool) -> Iterator[str]:
+    """The reference of a table and of those inside it, in Markdown."""
+    brackets = ("[[", "]]") if is_array else ("[", "]")
+    yield f"### `{brackets[0]}{path}{brackets[1]}`\n\n{_paragraphs(table_type)}\n"
+    rows = ["| Key | Description | Type | Default |", "|---|---|---|---|"]
+    for key in keys_of(table_type).values():
+        takes = describe_values(key.kind, key.minimum, key.maximum)
+        rows.append(f"| `{key.name}` | {key.help} | {takes} | {key.shown_default} |")
+    yield "\n".join(rows) + "\n"
+    for name, (inner, inner_is_array) in subtables_of(table_type).items():
+        yield from render_tables(inner, f"{path}.{name}", is_array=inner_is_array)
+
+
+def describe_values(kind: Kind, minimum: Any, maximum: Any) -> str:
+    """What an option takes, for a cell of a table."""
+    if kind.choices:
+        return ", ".join(f"`{name}`" for name in kind.choices)
+    if minimum is None or maximum is None:
+        return kind.name
+    return f"{kind.name}, `{kind.format(minimum)}` to `{kind.format(maximum)}`"
+
+
+def list_tables(
+    table_type: type[Any], path: str, *, is_array: bool
+) -> Iterator[tuple[str, str, list[str]]]:
+    """A table and those inside it: its head in the file, what it is for, and its keys."""
+    head = f"[[{path}]]" if is_array else f"[{path}]"
+    yield head, _paragraphs(table_type).splitlines()[0].rstrip("."), [*keys_of(table_type)]
+    for name, (inner, inner_is_array) in subtables_of(table_type).items():
+        yield from list_tables(inner, f"{path}.{name}", is_array=inner_is_array)
+
+
+def _paragraphs(table_type: type[Any]) -> str:
+    return "\n".join(line.strip() for line in (table_type.__doc__ or "").strip().splitlines())

@@ -1,0 +1,336 @@
+"""The kinds of values that only sites have: hosts, path patterns, statuses, networks, rates.
+
+Owns their grammar and the small typed values they become. Never knows key names, never matches
+anything against a request: neuro.rules.matchers does.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from neuro.config.value_types import ORIGIN_URL, Kind, toml_name
+from neuro.errors import UnitError
+
+Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+
+PATTERN_BYTES_MAX = 1_024
+PATTERN_STARS_MAX = 8  # each star may be tried at every place of a path
+ITEMS_MAX = 1_000
+_WEIGHT_MAX = 1_000
+_HOST = re.compile(r"(\*\.)?([a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?\.)*[a-z0-9_]([a-z0-9_-]{0,61})?")
+_TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}", re.ASCII)
+_FIELD_VALUE = re.compile(r"([!-~]([\t -~]*[!-~])?)?")
+_PATTERN = re.compile(r"[/*][!-~]*")
+_DOT_SEGMENT = re.compile(r"/(\.|%2e){1,2}(/|$)", re.IGNORECASE)
+_PARAMETER = re.compile(r"[!-~]{1,128}")
+_STATUS = re.compile(r"[1-5]xx|[1-5][0-9][0-9]")
+_RATE = re.compile(r"([1-9][0-9]{0,8})/(s|m|h)")
+_RATE_PERIOD_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000}
+_TARGET = re.compile(r"(https?://[A-Za-z0-9.:\[\]_-]+)?/[!-~]*")
+
+
+class OriginEntry(NamedTuple):
+    """One server behind a site; the share of requests it gets grows with its weight."""
+
+    url: str
+    weight: int = 1  # 0: not asked
+    backup: bool = False  # asked only while none of the others can be
+
+
+class StatusRange(NamedTuple):
+    """Statuses from `low` to `high`, both included."""
+
+    low: int
+    high: int
+
+    def __str__(self) -> str:
+        return str(self.low) if self.low == self.high else f"{self.low // 100}xx"
+
+
+class Rate(NamedTuple):
+    """So many events in a period."""
+
+    events: int
+    period_ms: int
+
+    def __str__(self) -> str:
+        unit = next(unit for unit, period in _RATE_PERIOD_MS.items() if period == self.period_ms)
+        return f"{self.events}/{unit}"
+
+
+@dataclass(frozen=True, slots=True)
+class ArrayKind(Kind):
+    """A TOML array whose items are all of one kind; its value is a tuple."""
+
+    item: Kind | None = None
+
+    def parse_toml(self, value: object) -> Any:
+        """A tuple of the items' values."""
+        if not isinstance(value, list):
+            raise UnitError(f"expected {self.wants}, found {toml_name(value)}", text=str(value))
+        if len(value) > ITEMS_MAX:
+            raise UnitError(
+                f"too many items: found {len(value)}, expected at most {ITEMS_MAX}", text=""
+            )
+        item_kind: Any = self.item
+        return tuple(item_kind.parse_toml(item) for item in value)
+
+
+@dataclass(frozen=True, slots=True)
+class MapKind(Kind):
+    """A TOML table of names and values; its value is a tuple of pairs in the file's order."""
+
+    value: Kind | None = None
+
+    def parse_toml(self, value: object) -> Any:
+        """A tuple of (name, value)."""
+        if not isinstance(value, dict):
+            raise UnitError(f"expected {self.wants}, found {toml_name(value)}", text=str(value))
+        value_kind: Any = self.value
+        return tuple(
+            (self.parse(str(name)), value_kind.parse_toml(item)) for name, item in value.items()
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class OriginKind(Kind):
+    """A URL, or a table with a URL, a weight, and whether it is a backup."""
+
+    def parse_toml(self, value: object) -> Any:
+        """An OriginEntry."""
+        if isinstance(value, str):
+            return OriginEntry(ORIGIN_URL.parse(value))
+        if not isinstance(value, dict):
+            raise UnitError(f"expected {self.wants}, found {toml_name(value)}", text=str(value))
+        unknown = [key for key in value if key not in ("url", "weight", "backup")]
+        if unknown:
+            raise UnitError(
+                f"unknown origin key `{unknown[0]}`: expected `url`, `weight` or `backup`", text=""
+            )
+        weight = value.get("weight", 1)
+        if type(weight) is not int or not 0 <= weight <= _WEIGHT_MAX:
+            raise UnitError(
+                f"invalid weight `{weight}`: expected an integer from 0 to {_WEIGHT_MAX}", text=""
+            )
+        backup = value.get("backup", False)
+        if type(backup) is not bool:
+            raise UnitError(
+                f"invalid `backup` value `{backup}`: expected `true` or `false`", text=""
+            )
+        return OriginEntry(ORIGIN_URL.parse_toml(value.get("url", "")), weight, backup)
+
+
+def array(item: Kind, *, plural: str) -> Kind:
+    """Any number of values of one kind."""
+    return ArrayKind(
+        f"array of {plural}",
+        f"an array of {plural}, each {item.wants}",
+        f"[{item.metavar}, ...]",
+        item.parse,
+        lambda values: ", ".join(item.format(value) for value in values) or "none",
+        item=item,
+    )
+
+
+def mapping(name: Kind, value: Kind, *, plural: str) -> Kind:
+    """A table of names and values."""
+    return MapKind(
+        f"table of {plural}",
+        f"a table of {plural}",
+        "{NAME = VALUE}",
+        name.parse,
+        lambda pairs: ", ".join(f"{key} = {item}" for key, item in pairs) or "none",
+        value=value,
+    )
+
+
+def _by_pattern(pattern: re.Pattern[str], wants: str) -> Any:
+    def parse(text: str) -> str:
+        if pattern.fullmatch(text) is None:
+            raise UnitError(f"expected {wants}, found `{text}`", text=text)
+        return text
+
+    return parse
+
+
+def _parse_host(text: str) -> str:
+    host = text.lower().rstrip(".")
+    if text == "*":
+        return text
+    if host.startswith("[") and host.endswith("]"):
+        try:
+            return f"[{ipaddress.IPv6Address(host[1:-1])}]"
+        except ValueError:
+            host = ""
+    if len(host) > 253 or _HOST.fullmatch(host) is None:
+        raise UnitError(
+            f"invalid host `{text}`: expected `example.org`, `*.example.org` or `*` (all other "
+            "hosts), without a port or scheme",
+            text=text,
+        )
+    return host
+
+
+def _parse_hosts(text: str) -> tuple[str, ...]:
+    if text in ("", "none"):
+        return ()
+    return tuple(_parse_host(item.strip()) for item in text.split(","))
+
+
+def _parse_pattern(text: str) -> str:
+    if (
+        len(text) > PATTERN_BYTES_MAX
+        or _PATTERN.fullmatch(text) is None
+        or text.count("*") > PATTERN_STARS_MAX
+        or "?" in text
+        or "#" in text
+    ):
+        raise UnitError(
+            f"invalid path pattern `{text}`: it must start with `/` or `*`, contain at most "
+            f"{PATTERN_STARS_MAX} `*` and have no query string, like `/static/*` or `*.css`",
+            text=text,
+        )
+    if _DOT_SEGMENT.search(text):
+        raise UnitError(
+            f"path pattern `{text}` has a `.` or `..` segment, which is removed from requests "
+            "before any rule applies; write the path without it",
+            text=text,
+        )
+    return text
+
+
+def _parse_status(text: str) -> StatusRange:
+    if _STATUS.fullmatch(text) is None:
+        raise UnitError(
+            f"invalid status `{text}`: expected a status like `404` or a class like `4xx`",
+            text=text,
+        )
+    if text.endswith("xx"):
+        low = int(text[0]) * 100
+        return StatusRange(low, low + 99)
+    return StatusRange(int(text), int(text))
+
+
+def _parse_networks(text: str) -> tuple[Network, ...]:
+    if text in ("", "none"):
+        return ()
+    return tuple(_parse_network(item.strip()) for item in text.split(","))
+
+
+def _parse_network(text: str) -> Network:
+    try:
+        return ipaddress.ip_network(text)
+    except ValueError:
+        try:
+            wider = ipaddress.ip_network(text, strict=False)
+        except ValueError:
+            hint = "expected an IP address or a CIDR network, like `192.0.2.7` or `10.0.0.0/8`"
+        else:
+            hint = f"host bits are set; write `{wider}`"
+        raise UnitError(f"invalid network `{text}`: {hint}", text=text) from None
+
+
+def _parse_rate(text: str) -> Rate:
+    match = _RATE.fullmatch(text)
+    if match is None:
+        raise UnitError(
+            f"invalid rate `{text}`: expected a rate like `10/s`, `300/m` or `1000/h`", text=text
+        )
+    return Rate(int(match[1]), _RATE_PERIOD_MS[match[2]])
+
+
+def _format_origin(entry: OriginEntry) -> str:
+    notes = [f"weight {entry.weight}"] if entry.weight != 1 else []
+    notes += ["backup"] if entry.backup else []
+    return f"{entry.url} ({', '.join(notes)})" if notes else entry.url
+
+
+@dataclass(frozen=True, slots=True)
+class StatusKind(Kind):
+    """A status as a number, or a class as a text."""
+
+    def parse_toml(self, value: object) -> Any:
+        """A StatusRange."""
+        if type(value) is int:
+            return self.parse(str(value))
+        if isinstance(value, str):
+            return self.parse(value)
+        raise UnitError(f"expected {self.wants}, found {toml_name(value)}", text=str(value))
+
+
+HOST_PATTERN = Kind("host", "a host like `example.org`", "HOST", _parse_host, str)
+HOST_PATTERNS = Kind(
+    "hosts",
+    "hosts like `objects.example.org,localhost`",
+    "HOST,...",
+    _parse_hosts,
+    lambda hosts: ",".join(hosts) or "none",
+    is_list=True,
+)
+ORIGIN = OriginKind(
+    "origin",
+    "`http://HOST[:PORT]`, `unix:/PATH` or `{ url = ..., weight = ..., backup = ... }`",
+    "URL",
+    ORIGIN_URL.parse,
+    _format_origin,
+)
+PATH_PATTERN = Kind("path pattern", "a pattern like `/static/*`", "PATTERN", _parse_pattern, str)
+STATUS = StatusKind("status", "a status like 404 or `4xx`", "STATUS", _parse_status, str)
+NETWORK = Kind("network", "a network like `10.0.0.0/8`", "NETWORK", _parse_network, str)
+NETWORKS = Kind(
+    "networks",
+    "networks like `127.0.0.1,10.0.0.0/8`",
+    "NETWORK,...",
+    _parse_networks,
+    lambda networks: ",".join(map(str, networks)) or "none",
+    is_list=True,
+)
+RATE = Kind("rate", "a rate like `10/s`", "RATE", _parse_rate, str)
+FIELD_NAME = Kind(
+    "header name",
+    "a header name",
+    "NAME",
+    _by_pattern(_TOKEN, "a header name of letters, digits and `-`"),
+    str,
+)
+FIELD_VALUE = Kind(
+    "header value",
+    "a string of printable ASCII",
+    "TEXT",
+    _by_pattern(_FIELD_VALUE, "printable ASCII without leading or trailing spaces"),
+    str,
+)
+PARAMETER = Kind(
+    "query parameter",
+    "a parameter name, or a prefix followed by `*`",
+    "NAME",
+    _by_pattern(_PARAMETER, "a query parameter name as it appears in the URL"),
+    str,
+)
+COOKIE_NAME = Kind("cookie", "a cookie name", "NAME", _by_pattern(_TOKEN, "a cookie name"), str)
+TARGET = Kind(
+    "path or URL",
+    "a path or URL, in which `$1` is what the first `*` matched",
+    "TARGET",
+    _by_pattern(_TARGET, "a path like `/new/$1` or a URL like `https://example.org/$1`"),
+    str,
+)
+CORS_ORIGIN = Kind(
+    "web origin",
+    "`https://app.example.org`, or `*`",
+    "ORIGIN",
+    _by_pattern(
+        re.compile(r"\*|https?://[a-z0-9.-]+(:[0-9]{1,5})?"), "a web origin in lower case, or `*`"
+    ),
+    str,
+)
+MEDIA_TYPE = Kind(
+    "media type",
+    "a media type like `text/html` or `text/*`",
+    "TYPE",
+    _by_pattern(re.compile(r"[a-z0-9.+-]+/(\*|[a-z0-9.+-]+)"), "a media type in lower case"),
+    str,
+)

@@ -1,0 +1,195 @@
+"""Questions by UDP and TCP, on the event loop.
+
+Owns the sockets and their bounds: a flood gets a share of each turn of the loop and no more, for
+the loop also keeps this node in its group; and who has most connections makes room for new ones.
+Never what is answered.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections import Counter
+from typing import TYPE_CHECKING, Final, cast
+
+from neuro.dns.peer_probes import ANYWHERE
+from neuro.dns.zone.responder import RateLimit, find_network
+from neuro.fd_limits import share_files
+from neuro.listener import Door, bind_listener
+
+if TYPE_CHECKING:
+    from neuro.dns.zone.responder import Answers
+    from neuro.units import Address
+
+TURN_BYTES: Final = 2_048
+"""Of questions before the loop sees to others, at each socket for datagrams and at all connections
+together: a millisecond. What a question costs goes by its length, up to 45 times the usual."""
+QUERY_BYTES_MIN: Final = 32
+"""What a shorter one counts for."""
+QUERY_BYTES_MAX: Final = 1_232
+STREAMS_MAX: Final = 128
+STREAM_S: Final = 10.0
+STREAM_QUERIES_MAX: Final = 256
+"""A connection ends after so long or so many, and a resolver makes another (RFC 7766)."""
+_BACKLOG: Final = 128
+_ASKED_ADDRESS: Final = {
+    socket.AF_INET: (socket.IPPROTO_IP, 8),  # IP_PKTINFO, which Python names from 3.12 on
+    socket.AF_INET6: (socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO),
+}
+_NOTE_BYTES: Final = socket.CMSG_SPACE(20)
+
+
+class NameServer:
+    """Answers at each address that it is told to `listen` on, until `close`."""
+
+    def __init__(self, answers: Answers, answers_per_s: int) -> None:
+        self.answers = answers
+        self.counts = dict.fromkeys(("udp", "tcp", "limited"), 0)
+        self.streams: dict[_Stream, None] = {}  # the oldest first
+        self.addresses: set[Address] = set()
+        self._waiting: dict[_Stream, None] = {}  # those with a whole question, in turn
+        self._limit = RateLimit(answers_per_s)
+        self._loop = asyncio.get_running_loop()
+        self._stack = contextlib.ExitStack()
+
+    def listen(self, address: Address) -> None:
+        """Raises OSError where it cannot."""
+        with contextlib.ExitStack() as stack:
+            listener = bind_listener(address.host, address.port)
+            door = Door(listener, lambda: _Stream(self), backlog=_BACKLOG, tls=None)
+            stack.callback(door.close)
+            datagrams = stack.enter_context(socket.socket(listener.family, socket.SOCK_DGRAM))
+            if listener.family == socket.AF_INET6:
+                datagrams.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            if is_anywhere := address.host in ANYWHERE:
+                datagrams.setsockopt(*_ASKED_ADDRESS[listener.family], 1)
+            datagrams.bind(listener.getsockname())
+            datagrams.setblocking(False)
+            door.open()
+            self._loop.add_reader(datagrams, self._read, datagrams, is_anywhere)
+            stack.callback(self._loop.remove_reader, datagrams)
+            self._stack.push(stack.pop_all())
+        self.addresses.add(address)
+
+    def close(self) -> None:
+        """Idempotent."""
+        self._stack.close()
+        for stream in list(self.streams):
+            stream.end()
+
+    def admit(self, stream: _Stream) -> None:
+        """Where there is no room, the oldest connection of the network that has most ends."""
+        if len(self.streams) >= share_files(STREAMS_MAX, 64):
+            counts = Counter(each.network for each in self.streams)
+            max(self.streams, key=lambda each: counts[each.network]).end()
+        self.streams[stream] = None
+
+    def line_up(self, stream: _Stream) -> None:
+        """It has a whole question."""
+        if not self._waiting:
+            self._loop.call_soon(self._answer_waiting)
+        self._waiting[stream] = None
+
+    def _answer_waiting(self) -> None:
+        waiting, left_bytes = self._waiting, TURN_BYTES
+        try:
+            while waiting and left_bytes > 0:
+                del waiting[stream := next(iter(waiting))]
+                left_bytes -= max(stream.answer_next(), QUERY_BYTES_MIN)
+                if stream.has_question():
+                    waiting[stream] = None
+        finally:
+            if waiting:
+                self._loop.call_soon(self._answer_waiting)
+
+    def _read(self, datagrams: socket.socket, is_anywhere: bool) -> None:
+        family, now_s, counts = datagrams.family, int(self._loop.time()), self.counts
+        left_bytes, notes = TURN_BYTES, list[tuple[int, int, bytes]]()
+        while left_bytes > 0:
+            try:
+                if is_anywhere:
+                    query, notes, _, sender = datagrams.recvmsg(QUERY_BYTES_MAX, _NOTE_BYTES)
+                else:
+                    query, sender = datagrams.recvfrom(QUERY_BYTES_MAX)
+            except OSError:  # nothing waits
+                return
+            left_bytes -= max(len(query), QUERY_BYTES_MIN)
+            source = socket.inet_pton(family, sender[0].partition("%")[0])
+            excess = self._limit.count_excess(source, now_s)
+            counts["limited" if excess else "udp"] += 1
+            if excess % 2 or not (
+                answer := self.answers.answer(query, source, is_limited=excess > 0)
+            ):
+                continue
+            try:
+                if is_anywhere:
+                    datagrams.sendmsg([answer], map(_name_sender, notes), 0, sender)
+                else:
+                    datagrams.sendto(answer, sender)
+            except OSError:  # a forged sender; or no room to send, and it is asked again
+                continue
+
+
+def _name_sender(note: tuple[int, int, bytes]) -> tuple[int, int, bytes]:
+    """The address that was asked, for no other is believed; the way back may be another cable."""
+    level, kind, data = note
+    return level, kind, bytes(4) + data[4:] if level == socket.IPPROTO_IP else data[:16] + bytes(4)
+
+
+class _Stream(asyncio.Protocol):
+    """One connection: each message stands behind its length. Reads no more while it waits."""
+
+    def __init__(self, server: NameServer) -> None:
+        self._server = server
+        self._buffer = bytearray()
+        self._left = STREAM_QUERIES_MAX
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._timer = asyncio.get_running_loop().call_later(STREAM_S, self.end)
+        host = (transport.get_extra_info("peername") or ["::"])[0].partition("%")[0]
+        self._source = socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, host)
+        self.network = find_network(self._source)
+        self._server.admit(self)
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        self._timer.cancel()
+        self._buffer.clear()
+        self._server.streams.pop(self, None)
+
+    def data_received(self, data: bytes) -> None:
+        self._buffer += data
+        if self.has_question():
+            self._transport.pause_reading()
+            self._server.line_up(self)
+
+    def has_question(self) -> bool:
+        """Or the length of what is too long for one."""
+        if len(self._buffer) < 2 or self._transport.is_closing():
+            return False
+        length = int.from_bytes(self._buffer[:2])
+        return length > QUERY_BYTES_MAX or len(self._buffer) >= 2 + length
+
+    def answer_next(self) -> int:
+        """Gives the bytes of the question."""
+        if not self.has_question():
+            return 0
+        length, answer = int.from_bytes(self._buffer[:2]), None
+        if length <= QUERY_BYTES_MAX:
+            query = bytes(self._buffer[2 : 2 + length])
+            del self._buffer[: 2 + length]
+            answer = self._server.answers.answer(query, self._source, is_stream=True)
+            self._server.counts["tcp"] += 1
+        if answer is not None:
+            self._transport.write(len(answer).to_bytes(2) + answer)
+        self._left -= 1
+        if answer is None or not self._left:
+            self._transport.close()
+        elif not self.has_question() and not self._transport.is_closing():
+            self._transport.resume_reading()
+        return length
+
+    def end(self) -> None:
+        self._server.streams.pop(self, None)
+        self._transport.abort()

@@ -1,0 +1,94 @@
+"""What is to be changed where the zone above does not lead to the group.
+
+Owns the advice. Addresses decide, not names: an operator may call his name servers as he likes.
+Never advises to send the world to a private address. Asks nobody (neuro.cli.local.dns_delegation).
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Mapping, Sequence
+
+_THERE: Final = "in the parent zone,"
+_DANGER: Final = (
+    "the owner of that address can serve DNS for the zone and obtain certificates for it"
+)
+
+
+class Change(NamedTuple):
+    """What is wrong, and the remedy."""
+
+    is_danger: bool
+    text: str
+    fix: str
+
+
+def compare_glue(
+    zone: str,
+    wanted: Mapping[str, Sequence[str]],
+    members: Collection[str],
+    found: Mapping[str, Sequence[str]],
+) -> list[Change]:
+    """By the names of the servers.
+
+    Args:
+        wanted, found: addresses by name server, as the group and as the parent has them.
+        members: the addresses of all nodes.
+    """
+    outside = {name for name in found if not f".{name}".endswith(f".{zone}")}
+    by_other_names = {address for name in outside for address in found[name]}
+    is_public = _has_public(address for addresses in found.values() for address in addresses)
+    has_private_node = not all(_has_public([address]) for address in members)
+    changes = []
+    for name in sorted({*wanted, *found}):
+        ours, theirs = sorted(wanted.get(name, ())), sorted(found.get(name, ()))
+        strangers = [address for address in theirs if address not in members]
+        is_private = not _has_public(ours) if ours else name in outside and has_private_node
+        fix = f"point {name} to {', '.join(ours)}" if ours else f"remove the name server {name}"
+        if name not in found:
+            if by_other_names.isdisjoint(ours):
+                changes.append(_advise_adding(name, ours, is_public=is_public))
+        elif is_private and _has_public(strangers):
+            changes.append(_advise_naming(name, strangers))
+        elif strangers:
+            text = f"{name} points to {', '.join(strangers)}, outside the cluster: {_DANGER}"
+            changes.append(Change(True, text, f"{_THERE} {fix}"))
+        elif not ours and not theirs:
+            text = f"{name} has no address: anyone who can give it one can serve DNS for the zone"
+            changes.append(Change(True, text, f"{_THERE} {fix}"))
+        elif ours != theirs and name not in outside:
+            text = (
+                f"{name} has outdated glue records in the parent zone: "
+                f"{', '.join(theirs) or 'none'}"
+            )
+            changes.append(Change(False, text, f"{_THERE} {fix}"))
+    return changes
+
+
+def _advise_adding(name: str, ours: Sequence[str], *, is_public: bool) -> Change:
+    """`is_public`: the zone is known to be one for the world."""
+    fix = f"{_THERE} add the name server {name} with the address {', '.join(ours)}"
+    if not _has_public(ours):
+        first = "first set that node's public address in `dns.addresses`"
+        if is_public:
+            return Change(False, f"{name} has only the private address {ours[0]}", first)
+        fix += f"; if the zone is public, {first}"
+    return Change(False, f"{name} is not listed as a name server in the parent zone", fix)
+
+
+def _advise_naming(name: str, strangers: Sequence[str]) -> Change:
+    """Most likely a router leads them to a node that does not know it."""
+    public = ",".join(strangers)
+    return Change(
+        True,
+        f"{name} points to {public}, but the zone sends clients to a private address",
+        f'if that address reaches a node, set `dns.addresses = "{public}"` on it; otherwise, '
+        f"{_THERE} remove the name server {name}: {_DANGER}",
+    )
+
+
+def _has_public(addresses: Iterable[str]) -> bool:
+    return any(ipaddress.ip_address(address).is_global for address in addresses)

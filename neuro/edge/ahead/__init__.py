@@ -1,1 +1,0 @@
-"""What is fetched before anybody asks: the shell around neuro.predict."""

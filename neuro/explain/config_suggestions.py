@@ -1,0 +1,82 @@
+"""The lines of a configuration that would let more of a URL's requests be hits.
+
+Owns which reason has which remedy, and the condition under which that is safe. Never advises to
+store what an origin calls private: that is mended at the origin.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from neuro.cache.shareability import RULE_FIELD
+from neuro.http.caching.cache_control import response_directives
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from neuro.cache.messages import StoredResponse
+
+_NO_LIFETIME: Final = ("no-explicit-freshness", "no-freshness-no-validator")
+_USUAL_STATUS: Final = 200
+_ERRORS_FROM: Final = 500
+
+
+class Advice(NamedTuple):
+    """When it is right, and the lines for the `[[site]]`."""
+
+    text: str
+    lines: list[str]
+
+
+def advise_on_refusal(path: str, reason: str, status: int, unkeyed: Sequence[str]) -> Advice | None:
+    """For a URL whose last response was not stored for this reason."""
+    if reason in _NO_LIFETIME and status < _ERRORS_FROM:
+        return _give_lifetime(path, status)
+    if reason == "set-cookie":
+        lines = ["[[site.response_headers]]", _name_path(path), 'remove = ["Set-Cookie"]']
+        return Advice("If no client needs the cookie that the response sets", lines)
+    if reason == "unkeyed-header" and unkeyed:
+        lines = ["[site.key]", f"ignored_headers = {json.dumps(list(unkeyed))}"]
+        return Advice("If these request headers do not affect the response", lines)
+    if reason == "cookie-without-freshness":
+        lines = ["[site.key]", 'ignored_cookies = ["NAME"]']
+        return Advice("If a cookie that clients send does not affect any response", lines)
+    return None
+
+
+def advise_on_stored(path: str, stored: StoredResponse) -> Advice | None:
+    """For a URL whose visitors wait although it is stored."""
+    if RULE_FIELD.decode("ascii") in stored.meta.freshness_source:
+        return None  # a second rule would not be asked
+    lifetime_s = stored.expires_s - stored.born_s
+    if lifetime_s <= 0:
+        return None if stored.stale_while_revalidate_s else _give_lifetime(path, stored.status)
+    directives = response_directives(stored.fields)
+    wanted_s = directives.seconds(b"stale-while-revalidate")
+    is_strict = b"must-revalidate" in directives or b"proxy-revalidate" in directives
+    if not wanted_s or is_strict or stored.meta.may_serve_stale:
+        return None
+    lines = [*_begin_rule(path, stored.status), f'ttl = "{lifetime_s}s"']
+    lines.append(f'stale_while_revalidate = "{wanted_s}s"')
+    return Advice(
+        "`s-maxage` forbids serving the response stale. If clients should not wait for "
+        "revalidation",
+        lines,
+    )
+
+
+def _give_lifetime(path: str, status: int) -> Advice:
+    lines = [*_begin_rule(path, status), 'ttl = "5m"', 'mode = "override"']
+    return Advice(
+        "If the response is the same for all anonymous users and may be up to 5 minutes old", lines
+    )
+
+
+def _begin_rule(path: str, status: int) -> list[str]:
+    lines = ["[[site.ttl]]", _name_path(path)]
+    return lines if status == _USUAL_STATUS else [*lines, f"status = [{status}]"]
+
+
+def _name_path(path: str) -> str:
+    return f"path = {json.dumps([path])}"

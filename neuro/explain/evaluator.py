@@ -1,0 +1,337 @@
+"""What the node knows about one URL, and what it would do with a request for it now.
+
+Owns the document that answers, and how a supposed request is made like a real one. Never judges:
+the verdict comes from the very calls that answer requests (neuro.proxy.site_handler), each reason
+with its rule (neuro.explain.reasons), the sums from neuro.explain.freshness_breakdown. Asking
+counts against no limit and fetches nothing.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cache import CacheRequest, Fetch, PassThrough, Refuse, Revalidate, Serve
+from neuro.cache.key import OBJECT_PREFIX, SITE_PREFIXES, is_otherwise, object_key, site_key
+from neuro.cache.messages import AUTHORIZED_OK, NEEDS_PYTHON, SOFT_PURGED
+from neuro.cache.plans import WORDS
+from neuro.engine.request_info import RequestFacts
+from neuro.explain.config_suggestions import advise_on_refusal, advise_on_stored
+from neuro.explain.freshness_breakdown import account_age, account_lifetime
+from neuro.explain.reasons import rule_of
+from neuro.http.caching.vary import selecting_values
+from neuro.http.dot_segments import remove_dot_segments
+from neuro.http.headers import Fields
+from neuro.http.proxying.implicit_vary import asks_otherwise
+from neuro.http.semantics import CACHEABLE_METHODS
+from neuro.proxy.explain_request import Question
+from neuro.rules.matchers import normal_path, path_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from neuro.cache import Plan, StoredResponse
+    from neuro.clock import Clock
+    from neuro.proxy.cache_storage import Shelf
+    from neuro.proxy.collapsed_requests import Flights
+    from neuro.proxy.decision_log import Decision
+    from neuro.proxy.lookup_result import Found
+    from neuro.proxy.site_handler import SiteHandler
+    from neuro.proxy.site_table import SiteTable
+
+SCHEMA_VERSION: Final = 2
+_JUDGED: Final = ("STORED", "NOT-STORED", "FRESHENED")
+_FORWARDED: Final = ("MISS", "REVALIDATE", "BYPASS")
+_FLAGS: Final = (
+    (AUTHORIZED_OK, "can be served to requests with an Authorization header"),
+    (NEEDS_PYTHON, "served by Python, not by the edge engine"),
+)
+
+
+class Explainer:
+    """Answers questions about one node; `find_peers` says who else holds a key, when that is known.
+
+    It gets the primary key, and gives names of nodes; None where nodes share nothing.
+    """
+
+    def __init__(
+        self,
+        get_sites: Callable[[], SiteTable],
+        shelf: Shelf,
+        flights: Flights,
+        clock: Clock,
+    ) -> None:
+        self._get_sites = get_sites
+        self._shelf = shelf
+        self._flights = flights
+        self._clock = clock
+        self.find_peers: Callable[[bytes], Sequence[str]] | None = None
+        self.knows_schemes = False  # without TLS or a proxy that tells it, everybody comes by http
+
+    def explain(self, question: Question) -> dict[str, Any]:
+        """The whole story; texts are Latin-1 readings of what is bytes on the wire."""
+        now_s = self._clock.wall_s()
+        document: dict[str, Any] = {"schema_version": SCHEMA_VERSION, "now": now_s}
+        if self._get_sites().is_object_api(question.authority, question.target):
+            return document | self._explain_object(question, now_s)
+        site = self._get_sites().find(question.authority)
+        if site is None:
+            return document | {"site": None, "decision": _verdict("ERROR", "unknown-host")}
+        scheme = question.scheme if self.knows_schemes else b"http"
+        facts = RequestFacts(
+            method=question.method,
+            target=remove_dot_segments(question.target),
+            authority=question.authority,
+            key=site_key(
+                question.authority,
+                question.target,
+                site.rules.query,
+                scheme=scheme,
+                is_otherwise=question.method in CACHEABLE_METHODS
+                and asks_otherwise(question.fields, site.rules.asking),
+            ),
+            client_address=question.client_address,
+            scheme=scheme,
+        )
+        fields = site.rules.without_password(question.fields)
+        request = site.ask(facts, fields)
+        found, plan = site.look(request)
+        plan = site.lender.offer(request, plan) or plan
+        try:
+            verdict = self._judge(site, facts, question.fields, request, plan)
+            needs_origin = verdict["cache_status"] in _FORWARDED and "status" not in verdict
+            return (
+                document
+                | {"site": _describe_site(site, facts, question.fields, found)}
+                | {"key": _describe_key(site, facts, request, found)}
+                | {"stored": _describe_stored(found, now_s)}
+                | {"freshness": _describe_freshness(site, found, now_s)}
+                | {"decision": verdict}
+                | {"overload": site.line.explain(facts, question.fields) if needs_origin else None}
+                | {
+                    "request_headers": [
+                        [_text(name), _text(value)] for name, value in question.fields
+                    ]
+                }
+                | {"advice": self._advise(facts, request, found)}
+                | self._describe_state(request, found)
+            )
+        finally:
+            if found is not None:
+                found.release()
+
+    def _judge(
+        self,
+        site: SiteHandler,
+        facts: RequestFacts,
+        fields: Fields,
+        request: CacheRequest,
+        plan: Plan,
+    ) -> dict[str, Any]:
+        """What a request would get, asked in the order of neuro.proxy.router and site."""
+        if facts.method in (b"CONNECT", b"TRACE"):
+            return _verdict("ERROR", "method")
+        denial = site.rules.may_ask(facts)
+        denial = denial or site.rules.find_denial(facts, fields, self._clock.wall_s())
+        is_bypassed = site.rules.bypasses(facts, site.rules.without_password(fields))
+        if is_bypassed or not isinstance(plan, Serve):
+            denial = denial or site.rules.refuse_named(facts, fields, is_miss=True)
+        if denial is not None:
+            word = "ERROR" if denial.text else "BYPASS"
+            return _verdict(word, denial.reason) | {"status": denial.status}
+        if is_bypassed:
+            return _verdict("BYPASS", "rule")
+        if isinstance(plan, Serve):
+            verdict = _verdict(WORDS[plan.outcome].decode("ascii"), plan.reason)
+            refresh = "a request triggers a background revalidation" if plan.refresh else None
+            return verdict | {"status": plan.reply.status, "then": refresh}
+        if isinstance(plan, Refuse):
+            return _verdict("ERROR", plan.reason) | {"status": plan.status}
+        if isinstance(plan, PassThrough):
+            return _verdict("BYPASS", plan.reason)
+        is_joined = plan.may_collapse and self._flights.waiting(request.flight_key) is not None
+        word = "REVALIDATE" if isinstance(plan, Revalidate) else "MISS"
+        verdict = _verdict("COLLAPSED" if is_joined else word, plan.reason)
+        return verdict | {"forward": plan.forward.decode("ascii"), "then": _describe_fetch(plan)}
+
+    def _advise(
+        self, facts: RequestFacts, request: CacheRequest, found: Found | None
+    ) -> dict[str, Any] | None:
+        path, advice = _text(path_of(facts.target)), None
+        judged = [event for event in self._shelf.decisions.of(request.key) if event.word in _JUDGED]
+        if found is not None and not found.stored.meta.is_marker:
+            advice = advise_on_stored(path, found.stored)
+        elif judged:
+            unkeyed = [_text(name) for name in sorted(request.unkeyed)]
+            advice = advise_on_refusal(path, judged[-1].reason, judged[-1].status, unkeyed)
+        return None if advice is None else advice._asdict()
+
+    def _describe_state(self, request: CacheRequest, found: Found | None) -> dict[str, Any]:
+        key, flight_key = request.key, request.flight_key
+        events = self._shelf.decisions.of(key)
+        judged = [event for event in events if event.word in _JUDGED]
+        filled = [event for event in events if event.word == "STORED"]
+        stored = None if found is None or found.stored.meta.is_marker else found.stored
+        tags = () if stored is None else stored.meta.tags
+        peers = None
+        if self.find_peers is not None:
+            peers = list(self.find_peers(key))
+        return {
+            "filled_from": filled[-1].origin if filled and stored is not None else None,
+            "storability": _describe_event(judged[-1]) if judged else None,
+            "purge": {
+                "is_soft_purged": stored is not None and bool(stored.flags & SOFT_PURGED),
+                "recent": [
+                    {"at": purge.at_s, "soft": purge.is_soft, "by": purge.actor}
+                    for purge in self._shelf.purges_of_late
+                    if purge.matches(key, tags)
+                ],
+            },
+            "uncacheable_for_s": self._flights.uncacheable_for_ms(flight_key) / 1_000,
+            "fetch": {
+                "is_fetching": self._flights.waiting(flight_key) is not None,
+                "waiting": self._flights.waiting(flight_key) or 0,
+                "filling": self._shelf.run_count(key),
+            },
+            "holders": {"this_node": stored is not None, "peers": peers},
+            "events": [_describe_event(event) for event in events],
+        }
+
+    def _explain_object(self, question: Question, now_s: int) -> dict[str, Any]:
+        request = CacheRequest(question.method, object_key(question.target), Fields())
+        found = self._shelf.find(request)
+        try:
+            is_there = found is not None and found.stored.is_fresh(now_s)
+            return {
+                "site": None,
+                "key": {"primary": _text(request.key), "made_of": "the path after /cache/"},
+                "stored": _describe_stored(found, now_s),
+                "decision": _verdict("OBJECT", "object-api") | {"status": 200 if is_there else 404},
+                **self._describe_state(request, found),
+            }
+        finally:
+            if found is not None:
+                found.release()
+
+
+def _text(data: bytes) -> str:
+    return data.decode("latin-1")
+
+
+def _verdict(word: str, reason: str) -> dict[str, Any]:
+    rule = rule_of(reason)
+    return {
+        "cache_status": word,
+        "reason": rule.word,
+        "source": rule.source,
+        "explanation": rule.text,
+    }
+
+
+def _describe_event(event: Decision) -> dict[str, Any]:
+    rule = rule_of(event.reason)
+    return {
+        "at_ms": event.at_ms,
+        "cache_status": event.word,
+        "reason": event.reason,
+        "source": rule.source,
+        "explanation": rule.text,
+        "status": event.status or None,
+        "origin": event.origin or None,
+    }
+
+
+def _describe_fetch(plan: Fetch | Revalidate) -> str:
+    names = ("if-none-match", "if-modified-since", "range", "if-range")
+    sent = [name for name in names if name.encode("ascii") in plan.fields]
+    conditions = f" with {', '.join(sent)}" if sent else ""
+    others = "are collapsed" if plan.may_collapse else "are not collapsed"
+    return f"the request is sent to the origin{conditions}; concurrent requests {others}"
+
+
+def _describe_site(
+    site: SiteHandler, facts: RequestFacts, fields: Fields, found: Found | None
+) -> dict[str, Any]:
+    rules = site.rules
+    stored = None if found is None or found.stored.meta.is_marker else found.stored
+    path = path_of(facts.target)
+    return {
+        "title": rules.title,
+        "hosts": list(rules.hosts),
+        "origin_target": _text(rules.origin_target(facts, is_cached=True)),
+        "rules": rules.name_matches(path, normal_path(path), fields, stored),
+    }
+
+
+def _describe_key(
+    site: SiteHandler, facts: RequestFacts, request: CacheRequest, found: Found | None
+) -> dict[str, Any]:
+    parameters = site.rules.query.account(facts.target)
+    marker = None if found is None else found.marker
+    stored = None if found is None else found.stored
+    names = marker.meta.vary_names if marker is not None else ()
+    if stored is not None and not stored.meta.is_marker:
+        names = stored.meta.vary_names
+    ours = dict.fromkeys(site.policy.selecting_names, "site.key")
+    if is_otherwise(request.key):
+        ours |= dict.fromkeys(site.policy.asking_names, "implicit Vary")
+    values = selecting_values(names, request.fields)
+    return {
+        "primary": _text(request.key),
+        "has_implicit_vary": is_otherwise(request.key),
+        "parameters_kept": [_text(part) for part, is_kept in parameters if is_kept],
+        "parameters_dropped": [_text(part) for part, is_kept in parameters if not is_kept],
+        "selected_by": [
+            {
+                "name": _text(name),
+                "value": None if value is None else _text(value),
+                "because": ours.get(name, "Vary"),
+            }
+            for name, value in zip(names, values, strict=True)
+        ],
+        "variants_known": len(marker.meta.variants) if marker is not None else 0,
+        "unkeyed": [_text(name) for name in sorted(request.unkeyed.difference(names))],
+    }
+
+
+def _describe_stored(found: Found | None, now_s: int) -> dict[str, Any] | None:
+    if found is None or found.stored.meta.is_marker:
+        return None
+    stored: StoredResponse = found.stored
+    meta = stored.meta
+    return {
+        "key": _text(stored.key),
+        "is_variant": not stored.key.startswith((*SITE_PREFIXES, OBJECT_PREFIX)),
+        "is_filling": found.is_filling,
+        "status": stored.status,
+        "bytes": stored.body_length,
+        "part_of": meta.complete_length or None,
+        "age_s": stored.age_s(now_s),
+        "filled_at": meta.response_time_s,
+        "content_hash": meta.content_hash.hex() or None,
+        "validators": {
+            name: _text(stored.fields.get(name.encode("ascii")) or b"") or None
+            for name in ("etag", "last-modified")
+        },
+        "tags": [_text(tag) for tag in meta.tags],
+        "groups": [_text(group) for group in meta.groups],
+        "flags": [text for bit, text in _FLAGS if stored.flags & bit],
+        "headers": [[_text(name), _text(value)] for name, value in stored.fields],
+        "cache_control": {
+            name: _text(value)
+            for name in ("cache-control", "cdn-cache-control", "expires", "vary")
+            if (value := stored.fields.combined(name.encode("ascii"))) is not None
+        },
+    }
+
+
+def _describe_freshness(
+    site: SiteHandler, found: Found | None, now_s: int
+) -> dict[str, Any] | None:
+    if found is None or found.stored.meta.is_marker:
+        return None
+    stored = found.stored
+    lines = account_age(stored, now_s) + account_lifetime(stored, now_s, site.policy)
+    return {
+        "is_fresh": stored.is_fresh(now_s) and not stored.meta.must_validate,
+        "lines": [line._asdict() for line in lines],
+    }

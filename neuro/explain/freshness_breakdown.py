@@ -1,0 +1,106 @@
+"""The arithmetic of a stored response's age and lifetime, line by line, for people.
+
+Owns the lines. Every sum is one that neuro.http.caching.freshness made when the response was stored
+or neuro.cache.messages makes now; here they are only taken apart again, and a test holds the parts
+against the wholes. Age fields are not stored, so the value that came is derived where it decided.
+
+Source: RFC 9111 sections 4.2, 4.2.1 and 4.2.3; RFC 5861.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from neuro.cache.shareability import RULE_FIELD
+from neuro.http.caching.freshness import BY_REQUESTS, single_date_s
+
+if TYPE_CHECKING:
+    from neuro.cache.cache_policy import SharedCachePolicy
+    from neuro.cache.messages import StoredResponse
+
+_APPARENT: Final = "max(0, response_time - date)"
+_CLOCKS: Final = "ignored as clock skew: the origin's clock is this far behind this node's"
+_CORRECTED: Final = "age_value + response_delay"
+_LARGER: Final = f"max(apparent_age, {_CORRECTED})"
+_MAKING: Final = "counted from arrival, because the origin took at least half of the TTL to respond"
+
+
+class Line(NamedTuple):
+    """One term: seconds (None: unknown), and how it came about."""
+
+    name: str
+    value_s: int | None
+    how: str
+
+
+def account_age(stored: StoredResponse, now_s: int) -> list[Line]:
+    """How old the response is: the last line is its current age."""
+    meta = stored.meta
+    received_s = meta.response_time_s
+    if stored.born_s > received_s:
+        # A validation moved its birth and nothing else: the terms of that exchange are not kept.
+        return [
+            Line(
+                "born", stored.born_s, "time of the last revalidation, minus the age at that time"
+            ),
+            Line("current_age", stored.age_s(now_s), "now - born"),
+        ]
+    initial_s = received_s - stored.born_s
+    delay_s = max(0, received_s - meta.request_time_s)
+    date_s = single_date_s(stored.fields, b"date", received_s)
+    apparent_s = 0 if date_s is None else max(0, received_s - date_s)
+    is_apart = apparent_s > initial_s
+    rule = _CORRECTED if is_apart else _LARGER
+    age_value: int | None
+    if initial_s < delay_s or (initial_s, apparent_s) == (0, 1):
+        age_value, how, rule, is_apart = 0, "no Age header: the response is new", _MAKING, False
+    elif initial_s != apparent_s:
+        age_value, how = initial_s - delay_s, "the Age header, or 0 if there was none"
+    else:
+        age_value, how = (
+            None,
+            f"the Age header; it did not affect the result (at most {initial_s - delay_s})",
+        )
+    return [
+        Line("date", date_s, "the Date header"),
+        Line("apparent_age", apparent_s, _CLOCKS if is_apart else _APPARENT),
+        Line("response_delay", delay_s, "response_time - request_time"),
+        Line("age_value", age_value, how),
+        Line("corrected_initial_age", initial_s, rule),
+        Line("resident_time", now_s - received_s, "now - response_time"),
+        Line("current_age", stored.age_s(now_s), "corrected_initial_age + resident_time"),
+    ]
+
+
+def account_lifetime(stored: StoredResponse, now_s: int, policy: SharedCachePolicy) -> list[Line]:
+    """For how long it is fresh, and for how long it may be used stale."""
+    meta = stored.meta
+    is_ruled = RULE_FIELD.decode("ascii") in meta.freshness_source
+    source = "a TTL rule of the site" if is_ruled else meta.freshness_source
+    if source == BY_REQUESTS:  # This value is stored with objects, so it is reworded only here.
+        source = "heuristic, adapted to the request rate"
+    lines = [
+        Line("freshness_lifetime", stored.expires_s - stored.born_s, source),
+        Line(
+            "expires",
+            stored.expires_s,
+            "response_time - corrected_initial_age + freshness_lifetime",
+        ),
+        Line("ttl", stored.ttl_s(now_s), "freshness_lifetime - current_age"),
+    ]
+    if not meta.may_serve_stale:
+        return [*lines, Line("stale_until", None, "the origin forbids serving it stale")]
+    windows = (
+        ("stale_while_revalidate_until", stored.stale_while_revalidate_s, "RFC 5861 section 3"),
+        ("stale_if_error_until", stored.stale_if_error_s, "RFC 5861 section 4"),
+        (
+            "stale_when_disconnected_until",
+            policy.stale_when_disconnected_s,
+            "RFC 9111 section 4.2.4",
+        ),
+    )
+    return lines + [
+        Line(name, stored.expires_s + window_s, f"expires + {window_s}, {source}")
+        for name, window_s, source in windows
+        if window_s
+    ]

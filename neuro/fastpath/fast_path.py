@@ -1,0 +1,233 @@
+"""The engine's errands as the event loop has to do with them: questions, hand-overs, reports.
+
+Owns which of the engine's events goes to whom, the era of what it was taught, and the check of its
+work. Never a miss itself: one that is handed over goes the way of all others (neuro.proxy), and
+finds its fetch under way when it comes to ask the origin.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import logging
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from neuro import native
+from neuro.cache import WORDS, Outcome
+from neuro.engine.abi_constants import News, Verb, Word
+from neuro.fastpath.request_templates import PYTHONS, Way, find_route
+from neuro.fastpath.response_templates import Question, find_verdict
+from neuro.fastpath.shadow_check import FORWARDS, STORED_DIFFERS, Report, find_difference
+from neuro.fastpath.suspensions import SUSPENSION_S, Scope, Suspensions
+from neuro.http.headers import Fields
+from neuro.proxy.session import ClientExchange
+from neuro.telemetry.spans import is_tracing
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.engine.background_tasks import Background
+    from neuro.native import NewsEvent, RequestEvent
+    from neuro.proxy.collapsed_requests import Flights
+    from neuro.proxy.origin_cost import Costs
+    from neuro.proxy.router import EdgeHandler
+    from neuro.proxy.site_handler import SiteHandler
+    from neuro.upstream.exchange import Exchanges
+
+_log = logging.getLogger("neuro.edge")
+
+GROUP_POLL_S: Final = 0.2
+"""How soon the engine learns that other nodes own other keys."""
+_SUBJECT_AT: Final = 8  # behind the era
+_SERVER_ERRORS: Final = 500
+_US_PER_MS: Final = 1_000
+
+
+class Errands:
+    """Of one engine. `find_nodes`: those that share content, this one first; None: ask Python."""
+
+    def __init__(
+        self,
+        exchanges: Exchanges,
+        flights: Flights,
+        handler: EdgeHandler,
+        *,
+        costs: Costs,
+        background: Background,
+        check_every: int,
+    ) -> None:
+        self._exchanges = exchanges
+        self._engine = exchanges.engine
+        self._flights = flights
+        self._handler = handler
+        self._costs = costs
+        self._background = background
+        self._check_every = check_every
+        self._era = 0
+        self._nodes: tuple[int, ...] | None = ()
+        self._timer: asyncio.TimerHandle | None = None
+        self._questions: deque[NewsEvent] = deque()
+        self._leads: dict[int, bytes] = {}  # flight keys, by request
+        self.find_nodes: Callable[[], tuple[int, ...] | None] | None = None
+        self.suspensions = Suspensions(self.begin_era)
+        self.question_count = self.check_count = self.difference_count = 0
+
+    def start(self) -> None:
+        """From now on the engine fetches by itself what it has been taught to."""
+        self._engine.say(Word.GO_ALONE, number=self._check_every)
+        if self.find_nodes is not None:
+            self._engine.say(Word.HOLDINGS, number=native.HOLDINGS_ADDRESS)
+            self._watch_group()
+
+    def stop(self) -> None:
+        """Idempotent."""
+        self._questions.clear()
+        self.suspensions.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def count_answered(self) -> int:
+        """Misses that Python has had no part in."""
+        return sum(pool.origin.stats()["alone"] for pool in self._exchanges.pools.values())
+
+    def begin_era(self) -> None:
+        """Sites or nodes have changed: all that the engine was taught is void."""
+        self._era = self._engine.say(Word.BEGIN_ERA)
+
+    def note_group(self) -> None:
+        """Looks whether other nodes own other keys by now."""
+        if self.find_nodes is not None and (nodes := self.find_nodes()) != self._nodes:
+            self._nodes = nodes
+            self.begin_era()
+
+    def take_news(self, event: NewsEvent) -> None:
+        """An event that is of no request."""
+        if event.news == News.QUESTION:
+            self._questions.append(event)
+            if len(self._questions) == 1:
+                asyncio.get_running_loop().call_soon(self._teach)
+        elif event.news == News.LANDED:
+            self._flights.note_landing(event.note, is_shared=event.number == 0)
+        else:
+            self._exchanges.take_news(event)
+
+    # ---------------------------------------------------------- hand-overs
+
+    def take_over(self, exchange: ClientExchange) -> None:
+        """A request has come with a fetch that is under way; `let_go` follows."""
+        facts = exchange.request
+        begun = self._exchanges.adopt(facts)
+        key = begun.flight_key
+        if key and self._flights.take_over(key, facts.request, begun.mark):
+            self._leads[facts.request] = key
+            exchange.keep = functools.partial(self._keep, facts.request)
+
+    def let_go(self, facts: RequestEvent) -> None:
+        """Its handler has ended, or will not run, with or without a use for the fetch."""
+        self._exchanges.drop_begun(facts.fetch)
+        if (key := self._leads.pop(facts.request, None)) is not None:
+            self._flights.share(key, facts.request)
+            self._flights.end_lead(key, facts.request)
+
+    def _keep(self, request: int, task: asyncio.Task[None]) -> None:
+        self._flights.note_left(request)
+        self._background.keep(task)
+
+    # ------------------------------------------------------------- reports
+
+    def take_report(self, facts: RequestEvent) -> str:
+        """Notes a miss that the engine has answered; gives its reason, for the access log."""
+        report = Report.from_bytes(facts.note)
+        reason = FORWARDS[report.forward] if report.is_stored else report.reason
+        site = self._handler.sites.find(facts.authority)
+        if site is not None and report.weight:
+            self._note(site, facts, report, reason)
+        if site is not None and report.is_checked and report.era == self._era:
+            self._check(site, facts, report)
+        return reason
+
+    def _note(self, site: SiteHandler, facts: RequestEvent, report: Report, reason: str) -> None:
+        """As a fetch of Python's own is noted on its way."""
+        key, status, is_kept = facts.key, report.origin_status, bool(report.is_stored)
+        pool = self._exchanges.pools[report.origin]
+        word = "FRESHENED" if report.outcome == Outcome.REVALIDATED else "STORED"
+        said = word if is_kept else "NOT-STORED"
+        site.decisions.note(key, said, report.reason, status, pool.settings.url)
+        site.decisions.note(key, WORDS[report.outcome].decode("ascii"), reason, report.status)
+        taken_ms = report.first_byte_us // _US_PER_MS
+        self._costs.note(key, taken_ms, is_kept=is_kept, count=report.weight)
+        self._costs.note_miss(key, status, is_kept=is_kept)
+        site.origins.note_alone(Fields.from_bytes(report.lines), report.weight)
+        if status < _SERVER_ERRORS and not facts.has_body:
+            pool.note_alone(facts, taken_ms / 1_000, report.weight)
+        if is_kept and site.lender.find_budget(key) is not None:
+            request = site.ask(facts, Fields(facts.fields))
+            site.lender.note_alone(request, report.weight, was_stale=reason == "stale")
+        if self._handler.note_answered is not None:
+            exchange = ClientExchange(self._engine, facts)
+            exchange.answered, exchange.reason = (report.status, report.outcome), reason
+            self._handler.note_answered(exchange)
+
+    def _check(self, site: SiteHandler, facts: RequestEvent, report: Report) -> None:
+        self.check_count += 1
+        try:
+            difference = find_difference(site, facts, report)
+        except Exception as error:  # noqa: BLE001  (what cannot be read again differs, too)
+            difference = repr(error)
+        if difference is None:
+            return
+        self.difference_count += 1
+        scope = Scope.of_request(site.rules.hosts, facts.method, facts.fields)
+        # A wrong stored response reaches other clients too, whichever request has fetched it.
+        is_whole_site = difference == STORED_DIFFERS
+        self.suspensions.add(scope.whole_site if is_whole_site else scope)
+        _log.error(
+            "fast path suspended after a shadow check mismatch",
+            extra={
+                "mismatch": difference,
+                "site": site.rules.title,
+                "scope": "site" if is_whole_site else "request-shape",
+                "duration_s": SUSPENSION_S,
+                "method": facts.method,
+                "header_names": b",".join(sorted(scope.header_names)),
+                "status": report.origin_status,
+                "reason": report.reason,
+                "fix": "this is a bug in NeuroCache; please report it with this log record",
+            },
+        )
+
+    # ----------------------------------------------------------- questions
+
+    def _teach(self) -> None:
+        """One in each turn of the loop: clients can make up any number of them."""
+        if not self._questions:
+            return
+        event = self._questions.popleft()
+        if self._questions:
+            asyncio.get_running_loop().call_soon(self._teach)
+        said = event.note + self._answer(event.note)
+        self._engine.command(event.fetch, Verb.TEACH, len(event.note), said)
+
+    def _answer(self, note: bytes) -> bytes:
+        self.question_count += 1
+        self.note_group()  # a node that has just begun was alone at the last look
+        subject, question = note[_SUBJECT_AT : _SUBJECT_AT + 1], note[_SUBJECT_AT + 1 :]
+        try:
+            asked = Way.from_bytes(question) if subject == b"r" else Question.from_bytes(question)
+            site = self._handler.sites.find(asked.kind.authority)
+            if site is None or self._nodes is None or is_tracing():
+                return PYTHONS
+            if isinstance(asked, Way):
+                scope = Scope.of_request(site.rules.hosts, asked.kind.method, asked.lines)
+                if self.suspensions.covers(scope):
+                    return PYTHONS
+                return find_route(site, asked, self._nodes)
+            return find_verdict(site, asked)
+        except Exception:  # noqa: BLE001  (requests wait for an answer, whatever it is)
+            _log.exception("fast path upcall failed")
+            return PYTHONS
+
+    def _watch_group(self) -> None:
+        self.note_group()
+        self._timer = asyncio.get_running_loop().call_later(GROUP_POLL_S, self._watch_group)

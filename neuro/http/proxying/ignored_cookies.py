@@ -1,0 +1,138 @@
+"""The cookies of a request, and which of them say nothing about whom a page is for.
+
+Owns one table: scripts that measure visits, banners that ask for consent, and what keeps a client
+at its server put cookies into every browser, and no page differs by them. Any other cookie may mean
+a person, whatever its name; a list of names that do would never be complete. Never decides what
+becomes of a response (neuro.cache.shareability).
+
+The engine has the same table, as a site's list: zig/src/bridge/cookies.zig.
+Source: the names that each product's own documentation gives.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from neuro.http.proxying.name_patterns import NamePatterns
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from neuro.http.headers import Fields
+
+# A `*` at the end stands for any ending. What stands before it must be a name that no application
+# gives to a login: frameworks make theirs of the application's name (`_shop_session`).
+_VISITS: Final = (
+    # Google Analytics, Tag Manager and Ads
+    b"_ga _ga_* _gid _gat _gat_* _gac_* _gcl_au _gcl_aw _gcl_dc _gcl_gb _gcl_gs _gcl_ls _dc_gtm_* "
+    b"__utma __utmb __utmc __utmt __utmv __utmx __utmz __gads __gpi __eoi FPAU FPID FPLC "
+    # Matomo, Piwik PRO, Yandex Metrica, Snowplow, Adobe Analytics
+    b"_pk_* stg_traffic_source_priority stg_last_interaction stg_returning_visitor "
+    b"stg_externalReferrer _ym_d _ym_isad _ym_uid _ym_visorc _sp_id.* _sp_ses.* AMCV_* AMCVS_* "
+    b"s_cc s_ecid s_fid s_sq s_vi "
+    # records of clicks and times: Hotjar, Clarity, Heap, FullStory, Dynatrace, Datadog
+    b"_hjSession_* _hjSessionUser_* _hjFirstSeen _hjIncludedInSessionSample* "
+    b"_hjAbsoluteSessionInProgress _hjTLDTest _hjid _clck _clsk _hp2_id.* _hp2_ses_props.* fs_lua "
+    b"fs_uid dtCookie dtPC dtSa rxVisitor rxvt _dd_s "
+    # Segment, Amplitude, PostHog, Chartbeat, Parse.ly, HubSpot, Marketo, Klaviyo, WooCommerce
+    b"ajs_anonymous_id ajs_user_id ajs_group_id AMP_* ph_phc_* _cb _cb_ls _cb_svref _chartbeat2 "
+    b"_parsely_session _parsely_visitor __hssc __hssrc __hstc hubspotutk _mkto_trk __kla_id tk_ai "
+    b"tk_lr tk_or tk_qs tk_r3d sbjs_current sbjs_current_add sbjs_first sbjs_first_add "
+    b"sbjs_migrations sbjs_session sbjs_udata "
+    # advertisers
+    b"_fbc _fbp _ttp _tt_enable_cookie ttcsid ttcsid_* _uetsid _uetvid _uetmsclkid _pin_unauth "
+    b"_epik _derived_epik _scid _scid_r _sctr _rdt_uuid _twclid li_fat_id cto_bundle __qca "
+).split()
+_CONSENT: Final = (
+    b"CookieConsent CookieConsentBulkSetting-* cookieconsent_* cookie_consent cookie-consent "
+    b"OptanonAlertBoxClosed OptanonConsent eupubconsent* euconsent* usprivacy cookielawinfo-* "
+    b"CookieLawInfoConsent viewed_cookie_policy cookieyes-consent cmplz_* borlabs-cookie "
+    b"borlabs-cookie-* cookie_notice_accepted hu-consent moove_gdpr_popup cc_cookie didomi_token "
+    b"_iub_cs-* axeptio_* tarteaucitron CookieScriptConsent cmapi_cookie_privacy cmapi_gtm_bl "
+    b"notice_behavior notice_gdpr_prefs notice_preferences klaro real_cookie_banner* "
+    b"cookie-agreed cookie-agreed-* mtm_consent* mtm_cookie_consent wordpress_test_cookie "
+).split()
+_ON_THE_WAY: Final = (
+    # load balancers; AWS writes the cookies of its login beside them (`AWSELBAuthSessionCookie-0`)
+    b"AWSALB AWSALBCORS AWSALBTG AWSALBTGCORS AWSELB AWSELBCORS ARRAffinity ARRAffinitySameSite "
+    b"ApplicationGatewayAffinity ApplicationGatewayAffinityCORS BIGipServer* GCLB SERVERID "
+    # what tells browsers from robots
+    b"__cf_bm __cflb __cfruid _cfuvid cf_clearance _abck ak_bmsc bm_lso bm_mi bm_s bm_so bm_ss "
+    b"bm_sv bm_sz incap_ses_* nlbi_* visid_incap_* datadome aws-waf-token "
+).split()
+_NO_COOKIE: Final = re.compile(rb"[^\x21\x23-\x2b\x2d-\x3a\x3c-\x5b\x5d-\x7e]")
+"""A letter that no cookie has (RFC 6265 section 4.1.1)."""
+
+
+OWN_COOKIES: Final = b"neurocache_"
+"""With it the names of this program's own cookies begin: the dashboard's, which browsers send to
+every port of its host (RFC 6265 section 8.5). No origin sees them, so no page differs by them."""
+
+
+class HarmlessCookies:
+    """The names that say nothing about a person: the table's, and those that an operator adds."""
+
+    __slots__ = ("_beginnings", "_names", "_wildcards", "patterns")
+
+    def __init__(self, more: Iterable[bytes] = ()) -> None:
+        wanted = {*_VISITS, *_CONSENT, *_ON_THE_WAY, OWN_COOKIES + b"*", *more}
+        wildcards = sorted(name for name in wanted if b"*" in name[:-1])
+        wanted.difference_update(wildcards)
+        self._wildcards = NamePatterns(wildcards)
+        beginnings = {name[:-1] for name in wanted if name.endswith(b"*")}
+        # None that another one covers, so that the engine finds a name by one look.
+        self._beginnings = tuple(
+            start
+            for start in beginnings
+            if not any(start != other and start.startswith(other) for other in beginnings)
+        )
+        self._names = frozenset(
+            name
+            for name in wanted
+            if not name.endswith(b"*") and not name.startswith(self._beginnings)
+        )
+        sortable = [(start, b"*") for start in self._beginnings]
+        sortable += [(name, b"") for name in self._names]
+        self.patterns = (*(name + end for name, end in sorted(sortable)), *wildcards)
+        """Names and prefixes, sorted without their stars, then the patterns with an inner `*`."""
+
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, bytes) and (
+            name in self._names or name.startswith(self._beginnings) or name in self._wildcards
+        )
+
+    def are_all_of(self, fields: Fields) -> bool:
+        """Whether no cookie of a request may mean a person."""
+        return all(self._is_one(part) for part in _parts_of(fields))
+
+    def _is_one(self, part: bytes) -> bool:
+        name, _, value = part.partition(b"=")
+        return not part or (name in self and not _hides_cookie(value))
+
+
+def without_own_cookies(fields: Fields) -> Fields:
+    """The fields of a request as anybody else may see them."""
+    lines = fields.get_all(b"cookie")
+    if not any(OWN_COOKIES in line for line in lines):
+        return fields
+    parts = [part for part in _parts_of(fields) if not part.startswith(OWN_COOKIES)]
+    return fields.replace(b"Cookie", b"; ".join(parts)) if parts else fields.without(b"cookie")
+
+
+def cookies_of(fields: Fields) -> list[tuple[bytes, bytes]]:
+    """Name and value of every cookie of a request, in order. Source: RFC 6265 section 5.4."""
+    pairs = [part.partition(b"=") for part in _parts_of(fields)]
+    return [(name, value) for name, _, value in pairs if name]
+
+
+def _parts_of(fields: Fields) -> list[bytes]:
+    lines = fields.get_all(b"cookie")
+    return [part.strip(b" \t") for line in lines for part in line.split(b";")]
+
+
+def _hides_cookie(value: bytes) -> bool:
+    """Whether some servers find another cookie in a value, and a login in it: where a `=` stands
+    behind a letter that no cookie has."""
+    odd = _NO_COOKIE.search(value)
+    return odd is not None and value.find(b"=", odd.end()) >= 0

@@ -1,0 +1,166 @@
+"""A listener of the event loop that strangers cannot fill with silence.
+
+Owns accepting, and connections until TLS stands; whoever gives the protocol bounds those behind it.
+asyncio's own server takes all that wait in one turn and counts nobody before the handshake is over,
+so that clients who say nothing take every file of the process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from typing import TYPE_CHECKING, Final
+
+from neuro.fd_limits import share_files
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Awaitable, Callable, Mapping
+
+    SideDoor = Callable[[socket.socket], Awaitable[None]]
+
+ACCEPTS_PER_TURN: Final = 16
+"""Between two turns those who are too many can be sent away."""
+ENTERING_MAX: Final = 1_024
+"""Handshakes at a time; for a further one the oldest ends, once it has had its time."""
+PATIENCE_S: Final = 0.5
+"""Many clients may come at once, as after a restart: until then the others wait in the kernel."""
+HANDSHAKE_S: Final = 10.0
+PAUSE_S: Final = 0.05
+
+
+def bind_listener(host: str, port: int) -> socket.socket:
+    """A socket for a `Door`, which listens later; the kernel chooses the port for 0.
+
+    Of a name's addresses one of IPv4 is taken, where there is one.
+
+    Raises:
+        OSError: the address is taken, or not ours; nobody knows the name.
+    """
+    found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    family, _, _, _, address = min(found, key=lambda each: each[0] != socket.AF_INET)
+    listener = socket.socket(family)
+    try:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if listener.family == socket.AF_INET6:
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        listener.bind(address)
+    except OSError:
+        listener.close()
+        raise
+    return listener
+
+
+class Door:
+    """Lets clients in from `open` to `close`, which closes the listener as well.
+
+    Who begins with a byte that is in `side_doors` is served by that: in the doorway, in clear.
+    """
+
+    def __init__(
+        self,
+        listener: socket.socket,
+        make_protocol: Callable[[], asyncio.Protocol],
+        *,
+        backlog: int,
+        tls: ssl.SSLContext | None,
+        handshake_s: float = HANDSHAKE_S,
+        side_doors: Mapping[bytes, SideDoor] | None = None,
+    ) -> None:
+        self._side_doors = side_doors
+        self._listener = listener
+        self._make_protocol = make_protocol
+        self._backlog = backlog
+        self._tls = tls
+        self._handshake_s = handshake_s if tls is not None else None
+        self._entering: dict[asyncio.Task[None], float] = {}  # since when
+        self._pause: asyncio.TimerHandle | None = None
+        self._loop = asyncio.get_running_loop()
+        listener.setblocking(False)
+
+    @property
+    def address(self) -> tuple[str, int]:
+        """Where it listens."""
+        host, port = self._listener.getsockname()[:2]
+        return host, port
+
+    def open(self) -> None:
+        """Begins to accept.
+
+        Raises:
+            OSError: somebody else listens there by now.
+        """
+        self._listener.listen(self._backlog)
+        self._loop.add_reader(self._listener, self._accept)
+
+    def close(self) -> None:
+        """Lets nobody in any more, those in the doorway included. Idempotent."""
+        if self._listener.fileno() < 0:
+            return
+        self._loop.remove_reader(self._listener)
+        if self._pause is not None:
+            self._pause.cancel()
+        self._listener.close()
+        for task in self._entering:
+            task.cancel()
+
+    def _accept(self) -> None:
+        for _ in range(ACCEPTS_PER_TURN):
+            if not self._has_room():
+                self._rest()
+                return
+            try:
+                client, _ = self._listener.accept()
+            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+                return
+            except OSError:  # no file is left; the listener would stay readable
+                self._rest()
+                return
+            client.setblocking(False)
+            task = self._loop.create_task(self._enter(client))
+            self._entering[task] = self._loop.time()
+            task.add_done_callback(self._has_entered)
+
+    def _has_room(self) -> bool:
+        if self._tls is None or len(self._entering) < share_files(ENTERING_MAX, 64):
+            return True
+        oldest, since_s = next(iter(self._entering.items()))
+        if self._loop.time() - since_s < PATIENCE_S:
+            return False
+        del self._entering[oldest]
+        oldest.cancel()
+        return True
+
+    def _rest(self) -> None:
+        self._loop.remove_reader(self._listener)
+        self._pause = self._loop.call_later(PAUSE_S, self.open)
+
+    def _has_entered(self, task: asyncio.Task[None]) -> None:
+        self._entering.pop(task, None)
+
+    async def _enter(self, client: socket.socket) -> None:
+        try:
+            if self._side_doors and (side := self._side_doors.get(await self._peek(client))):
+                with client:
+                    return await side(client)
+            await self._loop.connect_accepted_socket(
+                self._make_protocol,
+                client,
+                ssl=self._tls,
+                ssl_handshake_timeout=self._handshake_s,
+            )
+        except BaseException as error:
+            client.close()
+            if not isinstance(error, OSError):  # of TLS, or the client has left
+                raise
+
+    async def _peek(self, client: socket.socket) -> bytes:
+        """The first byte, which stays where it is."""
+        has_spoken = asyncio.Event()
+        self._loop.add_reader(client, has_spoken.set)
+        try:
+            async with asyncio.timeout(self._handshake_s):
+                await has_spoken.wait()
+        finally:
+            self._loop.remove_reader(client)
+        return client.recv(1, socket.MSG_PEEK)

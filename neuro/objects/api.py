@@ -1,0 +1,505 @@
+"""The object API below /cache/: PUT, GET, HEAD and DELETE of objects that have no origin.
+
+Owns: who may write, preconditions, which fields of a PUT are kept. Never: file names (a key is only
+hashed and compared), expiry by guessing (an object without max-age stays until it is replaced,
+deleted or evicted). Fresh GET and HEAD never come here: the engine answers them.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import logging
+import mimetypes
+from typing import TYPE_CHECKING, Final
+
+from neuro.cache import Outcome
+from neuro.cache.cached_response import build_reply
+from neuro.cache.entry_meta import EntryMeta
+from neuro.cache.messages import AUTHORIZED_OK, TIME_MAX_S, CacheRequest, StoredResponse
+from neuro.cache.purge_rule import PurgeInvalid
+from neuro.cluster.metadata.directory_api import PurgeRefused, PurgeUncertain
+from neuro.errors import ObjectTooLarge, SlabFull
+from neuro.http.bearer import Tokens
+from neuro.http.caching.cache_control import parse_cache_control
+from neuro.http.caching.cache_status import CacheStatus
+from neuro.http.caching.freshness import explicit_lifetime_s
+from neuro.http.caching.validation import stored_etag, strongly_equal, weakly_equal
+from neuro.http.dates import format_date
+from neuro.http.headers import Fields, split_list
+from neuro.http.host import is_direct
+from neuro.http.proxying.forwarding import is_client_claim
+from neuro.proxy.passthrough import relay_entry
+from neuro.proxy.response_sender import answer_reply
+from neuro.proxy.synthetic_responses import answer_text, text_fields
+from neuro.storage import ObjectHead
+from neuro.storage.head import SECONDS_MAX as TIME_NEVER
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from neuro.clock import Clock
+    from neuro.engine.settings import ObjectApiSettings
+    from neuro.http.headers import FieldLine
+    from neuro.native import Fill, Object
+    from neuro.objects.replication import ObjectGroup
+    from neuro.proxy.session import ClientExchange
+    from neuro.storage import ObjectStore
+
+_log = logging.getLogger("neuro.edge")
+
+ALLOW: Final = b"GET, HEAD, PUT, DELETE, OPTIONS"
+
+KEPT_FIELDS: Final = (
+    b"Content-Type",
+    b"Content-Encoding",
+    b"Content-Language",
+    b"Content-Disposition",
+    b"Cache-Control",
+    b"Link",
+)
+"""What of a PUT comes back with GET. Not Set-Cookie, not CORS or framing fields: an object must not
+be able to speak for the host it is served from."""
+
+_SITES_REFUSAL: Final = (
+    "Write denied: this node serves a site, so writes require `Authorization: Bearer TOKEN`. The "
+    "token is in the file `token` in the data directory, or in the file given by `--token-file "
+    "FILE`. To allow local writes without a token, start the node with `--local-writes`"
+)
+_FAR_REFUSAL: Final = (
+    "Write denied: without a token, writes are accepted only directly from the node's own host, "
+    "addressed to `localhost` or an IP address. To allow remote writes, start the node with "
+    "`--token-file FILE`"
+)
+_FORM: Final = b"application/x-www-form-urlencoded"
+_TYPES: Final = mimetypes.MimeTypes(filenames=())  # its own table: the same on every machine
+MEMORY_BYTES_MAX: Final = 262_144
+"""A body up to this length waits in memory."""
+
+_SPOOL_KEY: Final = b"spool:"  # no client can ask for it: keys start with http://, cache: or vary:
+
+
+class ObjectApi:
+    """Handler for /cache/ on hosts that have no site or are listed in `objects.hosts`."""
+
+    def __init__(self, store: ObjectStore, settings: ObjectApiSettings, clock: Clock) -> None:
+        self._store = store
+        self._settings = settings
+        given = () if settings.token is None else (settings.token,)
+        self._tokens = Tokens(own=settings.own_token, given=given)
+        self._clock = clock
+        self.group: ObjectGroup | None = None
+        self.serves_sites = False  # as the configuration in force says
+
+    async def handle(self, exchange: ClientExchange) -> None:
+        """Answers one request."""
+        method = exchange.request.method
+        if method in (b"GET", b"HEAD"):
+            await self._read(exchange)
+        elif method == b"OPTIONS":
+            lines = [(b"Allow", ALLOW)]
+            fields = text_fields(self._clock.wall_s(), CacheStatus(), lines)
+            exchange.start(204, fields, length=None, outcome=Outcome.OBJECT_API)
+        elif method not in (b"PUT", b"DELETE"):
+            self._say(
+                exchange, 405, "Method not allowed: use GET, HEAD, PUT or DELETE", (b"Allow", ALLOW)
+            )
+        elif self._may_write(exchange):
+            if method == b"PUT":
+                await self._put(exchange)
+            else:
+                await self._delete(exchange)
+
+    # -------------------------------------------------------------- reading
+
+    async def _read(self, exchange: ClientExchange) -> None:
+        found = self._find(exchange.request.key)
+        if found is None:
+            await self._read_elsewhere(exchange)
+            return
+        try:
+            if not await self._store.transfers.is_sound(found):
+                await self._read_elsewhere(exchange)
+                return
+            if not self._holds_preconditions(exchange, found.etag):
+                return
+            stored = StoredResponse.from_object(found)
+            request = CacheRequest(exchange.request.method, stored.key, exchange.fields)
+            reply = build_reply(request, stored, self._clock.wall_s(), CacheStatus(is_hit=True))
+            answer_reply(exchange, reply, found.handle, outcome=Outcome.OBJECT_API)
+        finally:
+            found.release()
+
+    async def _read_elsewhere(self, exchange: ClientExchange) -> None:
+        """Answers with an object that another node has."""
+        entry = None if self.group is None else await self.group.find(exchange.request)
+        if entry is None:
+            self._say(exchange, 404, "No object is stored under this key")
+            return
+        stored = entry.entry.stored
+        try:
+            if not self._holds_preconditions(exchange, stored_etag(stored.fields)):
+                return
+            request = CacheRequest(exchange.request.method, stored.key, exchange.fields)
+            status = CacheStatus(forward=b"uri-miss", detail=b"peer-%d" % entry.node)
+            reply = build_reply(request, stored, self._clock.wall_s(), status)
+            exchange.reason = f"peer-{entry.node}"
+            await relay_entry(exchange, reply, entry.body, outcome=Outcome.OBJECT_API)
+        finally:
+            entry.body.close()
+
+    def _find(self, key: bytes) -> Object | None:
+        found = self._store.slab.acquire(key)
+        if found is not None and found.expires <= self._clock.wall_s():
+            found.release()
+            self._store.delete(key)
+            return None
+        return found
+
+    async def _find_etag_anywhere(self, exchange: ClientExchange) -> bytes | None:
+        """The same, at whichever node it is."""
+        etag = self._find_etag(exchange.request.key)
+        if etag is not None or self.group is None:
+            return etag
+        entry = await self.group.find(exchange.request)
+        if entry is None:
+            return None
+        entry.body.close()
+        return stored_etag(entry.entry.stored.fields)
+
+    async def _has_forgotten(self, exchange: ClientExchange) -> bool:
+        """Whether no other node has the key any more; else it has been answered."""
+        if self.group is None:
+            return True
+        try:
+            await self.group.forget(exchange.request.key)
+        except (PurgeRefused, PurgeUncertain, PurgeInvalid) as error:
+            self._say(
+                exchange,
+                503,
+                "Cannot invalidate the object on the other nodes, so nothing was changed: "
+                f"{error.message}",
+                (b"Retry-After", b"1"),
+            )
+            return False
+        except OSError as error:
+            _log.error("cannot write an object deletion to disk", extra={"reason": str(error)})
+            self._say(
+                exchange,
+                500,
+                "The object was invalidated on the other nodes, but this node could not write to "
+                "its disk; retry the request",
+            )
+            return False
+        return True
+
+    def _find_etag(self, key: bytes) -> bytes | None:
+        """The entity-tag of the object that is there now; None: there is none."""
+        found = self._find(key)
+        if found is None:
+            return None
+        etag = found.etag
+        found.release()
+        return etag
+
+    # -------------------------------------------------------------- writing
+
+    def _may_write(self, exchange: ClientExchange) -> bool:
+        """Whether the client may write. If not, an error response has been sent.
+
+        Source: docs/development/decisions/0021.
+        """
+        if self._tokens.admit(exchange.fields.get_single(b"authorization")):
+            return True
+        token = self._settings.token
+        is_open = self._settings.takes_local_writes or (token is None and not self.serves_sites)
+        if is_open and exchange.request.peer_is_loopback and _came_directly(exchange):
+            return True
+        if token is None:
+            self._say(exchange, 403, _SITES_REFUSAL if self.serves_sites else _FAR_REFUSAL)
+            return False
+        self._say(
+            exchange,
+            401,
+            "Missing or invalid token: writes require `Authorization: Bearer TOKEN`",
+            (b"WWW-Authenticate", b'Bearer realm="neurocache"'),
+        )
+        return False
+
+    async def _put(self, exchange: ClientExchange) -> None:
+        refusal = self._refuse_put(exchange)
+        if refusal is not None:
+            self._say(exchange, *refusal)
+            return
+        if not self._holds_preconditions(exchange, await self._find_etag_anywhere(exchange)):
+            return
+        upload = Upload(self._store, self._settings.object_bytes_max)
+        try:
+            await upload.receive(exchange.read_body())
+            await self._publish(exchange, upload)
+        except ObjectTooLarge as error:
+            limit = error.bytes_max or self._settings.object_bytes_max
+            self._say(exchange, 413, f"Object too large: the limit is {limit} bytes")
+        except SlabFull:
+            self._say(exchange, 507, "Not enough free cache space for this object; try again later")
+        finally:
+            upload.close()
+
+    def _refuse_put(self, exchange: ClientExchange) -> tuple[int, str] | None:
+        request = exchange.request
+        if len(request.key) <= len(b"cache:/cache/"):
+            return 400, "Missing object key: send the PUT to /cache/KEY"
+        if b"content-range" in exchange.fields:
+            return 400, "PUT with Content-Range is not supported (RFC 9110 section 14.5)"
+        limit = self._settings.object_bytes_max
+        if request.content_length is not None and request.content_length > limit:
+            return 413, f"Object too large: the limit is {limit} bytes"
+        return None
+
+    async def _publish(self, exchange: ClientExchange, upload: Upload) -> None:
+        key = exchange.request.key
+        now_s = self._clock.wall_s()
+        fields = self._object_fields(exchange, upload.etag, now_s)
+        lifetime = explicit_lifetime_s(fields, parse_cache_control(fields), now_s)
+        expires = TIME_NEVER if lifetime is None else min(now_s + lifetime[0], TIME_MAX_S)
+        meta = EntryMeta(
+            request_time_s=now_s,
+            response_time_s=now_s,
+            freshness_source="object-api",
+            is_explicit=True,
+            content_hash=upload.digest,
+        )
+        head = ObjectHead(
+            status=200,
+            fields=fields,
+            born=now_s,
+            expires=expires,
+            last_modified=now_s,
+            flags=AUTHORIZED_OK,
+            meta=meta.to_bytes(),
+        )
+        current = await self._find_etag_anywhere(exchange)  # another PUT may have ended first
+        if not self._holds_preconditions(exchange, current):
+            return
+        # Before the fill begins: a purge means everything that was begun before it.
+        if not await self._has_forgotten(exchange):
+            return
+        fill = await self._store.make_room(key, head, upload.length)
+        try:
+            await upload.copy_into(fill)
+            if self.group is None:
+                current = self._find_etag(key)
+            holds = self.group is not None or self._holds_preconditions(exchange, current)
+        except BaseException:
+            fill.abort()
+            raise
+        if not holds:
+            fill.abort()
+            return
+        stored = fill.publish()
+        stored.confirm()
+        stored.release()
+        if not await self._is_durable(exchange):
+            return
+        lines = [(b"Date", format_date(now_s)), (b"ETag", upload.etag)]
+        lines.append((b"Cache-Status", CacheStatus(detail=b"stored").to_bytes()))
+        if current is None:
+            lines.append((b"Location", exchange.request.target))
+        exchange.start(
+            201 if current is None else 204,
+            Fields(lines),
+            length=0 if current is None else None,
+            outcome=Outcome.OBJECT_API,
+        )
+
+    def _object_fields(self, exchange: ClientExchange, etag: bytes, now_s: int) -> Fields:
+        given = exchange.fields
+        lines = [
+            (name, value)
+            for name in KEPT_FIELDS
+            for value in given.get_all(name)
+            if name != b"Content-Type"
+        ]
+        return Fields(
+            (
+                (b"Date", format_date(now_s)),
+                (b"Content-Type", _content_type(exchange)),
+                *lines,
+                (b"ETag", etag),
+                (b"Last-Modified", format_date(now_s)),
+                (b"Accept-Ranges", b"bytes"),
+                (b"X-Content-Type-Options", b"nosniff"),
+            )
+        )
+
+    async def _delete(self, exchange: ClientExchange) -> None:
+        current = await self._find_etag_anywhere(exchange)
+        if not self._holds_preconditions(exchange, current):
+            return
+        if not await self._has_forgotten(exchange):
+            return
+        # Also where there is none: after a start it may not have been found yet.
+        self._store.delete(exchange.request.key)
+        if not await self._is_durable(exchange):
+            return
+        if current is None:
+            self._say(exchange, 404, "No object is stored under this key")
+            return
+        fields = text_fields(self._clock.wall_s(), CacheStatus(detail=b"deleted"))
+        exchange.start(
+            204, fields.without(b"content-type"), length=None, outcome=Outcome.OBJECT_API
+        )
+
+    async def _is_durable(self, exchange: ClientExchange) -> bool:
+        """Whether no older object can come back; else 500 has been answered."""
+        try:
+            await self._store.make_durable()
+        except OSError as error:
+            _log.error("cannot write an object deletion to disk", extra={"reason": str(error)})
+            self._say(exchange, 500, "The change was applied, but could not be written to disk")
+            return False
+        return True
+
+    # -------------------------------------------------------- preconditions
+
+    def _holds_preconditions(self, exchange: ClientExchange, etag: bytes | None) -> bool:
+        """Whether If-Match holds, and for writes If-None-Match; else 412 has been answered.
+
+        If-None-Match of GET and HEAD is answered with 304 further on.
+        Source: RFC 9110 sections 13.1.1, 13.1.2 and 13.2.2.
+        """
+        match = exchange.fields.combined(b"if-match")
+        none_match = exchange.fields.combined(b"if-none-match")
+        holds = match is None or _names(match, etag, is_strong=True)
+        if exchange.request.method in (b"PUT", b"DELETE") and none_match is not None:
+            holds = holds and not _names(none_match, etag, is_strong=False)
+        if not holds:
+            self._say(exchange, 412, "The stored object does not meet the precondition")
+        return holds
+
+    def _say(self, exchange: ClientExchange, status: int, text: str, *lines: FieldLine) -> None:
+        answer_text(
+            exchange,
+            status,
+            text,
+            now_s=self._clock.wall_s(),
+            lines=lines,
+            outcome=Outcome.OBJECT_API,
+        )
+
+
+def _names(value: bytes, etag: bytes | None, *, is_strong: bool) -> bool:
+    """Whether a list of entity-tags, or "*", names the current one."""
+    if etag is None:
+        return False
+    compare = strongly_equal if is_strong else weakly_equal
+    return any(member == b"*" or compare(member, etag) for member in split_list(value))
+
+
+def _content_type(exchange: ClientExchange) -> bytes:
+    """The type that was sent; a form's, which `curl --data-binary` claims for any file, counts as
+    none and leaves the choice to the key's extension."""
+    given = exchange.fields.get_single(b"content-type")
+    if given and given.partition(b";")[0].strip().lower() != _FORM:
+        return given
+    path = exchange.request.key.decode("latin-1")
+    guessed, encoding = _TYPES.guess_type(path, strict=True)
+    if guessed is None or encoding is not None:
+        return b"application/octet-stream"
+    return guessed.encode("ascii")
+
+
+def _came_directly(exchange: ClientExchange) -> bool:
+    """Whether nothing says that somebody else stands behind a peer on loopback: a proxy on this
+    machine, or a web page in a browser on it, also one that made its own name resolve to it."""
+    facts = exchange.request
+    is_relayed = facts.is_relayed or any(
+        name.lower() == b"via" or is_client_claim(name) for name, _ in facts.fields
+    )
+    page = exchange.fields.get(b"origin")
+    is_foreign = page is not None and page != facts.scheme + b"://" + facts.authority
+    return not is_relayed and not is_foreign and is_direct(facts.authority.decode("ascii"))
+
+
+# -- The body of a PUT on its way into the slab. The entity-tag is the hash of the body, and stands
+# in field lines that the slab wants before the body. So a small body waits in memory, and a large
+# one in a fill that is never indexed and from which the final one is copied, page by page, when the
+# hash is known. Only the final one is ever visible.
+
+
+class Upload:
+    """A body received in full. `close` gives its space back; idempotent."""
+
+    def __init__(self, store: ObjectStore, bytes_max: int) -> None:
+        self._slab = store.slab
+        self._transfers = store.transfers
+        self._bytes_max = bytes_max
+        self._hash = hashlib.sha256()
+        self._memory = bytearray()
+        self._spool_fill: Fill | None = None
+        self._spool: Object | None = None
+        self.length = 0
+
+    @property
+    def digest(self) -> bytes:
+        """SHA-256 of what was received."""
+        return self._hash.digest()
+
+    @property
+    def etag(self) -> bytes:
+        """A strong entity-tag that is equal for equal bodies."""
+        text = base64.urlsafe_b64encode(self.digest).rstrip(b"=")
+        return b'"sha256-' + text + b'"'
+
+    async def receive(self, body: AsyncIterator[bytes]) -> None:
+        """Takes a body to its end.
+
+        Raises:
+            ObjectTooLarge: it is longer than the bound.
+            SlabFull: there is no room for it now.
+        """
+        async for data in body:
+            self.length += len(data)
+            if self.length > self._bytes_max:
+                raise ObjectTooLarge(
+                    "body exceeds the limit", requested_bytes=self.length, bytes_max=self._bytes_max
+                )
+            self._hash.update(data)
+            if self._spool_fill is None and self.length <= MEMORY_BYTES_MAX:
+                self._memory += data
+                continue
+            if self._spool_fill is None:
+                self._spool_fill = await self._transfers.begin(self._begin_spool)
+                await self._transfers.write(self._spool_fill, self._memory)
+                self._memory = bytearray()
+            await self._transfers.write(self._spool_fill, data)
+        if self._spool_fill is not None:
+            self._spool = self._spool_fill.complete_unindexed()
+
+    async def copy_into(self, fill: Fill) -> None:
+        """Writes the body into a fill."""
+        if self._spool is None:
+            await self._transfers.write(fill, self._memory)
+        else:
+            await self._transfers.copy(self._spool, 0, self.length, fill)
+
+    def close(self) -> None:
+        """Drops what was received."""
+        if self._spool is not None:
+            self._spool.release()
+        elif self._spool_fill is not None:
+            self._spool_fill.abort()
+        self._spool = self._spool_fill = None
+
+    def _begin_spool(self, *, may_wait: bool) -> Fill:
+        return self._slab.begin_fill(
+            _SPOOL_KEY + b"%d" % id(self),
+            status=200,
+            fields=b"",
+            fields_304=b"",
+            meta=b"",
+            body_length=None,
+            born=0,
+            expires=0,
+            may_wait=may_wait,
+        )

@@ -1,0 +1,363 @@
+"""The places at one origin while it suffers: who holds one, and who has waited long enough.
+
+Owns the places that are taken, the patience of those who wait, and what is counted. Never: how many
+places there are (concurrency_limit.py), who goes first (priority.py), or the queue, which is the one for
+connections (upstream/fair_queue.py).
+
+A place is held until the answer begins, so that no client holds one by reading slowly. On a quiet
+day nobody is rated and nobody waits: requests are only counted and timed.
+
+Dear pages can take all places of an origin that has room. So while fewer networks are at it than it
+has places, any other one gets a request in beside them. Clients and URLs that have held a place for
+long are remembered as dear; all others are bystanders. Until those are slow as well, the dear ones
+take none of that room from them, however many they are.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final
+
+from neuro.errors import TurnedAway
+from neuro.overload.client_history import Recent
+from neuro.overload.concurrency_limit import Strain
+from neuro.rules.client_identity import ClientCounts, networks_of
+
+if TYPE_CHECKING:
+    from neuro.clock import Clock
+    from neuro.engine.request_info import AnyRequest
+    from neuro.overload.priority import Rating, SiteLine
+    from neuro.rules.client_identity import Networks
+    from neuro.upstream.fair_queue import Shares
+
+_log = logging.getLogger("neuro.edge")
+
+TURN_S: Final = 0.1
+"""How often waits and places are looked at, while the origin suffers."""
+WAITING_MAX: Final = 2_048
+"""Beyond, the last in the line gives way: well before the engine sheds requests without a look."""
+SHARE: Final = 4
+"""While others wait, one client holds a quarter of the places; so do those who are let in front."""
+NEIGHBOURS_MAX: Final = 2
+NOTICED_S: Final = 1.0
+"""A wait that a visitor feels."""
+DEAR_S: Final = 600.0
+"""For which a client or a URL counts as dear: longer than thousands take for a turn each."""
+KNOWN_WEIGHT: Final = 4
+"""Of the time of a page, where its client is no stranger: new addresses cost a crawler nothing."""
+_SERVER_ERRORS: Final = 500
+
+
+class Claim:
+    """One request's claim to a place."""
+
+    __slots__ = ("asked_s", "facts", "is_sequel", "line", "rating", "sent_s", "site")
+
+    def __init__(self, site: SiteLine, facts: AnyRequest) -> None:
+        self.site = site
+        self.facts = facts
+        self.is_sequel = False
+        """Its client has had the beginning of the answer, and cannot be sent away."""
+        self.line: Line | None = None
+        self.rating: Rating | None = None
+        """None: it stands in no line."""
+        self.asked_s = 0.0
+        self.sent_s: float | None = None
+        """None: its time says nothing about the origin."""
+
+
+@dataclass(slots=True)
+class LineCounts:
+    """Requests since the start, of the times when the origin suffered."""
+
+    requests: int = 0
+    queued: int = 0
+    waiting_page: int = 0
+    retried: int = 0
+    shed: int = 0
+    returning: int = 0
+    returning_delayed: int = 0
+    would_shed: int = 0
+
+
+@dataclass(slots=True)
+class _Place:
+    until_s: float
+    networks: Networks
+    is_in_front: bool = False
+    is_beside: bool = False
+    is_dear: bool = False
+
+
+class Line:
+    """Of one origin, whichever sites and pools ask it."""
+
+    def __init__(self, url: str, clock: Clock) -> None:
+        self.url = url
+        self.strain = Strain(clock)
+        self.strain.watch(self._note_change)
+        self.counts = LineCounts()
+        self._places: dict[Claim, _Place] = {}
+        self._held = ClientCounts()
+        self._present = ClientCounts()  # the widest networks alone
+        self._front_count = self._dear_count = 0
+        self._dear: Recent[bool] = Recent(DEAR_S)
+        self._queues: dict[Shares, None] = {}  # those in which somebody waits
+        self._loans: dict[bytes, Rating] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    # ------------------------------------------------------------- places
+
+    def meet(self, claim: Claim) -> None:
+        """A request has come for this origin."""
+        if claim.line is not self:
+            claim.line, claim.asked_s = self, self.strain.now_s()
+        if self.strain.is_suffering and claim.rating is None:
+            self._rate(claim)
+
+    def has_place_for(self, claim: Claim) -> bool:
+        """Whether it may go now, if it is next."""
+        if claim.rating is None or claim in self._places:
+            return True
+        return self.admits(claim.rating, claim.facts.client_address)
+
+    def admits(self, rating: Rating, address: str) -> bool:
+        """Whether a place is free, or there is room beside them for this one."""
+        if not self.is_full:
+            return True
+        is_awaited = rating.is_of_client and rating.patience_s > 0
+        if not (is_awaited and self.has_room_beside(is_dear=rating.is_dear)):
+            return False
+        return self._present.are_below(networks_of(address)[-1:], 1, 1)
+
+    def has_room_beside(self, *, is_dear: bool) -> bool:
+        """Whether fewer networks are at the origin than it has places, or fewer bystanders."""
+        places = self.strain.places
+        if self._present.name_count < places:
+            return True
+        if is_dear or self.strain.is_slow_for_all:
+            return False
+        return len(self._places) - self._dear_count < places
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the line is in force, and no place is free."""
+        strain = self.strain
+        return strain.is_in_force and strain.count_taken(strain.now_s()) >= strain.places
+
+    @property
+    def has_room_in_front(self) -> bool:
+        """Whether those who are let in front have less than their share."""
+        return self._front_count < self._share
+
+    def is_modest(self, networks: Networks) -> bool:
+        """Whether a client has less than its share."""
+        return self._held.are_below(networks, self._share, NEIGHBOURS_MAX)
+
+    def enter(self, claim: Claim, *, is_upload: bool) -> None:
+        """It goes to the origin."""
+        strain, rating = self.strain, claim.rating
+        now_s = strain.now_s()
+        self._free(claim)
+        # A body takes as long as its client likes.
+        until_s = now_s + (strain.latency_s if is_upload else strain.lease_s)
+        place = _Place(until_s, networks_of(claim.facts.client_address))
+        # Before there is a line, a wait for a connection is the origin's slowness, too.
+        claim.sent_s = None if is_upload else now_s if strain.is_in_force else claim.asked_s
+        if rating is not None:
+            place.is_in_front, place.is_beside = rating.is_in_front, self.is_full
+            place.is_dear = rating.is_dear
+        self._places[claim] = place
+        self._count(place, 1)
+        if rating is not None and now_s - claim.asked_s >= TURN_S:
+            self.counts.queued += 1
+            self.counts.returning_delayed += rating.is_regular and now_s - claim.asked_s > NOTICED_S
+            claim.site.note_waited(claim.facts)
+
+    def note_head(self, claim: Claim, status: int) -> None:
+        """Its answer has begun."""
+        strain, rating = self.strain, claim.rating
+        self._free(claim)
+        if claim.sent_s is not None and status < _SERVER_ERRORS:
+            elapsed_s = strain.now_s() - claim.sent_s
+            if rating is not None and not rating.is_dear:
+                weight = 1 if rating.is_stranger else KNOWN_WEIGHT
+                strain.note_bystander(elapsed_s, weight * rating.is_page)
+            self.note_answers(claim.facts, elapsed_s, 1)
+        elif claim.sent_s is not None and strain.is_dear(strain.now_s() - claim.sent_s):
+            self._note_dear(_name_client(claim.facts))
+        if self._queues:
+            self.serve()
+
+    def note_answers(self, facts: AnyRequest, elapsed_s: float, count: int) -> None:
+        """That of this request has begun after so long, and stands for so many."""
+        if self.strain.is_dear(elapsed_s):
+            self._note_dear(_name_client(facts), _name_url(facts))
+        self.strain.note(elapsed_s * count, count)
+
+    def add_past(self, rating: Rating, facts: AnyRequest) -> Rating:
+        """With what is known here of its client and its URL."""
+        if rating.is_dear or not self._is_dear(facts):
+            return rating
+        return replace(rating, is_dear=True)
+
+    def leave(self, claim: Claim) -> None:
+        """Its exchange is over. Most origins work on when a request is taken back, so in a line one
+        without an answer keeps its place for as long as answers take."""
+        place = self._places.get(claim)
+        if place is None:
+            return
+        if not self.strain.is_in_force:
+            self._free(claim)
+        elif claim.sent_s is not None:  # an upload has no more than that from the start
+            place.until_s = min(place.until_s, claim.sent_s + self.strain.latency_s)
+
+    # -------------------------------------------------------------- waits
+
+    def note_waiting(self, queue: Shares, count: int) -> None:
+        """So many more wait in that queue, or fewer."""
+        self.strain.waiting_count += count
+        if queue.waiting_count:
+            self._queues[queue] = None
+        else:
+            self._queues.pop(queue, None)
+
+    def serve(self) -> None:
+        """Gives free places to the next ones; pools with equals at their heads take turns."""
+        while True:
+            queues = sorted(self._queues, key=lambda queue: queue.first_rank)
+            served = next((queue for queue in queues if queue.serve_one()), None)
+            if served is None:
+                return
+            if served in self._queues:
+                self._queues[served] = self._queues.pop(served)
+
+    def guess_wait_s(self, rank: int) -> float:
+        """For somebody of this rank who comes now."""
+        ahead = sum(queue.count_ahead(rank) for queue in self._queues)
+        return ahead / max(self.strain.answers_per_s, 1.0)
+
+    def is_hopeless(self, rating: Rating) -> bool:
+        """Whether it is better told at once. Others will come and go ahead, so half of a page's
+        patience is all that may be foreseen; programs wait, as a page is of no use to them."""
+        if not rating.is_page:
+            return not rating.patience_s
+        return 2 * self.guess_wait_s(rating.rank) > rating.patience_s
+
+    def lend(self, claim: Claim) -> None:
+        """A request waits for another one's answer, which from now on stands as well as it does."""
+        self.meet(claim)
+        rating, known = claim.rating, self._loans.get(claim.facts.key)
+        if rating is not None and (known is None or rating.rank < known.rank):
+            self._loans[claim.facts.key] = rating
+
+    def rate_again(self, claim: Claim, *, is_for_others: bool) -> Rating | None:
+        """Of one who waits: he may have come before the line, or others may wait for his answer."""
+        if claim.rating is None and claim.site.has_line:
+            self._rate(claim)
+        if claim.rating is not None:
+            claim.rating = self.add_past(claim.rating, claim.facts)
+        rating = claim.rating
+        loan = self._loans.get(claim.facts.key) if is_for_others and self._loans else None
+        if rating is not None and loan is not None:
+            rank, is_in_front = min(rating.rank, loan.rank), rating.is_in_front or loan.is_in_front
+            claim.rating = replace(rating, rank=rank, is_in_front=is_in_front)
+        return claim.rating
+
+    def turn_away(self, claim: Claim | None) -> TurnedAway:
+        """The end of a wait without a place."""
+        text = f"request shed: origin {self.url} is overloaded"
+        return TurnedAway(text, origin=self.url, limit=self.strain.places, claim=claim)
+
+    def close(self) -> None:
+        """No site has the origin any more; who still waits needs no place."""
+        self.strain.want_line(is_wanted=False)
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    # ------------------------------------------------------------ helpers
+
+    @property
+    def _share(self) -> int:
+        return max(1, self.strain.places // SHARE)
+
+    def _rate(self, claim: Claim) -> None:
+        site, strain, counts = claim.site, self.strain, self.counts
+        if site.is_watching:
+            is_full = strain.count_taken(strain.now_s()) >= strain.places
+            counts.would_shed += is_full and site.would_send_away(claim)
+        elif site.has_line:
+            rating = claim.rating = self.add_past(site.rate(claim), claim.facts)
+            counts.requests += rating.is_of_client
+            counts.returning += rating.is_regular
+            counts.retried += rating.has_come_back
+
+    def _note_dear(self, *names: int) -> None:
+        for name in names:
+            self._dear.put(name, True, self.strain.now_s())
+
+    def _is_dear(self, facts: AnyRequest) -> bool:
+        dear, now_s = self._dear, self.strain.now_s()
+        return bool(dear.get(_name_client(facts), now_s) or dear.get(_name_url(facts), now_s))
+
+    def _free(self, claim: Claim) -> None:
+        place = self._places.pop(claim, None)
+        if place is not None:
+            self._count(place, -1)
+
+    def _count(self, place: _Place, count: int) -> None:
+        self._held.add(place.networks, count)
+        self._present.add(place.networks[-1:], count)
+        self._front_count += count * place.is_in_front
+        self._dear_count += count * place.is_dear
+        self.strain.beside_count += count * place.is_beside
+        self.strain.in_flight = len(self._places) - self.strain.beside_count
+
+    def _note_change(self) -> None:
+        strain = self.strain
+        if strain.is_suffering and self._timer is None:
+            for claim, place in self._places.items():  # nobody has rated them
+                place.is_dear = self._is_dear(claim.facts)
+            self._dear_count = sum(place.is_dear for place in self._places.values())
+            self._timer = asyncio.get_running_loop().call_later(TURN_S, self._turn)
+            _log.warning(
+                "origin overloaded",
+                extra={
+                    "origin": self.url,
+                    "latency_s": round(strain.latency_s, 3),
+                    "baseline_latency_s": round(strain.quiet_s, 3),
+                    "fix": "run `neurocache ctl overload` for details",
+                },
+            )
+        elif not strain.is_suffering:
+            _log.info("origin no longer overloaded", extra={"origin": self.url})
+        if not strain.is_in_force:
+            self.serve()
+
+    def _turn(self) -> None:
+        strain = self.strain
+        self._timer = asyncio.get_running_loop().call_later(TURN_S, self._turn)
+        now_s = strain.now_s()
+        for claim in [claim for claim, place in self._places.items() if place.until_s <= now_s]:
+            self._note_dear(_name_client(claim.facts))  # not its URL: anybody could see to that
+            self._free(claim)
+        if strain.is_in_force:
+            for queue in list(self._queues):
+                queue.review(self, now_s)
+            self.serve()
+        self._loans.clear()
+        strain.review()
+        if not strain.is_suffering:
+            self._timer.cancel()
+            self._timer = None
+
+
+def _name_client(facts: AnyRequest) -> int:
+    return hash(networks_of(facts.client_address)[-1:])
+
+
+def _name_url(facts: AnyRequest) -> int:
+    return hash((facts.method, facts.key))

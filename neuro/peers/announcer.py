@@ -1,0 +1,332 @@
+"""Tells the other nodes what this one holds, as far as all gain from knowing it.
+
+Owns the way from the slab's ring of changes to announcements: the hash of each body, taken on a
+thread, the batches, and the walk through everything when a new epoch begins. Never decides what is
+stored, and never looks at a request: whatever stores or removes an object, the slab tells of it.
+
+Pages are listed when they are large or popular (neuro.peers.announce_policy). Objects of the object
+API always are, and at once: they lie where they were put, and no owner could fetch them. Left out
+are Vary markers and parts (206), which are no representations a peer could be asked for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import logging
+import time
+from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from neuro import native
+from neuro.cache.key import OBJECT_PREFIX
+from neuro.cluster.metadata.directory_api import Holding, hash_key
+from neuro.errors import NativeError, SlabError
+from neuro.peers.announce_policy import LARGE_BYTES, PopularKeys, find_batch_s
+from neuro.tasks import keep_running
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from neuro.cluster.metadata.directory_api import Membership, Metadata
+    from neuro.native import Object
+    from neuro.storage import ObjectStore
+
+_log = logging.getLogger("neuro.edge")
+
+POLL_S: Final = 0.05
+RING_COUNT: Final = 65_536
+"""2 MiB: more objects than a node stores or evicts between two polls."""
+BUSY_COUNT: Final = 512
+"""So many changes in one poll: the next one follows at once."""
+UNHASHED_MAX: Final = 65_536
+HASHED_AT_ONCE: Final = 256
+SCAN_STEP: Final = 512
+ATTACH_POLL_S: Final = 0.05
+PARTIAL: Final = 206
+ArgumentT = TypeVar("ArgumentT")
+ResultT = TypeVar("ResultT")
+Task = tuple[bytes, int]
+"""Key hash and handle."""
+Listing = tuple[bytes, int, bool]
+"""The same, and whether it is of the object API."""
+
+
+class Announcer:
+    """One node's announcements; `start` once, then `stop`."""
+
+    def __init__(self, store: ObjectStore, metadata: Metadata, membership: Membership) -> None:
+        self._store = store
+        self._metadata = metadata
+        self._membership = membership
+        self._popular = PopularKeys()
+        self._listed: dict[bytes, bool] = {}  # whether it is of the object API
+        self._gone: set[bytes] = set()  # these two wait for the next batch
+        self._refreshed: dict[bytes, int] = {}
+        self._unhashed: dict[bytes, int] = {}
+        self._hashing: set[bytes] = set()
+        self._wakes_hasher = asyncio.Event()
+        self._wakes_scan = asyncio.Event()
+        self._leave: Callable[[], None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="announce")
+        self._is_ending = False
+        self.announced = 0
+        self.overflows = 0
+        self.scans = 0
+
+    def start(self) -> None:
+        """Begins when the objects of an earlier process are all there."""
+        self._tasks = [
+            keep_running(self._run_poller, "announce changes"),
+            keep_running(self._run_hasher, "announce hashes"),
+            keep_running(self._run_scan, "announce everything"),
+        ]
+
+    async def stop(self) -> None:
+        """Ends; every pin is given back. Idempotent."""
+        if self._leave is not None:
+            self._leave()
+            self._leave = None
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
+            self._is_ending = True
+            await asyncio.to_thread(self._thread.shutdown, wait=True)
+            with contextlib.suppress(SlabError):
+                native.watch_changes(self._store.slab, 0)
+
+    def note_hits(self, key_hash: bytes, handle: int, count: int) -> None:
+        """Clients were answered with this object; see `PopularKeys`."""
+        if key_hash in self._popular.handles or key_hash not in self._listed:
+            self._popular.note_hits(key_hash, handle, count)
+
+    def stats(self) -> dict[str, int]:
+        """Counters."""
+        return {
+            "announced": self.announced,
+            "listed": len(self._listed),
+            "unhashed": len(self._unhashed),
+            "overflows": self.overflows,
+            "scans": self.scans,
+        }
+
+    # ------------------------------------------------------------- tasks
+
+    async def _run_poller(self) -> None:
+        while self._store.attachment().is_scanning:
+            await asyncio.sleep(ATTACH_POLL_S)
+        native.watch_changes(self._store.slab, RING_COUNT)
+        if self._leave is not None:
+            self._leave()  # of a run that failed
+        self._leave = self._membership.watch_epoch(self._note_epoch)
+        sent_s = time.monotonic()
+        while True:
+            changes, dropped = native.poll_changes(self._store.slab)
+            for kind, key, handle in changes:
+                self._take(kind, key, handle)
+            if dropped:
+                # Removals may be among them: what was said is void, and all is said again.
+                self.overflows += 1
+                _log.warning(
+                    "cache change events dropped before they were announced",
+                    extra={"count": dropped},
+                )
+                self._membership.begin_anew()
+            if time.monotonic() >= sent_s + find_batch_s(len(self._metadata.nodes())):
+                sent_s = time.monotonic()
+                self._send_batch()
+            # Many at a time: to poll and to wake the hashing thread costs more than one change.
+            await asyncio.sleep(POLL_S if len(changes) < BUSY_COUNT else 0)
+
+    def _note_epoch(self, _epoch: int) -> None:
+        self._wakes_scan.set()
+
+    def _take(self, kind: int, key: bytes, handle: int) -> None:
+        """Runs for each object that comes or goes: most are worth no word, and must cost little."""
+        if kind == native.CHANGE_REFRESHED:
+            if key in self._listed:
+                self._refreshed[key] = handle
+            return
+        if key in self._listed:
+            self._unlist(key)
+        if kind == native.CHANGE_REMOVED or (pinned := self._store.slab.pin(handle)) is None:
+            return
+        try:
+            if key in self._gone:
+                self._withdraw_if_alike(key, pinned)
+            if _is_always_listed(pinned):
+                self._list(key, handle, _is_object(pinned))
+        finally:
+            pinned.release()
+
+    def _withdraw_if_alike(self, key: bytes, pinned: Object) -> None:
+        """Others would take the new object for the listed one, and its content for wrong."""
+        entry = self._metadata.find(key)
+        if entry and (entry.size_bytes, entry.expires_at) == (pinned.body_length, pinned.expires):
+            self._metadata.withdraw(key)
+
+    def _list(self, key: bytes, handle: int, is_object: bool) -> None:
+        self._listed[key] = is_object
+        self._queue(key, handle)
+        if is_object:
+            self._wakes_hasher.set()
+
+    def _unlist(self, key: bytes) -> None:
+        self._popular.handles.pop(key, None)
+        self._refreshed.pop(key, None)
+        self._unhashed.pop(key, None)
+        self._hashing.discard(key)
+        if self._listed.pop(key, False):
+            self._metadata.withdraw(key)
+        else:
+            self._gone.add(key)
+
+    def _queue(self, key: bytes, handle: int) -> None:
+        self._hashing.discard(key)
+        self._unhashed.pop(key, None)
+        self._unhashed[key] = handle
+        if len(self._unhashed) > UNHASHED_MAX:
+            # Announced by the next walk, if it is still there; until then peers ask its owner.
+            del self._unhashed[next(iter(self._unhashed))]
+
+    def _send_batch(self) -> None:
+        admitted, displaced = self._popular.choose()
+        for key in displaced:
+            self._unlist(key)
+        for key, handle in admitted:
+            if self._is_small_and_live(handle):
+                self._list(key, handle, False)
+            else:
+                self._popular.handles.pop(key, None)
+        gone, self._gone = self._gone, set()
+        for key in gone:
+            self._metadata.withdraw(key)
+        refreshed, self._refreshed = self._refreshed, {}
+        for key, handle in refreshed.items():
+            if key not in self._unhashed and key not in self._hashing:
+                self._announce_refreshed(key, handle)
+        if self._unhashed:
+            self._wakes_hasher.set()
+
+    def _is_small_and_live(self, handle: int) -> bool:
+        pinned = self._store.slab.pin(handle)
+        if pinned is None:
+            return False
+        try:
+            return pinned.state == "live" and not _is_always_listed(pinned)
+        finally:
+            pinned.release()
+
+    def _announce_refreshed(self, key: bytes, handle: int) -> None:
+        entry, own = self._metadata.find(key), self._membership.own
+        if entry is None or own is None or own.id not in entry.nodes:
+            self._queue(key, handle)
+            return
+        pinned = self._store.slab.pin(handle)
+        if pinned is not None:
+            expires = pinned.expires
+            pinned.release()
+            self._metadata.announce(Holding(key, entry.content_hash, entry.size_bytes, expires))
+
+    async def _run_hasher(self) -> None:
+        self._hashing.clear()
+        while True:
+            await self._wakes_hasher.wait()
+            taken = list(islice(self._unhashed.items(), HASHED_AT_ONCE))
+            if not taken:
+                self._wakes_hasher.clear()
+                continue
+            for key, _ in taken:
+                del self._unhashed[key]
+                self._hashing.add(key)
+            for holding in await self._run(self._hash, taken):
+                # Removed or replaced meanwhile: then another change tells of it.
+                if holding.key_hash in self._hashing:
+                    self._gone.discard(holding.key_hash)
+                    self._metadata.announce(holding)
+                    self.announced += 1
+            self._hashing.clear()
+
+    async def _run_scan(self) -> None:
+        while True:
+            await self._wakes_scan.wait()
+            self._wakes_scan.clear()
+            self.scans += 1
+            self._listed.clear()
+            for key, handle in self._popular.handles.items():
+                self._list(key, handle, False)
+            cursor: int | None = 0
+            while cursor is not None:
+                found, cursor = await self._run(self._scan, cursor)
+                for listing in found:
+                    if listing[0] not in self._listed:
+                        self._list(*listing)
+                while len(self._unhashed) > UNHASHED_MAX // 2:
+                    await asyncio.sleep(POLL_S)
+
+    # ------------------------------------------------------------- thread
+
+    def _run(
+        self, work: Callable[[ArgumentT], ResultT], argument: ArgumentT
+    ) -> asyncio.Future[ResultT]:
+        return asyncio.get_running_loop().run_in_executor(self._thread, work, argument)
+
+    def _scan(self, cursor: int) -> tuple[list[Listing], int | None]:
+        """What is listed of so many objects more, and where to go on; None at the end."""
+        found: list[Listing] = []
+        try:
+            for _ in range(SCAN_STEP):
+                pinned, cursor = self._store.slab.scan(cursor)
+                if pinned is None:
+                    return found, None
+                if _is_always_listed(pinned):
+                    found.append((hash_key(pinned.key), pinned.handle, _is_object(pinned)))
+                pinned.release()
+        except SlabError:  # closed meanwhile
+            return [], None
+        return found, cursor
+
+    def _hash(self, tasks: Sequence[Task]) -> list[Holding]:
+        found = []
+        for key, handle in tasks:
+            if self._is_ending:
+                break
+            try:
+                pinned = self._store.slab.pin(handle)
+                if pinned is None:
+                    continue
+                try:
+                    if (holding := _describe(key, pinned)) is not None:
+                        found.append(holding)
+                finally:
+                    pinned.release()
+            except (SlabError, NativeError) as error:
+                _log.debug("object not announced to peers", extra={"reason": str(error)})
+        return found
+
+
+def _is_object(pinned: Object) -> bool:
+    return pinned.key.startswith(OBJECT_PREFIX)
+
+
+def _is_always_listed(pinned: Object) -> bool:
+    if (pinned.body_length or 0) >= LARGE_BYTES and pinned.status != PARTIAL:
+        return True
+    return _is_object(pinned)
+
+
+def _describe(key: bytes, pinned: Object) -> Holding | None:
+    if pinned.flags & native.VARIANTS or pinned.status == PARTIAL:
+        return None
+    digest = hashlib.sha256()
+    size = 0
+    while len(view := pinned.chunk(size)) != 0:
+        pinned.load(size, len(view))  # as part of the cache's memory, and in one read
+        digest.update(view)
+        size += len(view)
+    return Holding(key, digest.digest(), size, pinned.expires)

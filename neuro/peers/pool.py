@@ -1,0 +1,196 @@
+"""Connections to one peer, and whether it is worth asking.
+
+Owns the pool, whose identity is checked on every connection, and the circuit breaker: a peer that
+fails or is slow several times in a row is left alone for a while, and the origin is asked instead.
+Never decides what to ask.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from neuro.engine.settings import OriginSettings, UpstreamTimeouts
+from neuro.errors import UpstreamBusy, UpstreamClosed, UpstreamError, UpstreamTimeout
+from neuro.upstream.circuit_breaker import Breaker
+from neuro.upstream.clock_skew import ClockWatch
+from neuro.upstream.dial import dial_address, greet
+from neuro.upstream.pool import OriginPool
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from pathlib import Path
+
+    from neuro.clock import Clock
+    from neuro.native import Connection
+    from neuro.upstream.exchange import Exchanges
+    from neuro.upstream.request import FieldLines, UpstreamRequest
+    from neuro.upstream.response import UpstreamResponse
+
+CONNECTIONS_MAX: Final = 128
+"""To one node: a burst of misses waits for these rather than opening thousands."""
+FAILURES_MAX: Final = 3
+OPEN_MS: Final = 2_000
+"""About a lease: a dead node is left out by then."""
+SILENT_MS: Final = 2_500
+"""Without any word of a peer it is dead, paused or cut off: one that waits for an origin says so
+(`WORKING_S` of neuro.peers.connection). Longer than a wait for a connection and a busy loop."""
+
+# A node answers at once or has died; only a fetch for others takes as long as an origin may.
+_TIMEOUTS: Final = UpstreamTimeouts(
+    connect_ms=1_000, first_byte_ms=60_000, between_bytes_ms=10_000, idle_ms=50_000
+)
+
+
+class _Shown(asyncio.Transport):
+    """The connections to a node that has shown one certificate, for whoever admits it."""
+
+    def __init__(self, pool: PeerPool, certificate: bytes) -> None:
+        super().__init__({"ssl_object": self})
+        self._pool = pool
+        self.certificate = certificate
+
+    def getpeercert(self, binary_form: bool) -> bytes:  # noqa: ARG002  (as ssl.SSLObject has it)
+        return self.certificate
+
+    def is_closing(self) -> bool:
+        return self._pool.is_closed
+
+    def abort(self) -> None:
+        self._pool.cut()
+
+
+class PeerPool(OriginPool):
+    """All connections to one node; each speaks with the node it was meant for, or with nobody."""
+
+    def __init__(
+        self,
+        node: int,
+        address: str,
+        exchanges: Exchanges,
+        *,
+        tls: Sequence[Path] | None,
+        identify: Callable[[asyncio.Transport], int],
+    ) -> None:
+        """`tls`: the files of the group's authority, of this node's certificate and of its key."""
+        settings = OriginSettings(
+            f"{'http' if tls is None else 'https'}://{address}",
+            connections_max=CONNECTIONS_MAX,
+            idle_connections_max=CONNECTIONS_MAX,
+            timeouts=_TIMEOUTS,
+        )
+        super().__init__(settings, exchanges)
+        self.node = node
+        self.address = address
+        self._tls = tls
+        self._identify = identify
+        self._stamp: object = None  # of the files as they were read
+        self._shown: _Shown | None = None
+
+    @property
+    def title(self) -> str:
+        """Who is asked, for people."""
+        return f"node {self.node}"
+
+    def cut(self) -> None:
+        """Its certificate counts no more: what is under way ends too."""
+        self.close()
+        for exchange in list(self._busy):
+            exchange.close()
+
+    async def _connect_to(self, address: str) -> Connection:
+        own = await dial_address(address, self.settings.port)
+        if self._tls is not None:
+            self._read_files(self._tls)
+        # Identities are compared, not names.
+        connection, certificate = await greet(own, self.origin, is_tls=bool(self._tls), name=None)
+        try:
+            self._admit(certificate)
+        except ValueError as error:
+            connection.close()
+            raise OSError(f"cannot verify the peer as {self.title}: {error}") from error
+        return connection
+
+    def _read_files(self, files: Sequence[Path]) -> None:
+        """Renewed ones count from the next connection on, as soon as they fit each other."""
+        with contextlib.suppress(OSError):
+            stamp = (self.is_closed, *((s.st_mtime_ns, s.st_ino) for s in map(os.stat, files)))
+            if stamp != self._stamp and self.origin.secure(*map(os.fsencode, files)):
+                self._stamp = stamp
+
+    def _admit(self, certificate: bytes) -> None:
+        if self._shown and self._shown.certificate == certificate and not self.is_closed:
+            return  # who has admitted it says when that is over
+        shown = _Shown(self, certificate)
+        if (found := self._identify(shown)) not in (0, self.node):
+            raise ValueError(f"the certificate belongs to node {found}")
+        self._shown = shown
+
+
+class Peer:
+    """One node to ask."""
+
+    def __init__(self, pool: PeerPool, clock: Clock) -> None:
+        self.pool = pool
+        self._clock = clock
+        self._breaker = Breaker(FAILURES_MAX, OPEN_MS)
+        self.clock = ClockWatch(pool.title)
+
+    @property
+    def may_ask(self) -> bool:
+        """Whether it has not failed too often just now."""
+        return self._breaker.may_ask(self._clock.monotonic_ms())
+
+    async def ask(self, request: UpstreamRequest, timeout_ms: int) -> UpstreamResponse:
+        """The head of its answer.
+
+        Args:
+            timeout_ms: for a peer that says that it works on it; a silent one has SILENT_MS.
+
+        Raises:
+            UpstreamError: there is none in time.
+        """
+        loop = asyncio.get_running_loop()
+        started_s, silent_ms = loop.time(), min(SILENT_MS, timeout_ms)
+        is_trial = self._breaker.begin(self._clock.monotonic_ms())
+        is_told = False
+        try:
+            async with asyncio.timeout_at(started_s + silent_ms / 1_000) as limit:
+
+                def hear(_status: int, _fields: FieldLines) -> None:
+                    if not limit.expired():
+                        limit.reschedule(started_s + timeout_ms / 1_000)
+
+                response = await self.pool.fetch(replace(request, on_informational=hear))
+            is_told = True
+            self._breaker.succeed(is_trial=is_trial)
+            return response
+        except TimeoutError:
+            is_told = True
+            self._fail(is_trial=is_trial)
+            waited_ms = int(1_000 * (loop.time() - started_s))
+            raise UpstreamTimeout(
+                f"node {self.pool.node} did not respond within {waited_ms} ms",
+                origin=self.pool.settings.url,
+                phase="head",
+                timeout_ms=waited_ms,
+            ) from None
+        except UpstreamError as error:
+            if not isinstance(error, UpstreamBusy):
+                is_told = True
+                self._fail(is_trial=is_trial)
+            raise
+        finally:
+            if not is_told:
+                self._breaker.withdraw(is_trial=is_trial)
+
+    def note_broken(self, error: UpstreamError) -> None:
+        """A body of it broke off, or was not what it should be."""
+        if isinstance(error, UpstreamTimeout | UpstreamClosed):
+            self._fail(is_trial=False)
+
+    def _fail(self, *, is_trial: bool) -> None:
+        self._breaker.fail(self._clock.monotonic_ms(), is_trial=is_trial)

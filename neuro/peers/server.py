@@ -1,0 +1,225 @@
+"""The door for other nodes: a listener of its own, never the clients' one.
+
+Owns who may come in (members of the group, by certificate where there are any), how many, and what
+a question leads to. Never: how a question is answered; that is the site's, as for any client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import logging
+import time
+from typing import TYPE_CHECKING, Final, cast
+
+from neuro.cache import Outcome
+from neuro.cache.key import site_key
+from neuro.fd_limits import share_files
+from neuro.http.caching.cache_status import CacheStatus
+from neuro.listener import Door
+from neuro.peers.connection import PeerConnection
+from neuro.peers.protocol import Answer
+from neuro.peers.request import PeerRequest
+from neuro.peers.selection import Question
+from neuro.proxy.handler_runner import run_handler
+from neuro.proxy.synthetic_responses import answer_denial, answer_text, text_fields
+
+if TYPE_CHECKING:
+    import socket
+    import ssl
+    from collections.abc import Callable
+
+    from neuro.clock import Clock
+    from neuro.proxy.fill_notifier import FillNotices
+    from neuro.proxy.router import EdgeHandler
+    from neuro.proxy.session import ClientExchange
+    from neuro.storage import ObjectStore
+
+_log = logging.getLogger("neuro.edge")
+
+CONNECTIONS_MAX: Final = 1_024
+"""Of all peers together; each keeps at most 128 to a node (neuro.peers.pool)."""
+BACKLOG: Final = 256
+_DRAIN_POLL_S: Final = 0.01
+
+
+@dataclasses.dataclass(slots=True)
+class PeerServerStats:
+    """Counts since the start."""
+
+    connections_open: int = 0
+    connections_refused: int = 0
+    entries: int = 0
+    entry_bytes: int = 0
+    plain: int = 0
+    misses: int = 0
+    failures: int = 0
+
+
+class PeerServer:
+    """Answers other nodes; `start` once, then `stop` once."""
+
+    def __init__(
+        self,
+        *,
+        store: ObjectStore,
+        notices: FillNotices,
+        handler: EdgeHandler,
+        clock: Clock,
+        identify: Callable[[asyncio.Transport], int],
+        position: Callable[[], int],
+        is_uncacheable: Callable[[bytes], bool],
+        tls: ssl.SSLContext | None,
+    ) -> None:
+        """`identify` gives the node in the certificate of a connection, 0 where there are none, or
+        raises QuestionError for one that is no member's; `position` the place in the log of purges
+        up to which they are in force here."""
+        self.slab = store.slab
+        self.transfers = store.transfers
+        self.notices = notices
+        self.stats = PeerServerStats()
+        self.node_of = identify
+        self.position = position
+        self.list_wanted: Callable[[], bytes] = bytes
+        """See `Question.WANTED`."""
+        self._handler = handler
+        self._is_uncacheable = is_uncacheable
+        self._clock = clock
+        self._tls = tls
+        self._error_fields = text_fields(clock.wall_s(), CacheStatus(detail=b"failure"))
+        self._connections: set[PeerConnection] = set()
+        self._door: Door | None = None
+        self._opening: asyncio.Task[None] | None = None
+
+    async def start(self, listener: socket.socket, company: asyncio.Event | None = None) -> int:
+        """Accepts on a bound socket, from the moment when there is company; gives its port."""
+        door = Door(listener, lambda: PeerConnection(self), backlog=BACKLOG, tls=self._tls)
+        self._door = door
+        if company is None or company.is_set():
+            door.open()
+        else:
+            opening = self._open_late(door, company)
+            self._opening = asyncio.get_running_loop().create_task(opening)
+        return door.address[1]
+
+    async def _open_late(self, door: Door, company: asyncio.Event) -> None:
+        await company.wait()
+        try:
+            door.open()
+        except OSError as error:
+            # Others get from the origin what they could have had here.
+            _log.error("cannot open the peer port", extra={"reason": error.strerror})
+
+    async def drain(self, deadline_s: float) -> bool:
+        """Takes no more questions; whether all that were asked are answered in time."""
+        self._close_door()
+        for connection in tuple(self._connections):
+            connection.retire()
+        until_s = time.monotonic() + deadline_s
+        while self._connections and time.monotonic() < until_s:
+            await asyncio.sleep(_DRAIN_POLL_S)
+        return not self._connections
+
+    async def stop(self) -> None:
+        """Cuts everybody off. Idempotent."""
+        self._close_door()
+        for connection in tuple(self._connections):
+            connection.close()
+        while self._connections:
+            await asyncio.sleep(0)
+
+    def _close_door(self) -> None:
+        door, self._door = self._door, None
+        if self._opening is not None:
+            self._opening.cancel()
+        if door is not None:
+            door.close()
+
+    # ------------------------------------------------------------- PeerHost
+
+    def wall_s(self) -> int:
+        """The wall clock."""
+        return self._clock.wall_s()
+
+    def began(self, connection: PeerConnection) -> bool:
+        """Whether there is room for one more."""
+        is_full = len(self._connections) >= share_files(CONNECTIONS_MAX, 32)
+        if self._door is None or (is_full and not self._make_room()):
+            self.stats.connections_refused += 1
+            return False
+        self._connections.add(connection)
+        self.stats.connections_open = len(self._connections)
+        return True
+
+    def _make_room(self) -> bool:
+        """Ends the connection that has waited longest for a question; False: all have one."""
+        idle = [known for known in self._connections if known.idle_since_s is not None]
+        if not idle:
+            return False
+        longest = min(idle, key=lambda known: known.idle_since_s or 0.0)
+        self._connections.discard(longest)
+        longest.close()
+        return True
+
+    def ended(self, connection: PeerConnection) -> None:
+        """One less."""
+        self._connections.discard(connection)
+        self.stats.connections_open = len(self._connections)
+
+    def is_uncacheable(self, exchange: ClientExchange | None) -> bool:
+        """Whether requests for this key do not wait for each other here."""
+        return exchange is not None and self._is_uncacheable(exchange.flight_key)
+
+    def count(self, answer: Answer, body_bytes: int) -> None:
+        """An answer was given."""
+        if answer is Answer.ENTRY:
+            self.stats.entries += 1
+            self.stats.entry_bytes += body_bytes
+        elif answer in (Answer.PLAIN, Answer.PASS):
+            self.stats.plain += 1
+        else:
+            self.stats.misses += 1
+
+    async def answer(self, exchange: ClientExchange) -> None:
+        """Answers one question by the rules of its site."""
+        if not await run_handler(self._route, exchange, self._error_fields):
+            self.stats.failures += 1
+
+    async def _route(self, exchange: ClientExchange) -> None:
+        facts = cast("PeerRequest", exchange.request)
+        if facts.question is Question.WANTED:
+            fields = text_fields(self._clock.wall_s(), CacheStatus())
+            exchange.answer_bytes(200, fields, self.list_wanted(), outcome=Outcome.BYPASS)
+            return
+        if facts.is_object_api:
+            await self._handler.object_api.handle(exchange)
+            return
+        site = self._handler.sites.find(facts.authority)
+        if site is None:
+            answer_text(
+                exchange,
+                404,
+                "No site is configured for this host on this node",
+                now_s=self._clock.wall_s(),
+                cache_status=CacheStatus(detail=b"unknown-host"),
+            )
+            return
+        if facts.rules_digest != site.policy.rules_digest:
+            # What this node makes of the origin's answers is not what the other one would.
+            facts.question = Question.LOOKUP
+            answer_text(
+                exchange, 504, "This node has different site rules", now_s=self._clock.wall_s()
+            )
+            return
+        # A peer of an earlier version does not make this check for its clients.
+        if (denial := site.rules.refuse_traversal(facts.target)) is not None:
+            answer_denial(exchange, denial, now_s=self._clock.wall_s())
+            return
+        facts.key = site_key(
+            facts.authority,
+            facts.target,
+            site.rules.query,
+            scheme=facts.scheme,
+            is_otherwise=facts.is_otherwise,
+        )
+        await site.handle(exchange)

@@ -1,0 +1,83 @@
+"""When a node warms its cache, and that it counts for those who come later.
+
+Owns the moment and the time that it may take: once, after a start with nothing, as soon as the
+group and its configuration are heard. Never what is copied (neuro.peers.cache_warming).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING, Final
+
+from neuro.peers.cache_warming import Demand, warm_up
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from neuro.cluster.metadata.directory_api import Metadata
+    from neuro.config import Config
+    from neuro.server.edge import EdgeService
+    from neuro.storage import ObjectStore
+
+POLL_S: Final = 0.05
+
+
+class Warmth:
+    """Of a node that shares content; `start` once, then `stop`."""
+
+    def __init__(
+        self,
+        config: Config,
+        edge: EdgeService,
+        store: ObjectStore,
+        metadata: Metadata,
+        has_peers: bool,
+        lacks_sites: Callable[[], bool],
+    ) -> None:
+        self._lacks_sites = lacks_sites
+        self._config = config
+        self._edge = edge
+        self._store = store
+        self._metadata = metadata
+        self._task: asyncio.Task[None] | None = None
+        self.is_due = has_peers and config.sharing.warm_up_ms > 0
+        """Whether visitors had better go to another node yet."""
+
+    def start(
+        self, find_faults: Callable[[], Sequence[str]], note_hits: Callable[[bytes, int, int], None]
+    ) -> None:
+        """`find_faults` says what of the group is missing; empty once the node has caught up.
+        `note_hits`: see `Demand`."""
+        peers = self._edge.peers
+        assert peers is not None
+        demand = Demand(self._store.find_key, self._metadata, note_hits)
+        peers.server.list_wanted = demand.to_bytes
+        expects_others = self._config.cluster.managed_ca
+        self._edge.access.subscribe(
+            pick=lambda block: demand.pick(block) if expects_others or not peers.is_alone() else b""
+        )
+        if self.is_due:
+            self._task = asyncio.create_task(self._warm(find_faults), name="cache warming")
+
+    async def stop(self) -> None:
+        """Ends. Idempotent."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    async def _warm(self, find_faults: Callable[[], Sequence[str]]) -> None:
+        config, peers = self._config, self._edge.peers
+        assert peers is not None
+        try:
+            if self._store.attachment().is_scanning or self._store.slab.stats()["objects_live"]:
+                return
+            while find_faults() or self._lacks_sites():
+                await asyncio.sleep(POLL_S)
+            fetcher = self._edge.make_own_fetcher(config.patterns.exclude or ())
+            room_bytes = config.node.cache_size_bytes // 2
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(config.sharing.warm_up_ms / 1_000):
+                    await warm_up(peers.sources, fetcher, self._metadata, room_bytes)
+        finally:
+            self.is_due = False

@@ -1,0 +1,1 @@
+"""What is fetched before anybody asks: the shell around neuro.prefetch.predictors."""

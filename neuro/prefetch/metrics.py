@@ -1,0 +1,171 @@
+"""Metrics of what is fetched before anybody asks, and of what that may cost.
+
+Owns names, help texts and labels. `kind` says why something was fetched: `refresh` for popular
+objects that were about to expire, `next` for what visitors go to, `parts` for what pages are made
+of, `sequences` for next segments and pages.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.registry import Collector
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping
+
+    from prometheus_client.metrics_core import Metric
+
+_KINDS: Final = ("refresh", "next", "subresources", "sequences")
+_RESULTS: Final = ("confirmed", "late", "failed", "used", "wasted", "saved")
+
+
+def prediction_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
+    """Families of one node; `stats` is what neuro.prefetch.scheduler gives."""
+    yield GaugeMetricFamily(
+        "neurocache_prediction_threshold",
+        "Minimum expected benefit of a prefetch; rises as the prefetch budgets run out",
+        value=stats["threshold"],
+    )
+    purses = GaugeMetricFamily(
+        "neurocache_prediction_budget_ratio",
+        "Remaining share of each prefetch budget, 0 to 1",
+        labels=["kind"],
+    )
+    for name, fill in stats["budgets"].items():
+        purses.add_metric([name], fill)
+    yield purses
+    fetched = CounterMetricFamily(
+        "neurocache_prediction_fetches",
+        "Prefetch requests by kind: `refresh` (refresh-ahead), `next` (predicted next "
+        "request), `subresources` or `sequences`",
+        labels=["kind"],
+    )
+    results = CounterMetricFamily(
+        "neurocache_prediction_results",
+        "Prefetch results: `confirmed` (the origin returned 304), `late`, `failed`, "
+        "`used`, `wasted`, and `saved` (misses avoided)",
+        labels=["kind", "result"],
+    )
+    transferred = CounterMetricFamily(
+        "neurocache_prediction_bytes",
+        "Prefetched body bytes: `fetched`, and of these `used` and `wasted`",
+        labels=["kind", "result"],
+    )
+    for kind in _KINDS:
+        if (outcomes := stats.get(kind)) is None:
+            continue
+        fetched.add_metric([kind], outcomes["fetched"])
+        for result in _RESULTS:
+            results.add_metric([kind, result], outcomes[result])
+        for result in ("fetched", "used", "wasted"):
+            transferred.add_metric([kind, result], outcomes[f"{result}_bytes"])
+    yield from (fetched, results, transferred)
+    refused = CounterMetricFamily(
+        "neurocache_prediction_rejected",
+        "Prefetches dropped from the queue: `twice` (duplicate), `full`, `client` "
+        "(per-client limit), `paused` (origin backoff) or `late`",
+        labels=["reason"],
+    )
+    for reason, count in stats["queue"]["rejected"].items():
+        refused.add_metric([reason], count)
+    yield refused
+
+
+# -- Metrics of access patterns: what is kept of them, and why the rest was left out. Labels are
+# fixed words, never URLs or clients.
+
+
+def pattern_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
+    """Families of one node; `stats` is what neuro.server.shared_cache gives."""
+    yield GaugeMetricFamily(
+        "neurocache_patterns_bytes",
+        "Size of all nodes' access patterns in the KV store",
+        value=stats["bytes"],
+    )
+    yield CounterMetricFamily(
+        "neurocache_patterns_lost",
+        "Sessions that could not be published because there was no quorum or too many were pending",
+        value=stats["lost"],
+    )
+    watch = stats["watch"]
+    if watch is None:
+        return
+    yield GaugeMetricFamily(
+        "neurocache_patterns_sampled_ratio",
+        "Share of clients sampled for access patterns, 0 to 1",
+        value=watch["sampled"],
+    )
+    yield CounterMetricFamily(
+        "neurocache_patterns_requests",
+        "Cacheable requests sampled for access patterns",
+        value=watch["visits"],
+    )
+    yield CounterMetricFamily(
+        "neurocache_patterns_published",
+        "Sessions published to the other nodes",
+        value=watch["published"],
+    )
+    left_out = CounterMetricFamily(
+        "neurocache_patterns_excluded",
+        "Requests, URLs and sessions excluded from the published access patterns, by reason",
+        labels=["reason"],
+    )
+    for reason, count in watch["excluded"].items():
+        left_out.add_metric([reason], count)
+    yield left_out
+
+
+# -- Metrics of what a node decides for itself.
+
+
+class PolicyCollector(Collector):
+    """Asks one node's policy at each scrape."""
+
+    def __init__(self, find_state: Callable[[], Mapping[str, Any]]) -> None:
+        self._find_state = find_state
+
+    def describe(self) -> Iterable[Metric]:
+        """Nothing: registering asks no node."""
+        return ()
+
+    def collect(self) -> Iterator[Metric]:
+        """All of it."""
+        state = self._find_state()
+        knobs = GaugeMetricFamily(
+            "neurocache_policy_knob",
+            "Current value of each knob, in the unit shown by `neurocache ctl policy "
+            "status`; `+Inf` means off. `by` names who set it",
+            labels=["knob", "by"],
+        )
+        for knob in state["knobs"]:
+            value = float("inf") if knob["value"] is None else knob["value"]
+            knobs.add_metric([knob["name"], knob["set_by"]], value)
+        yield knobs
+        yield GaugeMetricFamily(
+            "neurocache_policy_slowdown_ratio",
+            "Origin latency divided by its baseline latency; at least 1",
+            value=state["cost"]["slowdown"],
+        )
+        stale = CounterMetricFamily(
+            "neurocache_stale_budget_responses",
+            "Responses served stale under a staleness budget (`served`), and of these "
+            "the ones that revalidation found unchanged (`confirmed`) or changed "
+            "(`outdated`)",
+            labels=["result"],
+        )
+        totals = state["stale"]["active"]
+        stale.add_metric(["served"], totals["served_stale"])
+        for result in ("confirmed", "outdated"):
+            stale.add_metric([result], totals[result])
+        yield stale
+        updates = CounterMetricFamily(
+            "neurocache_policy_updates",
+            "Online learning (PPO) updates: `succeeded`, including those before a "
+            "restart, and `failed`",
+            labels=["result"],
+        )
+        updates.add_metric(["succeeded"], state["learning"]["updates"])
+        updates.add_metric(["failed"], state["learning"]["failures"])
+        yield updates

@@ -1,0 +1,170 @@
+"""URLs that clients ask for, as far as others may profit from it: what the predictor is told.
+
+Owns which visits count. They have passed the rules of the access patterns
+(neuro.prefetch.sessionizer): no credentials, no cookies that matter, no robots, a stored answer, and
+a URL without signs of a secret. A URL is fetched for others only when several clients have asked
+for it, so that nobody can make the node fetch what he has invented, nor what one person was given;
+or when it is a part of a page that a client was given as it is now, or its successor
+(neuro.prefetch.predictors.sequential_prefetch).
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from neuro.cache.key import primary_of
+from neuro.cache.sensitive_urls import find_secret
+from neuro.http.headers import Fields
+from neuro.prefetch.predictors.predictor import CLIENTS_MIN
+from neuro.prefetch.predictors.sequential_prefetch import Sequences, read_manifest
+from neuro.prefetch.predictors.subresources import HTML_BYTES_MAX, find_next, find_parts
+from neuro.rules.compress import decode_start
+from neuro.storage.async_io import is_at_hand
+
+if TYPE_CHECKING:
+    from neuro.native import Object, Slab
+
+PAGES_MAX: Final = 16_384
+"""About 6 MB; the longest unseen goes."""
+NEW_PARTS_MAX: Final = 512
+HANDLES_MAX: Final = 4
+_HTML: Final = b"text/html"
+_MANIFEST_TYPES: Final = (b"mpegurl", b"dash+xml")
+_MANIFEST_ENDS: Final = (b".m3u8", b".mpd")
+
+
+@dataclass(slots=True)
+class Page:
+    """A URL."""
+
+    url: str
+    """Empty: not to be told."""
+    size_bytes: int
+    is_document: bool
+    lifetime_s: int = 0
+    """For which it is fresh; 0: unknown."""
+    parts: tuple[str, ...] = ()
+    """Of the same host: scripts, styles and images that its HTML and its Link fields name."""
+    clients: tuple[int, ...] = ()
+    """The first who asked, until they are enough."""
+    handles: tuple[int, ...] = ()
+    """Of the objects that it was read from; another one is another text, or a variant."""
+
+
+class Pages:
+    """Those of one node."""
+
+    def __init__(self, slab: Slab, excluded: tuple[str, ...]) -> None:
+        self.sequences = Sequences()
+        self._slab = slab
+        self._excluded = excluded
+        self._by_hash: OrderedDict[bytes, Page] = OrderedDict()
+        self._by_url: dict[str, Page] = {}
+        self._new_parts: list[str] = []
+
+    def find(self, page_hash: bytes, handle: int, client: int) -> Page | None:
+        """What a client has asked for; None: it may not be told, or is gone."""
+        page = self._by_hash.get(page_hash)
+        if page is None:
+            page = self.read(handle)
+            if page is None:
+                return None
+            self._enter(page_hash, page)
+        else:
+            self._by_hash.move_to_end(page_hash)
+            if handle not in page.handles:
+                self._read_again(page, handle)
+        if len(page.clients) < CLIENTS_MIN and client not in page.clients:
+            page.clients += (client,)
+        return page if page.url else None
+
+    def _read_again(self, page: Page, handle: int) -> None:
+        """A site that was built anew has other scripts."""
+        page.handles = (*page.handles, handle)[-HANDLES_MAX:]
+        now = self.read(handle)
+        if now is not None:
+            page.size_bytes, page.parts = now.size_bytes, now.parts or page.parts
+            page.lifetime_s = now.lifetime_s
+
+    def may_fetch(self, url: str) -> bool:
+        """Whether several clients have asked for it."""
+        page = self._by_url.get(url)
+        return page is not None and len(page.clients) >= CLIENTS_MIN
+
+    def take_new_parts(self) -> list[str]:
+        """What pages are made of that were read since the last call."""
+        found, self._new_parts = self._new_parts, []
+        return found
+
+    def find_parts(self, url: str) -> tuple[str, ...]:
+        """What a page is made of, as far as that is known."""
+        page = self._by_url.get(url)
+        return () if page is None else page.parts
+
+    def forget(self, prefix: str) -> None:
+        """They are unknown again."""
+        self.sequences.forget(prefix)
+        for page_hash, page in list(self._by_hash.items()):
+            if page.url.startswith(prefix):
+                del self._by_hash[page_hash]
+                self._by_url.pop(page.url, None)
+
+    def _enter(self, page_hash: bytes, page: Page) -> None:
+        self._by_hash[page_hash] = page
+        if page.url:
+            self._by_url[page.url] = page
+        if len(self._by_hash) > PAGES_MAX:
+            _, oldest = self._by_hash.popitem(last=False)
+            self._by_url.pop(oldest.url, None)
+
+    def read(self, handle: int, *, is_given: bool = True) -> Page | None:
+        """What is stored, as a page; its parts are among the new ones. None: it is gone, or on the
+        disk, from where its next client brings it.
+
+        Args:
+            is_given: whether a client has it. If not, only parts count that clients have had.
+        """
+        pinned = self._slab.pin(handle)
+        if pinned is None:
+            return None
+        try:
+            key, fields = primary_of(pinned.key), Fields.from_bytes(pinned.fields)
+            size_bytes, lifetime_s = pinned.body_length or 0, pinned.expires - pinned.born
+            media_type = fields.get(b"content-type") or b""
+            is_document = media_type.lower().startswith(_HTML)
+            is_manifest = any(name in media_type.lower() for name in _MANIFEST_TYPES)
+            is_manifest = is_manifest or key.partition(b"?")[0].endswith(_MANIFEST_ENDS)
+            is_read = is_document or is_manifest
+            if is_read and not is_at_hand(pinned, 0, HTML_BYTES_MAX):
+                return None
+            start = _read_start(pinned) if is_read and size_bytes else b""
+        finally:
+            pinned.release()
+        if find_secret(key, self._excluded):
+            return Page("", size_bytes, is_document, handles=(handle,))
+        url = key.decode("latin-1")
+        html = start and decode_start(start, fields.get(b"content-encoding"), HTML_BYTES_MAX)
+        links = [value.decode("latin-1") for value in fields.get_all(b"link")]
+        if is_manifest and not is_document:
+            chains, html = read_manifest(url, html), b""
+        else:
+            chains = [[url, following]] if (following := find_next(url, links, html)) else []
+        for chain in chains if is_given else ():
+            self.sequences.name(chain)
+        parts = tuple(
+            part
+            for part in find_parts(url, links, html)
+            if not find_secret(part.encode("latin-1"), self._excluded)
+        )
+        if len(self._new_parts) < NEW_PARTS_MAX:
+            self._new_parts += parts if is_given else filter(self.may_fetch, parts)
+        return Page(url, size_bytes, is_document, lifetime_s, parts, handles=(handle,))
+
+
+def _read_start(pinned: Object) -> bytes:
+    start = b""
+    while piece := pinned.chunk(len(start))[: HTML_BYTES_MAX - len(start)]:
+        start += piece
+    return start

@@ -1,0 +1,117 @@
+"""Fetches that no client waits for: of what is stale, and of what will be asked for.
+
+Owns how many of them run at once and that each is led like a client's: whoever asks meanwhile waits
+for it instead of asking again. Never: which objects (neuro.cache, neuro.prefetch), nor as whom an
+origin is asked (neuro.proxy.background_request).
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final, cast
+
+from neuro.cache import Role
+from neuro.proxy.background_request import OwnFetchRefused, repeat_for_all, speak_for_all
+from neuro.proxy.fetch_result import Failed
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable
+
+    from neuro.cache import CacheRequest, Fetch, Revalidate
+    from neuro.engine.background_tasks import Background
+    from neuro.native import RequestEvent
+    from neuro.proxy.collapsed_requests import Flights
+    from neuro.proxy.fetch import OriginFetcher
+    from neuro.proxy.fetch_result import FetchResult
+    from neuro.proxy.lookup_result import Found
+
+# Of a plan for what is stored; a client's own are not in it.
+_OF_THE_PLAN: Final = frozenset((b"if-none-match", b"if-modified-since", b"range"))
+
+
+class Renewals:
+    """Those of one site."""
+
+    def __init__(
+        self, fetcher: OriginFetcher, flights: Flights, background: Background, count_max: int
+    ) -> None:
+        self._fetcher = fetcher
+        self._flights = flights
+        self._background = background
+        self._count_max = count_max
+        self._number = 0
+        self._running = 0
+
+    def start(
+        self,
+        facts: RequestEvent,
+        request: CacheRequest,
+        plan: Fetch | Revalidate,
+        found: Found | None,
+        on_end: Callable[[FetchResult | None], None] | None = None,
+    ) -> bool:
+        """One fetch in the background; False: enough of them run, or somebody asks already.
+
+        Args:
+            on_end: Gets the result, which is settled already; None: it broke off.
+        """
+        if self._running >= self._count_max:
+            return False
+        key = request.flight_key
+        self._number += 1
+        number = -self._number
+        role = self._flights.join(key, number)
+        if role is not Role.LEADER:
+            if role is Role.FOLLOWER:
+                self._flights.leave(key, number)
+            return False
+        self._running += 1
+        if found is not None:
+            found.hold()
+        task = self._background.spawn(self._fetcher.lead(facts, request, plan, found, number, None))
+
+        def end(task: asyncio.Task[FetchResult]) -> None:
+            # Not in the task: it may be cancelled before its first step.
+            self._running -= 1
+            self._flights.release(key, number)
+            result = None
+            if not task.cancelled() and task.exception() is None:
+                result = task.result()
+                self._fetcher.settle(result)
+            if on_end is not None:
+                on_end(result)
+            if found is not None:
+                found.release()
+
+        task.add_done_callback(end)
+        return True
+
+    def refresh(
+        self,
+        facts: RequestEvent,
+        request: CacheRequest,
+        plan: Revalidate,
+        found: Found,
+        on_end: Callable[[], None] = lambda: None,
+    ) -> bool:
+        """One revalidation for all who get the stale answer meanwhile; whether it has begun."""
+        names = plan.stored.meta.vary_names
+        request = request.for_coding_of(plan.stored.meta)
+        asked = replace(
+            request.for_all(names),
+            method=plan.method,
+            fields=speak_for_all(request.fields, names),
+            has_own_cookie=False,
+        )
+        plan = replace(plan, fields=asked.fields.extend(plan.fields.only(_OF_THE_PLAN)))
+
+        def end(result: FetchResult | None) -> None:
+            # A stranger is told something else, or that the page is gone: the next client asks.
+            error = result.error if isinstance(result, Failed) else None
+            if isinstance(error, OwnFetchRefused) and error.is_about_the_url:
+                found.end_grace()
+            on_end()
+
+        own = cast("RequestEvent", repeat_for_all(facts))  # it has what a GET is asked for
+        return self.start(own, asked, plan, found, end)

@@ -1,0 +1,392 @@
+"""What can be answered from: objects in the slab, and fills that are on their way into it.
+
+Owns: finding the response stored for a request (markers of Vary resolved), writing what a StorePlan
+or a Freshen says, the list of fills that others may join. Never: whether to store or to reuse.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from neuro.cache import EntryMalformed, StoredResponse, Write, variant_key, variant_keys_for
+from neuro.cache.cache_group_index import GroupIndex
+from neuro.cache.key import primary_of
+from neuro.cache.messages import PREFETCHED, SOFT_PURGED, TAGGED
+from neuro.cache.recent_purges import PurgeWindow
+from neuro.cache.variants import needs_wider_selection, selecting_names
+from neuro.errors import InvalidFieldError, SlabError, SlabFull
+from neuro.http.caching.invalidation import origin_of
+from neuro.http.caching.validation import stored_etag
+from neuro.http.caching.vary import best_language, is_language_match, is_match
+from neuro.proxy.lookup_result import Found
+from neuro.storage import ObjectHead
+from neuro.storage.async_io import EARLY_BYTES
+from neuro.storage.head import SECONDS_MAX as TIME_NEVER
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from neuro.cache import CacheRequest, Freshen, MarkerPlan, SharedCachePolicy, StorePlan
+    from neuro.cache.cache_group_index import Group
+    from neuro.cache.entry_meta import EntryMeta
+    from neuro.cache.purge_rule import Purge
+    from neuro.http.headers import Fields
+    from neuro.native import Fill, Object
+    from neuro.proxy.cache_fill import FillRun
+    from neuro.proxy.decision_log import Decisions
+    from neuro.proxy.origin_cost import Costs
+    from neuro.storage import ObjectStore
+
+_log = logging.getLogger("neuro.edge")
+
+
+PURGES_OF_LATE_MAX: Final = 32
+"""For whoever asks why something is gone; one has up to a megabyte."""
+
+LANGUAGE_LOOKS_MAX: Final = 32
+"""Variants that are read in search of a language, for each request: the common ones came first."""
+
+VARIANT_SAMPLE_HALF: Final = 16
+"""This many of a URL's oldest variants, and of its newest, are read to represent all of them."""
+
+FILLING_EIGHTHS: Final = 4
+"""Of the slab: what a slow origin sends cannot leave before it is whole, so without a bound a few
+hundred cold URLs take the place of everything that is asked for."""
+SMALL_SHARE: Final = 1_024
+"""Up to this part of the slab a body is a small one: these have another eighth."""
+
+
+class Shelf:
+    """The slab as the life of a request sees it."""
+
+    def __init__(self, store: ObjectStore, decisions: Decisions, costs: Costs) -> None:
+        self._store = store
+        self.transfers = store.transfers
+        self.decisions = decisions
+        self.costs = costs
+        self._runs: dict[bytes, list[FillRun]] = {}
+        self._groups = GroupIndex()
+        self.purges = PurgeWindow()
+        self.purges_of_late: deque[Purge] = deque(maxlen=PURGES_OF_LATE_MAX)
+        self.on_purge: Callable[[Purge], None] = lambda _: None
+        self.refused_rules: bytes | None = None  # the digest of those that were taken back
+        self.fill_count = 0  # fills in progress, joinable or not
+        self._slab_bytes = store.arena_bytes
+        self._filling_bytes = 0
+
+    def find(
+        self, request: CacheRequest, *, joins_fills: bool = True, selects_language: bool = False
+    ) -> Found | None:
+        """The response to plan with; the caller releases it.
+
+        A fill that the request may join goes before a stored object: it is newer. The marker alone
+        is given where the URL is known and this variant is not.
+        """
+        for run in self._runs.get(request.key, ()) if joins_fills else ():
+            meta = run.stored.meta
+            if run.is_shared and is_match(meta.vary_names, meta.vary_values, request.fields):
+                return Found(run.stored, run.handle, None, run.marker, self.purges.mark)
+        found = self.acquire(request.key, None)
+        if found is None or not found.stored.meta.is_marker:
+            return found
+        found.release()
+        marker = found.stored
+        for key in variant_keys_for(request, marker):
+            if (variant := self.acquire(key, marker)) is not None:
+                return variant
+        variant = self._find_by_language(request, marker) if selects_language else None
+        return variant if variant is not None else Found(marker, 0, None, marker, found.mark)
+
+    def choose_marker(
+        self, found: Found | None, response: Fields, now_s: int, policy: SharedCachePolicy
+    ) -> StoredResponse | None:
+        """Return the Vary marker to store a new response under, or None to start a new one.
+
+        A marker is replaced once it selects by a header that no fresh variant depends on.
+        """
+        marker = None if found is None else found.marker
+        if marker is None:
+            return None
+        names = selecting_names(marker.key, response, policy)
+        if not names or set(names).issuperset(marker.meta.vary_names):
+            return marker
+        variants = self._sample_variants(marker)
+        is_needed = needs_wider_selection(marker.key, response, variants, now_s, policy)
+        return marker if is_needed else None
+
+    def has_etag(self, key: bytes, etag: bytes) -> bool:
+        """Whether the response stored at a primary key, or one of its variants, has this ETag."""
+        found = self.acquire(key, None)
+        if found is None:
+            return False
+        found.release()
+        stored = found.stored
+        responses = self._sample_variants(stored) if stored.meta.is_marker else [stored]
+        return any(stored_etag(response.fields) == etag for response in responses)
+
+    def _sample_variants(self, marker: StoredResponse) -> list[StoredResponse]:
+        suffixes, half = marker.meta.variants, VARIANT_SAMPLE_HALF
+        variants = []
+        for suffix in suffixes[:half] + suffixes[half:][-half:]:
+            key = variant_key(marker.key, marker.meta.nonce, suffix)
+            if key is not None and (found := self.acquire(key, marker)) is not None:
+                variants.append(found.stored)
+                found.release()
+        return variants
+
+    async def check(self, found: Found) -> None:
+        """Ends the doubt about what was found, and releases it: it is looked for anew."""
+        try:
+            if found.pinned is not None:
+                await self.transfers.is_sound(found.pinned)
+        finally:
+            found.release()
+
+    def delete(self, keys: Iterable[bytes]) -> None:
+        """Drops keys; fills in progress for them are not joined any more, nor published."""
+        for key in keys:
+            self._store.delete(key)
+            for run in self._runs.pop(key, ()):
+                run.spoil()
+
+    def take_members(self, groups: Iterable[Group]) -> list[bytes]:
+        """The keys in these cache groups, which the caller drops."""
+        return list(self._groups.take(groups))
+
+    def note_groups(self, primary_key: bytes, names: Iterable[bytes]) -> None:
+        """A response at this key, stored or on its way, is in these groups of its origin."""
+        origin = origin_of(primary_key)
+        self._groups.add(primary_key, ((origin, name) for name in names))
+
+    def note_purge(self, purge: Purge) -> None:
+        """A purge comes into force: nothing that was asked for before it is stored or joined."""
+        self.purges.add(purge.selectors)
+        self.purges_of_late.append(purge)
+        self.on_purge(purge)
+        for key, runs in list(self._runs.items()):
+            for run in [run for run in runs if purge.matches(key, run.stored.meta.tags)]:
+                run.spoil()
+                self.remove_run(key, run)
+
+    async def make_durable(self) -> None:
+        """Waits until deletes so far are on the disk. A disk that refuses is logged: the origin has
+        acted already, so there is nobody to tell."""
+        try:
+            await self._store.make_durable()
+        except OSError as error:
+            _log.error("cannot write an invalidation to disk", extra={"reason": str(error)})
+
+    # --------------------------------------------------------------- fills
+
+    async def begin(self, plan: StorePlan) -> Fill:
+        """Room for a response whose body is on its way; its run gives its part back (`charge`).
+
+        Raises:
+            SlabFull, ObjectTooLarge: there is none.
+            InvalidFieldError: a field may not go to the wire.
+        """
+        size = plan.body_length or 0
+        if size > EARLY_BYTES and self.transfers.is_behind:
+            raise SlabFull("disk writes are falling behind cache fills")
+        self.charge(0, size)
+        self.fill_count += 1
+        try:
+            return await self._begin(plan, plan.body_length, plan.last_modified_s)
+        except BaseException:
+            self.charge(size, 0)
+            self.end()
+            raise
+
+    def charge(self, before: int, size: int) -> None:
+        """A fill takes `size` bytes now: more as it grows, or none when it has ended.
+
+        Raises:
+            SlabFull: it may not have as many.
+        """
+        if size > before:
+            self._check_part(before, size)
+        self._filling_bytes += size - before
+
+    def _check_part(self, before: int, size: int) -> None:
+        others = self._filling_bytes - before
+        eighths = FILLING_EIGHTHS + (size <= self._slab_bytes // SMALL_SHARE)
+        if others and others + size > self._slab_bytes * eighths // 8:
+            raise SlabFull("cache fills in progress already use their maximum share of the cache")
+
+    def end(self) -> None:
+        """A fill that `begin` gave is over."""
+        self.fill_count -= 1
+
+    def add_run(self, primary_key: bytes, run: FillRun, mark: int) -> None:
+        """Notes a fill; requests for its key join it if it is shared, and no purge since `mark`
+        means it."""
+        meta = run.stored.meta
+        if self._is_struck(mark, primary_key, meta):
+            run.spoil()
+        else:
+            self._runs.setdefault(primary_key, []).append(run)
+        if meta.groups:
+            self.note_groups(primary_key, meta.groups)
+
+    def run_count(self, primary_key: bytes) -> int:
+        """Fills in progress that requests for this key may join."""
+        return len(self._runs.get(primary_key, ()))
+
+    def remove_run(self, primary_key: bytes, run: FillRun, *, is_stored: bool = True) -> None:
+        """Ends that. Idempotent."""
+        if not is_stored:
+            self.decisions.note(primary_key, "NOT-STORED", "incomplete")
+        runs = self._runs.get(primary_key)
+        if runs is not None and run in runs:
+            runs.remove(run)
+            if not runs:
+                del self._runs[primary_key]
+
+    async def begin_marker(self, marker: MarkerPlan | None) -> Fill | None:
+        """A Vary marker, ready for `end_marker`; without room the variant is simply not found."""
+        if marker is None:
+            return None
+        try:
+            head = ObjectHead(
+                status=200,
+                fields=(),
+                born=marker.born_s,
+                expires=TIME_NEVER,
+                flags=marker.flags,
+                meta=marker.meta.to_bytes(),
+            )
+            fill = await self._store.make_room(marker.key, head, len(marker.body))
+            await self.transfers.write(fill, marker.body)
+        except (SlabError, EntryMalformed) as error:
+            _log.warning("cannot store a Vary marker", extra={"reason": str(error)})
+            return None
+        return fill
+
+    def end_marker(self, marker: Fill | None, *, is_stored: bool) -> None:
+        """In the same step as its variant is stored, or given up."""
+        if marker is not None and is_stored:
+            marker.publish().release()
+        elif marker is not None:
+            marker.abort()
+
+    async def store_manifest(self, plan: StorePlan, primary_key: bytes, mark: int) -> bool:
+        """Stores a response that has no body of its own; False: there is no room, or a purge since
+        `mark` means it."""
+        marker, is_stored = await self.begin_marker(plan.marker), False
+        try:
+            fill = await self._begin(plan, plan.body_length, plan.last_modified_s)
+            if self._is_struck(mark, primary_key, plan.meta):
+                fill.abort()
+            else:
+                self.delete(plan.delete)
+                fill.publish().release()
+                is_stored = True
+        except SlabError as error:
+            _log.warning("cannot store a slice manifest", extra={"reason": str(error)})
+        finally:
+            self.end_marker(marker, is_stored=is_stored)
+        return is_stored
+
+    def pin(self, key: bytes) -> Object | None:
+        """What is stored at a key, as it stands; the caller releases it."""
+        return self._store.slab.acquire(key)
+
+    async def freshen(self, found: Found | None, plan: Freshen, primary_key: bytes) -> None:
+        """Writes what a validation has confirmed, unless a purge came in between."""
+        stored = plan.stored
+        if found is None or found.pinned is None:
+            return
+        # Confirmed, but perhaps for a time before a purge: the answer is right, and this once only.
+        if self.purges.is_struck(found.mark, primary_key, stored.meta.tags):
+            return
+        if plan.write is Write.TIMES:
+            found.pinned.refresh(
+                max(0, stored.born_s),
+                stored.expires_s,
+                stored.stale_while_revalidate_s,
+                stored.stale_if_error_s,
+            )
+            if stored.flags & PREFETCHED:
+                found.pinned.set_prefetched()
+        elif plan.write is Write.FIELDS:
+            if stored.key != found.stored.key:
+                self.delete((found.stored.key,))  # whom it does not fit shall not get it meanwhile
+            marker = await self.begin_marker(plan.marker)
+            await self.rewrite(found, stored)
+            self.end_marker(marker, is_stored=True)
+
+    async def rewrite(self, found: Found, stored: StoredResponse) -> None:
+        """Stores a body again under new field lines. Without room the old object stays."""
+        source = found.pinned
+        if source is None or source.body_length is None:
+            return
+        try:
+            fill = await self._begin(stored, source.body_length, source.last_modified)
+        except SlabError as error:
+            _log.warning("cannot store updated headers", extra={"reason": str(error)})
+            return
+        try:
+            await self.transfers.copy(source, 0, source.body_length, fill)
+            if not self.purges.is_struck(found.mark, primary_of(stored.key), stored.meta.tags):
+                fill.publish().release()
+        except SlabError as error:
+            _log.warning("cannot store a body with updated headers", extra={"reason": str(error)})
+        finally:
+            fill.abort()
+
+    # ------------------------------------------------------------- helpers
+
+    def _is_struck(self, mark: int, primary_key: bytes, meta: EntryMeta) -> bool:
+        is_refused = meta.rules_digest == self.refused_rules
+        return is_refused or self.purges.is_struck(mark, primary_key, meta.tags)
+
+    def _find_by_language(self, request: CacheRequest, marker: StoredResponse) -> Found | None:
+        """The variant in the language that the request likes best."""
+        meta = marker.meta
+        if b"accept-language" not in meta.vary_names or best_language(request.fields) is None:
+            return None
+        for suffix in meta.variants[:LANGUAGE_LOOKS_MAX]:
+            key = variant_key(marker.key, meta.nonce, suffix)
+            found = None if key is None else self.acquire(key, marker)
+            if found is None:
+                continue
+            stored = found.stored
+            language = stored.fields.get_single(b"content-language")
+            values = stored.meta.vary_values
+            if is_language_match(meta.vary_names, values, request.fields, language):
+                return found
+            found.release()
+        return None
+
+    def acquire(self, key: bytes, marker: StoredResponse | None) -> Found | None:
+        """The response stored at this very key; the caller releases it."""
+        pinned = self._store.slab.acquire(key)
+        if pinned is None:
+            return None
+        try:
+            stored = StoredResponse.from_object(pinned)
+        except (EntryMalformed, InvalidFieldError) as error:
+            pinned.release()
+            self._store.delete(key)
+            _log.warning("unreadable object removed from the cache", extra={"reason": str(error)})
+            return None
+        own_marker = stored if stored.meta.is_marker else None
+        return Found(stored, pinned.handle, pinned, marker or own_marker, self.purges.settled_mark)
+
+    async def _begin(
+        self, stored: StoredResponse | StorePlan, body_length: int | None, last_modified_s: int
+    ) -> Fill:
+        head = ObjectHead(
+            status=stored.status,
+            fields=stored.fields,
+            born=max(0, stored.born_s),
+            expires=stored.expires_s,
+            stale_while_revalidate_s=stored.stale_while_revalidate_s,
+            stale_if_error_s=stored.stale_if_error_s,
+            last_modified=last_modified_s,
+            flags=(stored.flags & ~SOFT_PURGED) | (TAGGED if stored.meta.tags else 0),
+            meta=stored.meta.to_bytes(),
+        )
+        return await self._store.make_room(stored.key, head, body_length)

@@ -1,0 +1,118 @@
+"""A question about one URL: a request that nobody has sent.
+
+Owns its JSON form and its bounds. Never answers: neuro.explain.evaluator does.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from neuro.cache.key import SITE_PREFIX, target_of_key
+from neuro.cache.purge_rule import PurgeInvalid, parse_selector
+from neuro.errors import InvalidFieldError, NeuroCacheError
+from neuro.http.caching.vary import AS_BROWSERS, ENCODING
+from neuro.http.headers import Fields, is_token
+
+BODY_BYTES_MAX: Final = 65_536
+FIELDS_MAX: Final = 100  # as many as the engine takes in a request
+_MEMBERS: Final = ("url", "method", "headers", "client")
+_LOOPBACK: Final = "127.0.0.1"
+
+
+class ExplainInvalid(NeuroCacheError):
+    """A question that cannot be read."""
+
+    code = "explain_invalid"
+
+
+@dataclass(frozen=True, slots=True)
+class Question:
+    """A supposed request: `authority` in normal form, `target` as a client would write it."""
+
+    authority: bytes
+    target: bytes
+    method: bytes = b"GET"
+    fields: Fields = field(default_factory=Fields)
+    client_address: str = _LOOPBACK
+    scheme: bytes = b"http"
+
+
+def parse_question(document: Any) -> Question:
+    """Reads `{"url": "http://...", "method": "GET", "headers": [["a", "b"]], "client": "::1"}`;
+    all but the URL optional. It accepts the codings of a browser unless it names its own; an empty
+    Accept-Encoding stands for none, as with curl.
+
+    Raises:
+        ExplainInvalid: a member is unknown or of another form.
+    """
+    if not isinstance(document, dict) or not isinstance(document.get("url"), str):
+        raise ExplainInvalid("invalid explain request: expected a JSON object with a string `url`")
+    unknown = sorted(set(document) - set(_MEMBERS))
+    if unknown:
+        known = ", ".join(_MEMBERS)
+        raise ExplainInvalid(
+            f"unknown field `{unknown[0]}` in the explain request: expected one of {known}"
+        )
+    method = document.get("method", "GET")
+    if not isinstance(method, str) or not is_token(method.encode("utf-8")):
+        raise ExplainInvalid(
+            f"invalid `method` {method!r:.80}: expected an HTTP method, such as GET"
+        )
+    client = document.get("client", _LOOPBACK)
+    try:
+        client_address = str(ipaddress.ip_address(client))
+    except ValueError as error:
+        raise ExplainInvalid(
+            f"invalid `client` {client!r:.80}: expected an IP address, such as 192.0.2.7"
+        ) from error
+    try:
+        key = parse_selector("url", document["url"]).text
+    except PurgeInvalid as error:
+        raise ExplainInvalid(error.message) from error
+    rest = key[len(SITE_PREFIX) :]
+    authority = rest[: rest.index(b"/")]
+    return Question(
+        authority,
+        target_of_key(key, authority),
+        method.encode("ascii"),
+        _read_fields(document.get("headers", [])),
+        client_address,
+        b"https" if document["url"].lower().startswith("https:") else b"http",
+    )
+
+
+def _read_fields(rows: Any) -> Fields:
+    if not isinstance(rows, list) or len(rows) > FIELDS_MAX:
+        raise ExplainInvalid(
+            f"invalid `headers`: expected a list of at most {FIELDS_MAX} [name, value] pairs"
+        )
+    lines = []
+    for row in rows:
+        if (
+            not isinstance(row, list)
+            or len(row) != 2
+            or not all(isinstance(part, str) for part in row)
+        ):
+            raise ExplainInvalid(
+                "invalid entry in `headers`: expected a [name, value] pair of strings"
+            )
+        name, value = (part.encode("utf-8") for part in row)
+        if not is_token(name) or not _is_value(value):
+            raise ExplainInvalid(
+                f"invalid request header `{row[0][:80]}`: the name or value contains forbidden "
+                "characters"
+            )
+        lines.append((name, value.strip(b" \t")))
+    try:
+        fields = Fields(lines)
+    except InvalidFieldError as error:
+        raise ExplainInvalid(error.message) from error
+    if ENCODING not in fields:
+        return fields.append(b"Accept-Encoding", AS_BROWSERS)
+    return fields if fields.get(ENCODING) else fields.without(ENCODING)
+
+
+def _is_value(value: bytes) -> bool:
+    return all(byte >= 0x20 or byte == 0x09 for byte in value) and 0x7F not in value

@@ -1,0 +1,467 @@
+"""Asking the origin, and what becomes of its answer.
+
+Owns: one fetch from the plan to the decision about the response, and fetches that others wait for.
+Never: answering clients, which is neuro.proxy's part.
+"""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import replace
+from itertools import count
+from typing import TYPE_CHECKING, Final
+
+from neuro.cache import (
+    Freshen,
+    OriginResponse,
+    PassThrough,
+    Refetch,
+    Serve,
+    SlicePlan,
+    StorePlan,
+    StreamOnly,
+)
+from neuro.cache.slices.planner import ask_instead, refuses_slices
+from neuro.engine.request_info import is_for_everybody
+from neuro.errors import ObjectTooLarge, SlabFull, UpstreamError
+from neuro.peers.client import PeerPlain, may_ask_peers
+from neuro.peers.fetch import Copying, Relaying
+from neuro.peers.request import is_lookup
+from neuro.proxy.background_request import OwnFetchRefused, check_status, own_request, take_for_all
+from neuro.proxy.cache_fill import UNREAD_IDLE_S_MAX, UNREAD_S_MAX, FillRun, make_join
+from neuro.proxy.fetch_result import (
+    Failed,
+    Fallback,
+    FetchResult,
+    Filling,
+    Freshened,
+    Relayed,
+    Sliced,
+    Streaming,
+)
+from neuro.proxy.passthrough import discard
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.cache import (
+        CacheRequest,
+        Fetch,
+        ResponsePlan,
+        Revalidate,
+        SharedCachePolicy,
+        StoredResponse,
+    )
+    from neuro.clock import Clock
+    from neuro.engine.background_tasks import Background
+    from neuro.engine.settings import EdgeLimits
+    from neuro.http.headers import FieldLine, Fields
+    from neuro.native import RequestEvent
+    from neuro.peers.fetch import PeerFetcher
+    from neuro.prefetch.early_hints import SiteHints
+    from neuro.proxy.cache_storage import Shelf
+    from neuro.proxy.collapsed_requests import Flights
+    from neuro.proxy.forward import Forwarder
+    from neuro.proxy.lookup_result import Found
+    from neuro.proxy.slices.storage import SliceStore
+    from neuro.rules.response_transform import BodySource
+    from neuro.rules.site_rules import Shaped, SiteRules
+    from neuro.stale.serve_stale import Lender
+    from neuro.upstream.origin_set import Origins
+    from neuro.upstream.request import UpstreamRequest
+    from neuro.upstream.response import UpstreamResponse
+
+QUESTIONS_MAX: Final = 2
+"""How often the origin is asked: again once, when it sent a part that fits nothing."""
+_MS_PER_S: Final = 1_000
+_ALONE: Final = 0  # in place of a leader's number: no exchange has it
+
+
+def _with_own_cookies(stored: StoredResponse, not_modified: Fields) -> StoredResponse:
+    """Add the cookies that a 304 sets to the copy of a response that only its client gets."""
+    cookies = not_modified.only({b"set-cookie"})
+    if not cookies:
+        return stored
+    return stored.with_fields(stored.fields.without(b"set-cookie").extend(cookies))
+
+
+class OriginFetcher:
+    """Fetches for one site."""
+
+    def __init__(
+        self,
+        *,
+        origins: Origins,
+        forwarder: Forwarder,
+        rules: SiteRules,
+        policy: SharedCachePolicy,
+        shelf: Shelf,
+        flights: Flights,
+        background: Background,
+        limits: EdgeLimits,
+        clock: Clock,
+        notify_fill: Callable[[int], None],
+        set_joinable: Callable[[int, bool], None],
+        slices: SliceStore,
+        hints: SiteHints,
+        lender: Lender,
+        peers: PeerFetcher | None = None,
+    ) -> None:
+        self._hints = hints
+        self.lender = lender
+        self._peers = peers
+        self._slices = slices
+        self._set_joinable = set_joinable
+        self._origins = origins
+        self._forwarder = forwarder
+        self._rules = rules
+        self._policy = policy
+        self._shelf = shelf
+        self._flights = flights
+        self.background = background
+        self._limits = limits
+        self._clock = clock
+        self._notify_fill = notify_fill
+        self._nonces = count(secrets.randbits(62))  # no two starts come near each other
+
+    async def lead(
+        self,
+        facts: RequestEvent,
+        request: CacheRequest,
+        plan: Fetch | Revalidate,
+        found: Found | None,
+        leader: int,
+        inform: Callable[[int, list[FieldLine]], None] | None,
+    ) -> FetchResult:
+        """A fetch whose end is told to those who wait for it."""
+        try:
+            result = await self.fetch(facts, request, plan, found, inform, leader)
+            if isinstance(result, Failed) and not is_for_everybody(facts):
+                self._flights.fail(request.flight_key, leader, result.error)
+            elif isinstance(result, Failed):
+                self._flights.hand_on(request.flight_key, leader)
+            return result
+        finally:
+            self._flights.end_lead(request.flight_key, leader)  # releases nobody after a landing
+
+    async def fetch(
+        self,
+        facts: RequestEvent,
+        request: CacheRequest,
+        plan: Fetch | Revalidate,
+        found: Found | None,
+        inform: Callable[[int, list[FieldLine]], None] | None,
+        leader: int = _ALONE,
+    ) -> FetchResult:
+        """Asks other nodes, then the origin, and carries out what neuro.cache decides."""
+        result = await self._fetch(facts, request, plan, found, inform, leader)
+        if found is not None and found.stored is plan.stored:
+            self.lender.note_result(facts, request, found, result)
+        return result
+
+    async def _fetch(
+        self,
+        facts: RequestEvent,
+        request: CacheRequest,
+        plan: Fetch | Revalidate,
+        found: Found | None,
+        inform: Callable[[int, list[FieldLine]], None] | None,
+        leader: int,
+    ) -> FetchResult:
+        began_ms = self._clock.monotonic_ms()
+        if (copied := await self._fetch_from_peer(facts, request, plan, found, leader)) is not None:
+            return copied
+        waited_ms = self._clock.monotonic_ms() - began_ms
+        if is_lookup(facts):
+            return Failed(UpstreamError("object not cached on this node", origin=self._origins.url))
+        asked: Fetch | Revalidate = plan
+        for _ in range(QUESTIONS_MAX):
+            upstream = self._forwarder.request(facts, asked.method, asked.fields)
+            upstream.on_informational, upstream.waited_ms = inform, waited_ms
+            if asked.stored is not None:
+                upstream.avoids = self._slices.source.find_others(asked.stored)
+            if leader != _ALONE:
+                upstream.is_left = lambda: self._flights.is_left(request.flight_key, leader)
+            response: BodySource
+            try:
+                response, sent_ms, mark = await self.ask(upstream, found)
+            except UpstreamError as error:
+                self._shelf.decisions.note_failure(request.key, error, self._origins.url)
+                return Failed(error)
+            try:
+                if (own := own_request(facts)) is not None:
+                    own.waited = self._flights.waiting(request.flight_key) or 0
+                    own.taken_ms = self._clock.monotonic_ms() - sent_ms
+                if is_for_everybody(facts):
+                    check_status(response, asked)
+                after, response, fields = self.judge(
+                    facts, request, response, asked, sent_ms, found
+                )
+                if is_for_everybody(facts):
+                    after = take_for_all(own, after, response)
+                if refuses_slices(asked, response.head.status, after):
+                    self._slices.refuse(request)
+                if isinstance(after, SlicePlan):
+                    marker = None if found is None else found.marker
+                    begun = await self._slices.begin(after, request, response, marker, mark)
+                    if begun is not None:
+                        if after.manifest.may_share:
+                            self._flights.share(request.flight_key, leader)
+                        return Sliced(begun, response.head.status)
+                    after = after.otherwise
+                result = await self._carry_out(
+                    after, asked, request, response, fields, found, leader, mark
+                )
+                if not isinstance(result, Refetch):
+                    return result
+                self._shelf.delete(result.delete)
+                asked = result.plan
+                await discard(response)
+            except OwnFetchRefused as refusal:
+                response.close()
+                self._shelf.decisions.note_failure(request.key, refusal, response.origin)
+                return Failed(refusal)
+            except BaseException:
+                response.close()
+                raise
+        reason = "origin sent partial content that was not requested"
+        return Failed(UpstreamError(reason, origin=self._origins.url))
+
+    async def _fetch_from_peer(
+        self,
+        facts: RequestEvent,
+        request: CacheRequest,
+        plan: Fetch | Revalidate,
+        found: Found | None,
+        leader: int,
+    ) -> FetchResult | None:
+        peers, mark = self._peers, self._shelf.purges.mark
+        if peers is None or peers.is_alone or facts.fetch:
+            return None
+        if not may_ask_peers(facts, request, plan):
+            return None
+        if (answer := await peers.fetch(facts, request, found, self._shelf)) is None:
+            return None
+        if isinstance(answer, UpstreamError):
+            return Failed(answer)
+        if isinstance(answer, Copying):
+            begun = await self._begin_fill(request, answer.body, answer.plan, found, mark)
+            if not isinstance(begun, StreamOnly):
+                if answer.plan.may_share:
+                    self._flights.share(request.flight_key, leader)
+                else:  # it came stale, perhaps after a soft purge
+                    self.lender.withhold(begun.stored)
+                return Filling(begun, begun.stored.fields, answer.plan.status, peer=answer.node)
+            answer = Relaying(answer.node, answer.plan.as_stored(), answer.body)
+        is_uncacheable = isinstance(answer, PeerPlain) and answer.is_uncacheable
+        if leader != _ALONE:
+            self._flights.release(request.flight_key, leader, is_uncacheable=is_uncacheable)
+        if isinstance(answer, Relaying):
+            return Relayed(answer.stored, answer.body, answer.node)
+        return Streaming(answer.response, answer.fields, f"peer-{answer.node}")
+
+    async def ask(
+        self, upstream: UpstreamRequest, found: Found | None
+    ) -> tuple[UpstreamResponse, int, int]:
+        """The origin's response; when it was asked, by the monotonic clock; the newest purge then.
+
+        Raises:
+            UpstreamError: there is none.
+        """
+        sent_ms, mark = self._clock.monotonic_ms(), self._shelf.purges.mark
+        response = await self._origins.fetch(upstream)
+        if (begun := response.begun) is not None:
+            sent_ms, mark = sent_ms - begun.elapsed_ms, begun.mark
+            if found is not None:
+                found.mark = min(found.mark, mark)
+        return response, sent_ms, mark
+
+    def shape(
+        self,
+        facts: RequestEvent,
+        request: CacheRequest,
+        response: BodySource,
+        asked: Fetch | Revalidate | PassThrough,
+        now_s: int,
+    ) -> Shaped:
+        """A response as the site's rules leave it; nothing is noted or changed."""
+        stored = None if isinstance(asked, PassThrough) else asked.stored
+        return self._rules.shape(
+            facts,
+            request,
+            response,
+            self._forwarder.response_fields(facts, response, now_s),
+            now_s,
+            method=asked.method,
+            stored_status=0 if stored is None else stored.status,
+            stored=None if stored is None else stored.fields,
+        )
+
+    def judge(
+        self,
+        facts: RequestEvent,
+        request: CacheRequest,
+        response: BodySource,
+        asked: Fetch | Revalidate | PassThrough,
+        sent_ms: int,
+        found: Found | None,
+    ) -> tuple[ResponsePlan, BodySource, Fields]:
+        """What becomes of a response, the body to read, and the fields as the client gets them."""
+        now_s = self._clock.wall_s()
+        # Whole seconds that passed: two readings of a clock of seconds would add one at each tick.
+        elapsed_s = (self._clock.monotonic_ms() - sent_ms) // _MS_PER_S
+        shaped = self.shape(facts, request, response, asked, now_s)
+        times, marker = (now_s - elapsed_s, now_s), None if found is None else found.marker
+        if response.head.status != 304 and asked.method != b"HEAD":  # These may omit Vary.
+            marker = self._shelf.choose_marker(found, shaped.judged, now_s, self._policy)
+        nonce = next(self._nonces)
+        after, fields = shaped.plan(request, asked, times, self._policy, marker=marker, nonce=nonce)
+        status, is_kept = response.head.status, not isinstance(after, StreamOnly)
+        self._shelf.decisions.note_response(request.key, after, status, response.origin)
+        self._shelf.costs.note(request.key, self._clock.monotonic_ms() - sent_ms, is_kept=is_kept)
+        if not is_for_everybody(facts):
+            self._shelf.costs.note_miss(request.key, status, is_kept=is_kept)
+        if isinstance(after, StorePlan) and (lines := self._hints.find_lines(after)):
+            after, fields = replace(after, fields=after.fields.extend(lines)), fields.extend(lines)
+        return after, shaped.response, fields
+
+    async def _carry_out(
+        self,
+        plan: StorePlan | StreamOnly | Freshen | Serve | Refetch,
+        asked: Fetch | Revalidate,
+        request: CacheRequest,
+        response: BodySource,
+        fields: Fields,
+        found: Found | None,
+        leader: int,
+        mark: int,
+    ) -> FetchResult | Refetch:
+        if isinstance(plan, Refetch):
+            return plan
+        status = response.head.status
+        if isinstance(plan, StorePlan):
+            begun = await self.keep(plan, request, response, fields, found, mark)
+            if isinstance(begun, Filling):
+                if plan.may_share:
+                    self._flights.forget_uncacheable(request.flight_key)
+                    self._flights.share(request.flight_key, leader)
+                return begun
+            plan = begun
+        if isinstance(plan, Freshen):
+            await discard(response)
+            await self._freshen(request, plan, found, leader)
+            return Freshened(_with_own_cookies(plan.stored, fields), status)
+        if isinstance(plan, Serve):
+            await discard(response)
+            failure = UpstreamError(f"origin returned status {status}", origin=self._origins.url)
+            self._flights.fail(request.flight_key, leader, failure)
+            return Fallback(plan)
+        self._shelf.delete(plan.delete)
+        if (instead := ask_instead(request, OriginResponse(status, fields), asked)) is not None:
+            return instead
+        if leader != _ALONE:
+            self._flights.release(request.flight_key, leader, is_uncacheable=plan.is_uncacheable)
+        elif plan.is_uncacheable:
+            self._flights.remember_uncacheable(request.flight_key)
+        return Streaming(response, fields.without(b"content-length"), plan.reason)
+
+    async def keep(
+        self,
+        plan: StorePlan,
+        request: CacheRequest,
+        response: BodySource,
+        fields: Fields,
+        found: Found | None,
+        mark: int,
+    ) -> Filling | StreamOnly:
+        """A fill, not started yet; `mark` is the newest purge when the origin was asked."""
+        begun = await self._begin_fill(request, response, plan, found, mark)
+        if isinstance(begun, StreamOnly):
+            self._shelf.decisions.note(request.key, "NOT-STORED", begun.reason)
+            return begun
+        shown = None if plan.join is None else plan.join.shown
+        if response.head.status == 206 and plan.join is None:
+            fields = fields.without(b"content-range")  # all of it came as the first slice
+        return Filling(begun, fields, response.head.status, shown)
+
+    async def _freshen(
+        self, request: CacheRequest, plan: Freshen, found: Found | None, leader: int
+    ) -> None:
+        await self._shelf.freshen(found, plan, request.key)
+        self._shelf.delete(plan.delete)
+        if plan.may_share:
+            self._flights.share(request.flight_key, leader)
+
+    async def _begin_fill(
+        self,
+        request: CacheRequest,
+        response: BodySource,
+        plan: StorePlan,
+        found: Found | None,
+        mark: int,
+    ) -> FillRun | StreamOnly:
+        """A fill for the response; without room for it the response is streamed only."""
+        if self._shelf.fill_count >= self._limits.fills_max:
+            return StreamOnly("too-many-fills")
+        if plan.delete:
+            self._shelf.delete(plan.delete)
+        fill = marker = None
+        try:
+            marker = await self._shelf.begin_marker(plan.marker)
+            fill = await self._shelf.begin(plan)
+        except SlabFull:
+            return StreamOnly("slab-full")
+        except ObjectTooLarge:
+            return StreamOnly("too-large", is_uncacheable=True)
+        except BaseException:
+            response.close()
+            raise
+        finally:
+            if fill is None:
+                self._shelf.end_marker(marker, is_stored=False)
+
+        def end(run: FillRun, is_stored: bool) -> None:
+            self._shelf.end()
+            self._shelf.remove_run(request.key, run, is_stored=is_stored)
+            self._shelf.end_marker(marker, is_stored=is_stored)
+            self._flights.let_go(request.key)
+
+        is_refresh = found is not None and found.pinned is not None
+        run = FillRun(
+            response,
+            fill,
+            plan.as_stored(),
+            transfers=self._shelf.transfers,
+            marker=None if found is None else found.marker,
+            is_shared=plan.may_share,
+            notify=self._notify_fill,
+            charge=self._shelf.charge,
+            on_end=end,
+            on_overflow=lambda: self._flights.remember_uncacheable(request.flight_key),
+            join=make_join(plan, found),
+            # A refresh has no reader, and is wanted all the same.
+            unread_idle_s_max=UNREAD_S_MAX if is_refresh else UNREAD_IDLE_S_MAX,
+        )
+        if plan.join is not None and found is not None:
+            mark = min(mark, found.mark)  # its bytes are as old as what was found
+        self._flights.hold(request.key)  # who comes meanwhile may join it
+        self._shelf.add_run(request.key, run, mark)
+        if not run.try_finish() and plan.may_share and plan.key == request.key:
+            run.open_door(self._set_joinable)
+        return run
+
+    def start_run(self, run: FillRun) -> None:
+        """Starts a fill that `fetch` gave, or ends one that is complete; exactly once."""
+        if not run.let_go():
+            self.background.spawn(run.run()).add_done_callback(run.end)
+
+    def settle(self, result: FetchResult) -> None:
+        """Ends what a fetch began whose client has left."""
+        if isinstance(result, Filling):
+            self.start_run(result.run)
+        elif isinstance(result, Relayed):
+            result.body.close()
+        elif isinstance(result, Streaming):
+            result.response.close()
+        elif isinstance(result, Sliced):
+            result.found.release()

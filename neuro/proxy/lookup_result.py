@@ -1,0 +1,62 @@
+"""What a look at the slab has found.
+
+Owns the pin that keeps the body while somebody answers from it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from neuro.storage.async_io import is_at_hand
+
+if TYPE_CHECKING:
+    from neuro.cache import StoredResponse
+    from neuro.native import Object
+
+
+class Found:
+    """A stored response and the pin that keeps its body. `release` as often as `hold` plus one."""
+
+    __slots__ = ("_holders", "handle", "mark", "marker", "pinned", "stored")
+
+    def __init__(
+        self,
+        stored: StoredResponse,
+        handle: int,
+        pinned: Object | None,
+        marker: StoredResponse | None,
+        mark: int,
+    ) -> None:
+        self.mark = mark  # the newest purge that had struck when it was found
+        self.stored = stored
+        self.handle = handle
+        self.pinned = pinned  # None: a fill in progress, or a marker
+        self.marker = marker
+        self._holders = 1
+
+    @property
+    def is_filling(self) -> bool:
+        """Whether this is a fill in progress: its handle is good for this turn of the loop only."""
+        return self.pinned is None and self.handle != 0
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether its body has to come from the disk and be checked before it is served."""
+        return self.pinned is not None and not is_at_hand(self.pinned, 0, 0)
+
+    def hold(self) -> Found:
+        """One more holder."""
+        self._holders += 1
+        return self
+
+    def end_grace(self) -> None:
+        """From now on whoever finds it stale asks the origin, and waits."""
+        stored, pinned = self.stored, self.pinned
+        if pinned is not None and pinned.expires == stored.expires_s:  # nobody has renewed it
+            pinned.refresh(pinned.born, pinned.expires, 0, pinned.stale_if_error_s)
+
+    def release(self) -> None:
+        """One holder less; the last one drops the pin."""
+        self._holders -= 1
+        if self._holders == 0 and self.pinned is not None:
+            self.pinned.release()

@@ -1,0 +1,66 @@
+"""What each URL costs its origin: requests and time, whether their answers can be kept or not.
+
+Owns what is counted, and the last misses. It names URLs, private ones too, so it is shown to
+whoever may read the access log, and for minutes only.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cache.key import primary_of, url_of
+from neuro.telemetry.top_k import WINDOW_S, WINDOWS, Ranking
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.clock import Clock
+
+URL_LENGTH_MAX: Final = 2_048
+MISSES_MAX: Final = 100
+"""Room for some others beside a URL that is missed again and again."""
+_MS_PER_S: Final = 1_000
+
+
+class Costs:
+    """Of one node."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._ranking = Ranking()
+        self._misses: deque[tuple[int, bytes, int, bool]] = deque(maxlen=MISSES_MAX)
+
+    def note(self, key: bytes, taken_ms: int, *, is_kept: bool, count: int = 1) -> None:
+        """An origin has answered after so long; it stands for `count` such answers."""
+        # Without the query: what cannot be kept often has another one for each visitor.
+        url = url_of(primary_of(key)).partition(b"?")[0][:URL_LENGTH_MAX].decode("latin-1")
+        now_s = self._clock.monotonic_ms() / _MS_PER_S
+        self._ranking.add(now_s, url, count * max(1, taken_ms), count, count * is_kept)
+
+    def note_miss(self, key: bytes, status: int, *, is_kept: bool) -> None:
+        """A client has waited for that answer."""
+        self._misses.append((self._clock.monotonic_ms(), key, status, is_kept))
+
+    def describe_misses(
+        self, count: int, is_wanted: Callable[[str], bool] | None = None
+    ) -> list[dict[str, Any]]:
+        """For JSON: those of the last minutes, the newest first, each URL once."""
+        now_ms = self._clock.monotonic_ms()
+        rows: dict[str, dict[str, Any]] = {}
+        for at_ms, key, status, is_kept in reversed(self._misses):
+            url, age_s = url_of(primary_of(key)).decode("latin-1"), (now_ms - at_ms) // _MS_PER_S
+            if age_s < WINDOWS * WINDOW_S and len(url) <= URL_LENGTH_MAX:
+                row = {"url": url, "age_s": age_s, "status": status, "is_cacheable": is_kept}
+                rows.setdefault(url, row)
+        return [row for url, row in rows.items() if is_wanted is None or is_wanted(url)][:count]
+
+    def describe(
+        self, count: int, is_wanted: Callable[[str], bool] | None = None
+    ) -> list[dict[str, Any]]:
+        """For JSON: what took most of the origins' time in the last minutes."""
+        rows = self._ranking.rank(self._clock.monotonic_ms() / _MS_PER_S, count, is_wanted)
+        return [
+            {"name": name, "taken_s": taken_ms / _MS_PER_S, "requests": requests, "cacheable": kept}
+            for name, (taken_ms, requests, kept) in rows.items()
+        ]

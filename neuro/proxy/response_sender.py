@@ -1,0 +1,64 @@
+"""Carries out a Reply of neuro.cache: the head, and bytes of an object, written by the engine.
+
+Owns the boundary between several parts of one body, and nothing else. Never decides: which head and
+which bytes was decided in neuro.cache.cached_response.
+"""
+
+from __future__ import annotations
+
+import secrets
+from typing import TYPE_CHECKING, Final
+
+from neuro.http.content.ranges import Span, make_frame
+
+if TYPE_CHECKING:
+    from neuro.cache.plans import Reply
+    from neuro.http.headers import Fields
+    from neuro.proxy.session import ClientExchange
+
+_BODILESS = frozenset((204, 304))
+_BOUNDARY_BYTES: Final = 16  # nobody guesses it, so no content can hold it on purpose
+
+
+def frame_reply(reply: Reply) -> tuple[list[bytes | Span], Fields, int | None]:
+    """What the body is made of, the fields that go with it, and its length."""
+    if not reply.parts:
+        return [Span(reply.offset, reply.length or 0)], reply.fields, reply.length
+    frame = make_frame(
+        [(content_range, span.length) for content_range, span in reply.parts],
+        reply.fields.get(b"content-type"),
+        secrets.token_hex(_BOUNDARY_BYTES).encode("ascii"),
+    )
+    items: list[bytes | Span] = []
+    for head, (_, span) in zip(frame.heads, reply.parts, strict=True):
+        items += (head, span)
+    items.append(frame.tail)
+    return items, reply.fields.replace(b"Content-Type", frame.media_type), frame.length
+
+
+def answer_reply(exchange: ClientExchange, reply: Reply, handle: int, *, outcome: int) -> None:
+    """Answers from the object `handle`, LIVE or FILLING; the caller holds a pin until this returns.
+
+    Raises:
+        ClientGone: the client has left.
+    """
+    if reply.status in _BODILESS or reply.length == 0:
+        exchange.answer_head(reply.status, reply.fields, length=reply.length, outcome=outcome)
+    elif not reply.parts:
+        exchange.answer_object(
+            handle,
+            reply.status,
+            reply.fields,
+            length=reply.length,
+            offset=reply.offset,
+            outcome=outcome,
+        )
+    else:
+        items, fields, length = frame_reply(reply)
+        exchange.start(reply.status, fields, length=length, outcome=outcome)
+        for item in items:
+            if isinstance(item, bytes):
+                exchange.put(item)
+            else:
+                exchange.put_object(handle, item.offset, item.length)
+        exchange.finish()

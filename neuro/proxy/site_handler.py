@@ -1,0 +1,392 @@
+"""The life of a request to a site, in three steps: what is to be done, with what, and the answer.
+
+Owns the first two: the plan of neuro.cache, and getting what it asks for, from the slab, from a
+request that others wait for too, or from the origin. The answer is responder.py's. Never: a caching
+rule. Every path ends in exactly one answer, or in an exception that the bridge turns into one.
+"""
+
+from __future__ import annotations
+
+import functools
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from neuro.cache import (
+    Fetch,
+    Outcome,
+    PassThrough,
+    Refuse,
+    Revalidate,
+    Role,
+    Serve,
+    StorePlan,
+    StreamOnly,
+    Verdict,
+    plan_request,
+)
+from neuro.cache.key import all_keys, is_otherwise, url_of
+from neuro.cache.purge_rule import Kind, Selector
+from neuro.errors import TurnedAway, UpstreamError
+from neuro.http.caching.invalidation import find_current_etag
+from neuro.http.headers import Fields
+from neuro.http.proxying.forwarding import remove_own_hop
+from neuro.http.proxying.implicit_vary import asks_ahead
+from neuro.peers.request import is_lookup, peer_question
+from neuro.proxy.fetch_result import (
+    Denied,
+    Failed,
+    Filling,
+    Refused,
+    Source,
+    Stored,
+    Streaming,
+    Switched,
+    Waited,
+)
+from neuro.proxy.slices.source import SliceChanged
+from neuro.proxy.synthetic_responses import answer_failure, count_request
+from neuro.proxy.websocket_tunnels import TUNNELS_FULL
+from neuro.upstream.request import UPGRADE
+from neuro.upstream.response import SWITCHING_PROTOCOLS
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from neuro.cache import CacheRequest, Plan, SharedCachePolicy
+    from neuro.clock import Clock
+    from neuro.http.headers import FieldLine
+    from neuro.prefetch.early_hints import SiteHints
+    from neuro.proxy.background_revalidation import Renewals
+    from neuro.proxy.cache_storage import Shelf
+    from neuro.proxy.collapsed_requests import Flights
+    from neuro.proxy.fetch import OriginFetcher
+    from neuro.proxy.forward import Forwarder
+    from neuro.proxy.lookup_result import Found
+    from neuro.proxy.responder import Answerer
+    from neuro.proxy.session import ClientExchange
+    from neuro.proxy.slices.storage import SliceStore
+    from neuro.proxy.websocket_tunnels import Tunnels
+    from neuro.rules.response_transform import BodySource
+    from neuro.rules.site_rules import SiteRules
+    from neuro.upstream.origin_set import Origins
+
+_AGAIN: Final = b""  # in place of the reason for which a request waited: it did not
+
+EARLY_HINTS: Final = 103
+ROUNDS_MAX: Final = 3
+"""How often a request may wait for others' answers (variants differ), or find that a file in slices
+has changed, before it fetches alone."""
+
+
+class SiteHandler:
+    """Answers the requests of one site."""
+
+    def __init__(
+        self,
+        *,
+        fetcher: OriginFetcher,
+        origins: Origins,
+        forwarder: Forwarder,
+        rules: SiteRules,
+        policy: SharedCachePolicy,
+        shelf: Shelf,
+        flights: Flights,
+        clock: Clock,
+        slices: SliceStore,
+        tunnels: Tunnels,
+        answerer: Answerer,
+        renewals: Renewals,
+        hints: SiteHints,
+        is_plain: bool,
+    ) -> None:
+        self.is_plain = is_plain  # whether the engine may be taught to fetch for it
+        self.hints = hints
+        self.renewals = renewals
+        self.lender = fetcher.lender
+        self._answerer = answerer
+        self._tunnels = tunnels
+        self._slices = slices
+        self.fetcher = fetcher
+        self.origins = origins
+        self.forwarder = forwarder
+        self.ask = forwarder.ask
+        self.line = forwarder.line
+        self.policy = policy
+        self._shelf = shelf
+        self.decisions = shelf.decisions
+        self._flights = flights
+        self._clock = clock
+        self.rules = rules
+
+    @property
+    def origin_url(self) -> str:
+        """The first of its origins, which names them all."""
+        return self.origins.url
+
+    async def handle(self, exchange: ClientExchange) -> None:
+        """Answers one request."""
+        exchange.decisions = self.decisions
+        facts = exchange.request
+        request = self.ask(facts, exchange.fields, has_body=facts.has_body)
+        exchange.flight_key = request.flight_key
+        waited_for: bytes | None = None
+        for round_index in range(ROUNDS_MAX):
+            is_last = round_index == ROUNDS_MAX - 1
+            waited_for = await self._handle_round(exchange, request, waited_for, is_last=is_last)
+            if waited_for is None:
+                return
+
+    async def _handle_round(
+        self,
+        exchange: ClientExchange,
+        request: CacheRequest,
+        waited_for: bytes | None,
+        *,
+        is_last: bool,
+    ) -> bytes | None:
+        """The three steps.
+
+        Args:
+            waited_for: the `fwd` reason for which this request waited for another one, if it did.
+
+        Returns:
+            None when the request is answered; else it has waited for another one, and looks again.
+        """
+        self._flights.meet(request.flight_key)
+        found, plan = self._decide(exchange, request, is_last=is_last)
+        if found is not None and found.is_in_doubt:
+            await self._shelf.check(found)
+            found, plan = self._decide(exchange, request, is_last=is_last)
+        try:
+            source = await self._get(exchange, request, plan, found, waited_for, is_last)
+            if isinstance(source, Waited):
+                return source.forward
+            if source is not None:
+                await self._answerer.answer(exchange, request, plan, found, source)
+            return None
+        except SliceChanged as error:
+            if not is_last:
+                return _AGAIN
+            failure = UpstreamError(str(error), origin=self.origins.url)
+            answer_failure(exchange, failure, now_s=self._clock.wall_s())
+            return None
+        finally:
+            if found is not None:
+                found.release()
+
+    # ------------------------------------------------- what is to be done
+
+    def _decide(
+        self, exchange: ClientExchange, request: CacheRequest, *, is_last: bool
+    ) -> tuple[Found | None, Plan]:
+        """What is stored, and the plan; the caller releases what was found."""
+        facts = exchange.request
+        if facts.is_upgrade:  # the client wants to leave HTTP: its origin decides
+            if not self._tunnels.has_place(facts.client_address):
+                return None, Refuse(503, TUNNELS_FULL)
+            return None, PassThrough(request.method, request.fields, b"bypass", "upgrade")
+        if self.rules.bypasses(facts, exchange.fields):
+            return None, PassThrough(facts.method, request.fields, b"bypass", "rule")
+        # Where each answer is in another version, only one that has all of it helps in the end.
+        # A node wants what it asks for: it has looked for the page itself.
+        is_client = peer_question(facts) is None
+        # Who has an answer of its own on the way does not follow a fill, which may break off.
+        return self.look(
+            request, joins_fills=not facts.fetch, has_slices=not is_last, may_take_page=is_client
+        )
+
+    def look(
+        self,
+        request: CacheRequest,
+        *,
+        joins_fills: bool = True,
+        has_slices: bool = True,
+        may_take_page: bool = True,
+    ) -> tuple[Found | None, Plan]:
+        """What is stored for a request, and what is to be done with it now; the caller releases.
+
+        Args:
+            may_take_page: whether a prefetch may have what is stored for visitors.
+        """
+        may_take_page = may_take_page and is_otherwise(request.key)
+        if may_take_page and asks_ahead(request.fields, self.rules.asking):
+            found, plan = self.look(replace(request, key=url_of(request.key)))
+            if isinstance(plan, Serve) and plan.outcome is Outcome.HIT:
+                return found, plan
+            if found is not None:
+                found.release()
+        languages = self.policy.selects_language
+        found = self._shelf.find(request, joins_fills=joins_fills, selects_language=languages)
+        plan = plan_request(
+            request,
+            None if found is None else found.stored,
+            self._clock.wall_s(),
+            self.policy,
+            is_uncacheable=self._flights.is_uncacheable(request.flight_key),
+            refuses_slices=not has_slices or self._slices.refuses(request),
+        )
+        if found is not None and found.is_filling and not isinstance(plan, Serve):
+            # Only a stored object can be validated or fallen back to.
+            return self.look(request, joins_fills=False, has_slices=has_slices, may_take_page=False)
+        return found, plan
+
+    def _deny(self, exchange: ClientExchange) -> Denied | None:
+        """The answer to a request that needs the origin and meets a rule for only such."""
+        rules = self.rules
+        if not rules.may_deny_misses:
+            return None
+        if peer_question(exchange.request) is not None:
+            return None  # counted where the client asked
+        now_ms = self._clock.monotonic_ms()
+        denial = rules.count_named(exchange.request, exchange.fields, now_ms, is_miss=True)
+        if denial is None and not rules.limits.counts_hits:
+            denial = count_request(exchange, rules, self._clock)
+        return None if denial is None else Denied(denial)
+
+    # ---------------------------------------------------------- with what
+
+    async def _get(
+        self,
+        exchange: ClientExchange,
+        request: CacheRequest,
+        plan: Plan,
+        found: Found | None,
+        waited_for: bytes | None,
+        is_last: bool,
+    ) -> Source | Waited | None:
+        """What the request is answered with; None: its client has left."""
+        is_stored = isinstance(plan, Serve) and not self._slices.lacks(plan.stored, plan.reply)
+        denied = None if is_stored or waited_for is not None else self._deny(exchange)
+        if denied is not None:
+            return denied
+        if isinstance(plan, Serve):
+            if plan.refresh is not None and found is not None:
+                self.renewals.refresh(exchange.request, request, plan.refresh, found)
+            return Stored(plan, waited_for)
+        if isinstance(plan, Refuse):
+            return Refused(plan.status, plan.reason)
+        if isinstance(plan, PassThrough):
+            return await self._pass(exchange, request, plan, found)
+        if lent := self.lender.lend(exchange.request, request, plan, found, self.renewals):
+            return Stored(lent, None)
+        return await self._join_or_fetch(exchange, request, plan, found, is_last)
+
+    async def _join_or_fetch(
+        self,
+        exchange: ClientExchange,
+        request: CacheRequest,
+        plan: Fetch | Revalidate,
+        found: Found | None,
+        is_last: bool,
+    ) -> Source | Waited | None:
+        number = exchange.request.request
+        role = Role.ALONE
+        # A question for what is here leads nobody, as it goes nowhere, and waits for nobody: two
+        # nodes that ask each other would wait for each other.
+        if plan.may_collapse and not is_last and not is_lookup(exchange.request):
+            role = self._flights.join(request.flight_key, number, is_cold=found is None)
+        if role is Role.FOLLOWER:
+            self.line.lend(exchange.request)
+            landing = await self._flights.wait(request.flight_key, number)
+            if landing.verdict is not Verdict.LEAD:
+                # All followers wake at once. A new leader goes on, because the rest wait for it.
+                await exchange.wait_for_turn()
+            if isinstance(landing.failure, TurnedAway):  # nobody is for what another one is
+                return Waited(plan.forward)
+            if landing.failure is not None:
+                return Failed(landing.failure)
+            if landing.verdict is Verdict.USE:
+                return Waited(plan.forward)
+            role = Role.LEADER if landing.verdict is Verdict.LEAD else Role.ALONE
+        return await self._fetch(exchange, request, plan, found, role)
+
+    async def _fetch(
+        self,
+        exchange: ClientExchange,
+        request: CacheRequest,
+        plan: Fetch | Revalidate,
+        found: Found | None,
+        role: Role,
+    ) -> Source | None:
+        def inform(status: int, lines: list[FieldLine]) -> None:
+            exchange.inform(status, remove_own_hop(Fields(lines)))
+
+        facts = exchange.request
+        navigates = exchange.fields.get(b"sec-fetch-mode") == b"navigate"
+        if navigates and (hints := self.hints.find_early(request.key)):
+            # Its browser can load styles and scripts while the origin thinks (RFC 8297).
+            exchange.inform(EARLY_HINTS, hints)
+        if role is not Role.LEADER:
+            return await self.fetcher.fetch(facts, request, plan, found, inform)
+        exchange.keep = functools.partial(self._keep, exchange)
+        try:
+            result = await self.fetcher.lead(facts, request, plan, found, facts.request, inform)
+        finally:
+            exchange.keep = None
+        if exchange.is_gone:
+            self.fetcher.settle(result)
+            return None
+        return result
+
+    def _keep(self, exchange: ClientExchange, task: asyncio.Task[None]) -> None:
+        """The client has left, the fetch goes on: others may wait for it."""
+        self._flights.note_left(exchange.request.request)
+        self.fetcher.background.keep(task)
+
+    async def _pass(
+        self,
+        exchange: ClientExchange,
+        request: CacheRequest,
+        plan: PassThrough,
+        found: Found | None,
+    ) -> Source:
+        """Asks the origin what no stored response may answer."""
+        facts = exchange.request
+        body = exchange.read_body() if facts.has_body else None
+        # What is never stored is sent as it came: the origin may want what no key needs.
+        upstream = self.forwarder.request(
+            facts, plan.method, plan.fields, body, is_cached=plan.reason == "origin-precondition"
+        )
+        upstream.on_informational = lambda status, lines: exchange.inform(
+            status, remove_own_hop(Fields(lines))
+        )
+        try:
+            answer, sent_ms, mark = await self.fetcher.ask(upstream, found)
+        except UpstreamError as error:
+            return Failed(error)
+        if answer.head.status == SWITCHING_PROTOCOLS:
+            lines = self.forwarder.response_fields(facts, answer, self._clock.wall_s())
+            return Switched(answer, lines.extend(UPGRADE))
+        try:
+            response: BodySource
+            after, response, fields = self.fetcher.judge(
+                facts, request, answer, plan, sent_ms, found
+            )
+            etag = find_current_etag(plan.method, answer.head.status, fields)
+            if etag is not None and isinstance(after, StreamOnly):
+                own = all_keys(request.key)
+                kept = [
+                    key for key in after.delete if key in own and self._shelf.has_etag(key, etag)
+                ]
+                after = replace(after, delete=tuple(key for key in after.delete if key not in kept))
+            if isinstance(after, StorePlan | StreamOnly) and (after.delete or after.delete_groups):
+                self._invalidate(after)
+                self.lender.touch(after.delete)
+                mark = self._shelf.purges.mark  # this answer is newer
+                await self._shelf.make_durable()
+            if isinstance(after, StorePlan):
+                result = await self.fetcher.keep(after, request, response, fields, found, mark)
+                if isinstance(result, Filling):
+                    return result
+            return Streaming(response, fields.without(b"content-length"), plan.reason)
+        except BaseException:
+            answer.close()
+            raise
+
+    def _invalidate(self, plan: StorePlan | StreamOnly) -> None:
+        """Drops what a request has changed, and what was asked for before it did."""
+        keys = [*plan.delete, *self._shelf.take_members(plan.delete_groups)]
+        for key in keys:  # first: a thread of the engine may be about to store it
+            if self._flights.strike(key):
+                self._shelf.purges.add((Selector(Kind.URL, key),))
+        self._shelf.delete(keys)

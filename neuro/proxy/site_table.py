@@ -1,0 +1,196 @@
+"""All sites of a node, and what of each is made when.
+
+Owns which sites of a former table go on as they are, and which are opened only by their first
+request: of thousands most are idle, and few differ in more than hosts and origins. Never makes a
+handler itself, and never fails at a request: what can fail is done when the table is made.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields, replace
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from neuro.cache.key import OBJECT_PATH
+from neuro.config.sites.schema import SiteConfig
+from neuro.engine.settings import EdgeSettings
+from neuro.errors import ConfigError
+from neuro.rules.host_routing import (
+    ENGINE_ROWS_MAX,
+    ENGINE_SITES_MAX,
+    HostTable,
+    encode_host_options,
+    encode_rows,
+    encode_sites,
+)
+from neuro.rules.profiles import make_rules
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from neuro.engine.settings import SiteSettings
+    from neuro.proxy.site_handler import SiteHandler
+    from neuro.rules.site_rules import SiteRules
+
+OPEN_AT_ONCE: Final = 64
+"""So many are opened with the table, a millisecond each: their origins are shown from the start."""
+_UNSEEN: Final[dict[str, Any]] = {"hosts": (), "origins": (), "origin_host": None, "name": "alike"}
+"""In what sites that are alike may differ, with values that say nothing."""
+_find_seen = attrgetter(*(item.name for item in fields(SiteConfig) if item.name not in _UNSEEN))
+
+
+class _Likeness(NamedTuple):
+    """Rules that the engine cannot tell from a site's own, and what it is told of them."""
+
+    rules: SiteRules
+    told: bytes
+
+
+@dataclass(slots=True, eq=False)
+class _Site:
+    settings: SiteSettings
+    hosts: tuple[str, ...]
+    rules: SiteRules | None
+    """Of one that is opened at once."""
+    likeness: _Likeness
+    handler: SiteHandler | None = None
+
+    @property
+    def title(self) -> str:
+        return self.settings.title
+
+
+class SiteTable:
+    """Made in any thread; everything else belongs to the event loop."""
+
+    def __init__(
+        self,
+        open_site: Callable[[SiteSettings, SiteRules], SiteHandler],
+        settings: EdgeSettings | None = None,
+        in_force: SiteTable | None = None,
+        checked: SiteTable | None = None,
+    ) -> None:
+        """Takes over the sites of earlier tables that have not changed.
+
+        Raises:
+            ConfigError, OSError: a file that a site names cannot be used, or too many differ.
+        """
+        settings = settings or EdgeSettings()
+        self._open_site = open_site
+        self._trusted = settings.trusted_proxies  # each handler knows them
+        self._trusts_forwarded_host = settings.trusts_forwarded_host
+        self._object_hosts = settings.object_api.hosts
+        self._object_host_table = HostTable((host, True) for host in self._object_hosts)
+        self._likenesses: dict[object, _Likeness] = {}
+        is_same = (
+            in_force is not None
+            and in_force._trusted == self._trusted
+            and in_force._trusts_forwarded_host == self._trusts_forwarded_host
+        )
+        known = {s.settings.hosts: s for s in in_force._sites} if in_force and is_same else {}
+        unused = {id(s.settings): s for s in checked._sites if not s.handler} if checked else {}
+        self._sites: list[_Site] = []
+        for index, wanted in enumerate(settings.sites):
+            site = known.get(wanted.hosts)
+            if site is None or (site.settings is not wanted and site.settings != wanted):
+                site = unused.get(id(wanted)) if is_same else None
+            if site is None or _reads_files(wanted):
+                site = self._make(wanted, is_early=index < OPEN_AT_ONCE)
+            self._sites.append(site)
+        self._hosts = HostTable((host, site) for site in self._sites for host in site.hosts)
+        self._titled = {site.title: site for site in self._sites}
+        self.titles = self._titled.keys()
+        self.rows: dict[str, int] = dict(in_force.rows) if in_force else {"": 0}
+        """Where the engine counts each. No row is given twice: answers outlive their tables."""
+        for title in self.titles:
+            if len(self.rows) < ENGINE_ROWS_MAX:
+                self.rows.setdefault(title, len(self.rows))
+        self._own, self._alike = _group(self._sites)
+        if (count := len(self._own) + len(self._alike)) > ENGINE_SITES_MAX:
+            text = (
+                f"too many distinct site configurations: {count} sites differ in cache keys, "
+                f"bypass rules, redirects or limits, and the limit is {ENGINE_SITES_MAX}; use the "
+                "same rules for more sites"
+            )
+            raise ConfigError(text, faults=(text,))
+
+    def find(self, authority: bytes) -> SiteHandler | None:
+        """Who answers for the host of an authority in normal form."""
+        site = self._hosts.find(authority)
+        return None if site is None else site.handler or self._open(site)
+
+    def is_object_api(self, authority: bytes, target: bytes) -> bool:
+        """Whether a URL belongs to the object API, as `Table.isObjectApi` decides in the engine."""
+        return target.startswith(OBJECT_PATH) and (
+            self._hosts.find(authority) is None or bool(self._object_host_table.find(authority))
+        )
+
+    def is_host_of(self, title: str, authority: str) -> bool:
+        """Whether that site answers for it; opens none, so any thread may ask."""
+        site = self._hosts.find(authority.encode("latin-1"))
+        return site is not None and site.title == title
+
+    def describe(self, title: str) -> dict[str, Any] | None:
+        """For `/api/v1/site`; None where none is called so."""
+        if (site := self._titled.get(title)) is None:
+            return None
+        origins = [member.origin.url for member in site.settings.all_origins.members]
+        return {"name": title, "hosts": list(site.hosts), "origins": origins}
+
+    def open(self) -> list[SiteHandler]:
+        """Opens those that do not wait for a request; all that are open."""
+        wanted = (site for site in self._sites if site.handler or site.rules)
+        return [site.handler or self._open(site) for site in wanted]
+
+    def encode(self, text_every: int) -> bytes:
+        """The table for the engine."""
+        table = encode_sites(
+            self._own, text_every=text_every, trusted=self._trusted, alike=self._alike
+        )
+        rows = ((host, self.rows.get(s.title, 0)) for s in self._sites for host in s.hosts)
+        options = encode_host_options(
+            self._object_hosts, trusts_forwarded_host=self._trusts_forwarded_host
+        )
+        return table + encode_rows(rows) + options
+
+    def _open(self, site: _Site) -> SiteHandler:
+        site.handler = self._open_site(site.settings, site.rules or make_rules(site.settings))
+        return site.handler
+
+    def _make(self, settings: SiteSettings, *, is_early: bool) -> _Site:
+        config = settings.rules
+        has_probes = settings.origins is not None and settings.origins.health is not None
+        is_early = is_early or has_probes or _reads_files(settings)
+        if config is None:
+            rules = make_rules(settings)
+            return _Site(settings, rules.hosts, rules, _liken(rules))
+        key = (settings.ignore_request_cache_control, settings.redirects_to_https)
+        seen = (key, _find_seen(config))
+        if (likeness := self._likenesses.get(seen)) is None:
+            likeness = _liken(make_rules(replace(settings, rules=replace(config, **_UNSEEN))))
+            self._likenesses[seen] = likeness
+        return _Site(settings, config.hosts, make_rules(settings) if is_early else None, likeness)
+
+
+def _liken(rules: SiteRules) -> _Likeness:
+    return _Likeness(rules, encode_sites([rules], text_every=0))
+
+
+def _reads_files(site: SiteSettings) -> bool:
+    """They may have changed, or be gone."""
+    rules = site.rules
+    if rules is None:
+        return False
+    return bool(rules.error_page or rules.signed.key or rules.access.password_file)
+
+
+def _group(sites: Sequence[_Site]) -> tuple[list[SiteRules], list[tuple[SiteRules, list[str]]]]:
+    """For the engine: the first sites each by itself, the others by what it sees of them."""
+    own: list[SiteRules] = []
+    alike: dict[bytes, tuple[SiteRules, list[str]]] = {}
+    for index, site in enumerate(sites):
+        if index < OPEN_AT_ONCE and site.rules is not None:
+            own.append(site.rules)
+        else:
+            alike.setdefault(site.likeness.told, (site.likeness.rules, []))[1].extend(site.hosts)
+    return own, list(alike.values())

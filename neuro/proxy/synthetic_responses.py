@@ -1,0 +1,209 @@
+"""Answers that NeuroCache writes itself: errors and other short texts.
+
+Owns: their field lines and the one place that knows which failure of an origin means which status.
+Never: answers made from stored or fetched responses.
+"""
+
+from __future__ import annotations
+
+import errno
+import math
+import socket
+import ssl
+from typing import TYPE_CHECKING, Final
+
+from neuro.cache import Outcome
+from neuro.errors import (
+    UploadBroken,
+    UpstreamBusy,
+    UpstreamClosed,
+    UpstreamConnectError,
+    UpstreamError,
+    UpstreamOpen,
+    UpstreamTimeout,
+)
+from neuro.http.caching.cache_status import CacheStatus
+from neuro.http.dates import format_date
+from neuro.http.headers import Fields
+from neuro.http.proxying import proxy_status as proxy
+from neuro.http.proxying.proxy_status import PROXY_STATUS, proxy_status
+from neuro.upstream.exchange import describe_phase
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from neuro.clock import Clock
+    from neuro.http.headers import FieldLine
+    from neuro.proxy.session import ClientExchange
+    from neuro.rules.site_rules import Denial, SiteRules
+
+_TIMEOUTS: Final = {
+    "connect": proxy.CONNECTION_TIMEOUT,
+    "send": proxy.CONNECTION_WRITE_TIMEOUT,
+    "head": proxy.HTTP_RESPONSE_TIMEOUT,
+    "body": proxy.CONNECTION_READ_TIMEOUT,
+    "total": proxy.HTTP_RESPONSE_TIMEOUT,
+}
+_ERROR_TYPES: Final = {
+    UpstreamOpen: proxy.DESTINATION_UNAVAILABLE,
+    UploadBroken: proxy.HTTP_REQUEST_ERROR,
+    UpstreamBusy: proxy.CONNECTION_LIMIT_REACHED,
+    UpstreamConnectError: proxy.DESTINATION_UNAVAILABLE,
+    UpstreamClosed: proxy.CONNECTION_TERMINATED,
+}
+# Why a connection could not be made, the closer kind before the wider one.
+_CAUSES: Final[tuple[tuple[type[BaseException], bytes], ...]] = (
+    (ConnectionRefusedError, proxy.CONNECTION_REFUSED),
+    (socket.gaierror, proxy.DNS_ERROR),
+    (ssl.SSLCertVerificationError, proxy.TLS_CERTIFICATE_ERROR),
+    (ssl.SSLError, proxy.TLS_PROTOCOL_ERROR),
+)
+_UNROUTABLE: Final = (errno.EHOSTUNREACH, errno.ENETUNREACH)
+_MS_PER_S: Final = 1_000
+_PERMANENT: Final = (301, 308)
+_REFUSAL_TEXTS: Final = {
+    "only-if-cached": (
+        "The request has `Cache-Control: only-if-cached`, and no cached response can be used"
+    ),
+    "must-revalidate": (
+        "The cached response has expired and could not be revalidated with the origin server"
+    ),
+    "origin-failed": "The origin server did not return a valid response",
+    "origin-timeout": "The request to the origin server timed out",
+    "tunnels-full": "Too many WebSocket connections; try again later",
+}
+
+
+def text_fields(now_s: int, status: CacheStatus, lines: Iterable[FieldLine] = ()) -> Fields:
+    """The field lines of a short text, which no cache may keep."""
+    return Fields(
+        (
+            (b"Date", format_date(now_s)),
+            (b"Content-Type", b"text/plain; charset=utf-8"),
+            (b"Cache-Control", b"no-store"),
+            (b"Cache-Status", status.to_bytes()),
+            *lines,
+        )
+    )
+
+
+def answer_text(
+    exchange: ClientExchange,
+    status: int,
+    text: str,
+    *,
+    now_s: int,
+    cache_status: CacheStatus | None = None,
+    lines: Iterable[FieldLine] = (),
+    outcome: int = Outcome.ERROR,
+) -> None:
+    """Answers with one line of plain text, or the page that the site has for this status."""
+    fields = text_fields(now_s, cache_status or CacheStatus(), lines)
+    body = text.encode("utf-8") + b"\n"
+    page = next((page for page in exchange.pages if page.is_for(status)), None)
+    if page is not None:
+        fields = fields.replace(b"Content-Type", page.media_type)
+        body = page.body
+    exchange.answer_bytes(status, fields, body, outcome=outcome)
+
+
+def answer_refusal(exchange: ClientExchange, status: int, reason: str, *, now_s: int) -> None:
+    """Answers a request that the rules of caching turn down."""
+    exchange.reason = reason
+    answer_text(
+        exchange,
+        status,
+        _REFUSAL_TEXTS.get(reason, f"Request rejected: {reason}"),
+        now_s=now_s,
+        cache_status=CacheStatus(detail=reason.encode("ascii")),
+    )
+
+
+def status_of_failure(error: UpstreamError) -> int:
+    """The gateway status of an origin's failure. Source: RFC 9110 sections 15.6.3 to 15.6.5."""
+    if isinstance(error, UpstreamTimeout):
+        return 504
+    if isinstance(error, UpstreamBusy):
+        return 503
+    if isinstance(error, UploadBroken):
+        return 408 if error.is_slow else 400
+    return 502
+
+
+def error_type_of(error: UpstreamError) -> bytes:
+    """The Proxy-Status error type of an origin's failure. Source: RFC 9209 section 2.3."""
+    if isinstance(error, UpstreamTimeout):
+        return _TIMEOUTS.get(error.phase, proxy.HTTP_RESPONSE_TIMEOUT)
+    cause = error.__cause__
+    for kind, name in _CAUSES:
+        if isinstance(cause, kind):
+            return name
+    if isinstance(cause, OSError) and cause.errno in _UNROUTABLE:
+        return proxy.DESTINATION_IP_UNROUTABLE
+    for kind, name in _ERROR_TYPES.items():
+        if isinstance(error, kind):
+            return name
+    return proxy.HTTP_PROTOCOL_ERROR
+
+
+def answer_failure(
+    exchange: ClientExchange, error: UpstreamError, *, now_s: int, status: int | None = None
+) -> None:
+    """Tells a client that its origin failed, without naming the origin's address."""
+    if isinstance(error, UpstreamTimeout):
+        text = f"The request to the origin server timed out ({describe_phase(error.phase)})"
+    elif isinstance(error, UpstreamConnectError):
+        text = "The origin server is unreachable"
+    elif isinstance(error, UploadBroken):
+        text = "The request body was incomplete or arrived too slowly"
+    elif isinstance(error, UpstreamOpen):
+        text = "The origin server is unavailable after repeated failures; try again later"
+    elif isinstance(error, UpstreamBusy):
+        text = "All connections to the origin server are in use; try again later"
+    else:
+        text = "The origin server did not return a valid response"
+    lines = [(PROXY_STATUS, proxy_status(error_type_of(error)))]
+    if isinstance(error, UpstreamBusy):
+        lines.append((b"Retry-After", b"1"))
+    answer_text(
+        exchange,
+        status or status_of_failure(error),
+        text,
+        now_s=now_s,
+        lines=lines,
+        cache_status=CacheStatus(forward=b"miss", detail=error.code.encode("ascii")),
+    )
+
+
+# -- Answers that a site's rules give without cache and origin, and the counting of requests.
+
+
+def count_request(exchange: ClientExchange, rules: SiteRules, clock: Clock) -> Denial | None:
+    """Counts a request against the site's limits; the answer to a client that is over them.
+
+    What was counted is given back at the end of the request.
+    """
+    facts = exchange.request
+    wait_ms = rules.limits.enter(facts.request, facts.client_address, clock.monotonic_ms())
+    return rules.too_many(math.ceil(wait_ms / _MS_PER_S)) if wait_ms > 0 else None
+
+
+def answer_denial(exchange: ClientExchange, denial: Denial, *, now_s: int) -> None:
+    """Answers with a short text or the site's page, or with a bare head."""
+    exchange.reason = denial.reason
+    status = CacheStatus(detail=denial.reason.encode("ascii"))
+    if denial.text:
+        answer_text(
+            exchange,
+            denial.status,
+            denial.text,
+            now_s=now_s,
+            cache_status=status,
+            lines=denial.lines,
+        )
+        return
+    fields = text_fields(now_s, status, denial.lines).without(b"content-type")
+    if denial.status in _PERMANENT:
+        fields = fields.without(b"cache-control")  # browsers may remember it
+    length = None if denial.status == 204 else 0
+    exchange.answer_head(denial.status, fields, length=length, outcome=Outcome.BYPASS)

@@ -1,0 +1,111 @@
+"""The method PURGE on the edge: for applications that purge what they have just changed.
+
+Owns who may and what is answered. Never: what a purge means (neuro.cache) or how it is carried out
+(purger.py).
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Final
+
+from neuro.cache import Outcome
+from neuro.cache.purge_rule import PurgeInvalid
+from neuro.cluster.metadata.directory_api import PurgeRefused, PurgeUncertain
+from neuro.http.caching.cache_status import CacheStatus
+from neuro.http.proxying.header_classes import is_claim
+from neuro.proxy.synthetic_responses import answer_text, text_fields
+from neuro.purge.purger import PurgeBusy
+from neuro.purge.request import parse_method
+from neuro.rules.matchers import NetworkSet
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from neuro.clock import Clock
+    from neuro.config.sites.site_value_types import Network
+    from neuro.http.bearer import Tokens
+    from neuro.proxy.session import ClientExchange
+    from neuro.purge.purger import Purger
+
+METHOD: Final = b"PURGE"
+
+
+class PurgeMethod:
+    """Answers PURGE requests. Who may has a token, or an address that was named."""
+
+    def __init__(self, purger: Purger, tokens: Tokens, clock: Clock) -> None:
+        self._purger = purger
+        self._tokens = tokens
+        self._clock = clock
+        self._clients = self._proxies = NetworkSet(())
+
+    def admit(self, clients: Iterable[Network], *, proxies: Iterable[Network]) -> None:
+        """From now on these need no token; `proxies` are those that the engine believes."""
+        self._clients, self._proxies = NetworkSet(clients), NetworkSet(proxies)
+
+    async def handle(self, exchange: ClientExchange) -> None:
+        """Answers one request."""
+        exchange.reason = "purge"
+        if not self._may_purge(exchange):
+            return
+        facts = exchange.request
+        url = "http://" + (facts.authority + facts.target).decode("latin-1")
+        try:
+            asked = parse_method(url, exchange.fields)
+            if asked.is_dry_run:
+                report = await self._purger.dry_run(asked.selectors, is_soft=asked.is_soft)
+            else:
+                report = await self._purger.purge(
+                    asked.selectors, is_soft=asked.is_soft, actor=f"edge {facts.client_address}"
+                )
+        except (PurgeBusy, PurgeRefused, PurgeUncertain) as error:
+            self._say(exchange, 503, error.message)
+            return
+        except PurgeInvalid as error:
+            self._say(exchange, 400, error.message)
+            return
+        except OSError:
+            self._say(exchange, 500, "The purge could not be written to disk; retry the request")
+            return
+        fields = text_fields(self._clock.wall_s(), CacheStatus(detail=b"purged"))
+        fields = fields.replace(b"Content-Type", b"application/json")
+        body = json.dumps(report.to_document()).encode("ascii") + b"\n"
+        exchange.answer_bytes(200, fields, body, outcome=Outcome.BYPASS)
+
+    def _may_purge(self, exchange: ClientExchange) -> bool:
+        if self._tokens.admit(exchange.fields.get_single(b"authorization")):
+            return True
+        address, doubt = exchange.request.client_address, self._find_doubt(exchange)
+        if not doubt and address in self._clients:
+            return True
+        if doubt:
+            hint = f"`--purge-from` does not apply, because {doubt}"
+        else:
+            hint = f"To purge without a token, start the node with `--purge-from {address}`"
+        answer_text(
+            exchange,
+            self._tokens.refusal_status,
+            f"Purge denied: send a valid `Authorization: Bearer TOKEN` header. {hint}",
+            now_s=self._clock.wall_s(),
+            lines=[(b"WWW-Authenticate", b'Bearer realm="neurocache"')],
+        )
+        return False
+
+    def _find_doubt(self, exchange: ClientExchange) -> str:
+        """Why the client's address may be that of somebody who asks for others; empty if not."""
+        facts = exchange.request
+        names = {name.lower() for name, _ in facts.fields}
+        if b"origin" in names:
+            return "the request has an `Origin` header, so it may come from a web page"
+        if b"via" not in names and not any(map(is_claim, names)):
+            return ""
+        if not facts.is_relayed:
+            return "the request came through a proxy that is not in `--trusted-proxies`"
+        # A proxy that writes one of the two hands on the other as a client has made it up.
+        if facts.client_address in self._proxies or names >= {b"forwarded", b"x-forwarded-for"}:
+            return "the proxy did not identify exactly one client in `X-Forwarded-For`"
+        return ""
+
+    def _say(self, exchange: ClientExchange, status: int, text: str) -> None:
+        answer_text(exchange, status, text, now_s=self._clock.wall_s())

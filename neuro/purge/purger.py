@@ -1,0 +1,412 @@
+"""Carries purges out: in order, durable, and in force before they are acknowledged.
+
+Owns the queue of purges, their way into this node's log, the rules in force in the slab and the
+sweep that makes these superfluous; the audit log. In a cluster purges come from the log that all
+nodes share (purge/cluster_purge.py), and take the same way here. Never: who may purge (see whoever
+calls), or what a purge means (neuro.cache.purge_rule).
+
+The order that makes it safe, for each purge: no fetch that is under way may store what it names;
+its reach is the newest fill; the log has it durably; the slab strikes it; it is acknowledged; the
+sweep. Purges that come while others are on their way share one write and one sweep.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.cache.key import primary_of
+from neuro.cache.purge_rule import (
+    SELECTORS_MAX,
+    Kind,
+    PackedRules,
+    Purge,
+    PurgeInvalid,
+    Selector,
+    pack_rules,
+)
+from neuro.purge.cluster_purge import SharedPurges
+from neuro.purge.log import GENERATION_ANY, LoggedPurge, PurgeJob
+from neuro.tasks import finish_in_thread, keep_running
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from neuro.clock import Clock
+    from neuro.cluster.metadata.directory_api import PurgeProgress, SharedPurgeLog
+    from neuro.proxy.cache_storage import Shelf
+    from neuro.proxy.collapsed_requests import Flights
+    from neuro.purge.log import LocalPurgeLog
+    from neuro.storage import ObjectStore
+
+_log = logging.getLogger("neuro.edge")
+_audit = logging.getLogger("neuro.audit")
+
+QUEUE_MAX: Final = 1_024
+SWEEP_WAIT_S: Final = 0.1
+"""How long an answer waits for the sweep, to say how many objects there were."""
+ATTACH_POLL_S: Final = 0.05
+REFUSED_POLL_S: Final = 2.0
+SAMPLE_COUNT: Final = 10
+_NO_RULES: Final = PackedRules(b"", b"", (0, 0, 0), 0)
+
+
+class PurgeBusy(PurgeInvalid):
+    """Too many purges are on their way; nothing of this one was done."""
+
+    code = "purge_busy"
+
+
+@dataclass(frozen=True, slots=True)
+class PurgeReport:
+    """What a purge did, or would do. `objects` is None while the sweep goes on: the purge is in
+    force already. Purges that were carried out together count together."""
+
+    sequence: int
+    is_soft: bool
+    is_dry_run: bool
+    objects: int | None
+    body_bytes: int | None
+    sample: tuple[bytes, ...]
+    progress: PurgeProgress | None = None
+    """Of a cluster: where it is in force. The counts are this node's."""
+
+    def to_document(self) -> dict[str, Any]:
+        """For JSON."""
+        nodes = self.progress
+        return {
+            "sequence": self.sequence or None,
+            "nodes": None
+            if nodes is None
+            else {
+                "applied": list(nodes.applied),
+                "pending": list(nodes.pending),
+                "down": list(nodes.down),
+            },
+            "soft": self.is_soft,
+            "dry_run": self.is_dry_run,
+            "objects": self.objects,
+            "bytes": self.body_bytes,
+            "sample": [key.decode("latin-1") for key in self.sample],
+        }
+
+
+class Purger:
+    """The purges of one node."""
+
+    def __init__(
+        self,
+        store: ObjectStore,
+        log: LocalPurgeLog,
+        shelf: Shelf,
+        flights: Flights,
+        clock: Clock,
+        normalise: Callable[[Selector], Selector],
+    ) -> None:
+        self._normalise = normalise
+        self._store = store
+        self._log = log
+        self._shelf = shelf
+        self._flights = flights
+        self._clock = clock
+        self._queue: list[PurgeJob] = []
+        self._standing: list[LoggedPurge] = []  # in force, and not swept yet
+        self._waiting: list[PurgeJob] = []
+        self._hidden: list[LoggedPurge] = []
+        self._veiled: list[LoggedPurge] = []
+        self._shared: SharedPurges | None = None
+        self._holds_log = asyncio.Lock()
+        self._wakes_logger = asyncio.Event()
+        self._wakes_sweeper = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+        self.is_refused = False
+        """Whether the disk takes no purges now; it is tried again until it does."""
+
+    @property
+    def is_sweeping(self) -> bool:
+        """Whether a purge is in force that has not been carried out yet."""
+        return bool(self._standing)
+
+    def start(self) -> None:
+        """What an earlier process did not finish is in force when this returns."""
+        self._standing = self._find_unfinished()
+        if self._standing:
+            self._enforce()
+            self._wakes_sweeper.set()
+            _log.info("unfinished purges resumed", extra={"count": len(self._standing)})
+        elif self._log.last_sequence and self._store.attachment().previous != "killed":
+            # What a process left behind that was killed may not be on the disk yet.
+            self._log.forget(self._log.last_sequence)
+        self._tasks = [
+            keep_running(self._run_logger, "purge-log"),
+            keep_running(self._run_sweeper, "purge-sweep"),
+        ]
+        if self._shared is not None:
+            self._shared.start()
+
+    def share(self, log: SharedPurgeLog, *, may_have_missed: bool) -> SharedPurges:
+        """From `start` on purges go through a log that all nodes carry out.
+
+        With `may_have_missed`, what is stored is not served before the node knows what was purged
+        while it was down.
+        """
+        self._shared = SharedPurges(self, self._log, log, may_have_missed=may_have_missed)
+        return self._shared
+
+    async def stop(self) -> None:
+        """Ends the work; what was acknowledged is carried out at the next start. Idempotent."""
+        if self._shared is not None:
+            await self._shared.stop()
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
+        for job in (*self._queue, *self._waiting):
+            for future in (job.in_force, job.swept):
+                future.cancel()
+        self._queue.clear()
+        self._waiting.clear()
+
+    async def purge(
+        self, selectors: Sequence[Selector], *, is_soft: bool, actor: str
+    ) -> PurgeReport:
+        """Purges; returns when nothing of it is served any more, also not after a crash.
+
+        Raises:
+            PurgeInvalid: nothing is named, or too much at once.
+            PurgeBusy: too many purges are on their way.
+            PurgeRefused, PurgeUncertain: the cluster has no quorum.
+            OSError: the disk refused; the purge must be repeated.
+        """
+        self._check(selectors)
+        if len(self._queue) >= QUEUE_MAX or not self._tasks:
+            raise PurgeBusy("too many purges are in progress; try again later")
+        unique = tuple(dict.fromkeys(map(self._normalise, selectors)))
+        purge = Purge(0, self._clock.wall_s(), is_soft, actor, unique)
+        purge.to_bytes()
+        progress: PurgeProgress | None = None
+        if self._shared is not None:
+            sequence, job = await self._shared.carry_out(purge)
+            progress = await self._shared.wait_applied(sequence)
+        else:
+            job = self.enter(purge)
+            sequence = (await asyncio.shield(job.in_force)).purge.sequence
+        count, size, sample = None, None, list[bytes]()
+        if job is not None:
+            done, _ = await asyncio.wait({job.swept}, timeout=SWEEP_WAIT_S)
+            if done:
+                count, size, sample = job.swept.result()
+        return PurgeReport(sequence, is_soft, False, count, size, tuple(sample), progress)
+
+    def enter(self, purge: Purge, shared: tuple[bytes, int] | None = None) -> PurgeJob:
+        """Begins to carry a purge out in this node. `shared`: see LocalPurgeLog.append."""
+        # A soft one ends freshness at its time, which another node's clock may put ahead of now.
+        purge = replace(purge, at_s=min(purge.at_s, self._clock.wall_s()))
+        # From here on nothing that was asked for before is stored, nor an old body stored anew.
+        self._shelf.purges.begin_pending()
+        self._shelf.note_purge(purge)
+        self._flights.restart(lambda key: purge.matches(primary_of(key), ()))
+        entry = LoggedPurge(purge, self._store.slab.generation() or 1)
+        job = PurgeJob(entry, asyncio.get_running_loop().create_future(), shared)
+        self._queue.append(job)
+        self._wakes_logger.set()
+        return job
+
+    def hide(self) -> None:
+        """What is stored now, or comes from an earlier arena, is not served until `show`."""
+        everything = Purge(0, 0, False, "", (Selector(Kind.ALL, b""),))
+        self._hidden = [LoggedPurge(everything, self._store.slab.generation() or 1)]
+        self._enforce()
+
+    def show(self) -> None:
+        """Ends `hide`; what purges named meanwhile is struck by their own rules."""
+        self._hidden = []
+        self._enforce()
+
+    def veil(self, selectors: Sequence[Selector]) -> None:
+        """Until the next call, this node does not serve what it has stored of these so far."""
+        purge = Purge(0, 0, False, "", tuple(selectors))
+        self._veiled = [LoggedPurge(purge, self._store.slab.generation() or 1)] if selectors else []
+        self._enforce()
+
+    async def purge_here(self, selectors: Sequence[Selector], *, actor: str) -> None:
+        """Purges in this node alone, which needs no quorum.
+
+        Raises:
+            OSError: the disk refused.
+        """
+        job = self.enter(Purge(0, self._clock.wall_s(), False, actor, tuple(selectors)))
+        await asyncio.shield(job.in_force)
+
+    def refuse_rules(self, digest: bytes) -> None:
+        """Requests that began under these rules, and still wait, store nothing."""
+        self._shelf.refused_rules = digest
+
+    async def dry_run(self, selectors: Sequence[Selector], *, is_soft: bool) -> PurgeReport:
+        """What the purge would strike now; nothing is changed or logged.
+
+        Raises:
+            PurgeInvalid: nothing is named, or too much at once.
+        """
+        self._check(selectors)
+        purge = Purge(0, self._clock.wall_s(), is_soft, "", tuple(map(self._normalise, selectors)))
+        rules = pack_rules([(purge, self._store.slab.generation() or 1)])
+        count, size, sample = await finish_in_thread(partial(self._sweep, rules, is_dry_run=True))
+        return PurgeReport(0, is_soft, True, count, size, tuple(sample))
+
+    @staticmethod
+    def _check(selectors: Sequence[Selector]) -> None:
+        if not selectors:
+            raise PurgeInvalid("empty purge request: specify at least one URL, prefix, host or tag")
+        if len(selectors) > SELECTORS_MAX:
+            raise PurgeInvalid(
+                f"too many purge selectors: got {len(selectors)}, the limit is {SELECTORS_MAX}"
+            )
+
+    # ------------------------------------------------------------- workers
+
+    async def _run_logger(self) -> None:
+        while True:
+            await self._wait_for_purges()
+            jobs, self._queue = self._queue, []
+            if not jobs:
+                continue
+            try:
+                entries = [job.entry for job in jobs]
+                shared = max((job.shared for job in jobs if job.shared), default=None)
+                async with self._holds_log:
+                    logged = await finish_in_thread(partial(self._log.append, entries, shared))
+            except Exception as error:
+                self._shelf.purges.end_pending(len(jobs))
+                for job in jobs:
+                    job.in_force.set_exception(error)
+                if not isinstance(error, OSError):
+                    raise
+                self._note_refusal(error)
+                continue
+            self.is_refused = False
+            self._standing += logged
+            self._enforce()
+            self._shelf.purges.end_pending(len(jobs))
+            for job, entry in zip(jobs, logged, strict=True):
+                job.in_force.set_result(entry)
+                _note_in_audit(entry.purge, job.shared)
+            self._waiting += jobs
+            self._wakes_sweeper.set()
+
+    async def _wait_for_purges(self) -> None:
+        """Until there are some. A disk that has refused is tried meanwhile, so that the node is
+        ready again as soon as it can purge again."""
+        while self.is_refused and not self._wakes_logger.is_set():
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(REFUSED_POLL_S):
+                    await self._wakes_logger.wait()
+                    break
+            try:
+                async with self._holds_log:
+                    await finish_in_thread(self._mend)
+            except OSError:
+                continue
+            self.is_refused = False
+        await self._wakes_logger.wait()
+        self._wakes_logger.clear()
+
+    def _note_refusal(self, error: OSError) -> None:
+        if not self.is_refused:
+            _log.error("cannot write purges to disk", extra={"reason": str(error)})
+        self.is_refused = True
+
+    async def _run_sweeper(self) -> None:
+        while True:
+            await self._wakes_sweeper.wait()
+            while self._store.attachment().is_scanning:
+                await asyncio.sleep(ATTACH_POLL_S)
+            # Only now: whatever fails from here on is done again.
+            swept, count = list(self._standing), len(self._waiting)
+            if swept:
+                found = await finish_in_thread(partial(self._sweep, _pack(swept), is_dry_run=False))
+                jobs, self._waiting = self._waiting[:count], self._waiting[count:]
+                # Others may have come into force meanwhile: those stay.
+                self._standing = self._standing[len(swept) :]
+                self._enforce()
+                for job in jobs:
+                    job.swept.set_result(found)
+                try:
+                    async with self._holds_log:
+                        await finish_in_thread(partial(self._finish, swept[-1].purge.sequence))
+                except OSError as error:
+                    self._note_refusal(error)
+                    self._wakes_logger.set()
+            if not self._standing:
+                self._wakes_sweeper.clear()
+
+    def _enforce(self) -> None:
+        from neuro.native import purge_enforce  # noqa: PLC0415
+
+        entries = [*self._standing, *self._hidden, *self._veiled]
+        rules = _pack(entries) if entries else _NO_RULES
+        purge_enforce(self._store.slab, rules.text, rules.rules, rules.counts, rules.wall_s)
+
+    def _sweep(self, rules: PackedRules, *, is_dry_run: bool) -> tuple[int, int, list[bytes]]:
+        from neuro.native import purge_sweep  # noqa: PLC0415
+
+        objects, size, _, sample = purge_sweep(
+            self._store.slab,
+            rules.text,
+            rules.rules,
+            rules.counts,
+            rules.wall_s,
+            is_dry_run,
+            SAMPLE_COUNT,
+        )
+        return objects, size, sample
+
+    def _finish(self, sequence: int) -> None:
+        self._log.mark_applied(sequence)
+        if self._log.is_long:
+            self._store.slab.sync()
+            self._log.forget(sequence)
+
+    def _mend(self) -> None:
+        self._log.mend()
+        if self._log.is_long and not self._standing:
+            self._store.slab.sync()
+            self._log.forget(self._log.last_sequence)
+
+    def _find_unfinished(self) -> list[LoggedPurge]:
+        """What the arena may still hold of what was purged, by how its file was left."""
+        previous = self._store.attachment().previous
+        if previous == "crashed":
+            after = 0
+        elif previous in ("killed", "clean"):
+            after = self._log.applied_sequence
+        else:
+            return []
+        now = self._store.slab.generation() or 1
+        return [
+            replace(entry, generation=now) if entry.generation == GENERATION_ANY else entry
+            for entry in self._log.replay(after)
+        ]
+
+
+def _note_in_audit(purge: Purge, shared: tuple[bytes, int] | None) -> None:
+    first = purge.selectors[0]
+    _audit.info(
+        "purge",
+        extra={
+            "sequence": shared[1] if shared is not None else purge.sequence,
+            "by": purge.actor,
+            "soft": purge.is_soft,
+            "count": len(purge.selectors),
+            "first": f"{first.kind.value} {first.text.decode('ascii')[:200]}",
+        },
+    )
+
+
+def _pack(entries: Sequence[LoggedPurge]) -> PackedRules:
+    return pack_rules((entry.purge, entry.generation) for entry in entries)

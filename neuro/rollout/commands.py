@@ -1,0 +1,321 @@
+"""What an operator asks of the configuration for all: push, go back, compare, look.
+
+Owns who is refused, and why; and the first revision of a group. Any node takes an order. It returns
+when the revision is in the log: how it goes on stands in the history.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections import Counter
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.admin.config_revisions import RevisionRefused
+from neuro.cluster.control_plane.replicated_log import CommandRefused
+from neuro.config.diff import tell_difference
+from neuro.config.revision import (
+    Revision,
+    complete_files,
+    find_named_files,
+    gather_files,
+    name_bytes,
+    read_kept,
+    refuse,
+)
+from neuro.errors import ConfigError, NeuroCacheError
+from neuro.rollout import rollout
+from neuro.rollout.reconciler import Follower, Parts
+from neuro.rollout.rollout import Entry, State
+from neuro.tasks import keep_running
+from neuro.tls.service import is_way_private
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterable, Mapping
+
+START_WAIT_S: Final = 3.0
+"""A node whose group is there has heard it by then, and serves nothing that is out of date."""
+CURRENT_WAIT_S: Final = 5.0
+AGAIN_S: Final = 1.0
+_log = logging.getLogger("neuro.server")
+
+
+@contextlib.asynccontextmanager
+async def following(parts: Parts) -> AsyncIterator[Orders]:
+    """A node at work for its group's configuration."""
+    orders = Orders(parts)
+    tasks = [
+        keep_running(orders.follower.run, "revision reconciler"),
+        keep_running(orders.found, "create initial revision"),
+    ]
+    try:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(START_WAIT_S):
+                await orders.follower.is_current.wait()
+        yield orders
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+class Orders:
+    """See `neuro.admin.config_revisions.RevisionsView`."""
+
+    def __init__(self, parts: Parts) -> None:
+        self._parts = parts
+        self.follower = Follower(parts)
+        self._ledger = self.follower.ledger
+        self._node = parts.reloader.loaded.config.node.id
+
+    async def found(self) -> None:
+        """Gives a group without any revision what this node has started with: its first one, or
+        the last one of a log that is lost."""
+        loaded = self._parts.reloader.loaded
+        if (shared := loaded.shared) is None:
+            return
+        await self._parts.plane.secrets.wait_current()
+        while not self._ledger.read()[1].stable:
+            version, state = self._ledger.read()
+            try:
+                if not state.next:
+                    kept = read_kept(loaded.config.node.data_dir) if shared.number else None
+                    revision = (
+                        Revision.from_bytes(kept[1])
+                        if kept
+                        else gather_files(shared.text, shared.directory)
+                    )
+                    packed = self._pack(revision)
+                    entry = self._enter(packed, number=shared.number, note="initial revision")
+                    await self._begin(version, state, entry, packed)
+                    return
+            except ConfigError as error:
+                _log.error("creating initial revision failed", extra={"reason": error.message})
+                return
+            except NeuroCacheError as error:
+                _log.debug("initial revision deferred", extra={"reason": error.message})
+            await asyncio.sleep(AGAIN_S)
+
+    def describe(self) -> dict[str, Any]:
+        """See `RevisionsView`."""
+        state, live = self._ledger.read()[1], self.follower.find_live()
+        last = state.entries[-1].number if state.entries else 0
+        heard = {node: report for node, report in live.items() if report.about == last}
+        taster = heard.get(state.taster)
+        return {
+            "stable": state.stable,
+            "next": state.next,
+            "step": "canary" if state.step == rollout.TASTE else state.step,
+            "canary_node": state.taster,
+            "canary_elapsed_s": taster.tasted_s if taster else 0,
+            "revisions": [_describe_entry(entry, state) for entry in reversed(state.entries)],
+            "nodes": [
+                {"node": node, "revision": report.runs, "error": report.behind}
+                for node, report in sorted(live.items())
+            ],
+            "unmanaged_nodes": sorted(
+                {node.id for node in self._parts.plane.nodes()} - live.keys()
+            ),
+            "replay": tell_replay(row for report in heard.values() for row in report.replay),
+        }
+
+    async def show(self, number: int) -> dict[str, Any]:
+        """See `RevisionsView`."""
+        state = self._ledger.read()[1]
+        revision = await self._read(state, number or state.stable)
+        files = sorted(revision.files)
+        return {"number": number or state.stable, "text": revision.text, "files": files}
+
+    async def compare(self, old: int, new: int) -> dict[str, Any]:
+        """See `RevisionsView`."""
+        state = self._ledger.read()[1]
+        new = new or state.stable
+        old = old or self._find(state, new).before
+        one, other = await self._read(state, old), await self._read(state, new)
+        lines = await asyncio.to_thread(tell_difference, one, other)
+        return {"old": old, "new": new, "lines": lines}
+
+    async def push(self, order: Mapping[str, Any], *, by: str) -> dict[str, Any]:
+        """See `RevisionsView`."""
+        version, state = await self._read_current()
+        base = order.get("base", state.stable)
+        if state.next or base != state.stable:
+            raise await self._explain_conflict(state, base)
+        stable = await self._read(state, state.stable)
+        revision = await asyncio.to_thread(complete_files, order["text"], order["files"], stable)
+        packed = await asyncio.to_thread(self._pack, revision)
+        taste_s = order.get("canary_s", rollout.TASTE_S)
+        result = await self.follower.check(revision, order["name"], probes_origins=taste_s > 0)
+        lines = await asyncio.to_thread(tell_difference, stable, revision)
+        answer = {"number": 0, "lines": lines, "replay": tell_replay(result.changes)}
+        if order["dry_run"] or (state.stable and revision == stable):
+            return answer
+        entry = self._enter(packed, note=order["note"], taste_s=taste_s, before=state.stable)
+        number = await self._begin(version, state, entry, packed)
+        _log.warning("revision pushed", extra={"by": by, "revision": number})
+        return answer | {"number": number}
+
+    async def stop(self, number: int, *, by: str) -> dict[str, Any]:
+        """See `RevisionsView`."""
+        version, state = await self._read_current()
+        while number and state.next == number:
+            if await self._swap(version, rollout.end(state, "stopped by an operator")):
+                _log.warning("rollout stopped", extra={"by": by, "revision": number})
+                return {"number": number, "lines": [], "replay": []}
+            version, state = self._ledger.read()
+        text = f"revision {number} is no longer rolling out: see `neurocache ctl config history`"
+        raise RevisionRefused(text)
+
+    async def go_back(self, number: int, *, keeps_cache: bool, by: str) -> dict[str, Any]:
+        """See `RevisionsView`."""
+        version, state = await self._read_current()
+        if state.next:
+            raise await self._explain_conflict(state, state.stable)
+        number = number or self._find(state, state.stable).before
+        if number in (0, state.stable):
+            raise RevisionRefused(
+                f"cannot roll back from revision {state.stable}: no other revision to return to"
+            )
+        old = self._find(state, number)
+        if not old.was_in_force:
+            raise RevisionRefused(
+                f"cannot roll back to revision {number} because it was never active: push it "
+                "instead"
+            )
+        stable, revision = await self._read(state, state.stable), await self._read(state, number)
+        packed = await asyncio.to_thread(revision.to_bytes)
+        entry = self._enter(packed, note=f"rollback to {number}", before=old.before)
+        made = await self._begin(version, state, replace(entry, drops=not keeps_cache), packed)
+        _log.warning("rollback started", extra={"by": by, "revision": made, "to": number})
+        lines = await asyncio.to_thread(tell_difference, stable, revision)
+        return {"number": made, "lines": lines, "replay": []}
+
+    # ------------------------------------------------------------- helpers
+
+    def _enter(self, packed: bytes, **facts: Any) -> Entry:
+        digest, at_s = name_bytes(packed), int(time.time())
+        return Entry(digest=digest, size_bytes=len(packed), at_s=at_s, node=self._node, **facts)
+
+    def _pack(self, revision: Revision) -> bytes:
+        secret = [name for name, is_secret in find_named_files(revision.text).items() if is_secret]
+        if secret and not is_way_private(self._parts.reloader.loaded.config):
+            raise refuse(
+                f"`{secret[0]}` contains a secret, but cluster traffic is not encrypted: issue "
+                "certificates for the nodes with `neurocache ctl ca`"
+            )
+        packed = revision.to_bytes()
+        if len(packed) > rollout.PACKED_BYTES_MAX:
+            raise refuse(
+                f"the revision is too large: {len(packed) >> 10} KiB compressed, including its "
+                f"files; the limit is {rollout.PACKED_BYTES_MAX >> 10} KiB: reference fewer or "
+                "smaller files"
+            )
+        return packed
+
+    async def _begin(self, version: int, state: State, entry: Entry, packed: bytes) -> int:
+        begun = rollout.begin(state, entry)
+        if not await self._swap(version, begun):
+            raise await self._explain_conflict(self._ledger.read()[1], state.stable)
+        try:
+            await self._ledger.write_packed(begun.next, packed)
+        except CommandRefused as error:
+            text = (
+                "no space for the revision in the cluster's secret store, which also holds the "
+                "certificates"
+            )
+            version, state = self._ledger.read()
+            if state.next == begun.next:
+                await self._swap(version, rollout.end(state, text))
+            raise refuse(text) from error
+        except NeuroCacheError as error:
+            raise _doubt(error) from error
+        return begun.next
+
+    async def _swap(self, version: int, state: State) -> bool:
+        try:
+            return await self._ledger.swap(version, state)
+        except NeuroCacheError as error:
+            raise _doubt(error) from error
+
+    async def _read_current(self) -> tuple[int, State]:
+        """As new as any order that was answered."""
+        try:
+            async with asyncio.timeout(CURRENT_WAIT_S):
+                await self._parts.plane.secrets.wait_current()
+        except TimeoutError:
+            text = "the cluster has no quorum: nothing was changed, and all nodes keep serving"
+            raise RevisionRefused(text, status=503) from None
+        return self._ledger.read()
+
+    async def _explain_conflict(self, state: State, base: int) -> RevisionRefused:
+        newest = state.next or (state.entries[-1].number if base == state.stable else state.stable)
+        text = f"conflict: revision {newest} was pushed first"
+        if state.next:
+            text += (
+                " and is still rolling out: wait, or stop it with `neurocache ctl config rollback`"
+            )
+        else:
+            text += ": merge its changes into yours (`neurocache ctl config get`) and push again"
+        with contextlib.suppress(RevisionRefused):
+            old, new = await self._read(state, base), await self._read(state, newest)
+            lines = await asyncio.to_thread(tell_difference, old, new)
+            text = "\n".join([text, f"its changes compared with revision {base}:", *lines])
+        return RevisionRefused(text)
+
+    def _find(self, state: State, number: int) -> Entry:
+        if (entry := state.find(number)) is None:
+            text = f"revision {number} not found: see `neurocache ctl config history`"
+            raise RevisionRefused(text, status=404)
+        return entry
+
+    async def _read(self, state: State, number: int) -> Revision:
+        """0 is the empty one, before the first."""
+        if not number:
+            return Revision("")
+        packed = await self._ledger.wait_for_packed(self._find(state, number), CURRENT_WAIT_S)
+        if packed is None:
+            raise RevisionRefused(f"revision {number} has not been fully replicated", status=404)
+        return await asyncio.to_thread(Revision.from_bytes, packed)
+
+
+def _doubt(error: NeuroCacheError) -> RevisionRefused:
+    text = (
+        f"a quorum did not confirm the change ({error.message}): check `neurocache ctl config "
+        "history` for the result"
+    )
+    return RevisionRefused(text, status=503)
+
+
+def _describe_entry(entry: Entry, state: State) -> dict[str, Any]:
+    word = "superseded" if entry.was_in_force else "aborted"
+    return {
+        "number": entry.number,
+        "state": {state.stable: "active", state.next: "rolling_out"}.get(entry.number, word),
+        "at": entry.at_s,
+        "node": entry.node,
+        "note": entry.note,
+        "canary_s": entry.taste_s,
+        "decision": entry.verdict,
+    }
+
+
+def tell_replay(rows: Iterable[tuple[str, str, int, int, str]]) -> list[str]:
+    """Sentences about the requests of several nodes together; see `replay.Change`."""
+    totals, counts = Counter[str](), Counter[tuple[str, str]]()
+    examples = {}
+    for kind, text, count, total, example in rows:
+        if text:
+            counts[kind, text] += count
+            examples[kind, text] = f", for example {example}" if example else ""
+        else:
+            totals[kind] += total
+    told = [
+        f"{count} of {totals[kind]} {kind} {text}{examples[kind, text]}"
+        for (kind, text), count in counts.most_common()
+    ]
+    if totals and not told:
+        return [f"none of the last {totals.total()} requests would be handled differently"]
+    return told

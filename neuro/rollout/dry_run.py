@@ -1,0 +1,205 @@
+"""A node's last requests, played through the rules in force and through the next ones.
+
+Owns what is kept of them, in memory alone: of a hit its URL, which the cache has anyway, and
+whether a cookie meant a person. Of other requests the names of fields and cookies without values,
+a hash for each value of the query, and the client's network. Never asks an origin: whether a page
+is there is seen by tasting.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import Counter, deque
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from neuro.cache import Outcome
+from neuro.cache.key import SITE_PREFIXES, primary_of, site_key, url_of
+from neuro.engine.request_info import RequestFacts
+from neuro.http.headers import Fields
+from neuro.http.proxying.ignored_cookies import cookies_of
+from neuro.http.semantics import CACHEABLE_METHODS
+from neuro.rules.host_routing import HostTable
+from neuro.rules.matchers import path_of
+from neuro.rules.profiles import make_rules
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from neuro.engine.settings import EdgeSettings, SiteSettings
+    from neuro.proxy.session import ClientExchange
+    from neuro.rules.site_rules import SiteRules
+
+REQUESTS_MAX: Final = 1_000
+CHANGES_MAX: Final = 12
+_EXAMPLE_LENGTH_MAX: Final = 120
+_RECORD: Final = struct.Struct("=40xQ6xBB8x")  # object, outcome and flags of nc_access
+_HAS_OWN_COOKIE: Final = 16  # NC_ACCESS_COOKIE
+_HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
+_KINDS: Final[dict[int, str]] = {Outcome.BYPASS: "bypasses", Outcome.ERROR: "errors"}
+
+
+class Seen(NamedTuple):
+    """One request."""
+
+    kind: str
+    method: bytes
+    scheme: bytes
+    authority: bytes
+    target: bytes
+    names: tuple[bytes, ...] = ()
+    cookies: tuple[bytes, ...] = ()
+    network: str = ""
+
+
+class Change(NamedTuple):
+    """What `changed` of `total` requests of a `kind` do now; only that of a hit is an example,
+    and a row that says nothing has the total of a kind."""
+
+    kind: str
+    text: str
+    changed: int
+    total: int
+    example: str
+
+
+class RecentRequests:
+    """Fed by the event loop; a hit costs nothing but a copy of its record."""
+
+    def __init__(self, find_key: Callable[[int], bytes | None]) -> None:
+        self._find_key = find_key
+        self._records = b""
+        self._others: deque[Seen] = deque(maxlen=REQUESTS_MAX)
+
+    def pick(self, block: bytes) -> bytes:
+        """Takes the end of some access records; leaves none for a queue."""
+        size = REQUESTS_MAX * _RECORD.size
+        self._records = (self._records + block[-size:])[-size:]
+        return b""
+
+    def note(self, exchange: ClientExchange) -> None:
+        """A request that Python has answered."""
+        (status, outcome), asked, fields = exchange.answered, exchange.request, exchange.fields
+        if not status or outcome in _HITS:
+            return
+        target, _, query = asked.target.partition(b"?")
+        if query:
+            parts = (part.partition(b"=") for part in query.split(b"&"))
+            target += b"?" + b"&".join(b"%b=%x" % (name, hash(value)) for name, _, value in parts)
+        address = asked.client_address
+        self._others.append(
+            Seen(
+                _KINDS.get(outcome, "misses"),
+                asked.method,
+                asked.scheme,
+                asked.authority,
+                target,
+                tuple([name for name, _ in fields]),
+                tuple([name for name, _ in cookies_of(fields)]) if b"cookie" in fields else (),
+                _name_network(address),
+            )
+        )
+
+    def gather(self) -> list[Seen]:
+        """The last ones, of each kind as many as there were."""
+        hits, other_count = [], 0
+        for handle, outcome, flags in _RECORD.iter_unpack(self._records):
+            if outcome not in _HITS:
+                other_count += outcome != Outcome.OBJECT_API
+            elif handle and (key := self._find_key(handle)):
+                url = url_of(primary_of(key))
+                if url.startswith(SITE_PREFIXES):
+                    scheme, _, rest = url.partition(b"://")
+                    authority, _, path = rest.partition(b"/")
+                    cookies = (b"hidden",) if flags & _HAS_OWN_COOKIE else ()
+                    hits.append(Seen("hits", b"GET", scheme, authority, b"/" + path, (), cookies))
+        return [*hits, *islice(reversed(self._others), other_count)]
+
+
+def _name_network(address: str) -> str:
+    """The first address of its /24 or /48."""
+    if "." in address:
+        return address.rpartition(".")[0] + ".0"
+    return ":".join(address.partition("::")[0].split(":")[:3]) + "::"
+
+
+def replay(seen: Iterable[Seen], old: EdgeSettings, new: EdgeSettings) -> list[Change]:
+    """What would be otherwise, most often first; any thread may ask."""
+    tables = [HostTable((h, s) for s in each.sites for h in s.hosts) for each in (old, new)]
+    made: dict[int, SiteRules] = {}
+
+    def judge(site: SiteSettings | None, request: Seen) -> _Way:
+        if site is None:
+            return _Way("would match no site")
+        if id(site) not in made:
+            made[id(site)] = make_rules(site)
+        return _find_way(site, made[id(site)], request)
+
+    totals, counts = Counter[str](), Counter[tuple[str, str]]()
+    examples: dict[tuple[str, str], str] = {}
+    for request in seen:
+        totals[request.kind] += 1
+        before, after = (table.find(request.authority) for table in tables)
+        if before is not after and (
+            text := _compare(judge(before, request), judge(after, request))
+        ):
+            counts[request.kind, text] += 1
+            if request.kind == "hits":
+                url = (request.authority + path_of(request.target))[:_EXAMPLE_LENGTH_MAX]
+                examples[request.kind, text] = url.decode("latin-1")
+    return [
+        *(
+            Change(kind, text, count, totals[kind], examples.get((kind, text), ""))
+            for (kind, text), count in counts.most_common(CHANGES_MAX)
+        ),
+        *(Change(kind, "", 0, total, "") for kind, total in totals.items()),
+    ]
+
+
+class _Way(NamedTuple):
+    end: str
+    key: object = None
+    asked: bytes = b""
+    origins: object = None
+
+
+def _find_way(site: SiteSettings, rules: SiteRules, request: Seen) -> _Way:
+    """In the order of neuro.proxy.router."""
+    lines = [(name, b"1") for name in request.names if name.lower() != b"cookie"]
+    if request.cookies:
+        lines.append((b"Cookie", b"; ".join(name + b"=1" for name in request.cookies)))
+    fields = Fields(lines)
+    # Where both schemes have one key, that of a hit does not say by which it came.
+    scheme = (
+        b"https" if request.kind == "hits" and not rules.query.counts_scheme else request.scheme
+    )
+    facts = RequestFacts(
+        method=request.method,
+        target=request.target,
+        authority=request.authority,
+        key=site_key(request.authority, request.target, rules.query, scheme=scheme),
+        client_address=request.network,
+        scheme=scheme,
+    )
+    denial = rules.may_ask(facts) if request.network else None
+    if denial := denial or rules.find_denial(facts, fields, 0):
+        return _Way(
+            f"would be {'rejected' if denial.text else 'served'} with status {denial.status}"
+        )
+    origins = [member.origin.url for member in site.all_origins.members]
+    if request.method not in CACHEABLE_METHODS or rules.bypasses(facts, fields):
+        return _Way(
+            "would bypass the cache", None, rules.origin_target(facts, is_cached=False), origins
+        )
+    key, asked = (facts.key, rules.selection.names), rules.origin_target(facts, is_cached=True)
+    return _Way("would become cacheable", key, asked, origins)
+
+
+def _compare(old: _Way, new: _Way) -> str:
+    if old.end != new.end:
+        return new.end
+    if old.key != new.key:
+        return "would get a different cache key"
+    if old.asked != new.asked:
+        return "would request a different path from the origin"
+    return "would go to a different origin" if old.origins != new.origins else ""

@@ -1,0 +1,423 @@
+"""One node's part in the configuration for all: it runs what the group says, checks, and tastes.
+
+Owns what this node runs, its copy on the disk, and its report. It is level-triggered: each turn
+looks at where the group is and does what is missing, so nothing depends on having seen a step.
+Without a majority it goes on with what it has.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import deque
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final
+
+from neuro.config import revision as revisions
+from neuro.config.revision import Revision
+from neuro.errors import ConfigError, NeuroCacheError
+from neuro.rollout import canary, rollout
+from neuro.rollout.dry_run import RecentRequests, replay
+from neuro.rollout.origin_check import check_new_origins
+from neuro.rollout.revision_store import Ledger
+from neuro.rollout.rollout import Counts, Report
+from neuro.rollout.site_samples import SiteSampler, find_changed_titles
+from neuro.storage.atomic_files import replace_file
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from neuro.cluster.control_plane.control_plane import GroupPlane
+    from neuro.config.revision import SharedText
+    from neuro.engine.settings import EdgeSettings
+    from neuro.purge.purger import Purger
+    from neuro.rollout.dry_run import Change
+    from neuro.rollout.rollout import Entry, State
+    from neuro.server.edge import EdgeService
+    from neuro.server.edge_settings import SettingsMaker
+    from neuro.server.reload import Reloader
+    from neuro.storage import ObjectStore
+    from neuro.tls.service import HttpsService
+
+TURN_S: Final = 1.0
+BEFORE_TURNS: Final = 60
+AGAIN_S: Final = 10.0
+"""Before a revision that is for all is tried again where it could not be put in force."""
+SILENCE_S: Final = 15.0
+"""For so long a node tastes without being heard: nobody could tell it to stop."""
+FAULT_LENGTH_MAX: Final = 1_000
+_log = logging.getLogger("neuro.server")
+
+
+@dataclass(frozen=True, slots=True)
+class Parts:
+    """What is needed of a node."""
+
+    plane: GroupPlane
+    reloader: Reloader
+    maker: SettingsMaker
+    edge: EdgeService
+    purger: Purger
+    https: HttpsService
+    store: ObjectStore
+
+
+@dataclass(frozen=True, slots=True)
+class CheckResult:
+    """The effects that a valid revision would have on this node."""
+
+    changes: list[Change]
+    """How recent requests would be handled differently."""
+    site_titles: frozenset[str] | None
+    """The affected sites; None means all."""
+
+
+@dataclass(slots=True)
+class _Taste:
+    number: int
+    name: bytes
+    stable: SharedText
+
+
+class Follower:
+    """`run` for as long as the node lives."""
+
+    def __init__(self, parts: Parts) -> None:
+        self._parts = parts
+        self._reloader = parts.reloader
+        node = parts.reloader.loaded.config.node
+        self._node, self._data_dir = node.id, node.data_dir
+        self._directory = node.data_dir / revisions.DIRECTORY_NAME
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        self.ledger = Ledger(parts.plane.secrets)
+        self._doubts = canary.Doubts(self._directory, parts.purger)
+        self._recent = RecentRequests(parts.store.find_key)
+        self._now_s = asyncio.get_running_loop().time
+        self._counts: deque[Counts] = deque([Counts()], maxlen=BEFORE_TURNS + 1)
+        self._sampler = SiteSampler(parts.edge)
+        self._counted_s = self._heard_s = self._now_s()
+        self._report = Report()
+        self._taste: _Taste | None = None
+        self._watched: tuple[int, float, Counts] | None = None  # a taste, here or elsewhere
+        self._step: tuple[int, float] = (0, 0.0)  # the version of the state, and since when
+        self._failed: tuple[int, float] = (0, 0.0)
+        self._dropped: tuple[int, float, list[str]] | None = None
+        self._is_expected = True  # the group has a revision, for all that is known
+        self.is_current = asyncio.Event()
+        """Set once the node has run what its group says, or found that it cannot."""
+
+    @property
+    def behind(self) -> str:
+        """Why this node does not run what all should; empty where it does."""
+        return self._report.behind
+
+    @property
+    def is_missing(self) -> bool:
+        """Whether there are sites, or may be, and this node knows none of them."""
+        return self._shared is None and self._is_expected
+
+    def describe(self) -> dict[str, object]:
+        """For the status document."""
+        runs = self._shared.number if self._shared else 0
+        return {
+            "revision": runs,
+            "is_canary": self._taste is not None,
+            "error": self.behind or None,
+        }
+
+    @property
+    def _shared(self) -> SharedText | None:
+        return self._reloader.loaded.shared
+
+    def find_live(self) -> dict[int, Report]:
+        """The nodes that take part and are there."""
+        there = {self._node, *(node.id for node in self._parts.plane.nodes())}
+        return {node: each for node, each in self.ledger.read_reports().items() if node in there}
+
+    async def check(self, revision: Revision, name: str, *, probes_origins: bool) -> CheckResult:
+        """Validate a revision on this node without activating it.
+
+        Args:
+            probes_origins: Whether new origins must accept a connection.
+
+        Raises:
+            ConfigError: The revision cannot be used on this node.
+        """
+        parts = self._parts
+        try:
+            shared = await asyncio.to_thread(self._place, revision, name)
+            config = await self._reloader.try_shared(shared)
+            await parts.https.prepare(config)
+            old = await self._find_settings()
+            new = await asyncio.to_thread(parts.maker.make, config)
+            await parts.edge.check(new)
+            if probes_origins:
+                await check_new_origins(old, new, parts.edge.probe_origin)
+            parts.edge.access.drain()
+            changes = await asyncio.to_thread(replay, self._recent.gather(), old, new)
+            return CheckResult(changes, await asyncio.to_thread(find_changed_titles, old, new))
+        except OSError as error:
+            raise revisions.refuse(str(error)) from error
+
+    async def run(self) -> None:
+        """Follows the group."""
+        edge, secrets, has_news = self._parts.edge, self._parts.plane.secrets, asyncio.Event()
+        edge.watch_answers(self._recent.note)
+        subscription = edge.access.subscribe(pick=self._recent.pick)
+        leave = secrets.watch(has_news.set)
+        try:
+            await secrets.wait_current()
+            while True:
+                has_news.clear()
+                await self._turn()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout_at(self._counted_s + TURN_S):
+                        await has_news.wait()
+        finally:
+            leave()
+            edge.access.unsubscribe(subscription)
+
+    async def _turn(self) -> None:
+        version, state = self.ledger.read()
+        if version != self._step[0]:
+            self._step = version, self._now_s()
+        self._is_expected = bool(state.stable or state.next)
+        is_first = self._report.about != state.next and not self.is_current.is_set()
+        if is_first and state.taster == self._node:
+            self._report = Report(about=state.next, fault="restarted during the canary phase")
+        await self._end_taste(state)
+        await self._take_stable(state)
+        if state.stable or not (state.next or self._shared):
+            self.is_current.set()
+        await self._doubts.purge()
+        await self._check_next(state)
+        await self._begin_taste(state)
+        self._count(state)
+        try:
+            self._report = replace(self._report, runs=self._shared.number if self._shared else 0)
+            await self.ledger.report(self._node, self._report)
+            self._heard_s = self._now_s()
+            await self._advance(version, state)
+            await self._purge_everywhere()
+        except NeuroCacheError as error:
+            _log.debug("revision sync deferred", extra={"reason": error.message})
+            if self._taste is not None and self._now_s() - self._heard_s > SILENCE_S:
+                self._report = replace(
+                    self._report, fault="lost contact with the cluster during the canary phase"
+                )
+
+    # ------------------------------------------------------------- what is for all
+
+    async def _take_stable(self, state: State) -> None:
+        entry, shared = state.find(state.stable), self._shared
+        if entry is None or self._taste is not None:
+            return
+        if shared is not None and (shared.number, shared.digest) == (entry.number, entry.digest):
+            return
+        if self._failed[0] == entry.number and self._now_s() < self._failed[1] + AGAIN_S:
+            return
+        since = shared.number if shared else entry.number
+        drops = any(e.drops and e.was_in_force and e.number > since for e in state.entries)
+        try:
+            new, packed = await self._fetch(entry)
+            hosts = await self._note_wrong(new) if drops else []
+            await self._reloader.put_shared(new)
+        except (ConfigError, OSError) as error:
+            self._failed, fault = (entry.number, self._now_s()), _describe(error)
+            if fault != self.behind:
+                facts = {"revision": entry.number, "reason": fault}
+                _log.error("applying revision failed", extra=facts)
+            self._report = replace(self._report, behind=fault)
+            return
+        if hosts:
+            self._doubts.condemn()
+            if entry.node == self._node:
+                self._dropped = entry.number, self._now_s(), hosts
+        await self._keep(new, packed)
+
+    async def _note_wrong(self, new: SharedText) -> list[str]:
+        """The hosts whose pages a revision that goes back does not want."""
+        changed = await self._pair(new)
+        hosts = await asyncio.to_thread(
+            lambda: [host for host, pair in changed.items() if canary.stores_otherwise(*pair)]
+        )
+        if hosts:
+            await self._doubts.note(hosts)
+        return hosts
+
+    async def _purge_everywhere(self) -> None:
+        """Once more when all have gone back: the first may have been given pages by the last."""
+        if self._dropped is None:
+            return
+        number, since_s, hosts = self._dropped
+        is_due = all(report.runs >= number for report in self.find_live().values())
+        if is_due or self._now_s() > since_s + rollout.CHECK_S:
+            selectors = canary.select_hosts(hosts)
+            await self._parts.purger.purge(selectors, is_soft=False, actor=canary.ACTOR)
+            self._dropped = None
+
+    async def _keep(self, shared: SharedText, packed: bytes) -> None:
+        """For the next start."""
+        self._report = replace(self._report, behind="")
+        _log.info("revision applied", extra={"revision": shared.number})
+        file, data = (
+            self._directory / revisions.KEPT_NAME,
+            revisions.pack_kept(shared.number, packed),
+        )
+        try:
+            await asyncio.to_thread(replace_file, file, data)
+        except OSError as error:
+            _log.error(
+                "saving revision to disk failed",
+                extra={
+                    "reason": str(error),
+                    "effect": "a restart without the cluster will use an older revision",
+                },
+            )
+            return
+        revisions.remove_other_files(self._data_dir, shared)
+
+    # ------------------------------------------------------------- the next one
+
+    async def _check_next(self, state: State) -> None:
+        entry = state.find(state.next)
+        if entry is None or self._report.about == entry.number:
+            return
+        if (packed := self.ledger.read_packed(entry)) is None:
+            return
+        changes: list[Change] = []
+        fault = ""
+        try:
+            revision = await asyncio.to_thread(Revision.from_bytes, packed)
+            # Rollbacks and the first revision have no canary phase, and no origin may block them.
+            name, has_canary = f"revision {entry.number}", entry.taste_s > 0
+            result = await self.check(revision, name, probes_origins=has_canary)
+            changes = result.changes
+            self._sampler.select(result.site_titles)
+        except ConfigError as error:
+            fault = _describe(error)
+        self._report = Report(
+            behind=self.behind,
+            about=entry.number,
+            fault=fault,
+            replay=tuple(changes),
+            before=self._read_counts().since(self._counts[0]),
+            samples=(),
+        )
+
+    async def _begin_taste(self, state: State) -> None:
+        entry, stable = state.find(state.next), self._shared
+        if entry is None or state.taster != self._node or self._taste or self._report.fault:
+            return
+        name, maker = b"tasted-%d" % entry.number, self._parts.maker
+        plain = maker.mark
+        try:
+            if stable is None or self.behind:
+                raise revisions.refuse(
+                    "cannot be the canary node because it does not run the previous revision"
+                )
+            new, _ = await self._fetch(entry)
+            changed = await self._pair(new)
+            await self._doubts.note(changed)
+            maker.mark = canary.mark_tasted(changed, name)
+            await self._reloader.put_shared(new)
+        except (ConfigError, OSError) as error:
+            maker.mark = plain
+            self._doubts.condemn()
+            self._report = replace(self._report, fault=_describe(error))
+            return
+        self._doubts.hide([host for host, pair in changed.items() if canary.asks_otherwise(*pair)])
+        self._taste = _Taste(entry.number, name, stable)
+        _log.info("canary started", extra={"revision": entry.number})
+
+    async def _end_taste(self, state: State) -> None:
+        taste = self._taste
+        if taste is None or (state.next == taste.number and not self._report.fault):
+            return
+        entry, tasted = state.find(taste.number), self._shared
+        packed = self.ledger.read_packed(entry) if entry and state.stable == taste.number else None
+        self._parts.maker.mark = lambda settings: settings
+        if packed is not None and tasted is not None:
+            await self._reloader.put_shared(tasted)
+            self._taste = None
+            self._doubts.clear()
+            await self._keep(tasted, packed)
+            return
+        await self._reloader.put_shared(taste.stable)
+        self._taste = None
+        self._sampler.reset_baseline()
+        self._parts.purger.refuse_rules(taste.name)
+        self._doubts.condemn()
+        reason = self._report.fault or (entry.verdict if entry else "")
+        _log.warning("revision rolled back", extra={"revision": taste.number, "reason": reason})
+
+    def _count(self, state: State) -> None:
+        """Once a second, or each report would make another one."""
+        now_s = self._now_s()
+        self._sampler.tick(now_s)
+        is_watching = state.step == rollout.TASTE and self._report.about == state.next
+        if is_watching and (self._watched is None or self._watched[0] != state.next):
+            self._watched = state.next, now_s, self._read_counts()
+            self._sampler.start()
+        if now_s < self._counted_s + TURN_S:
+            return
+        self._counted_s = now_s
+        self._counts.append(counts := self._read_counts())
+        if is_watching and self._watched is not None:
+            _, since_s, first = self._watched
+            during, tasted_s = counts.since(first), int(now_s - since_s)
+            samples = self._sampler.sample()
+            self._report = replace(self._report, during=during, tasted_s=tasted_s, samples=samples)
+
+    async def _advance(self, version: int, state: State) -> None:
+        if not state.next:
+            return
+        age_s = self._now_s() - self._step[1]
+        # Who has no lease yet does not know who else is there.
+        knows_all = self._parts.plane.own is not None or len(self.ledger.read_reports()) == 1
+        if knows_all or age_s > rollout.CHECK_S:
+            after = rollout.advance(state, self.find_live(), age_s)
+            if after != state:
+                await self.ledger.swap(version, after)
+
+    # ------------------------------------------------------------- helpers
+
+    def _read_counts(self) -> Counts:
+        return Counts.from_stats(self._parts.edge.stats())
+
+    async def _find_settings(self) -> EdgeSettings:
+        return await asyncio.to_thread(self._parts.maker.make, self._reloader.loaded.config)
+
+    async def _pair(self, shared: SharedText) -> dict[str, canary.Pair]:
+        old, config = await self._find_settings(), await self._reloader.try_shared(shared)
+        make = self._parts.maker.make
+        return await asyncio.to_thread(lambda: canary.pair_changed(old, make(config)))
+
+    async def _fetch(self, entry: Entry) -> tuple[SharedText, bytes]:
+        if (packed := self.ledger.read_packed(entry)) is None:
+            raise revisions.refuse(f"revision {entry.number} is incomplete: push it again")
+        name = f"revision {entry.number}"
+        shared = await asyncio.to_thread(lambda: self._place(Revision.from_bytes(packed), name))
+        return replace(shared, number=entry.number, digest=entry.digest), packed
+
+    def _place(self, revision: Revision, name: str) -> SharedText:
+        """Writes the files that it has brought along."""
+        shared = revision.place(self._data_dir, name)
+        for named, place in (shared.places or {}).items():
+            for rest, data in revision.find_inside(named).items():
+                _write_private(place / rest.lstrip("/"), data)
+        return shared
+
+
+def _write_private(file: Path, data: bytes) -> None:
+    if not file.exists():
+        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        replace_file(file, data)
+    if file.stat().st_mode & 0o077:
+        file.chmod(0o600)
+
+
+def _describe(error: ConfigError | OSError) -> str:
+    faults = error.faults if isinstance(error, ConfigError) else ()
+    return ("; ".join(faults) or str(error))[:FAULT_LENGTH_MAX]

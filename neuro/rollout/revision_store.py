@@ -1,0 +1,123 @@
+"""Revisions, the state of their roll-out, and the nodes' reports, as the group's log keeps them.
+
+Owns names and bytes. They lie among the group's secrets, where no client of the store can ask for
+them, and which etcd keeps as well as our Raft. A revision is named in the state first and written
+afterwards, so that whatever the state does not name is rubbish.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from dataclasses import asdict, fields, replace
+from typing import TYPE_CHECKING, Any, Final
+
+import msgpack
+
+from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
+from neuro.config.revision import name_bytes
+from neuro.rollout.rollout import Counts, Entry, Report, Sample, State, Statuses
+
+if TYPE_CHECKING:
+    from neuro.cluster.control_plane.secret_store import GroupSecrets
+
+_STATE: Final = "config/state"
+_NODES: Final = "config/node/"
+_PARTS: Final = "config/part/"
+
+
+class Ledger:
+    """Reads this node's replica; every call that writes may raise a ReplicaError."""
+
+    def __init__(self, secrets: GroupSecrets) -> None:
+        self._secrets = secrets
+
+    def read(self) -> tuple[int, State]:
+        """The state, behind the version that `swap` wants."""
+        version, data = self._secrets.find(_STATE)
+        if not data:
+            return version, State()
+        known = _keep_known(State, msgpack.unpackb(data))
+        entries = tuple(Entry(**_keep_known(Entry, each)) for each in known.pop("entries"))
+        return version, State(entries=entries, **known)
+
+    async def swap(self, version: int, state: State) -> bool:
+        """Whether this is the state now; else somebody was quicker."""
+        return await self._secrets.swap(_STATE, msgpack.packb(asdict(state)), version)
+
+    def read_packed(self, entry: Entry) -> bytes | None:
+        """The bytes of a revision; None until all of them are here."""
+        parts = self._secrets.items(f"{_PARTS}{entry.number}/")
+        data = b"".join(part for _, part in sorted(parts.items()))
+        return data if name_bytes(data) == entry.digest else None
+
+    async def write_packed(self, number: int, packed: bytes) -> None:
+        """Of a revision that the state names; those that it names no more go first."""
+        kept = tuple(f"{_PARTS}{entry.number}/" for entry in self.read()[1].entries)
+        old = [name for name in self._secrets.items(_PARTS) if not name.startswith(kept)]
+        for name in old:
+            await self._secrets.put(name, None)
+        for index, at in enumerate(range(0, len(packed), SECRET_BYTES_MAX)):
+            part = packed[at : at + SECRET_BYTES_MAX]
+            await self._secrets.put(f"{_PARTS}{number}/{index:03}", part)
+
+    def read_reports(self) -> dict[int, Report]:
+        """Of each node that has ever taken part. Malformed reports are ignored."""
+        reports = {}
+        for name, data in self._secrets.items(_NODES).items():
+            # A malformed report stays in the state, so an error here would block every rollout.
+            with contextlib.suppress(ValueError, TypeError):
+                reports[int(name.removeprefix(_NODES))] = _parse_report(data)
+        return reports
+
+    async def report(self, node: int, report: Report) -> None:
+        """Tells the others, if they do not know it."""
+        name, data = f"{_NODES}{node}", msgpack.packb(asdict(report))
+        if self._secrets.find(name)[1] != data:
+            await self._secrets.put(name, data)
+
+    async def wait_for_packed(self, entry: Entry, timeout_s: float) -> bytes | None:
+        """As `read_packed`, of a revision that is on its way."""
+        has_news = asyncio.Event()
+        leave = self._secrets.watch(has_news.set)
+        try:
+            async with asyncio.timeout(timeout_s):
+                while (packed := self.read_packed(entry)) is None:
+                    await has_news.wait()
+                    has_news.clear()
+                return packed
+        except TimeoutError:
+            return None
+        finally:
+            leave()
+
+
+def _parse_report(data: bytes) -> Report:
+    """Decode a report. Raise ValueError or TypeError if it is malformed."""
+    report = Report(**_keep_known(Report, msgpack.unpackb(data, use_list=False)))
+    samples = None
+    if report.samples is not None:
+        samples = tuple(
+            Sample(title, Statuses(*before), Statuses(*during))
+            for title, before, during in report.samples
+        )
+    texts: list[object] = [report.behind, report.fault]
+    numbers: list[object] = [report.runs, report.about, report.tasted_s]
+    numbers += *report.before, *report.during
+    for title, before, during in samples or ():
+        texts.append(title)
+        numbers += *before, *during
+    for kind, text, changed, total, example in report.replay:
+        texts += kind, text, example
+        numbers += changed, total
+    has_valid_numbers = all(isinstance(each, int) and each >= 0 for each in numbers)
+    if not has_valid_numbers or not all(isinstance(each, str) for each in texts):
+        raise ValueError("a value has the wrong type or is negative")
+    return replace(
+        report, before=Counts(*report.before), during=Counts(*report.during), samples=samples
+    )
+
+
+def _keep_known(kind: type[Any], found: dict[str, Any]) -> dict[str, Any]:
+    """A later build may say more."""
+    return {item.name: found[item.name] for item in fields(kind) if item.name in found}

@@ -1,0 +1,122 @@
+"""Response counts of the sites that a revision changes, for the canary comparison.
+
+Counting each changed site separately keeps a scanner or a busy healthy site from hiding a broken
+one, and keeps errors of an unchanged site from being blamed on the revision.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import deque
+from dataclasses import replace
+from operator import sub
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from neuro.rollout.canary import pair_changed
+from neuro.rollout.rollout import ALL_CHANGED, Sample, Statuses
+from neuro.rules.host_routing import ENGINE_ROWS_MAX
+from neuro.telemetry.site_rollups import STATUS_2XX
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from neuro.engine.settings import EdgeSettings
+    from neuro.server.edge import EdgeService
+    from neuro.telemetry.site_rollups import SiteCounts
+
+SITES_MAX: Final = 32
+"""Sites in one report, which goes through the Raft log every second. The rest are only summed."""
+READING_INTERVAL_S: Final = 30.0
+READINGS_KEPT: Final = 3
+"""So the baseline covers the last 60 to 90 s. One reading takes up to 2 MiB."""
+_NO_SITE: Final = ""
+"""Title under which the engine counts requests for unknown hosts."""
+
+
+def find_changed_titles(old: EdgeSettings, new: EdgeSettings) -> frozenset[str] | None:
+    """Return the titles of the sites that may respond differently; None means all sites."""
+    if replace(old, sites=()) != replace(new, sites=()):
+        return None
+    pairs = pair_changed(old, new).values()
+    titles = {site.title for pair in pairs for site in pair if site is not None}
+    if any(before is None or after is None for before, after in pairs):
+        # Requests for an added or removed host move from or to a wildcard site, or no site.
+        wildcards = (site for site in new.sites if any("*" in host for host in site.hosts or "*"))
+        titles |= {_NO_SITE, *(site.title for site in wildcards)}
+    return frozenset(titles) or None
+
+
+class _Reading(NamedTuple):
+    counts: SiteCounts
+    shed: Mapping[str, int]
+
+    def count_responses(self, title: str) -> Statuses:
+        """Return the responses of one site since the node started."""
+        row = self.counts.rows.get(title)
+        if row is None:
+            return Statuses()
+        ok, redirects, client_errors, server_errors = self.counts.read(row)[STATUS_2XX:][:4]
+        # Exclude 503s from overload protection: they do not indicate a bad revision, and this
+        # revision may be the fix for the overload.
+        server_errors -= self.shed.get(title, 0)
+        failures = client_errors + server_errors
+        return Statuses(ok + redirects + failures, failures, server_errors)
+
+    def since(self, earlier: _Reading, titles: Collection[str] | None) -> dict[str, Statuses]:
+        """Return the responses between the two readings, for the sites that had any."""
+        found = {}
+        for title in self.counts.rows if titles is None else titles:
+            now, then = self.count_responses(title), earlier.count_responses(title)
+            if now.requests > then.requests:
+                found[title] = Statuses(*(max(0, each) for each in map(sub, now, then)))
+        return found
+
+
+class SiteSampler:
+    """Measures the changed sites of one node before and during the canary phase."""
+
+    def __init__(self, edge: EdgeService) -> None:
+        self._edge = edge
+        self._history: deque[_Reading] = deque(maxlen=READINGS_KEPT)
+        self._reading_due_s = 0.0
+        self._titles: frozenset[str] | None = None
+        self._before: dict[str, Statuses] = {}
+        self._start: _Reading | None = None
+
+    def tick(self, now_s: float) -> None:
+        """Keep the baseline recent. Call this regularly."""
+        if now_s >= self._reading_due_s:
+            self._reading_due_s = now_s + READING_INTERVAL_S
+            self._history.append(self._read())
+
+    def reset_baseline(self) -> None:
+        """Forget past responses, so that a rolled-back revision cannot excuse the next one."""
+        self._history.clear()
+        self._history.append(self._read())
+
+    def select(self, titles: frozenset[str] | None) -> None:
+        """Choose the sites to measure (None: all), and take their baseline."""
+        reading = self._read()
+        if titles is not None and len(reading.counts.rows) >= ENGINE_ROWS_MAX:
+            titles |= {_NO_SITE}  # The engine counts all further sites there.
+        self._titles = titles
+        self._before = reading.since(self._history[0], titles) if self._history else {}
+
+    def start(self) -> None:
+        """Mark the start of the canary phase."""
+        self._start = self._read()
+
+    def sample(self) -> tuple[Sample, ...]:
+        """Return the sites with the most errors, followed by the sum of all selected sites."""
+        during = self._read().since(self._start, self._titles) if self._start else {}
+        named = (title for title in during if title != _NO_SITE)
+        worst = heapq.nlargest(SITES_MAX, named, key=lambda title: during[title][::-1])
+        return (
+            *(Sample(title, self._before.get(title, Statuses()), during[title]) for title in worst),
+            Sample(
+                ALL_CHANGED, Statuses.total(self._before.values()), Statuses.total(during.values())
+            ),
+        )
+
+    def _read(self) -> _Reading:
+        return _Reading(self._edge.read_site_counts(), dict(self._edge.lines.visitors.shed_by_site))

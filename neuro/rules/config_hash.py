@@ -1,0 +1,74 @@
+"""A name for the rules that shape what a site stores, by which nodes see whether they agree.
+
+Owns which settings count: those that choose what the origin is asked for, or change what is kept of
+its answer and for how long. Where an origin lies does not count: each node may have one nearby.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import json
+from hashlib import blake2b
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from neuro.config.sites.schema import SiteConfig
+    from neuro.engine.settings import SiteSettings
+
+_TABLES: Final = (
+    *("origin_host", "pass_host", "key", "cache", "ttl", "rewrite", "request_headers"),
+    *("response_headers", "compression", "cors", "error_page"),
+)
+_INHERITED: Final = (
+    *("profile", "default_ttl_s", "negative_ttl_s", "heuristic_percent", "heuristic_max_s"),
+    *("checks_content_type", "hsts_s"),
+)
+_DIGEST_BYTES: Final = 8
+# Digests are stored with every object and compared between nodes. Renamed settings are therefore
+# hashed under their original spelling.
+_HASHED_NAMES: Final = {
+    "ignored_headers": "harmless_headers",  # dialect: ok
+    "ignored_cookies": "harmless_cookies",  # dialect: ok
+}
+_HASHED_VALUES: Final = {
+    "profile": {"strict": "careful"},
+    "set_cookie": {"no-store": "refuse"},  # dialect: ok
+}
+
+
+def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
+    """16 letters, the same on every node with these rules; none where no rule is set."""
+    if site.tasted_as:
+        return site.tasted_as
+    written = {**_find_set(config, _TABLES), **_find_set(site, _INHERITED)}
+    if any("*" in name for name in config.key.cookies):
+        written["cookie_patterns"] = True  # Earlier versions stored such pages for all clients.
+    if not written:
+        return b""
+    text = json.dumps(written, sort_keys=True)
+    return blake2b(text.encode(), digest_size=_DIGEST_BYTES).hexdigest().encode("ascii")
+
+
+def _find_set(table: Any, names: tuple[str, ...] = ()) -> dict[str, Any]:
+    """What does not stand at its default: another build may have settings that this one has not."""
+    found = {}
+    for item in dataclasses.fields(table):
+        value, default = getattr(table, item.name), item.default
+        if item.default_factory is not dataclasses.MISSING:
+            default = item.default_factory()
+        if value != default and (not names or item.name in names):
+            if item.name in _HASHED_VALUES:
+                value = _HASHED_VALUES[item.name].get(value, value)
+            found[_HASHED_NAMES.get(item.name, item.name)] = _to_plain(value)
+    return found
+
+
+def _to_plain(value: Any) -> Any:
+    if isinstance(value, tuple):
+        return [_to_plain(each) for each in value]
+    if isinstance(value, Path):  # each node has it somewhere else
+        with contextlib.suppress(OSError):
+            return blake2b(value.read_bytes(), digest_size=_DIGEST_BYTES).hexdigest()
+    return _find_set(value) if dataclasses.is_dataclass(value) else str(value)

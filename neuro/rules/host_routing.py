@@ -1,0 +1,133 @@
+"""Which site a host belongs to: exact name, then the longest wildcard, then the default.
+
+Owns the look-up on Python's side and the table that tells the native engine the same. The twin of
+both is zig/src/bridge/sites.zig. Never: anything else of a request.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from neuro.config.sites.site_value_types import Network
+    from neuro.rules.site_rules import SiteRules
+
+T = TypeVar("T")
+
+_FORMAT_VERSION: Final = 4
+ENGINE_SITES_MAX: Final = 4_096  # site_count_max in zig/src/bridge/sites.zig
+ENGINE_ROWS_MAX: Final = 16_384  # row_count in zig/src/bridge/site_counts.zig
+# The bits of Flag in zig/src/bridge/sites.zig.
+ALWAYS_PYTHON: Final = 1
+PYTHON_WITH_COOKIE: Final = 2
+PYTHON_WITH_ORIGIN: Final = 4
+QUERY_NONE: Final = 8
+QUERY_ALLOW: Final = 16
+QUERY_SORT: Final = 32
+X_CACHE: Final = 64
+PYTHON_WITH_DIRECTIVES: Final = 128
+PYTHON_BY_HTTP: Final = 256
+ANY_SCHEME: Final = 512
+PYTHON_WITH_OWN_COOKIE: Final = 16_384
+ANY_ANSWER: Final = {
+    b"accept": 1_024,
+    b"content-type": 2_048,
+    b"x-requested-with": 4_096,
+    b"sec-purpose": 8_192,
+}
+"""By the name of the field that no answer depends on (neuro.http.proxying.implicit_vary)."""
+
+
+def host_of(authority: bytes) -> bytes:
+    """The host of a normal authority, without port; brackets of an IPv6 address stay."""
+    if authority.startswith(b"["):
+        return authority.partition(b"]")[0] + b"]"
+    return authority.partition(b":")[0]
+
+
+class HostTable(Generic[T]):
+    """Hosts and what belongs to them; immutable."""
+
+    def __init__(self, entries: Iterable[tuple[str, T]]) -> None:
+        self._exact: dict[bytes, T] = {}
+        self._wild: dict[bytes, T] = {}
+        self._default: T | None = None
+        for host, value in entries:
+            if host == "*":
+                self._default = value
+            elif host.startswith("*."):
+                self._wild[host[1:].encode("ascii")] = value
+            else:
+                self._exact[host.encode("ascii")] = value
+
+    def find(self, authority: bytes) -> T | None:
+        """What belongs to the host of an authority in normal form."""
+        if not self._exact and not self._wild:
+            return self._default
+        host = host_of(authority)
+        found = self._exact.get(host)
+        if found is not None:
+            return found
+        position = host.find(b".")
+        while position >= 0 and self._wild:
+            found = self._wild.get(host[position:])
+            if found is not None:
+                return found
+            position = host.find(b".", position + 1)
+        return self._default
+
+
+def encode_sites(
+    sites: Iterable[SiteRules],
+    *,
+    text_every: int,
+    trusted: Iterable[Network] = (),
+    alike: Iterable[tuple[SiteRules, Iterable[str]]] = (),
+) -> bytes:
+    """The table for the engine.
+
+    Args:
+        text_every: one request of so many gets its text into the access log; 0: none.
+        trusted: networks of the proxies that are believed; see zig/src/answers/client.zig.
+        alike: rules without hosts and origins, each with the hosts of all sites that have them.
+    """
+    blocks = []
+    for site, names in (*((site, site.hosts) for site in sites), *alike):
+        hosts = [host.encode("ascii") for host in names]
+        query = site.query
+        blocks.append(
+            struct.pack("<I", site.native_flags)
+            + b"".join(
+                _encode_list(texts)
+                for texts in (
+                    hosts,
+                    query.allow or (),
+                    query.deny,
+                    site.guarded_paths,
+                    site.compression.codings,
+                    site.harmless_cookies.patterns,
+                )
+            )
+        )
+    networks = [bytes((item.prefixlen,)) + item.network_address.packed for item in trusted]
+    head = struct.pack("<II", _FORMAT_VERSION, text_every) + _encode_list(networks)
+    return head + struct.pack("<I", len(blocks)) + b"".join(blocks)
+
+
+def encode_rows(rows: Iterable[tuple[str, int]]) -> bytes:
+    """What may follow the sites in the engine's table: the row in which each host counts."""
+    return _encode_list(struct.pack("<H", row) + host.encode("ascii") for host, row in rows)
+
+
+def encode_host_options(object_hosts: Iterable[str], *, trusts_forwarded_host: bool) -> bytes:
+    """Encode the part of the engine's table that may follow the rows."""
+    hosts = _encode_list(host.encode("ascii") for host in object_hosts)
+    return struct.pack("<I", trusts_forwarded_host) + hosts
+
+
+def _encode_list(texts: Iterable[bytes]) -> bytes:
+    parts = [struct.pack("<I", len(text)) + text for text in texts]
+    return struct.pack("<I", len(parts)) + b"".join(parts)

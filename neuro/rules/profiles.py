@@ -1,0 +1,75 @@
+"""What a site's settings mean: its compiled rules, and what neuro.cache may decide for it.
+
+Owns that translation and the two profiles. Never a rule itself. The careful profile is the default:
+it stores less than the standards allow where the leftover has leaked or poisoned pages elsewhere.
+The permissive one believes an origin wherever a standard or common practice lets a cache do so.
+Why which choice is where: docs/development/decisions/0050-profiles.md.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from neuro.cache import SharedCachePolicy
+from neuro.cache.shareability import RULE_FIELD
+from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.http.caching.freshness import HeuristicRule
+from neuro.http.proxying.implicit_vary import GROUPS
+from neuro.rules.config_hash import digest_rules
+from neuro.rules.https_redirect import HttpsRules
+from neuro.rules.site_rules import SiteRules
+
+if TYPE_CHECKING:
+    from neuro.engine.settings import SiteSettings
+
+PERMISSIVE: Final = "permissive"
+
+
+def make_rules(site: SiteSettings) -> SiteRules:
+    """The compiled rules of a site.
+
+    Raises:
+        ConfigError, OSError: a file that the rules name cannot be used any more.
+    """
+    config = site.rules
+    if config is None:
+        hosts = site.hosts or (DEFAULT_HOST,)
+        config = SiteConfig(hosts=hosts, origins=(OriginEntry(site.origin.url),))
+    return SiteRules(
+        config,
+        obeys_directives=not site.ignore_request_cache_control,
+        https=HttpsRules(site.redirects_to_https, site.hsts_s),
+    )
+
+
+def make_policy(site: SiteSettings, rules: SiteRules) -> SharedCachePolicy:
+    """What the site's cache may do where RFC 9111 leaves a choice."""
+    cache = rules.config.cache
+    handled = rules.selection.handled
+    if rules.cors.is_needed:
+        handled |= {b"origin"}  # the fields that depend on it are added to each answer
+    believes = site.profile == PERMISSIVE
+    heuristic = HeuristicRule(site.heuristic_percent, site.heuristic_max_s)
+    return SharedCachePolicy(
+        default_ttl_s=site.default_ttl_s,
+        negative_ttl_s=site.negative_ttl_s,
+        heuristic=heuristic if site.heuristic_percent else None,
+        object_bytes_max=site.object_bytes_max,
+        slice_bytes=site.slice_bytes,
+        respects_request_directives=not site.ignore_request_cache_control,
+        stale_when_disconnected_s=site.stale_when_disconnected_s,
+        refuses_deceptive_types=site.checks_content_type,
+        stores_set_cookie=cache.set_cookie == "store" if cache.set_cookie else believes,
+        stores_bad_request=believes,
+        renews_on_other_etag=believes,
+        combines_without_validator=believes,
+        selects_language=True,
+        variants_max=cache.variants_max,
+        selecting_names=rules.selection.names,
+        handled_vary=handled,
+        asking_names=frozenset(name for group in rules.asking for name in GROUPS[group]),
+        edited_names=rules.edited_names,
+        rules_digest=digest_rules(site, rules.config),
+        targets=(RULE_FIELD, *SharedCachePolicy().targets),
+    )

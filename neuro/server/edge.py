@@ -1,0 +1,491 @@
+"""The edge of one node: makes its parts, starts and stops them.
+
+Owns: the engine, the pools, the background work. Never: configuration files, the slab's lifetime,
+which belongs to whoever passes the store in.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro import native
+from neuro.cache import CollapseTable
+from neuro.cache.key import SITE_PREFIX, normalize_prefix, site_key, target_of_key
+from neuro.cache.purge_rule import Kind, Selector
+from neuro.engine.abi_constants import Word
+from neuro.engine.access_events import AccessFeed
+from neuro.engine.background_tasks import Background
+from neuro.engine.buffer_monitor import BufferMonitor
+from neuro.explain.evaluator import Explainer
+from neuro.fastpath.fast_path import Errands
+from neuro.http.caching.cache_status import CacheStatus
+from neuro.objects.api import ObjectApi
+from neuro.objects.cluster_blobs import GroupFiles
+from neuro.objects.replication import PeerObjects
+from neuro.overload.admission_registry import Lines
+from neuro.peers.service import PeerContent
+from neuro.prefetch.early_hints import SiteHints
+from neuro.prefetch.scheduler import Prediction
+from neuro.proxy.background_revalidation import Renewals
+from neuro.proxy.cache_storage import Shelf
+from neuro.proxy.collapsed_requests import Flights
+from neuro.proxy.decision_log import Decisions
+from neuro.proxy.dispatcher import POLL_COUNT_MAX, EngineBridge
+from neuro.proxy.fair_slots import Places
+from neuro.proxy.fetch import OriginFetcher
+from neuro.proxy.fill_notifier import FillNotices
+from neuro.proxy.forward import Forwarder
+from neuro.proxy.origin_cost import Costs
+from neuro.proxy.prefetch_request import AheadFetcher
+from neuro.proxy.responder import Answerer
+from neuro.proxy.router import EdgeHandler
+from neuro.proxy.site_handler import SiteHandler
+from neuro.proxy.site_table import SiteTable
+from neuro.proxy.slices.sender import SliceSender
+from neuro.proxy.slices.source import SliceSource
+from neuro.proxy.slices.storage import SliceStore
+from neuro.proxy.synthetic_responses import text_fields
+from neuro.proxy.websocket_tunnels import Tunnels
+from neuro.purge.purge_method import PurgeMethod
+from neuro.purge.purger import Purger
+from neuro.rules.https_redirect import HttpsRules
+from neuro.rules.profiles import make_policy
+from neuro.stale.serve_stale import Lender, Lending
+from neuro.telemetry.site_rollups import SiteCounts
+from neuro.upstream.exchange import Exchanges
+from neuro.upstream.origin_set import Origins
+from neuro.upstream.pool import OriginPool
+from neuro.upstream.stats_summary import collect_figures
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from neuro.clock import Clock
+    from neuro.engine.access_events import AccessSubscription
+    from neuro.engine.settings import (
+        EdgeSettings,
+        OriginSettings,
+        OriginsSettings,
+        SiteSettings,
+        TlsEngine,
+    )
+    from neuro.peers.service import PeerContentParts
+    from neuro.proxy.session import ClientExchange
+    from neuro.purge.log import LocalPurgeLog
+    from neuro.rules.site_rules import SiteRules
+    from neuro.storage import ObjectStore
+
+_SETTLE_POLL_S: Final = 0.001
+PEERS_DRAIN_S: Final = 5.0
+"""For answers to other nodes under way at the end; their clients wait for them."""
+# More than the ring holds.
+_LOG_RECORDS_MAX: Final = 262_144
+_LOG_TEXT_POLLS_MAX: Final = 32
+
+
+class EdgeService:
+    """The edge: listening from its construction, serving from `start` to `stop`.
+
+    Raises:
+        OSError: the address cannot be bound.
+    """
+
+    def __init__(
+        self,
+        settings: EdgeSettings,
+        store: ObjectStore,
+        *,
+        clock: Clock,
+        purge_log: LocalPurgeLog | None = None,
+    ) -> None:
+        self._settings = settings
+        self._clock = clock
+        self._store = store
+        self._engine = native.Engine(store.slab, settings.listen)
+        for host, port in settings.listen.extra_binds:
+            self._engine.listen(host, port)
+        self._tunnel_places = Places(settings.limits.tunnels_max, self._engine.abort)
+        self._background = Background()
+        self.costs = Costs(clock)
+        self._shelf = Shelf(store, Decisions(clock), self.costs)
+        self._shelf.purges.on_mark = partial(self._engine.say, Word.MARK, b"")
+        self._shelf.purges.on_pending = partial(self._engine.say, Word.PURGING, b"")
+        table = CollapseTable(wait_timeout_ms=settings.limits.collapse_wait_ms)
+        self._flights = Flights(table, self._engine, self._shelf.purges, clock)
+        self._exchanges = Exchanges(self._engine)
+        self.lines = Lines(store.slab.hash, clock)
+        self._pools: dict[OriginSettings, OriginPool] = {}
+        self._origins: dict[OriginsSettings, Origins] = {}
+        self.purger: Purger | None = None
+        self._purge_method: PurgeMethod | None = None
+        if purge_log is not None:
+            self.purger = Purger(
+                store, purge_log, self._shelf, self._flights, clock, self._normalise
+            )
+            self._purge_method = PurgeMethod(self.purger, settings.purge_tokens, clock)
+        self._handler = EdgeHandler(
+            object_api=ObjectApi(store, settings.object_api, clock),
+            sites=SiteTable(self._open_site),
+            cdn_id=settings.loop_token.encode("ascii"),
+            clock=clock,
+            purge_method=self._purge_method,
+        )
+        self._errands = Errands(
+            self._exchanges,
+            self._flights,
+            self._handler,
+            costs=self.costs,
+            background=self._background,
+            check_every=settings.limits.check_every,
+        )
+        self._notices = FillNotices(self._engine.notify_fill)
+        self.peers: PeerContent | None = None
+        self.files = GroupFiles(store, clock, lambda: self._handler.object_api.group)
+        self.explainer = Explainer(lambda: self._handler.sites, self._shelf, self._flights, clock)
+        self._notes: dict[int, str] = {}
+        self._bridge: EngineBridge | None = None
+        self._own_access: AccessSubscription | None = None
+        self._text_every = settings.access_text_every
+        self._checked = self._handler.sites
+        self.access = AccessFeed(self._engine.poll_access)
+        self._buffer_monitor = BufferMonitor(self._engine, settings.listen.buffer_bytes_max)
+        self.lending = Lending(store.slab, self.access, clock, lambda: self._handler.sites)
+        self._shelf.on_purge = self.lending.note_purge
+        self.prediction = self._make_prediction()
+
+    @property
+    def port(self) -> int:
+        """The TCP port, also where the kernel chose it."""
+        return self._engine.port
+
+    @property
+    def sites(self) -> SiteTable:
+        """Those in force."""
+        return self._handler.sites
+
+    @property
+    def tls(self) -> TlsEngine:
+        """Where certificates for clients go."""
+        return self._engine
+
+    def answer_authorities(self, find_proof: Callable[[bytes], bytes | None]) -> None:
+        """From now on ACME servers find the proofs that a name is ours."""
+        self._handler.find_proof = find_proof
+
+    def tell_readiness(self, find_unready_reasons: Callable[[], Sequence[str]]) -> None:
+        """From now on anybody may ask whether clients should come."""
+        self._handler.find_unready_reasons = find_unready_reasons
+
+    def watch_answers(self, listener: Callable[[ClientExchange], None]) -> None:
+        """From now on it is told of each request of a site that Python has answered."""
+        self._handler.note_answered = listener
+
+    def share_content(self, parts: PeerContentParts) -> None:
+        """From `start` on other nodes are asked for what is missed, and answered."""
+        self.peers = PeerContent(
+            parts,
+            store=self._store,
+            notices=self._notices,
+            handler=self._handler,
+            clock=self._clock,
+            flights=self._flights,
+            exchanges=self._exchanges,
+        )
+        self._errands.find_nodes = self.peers.sources.find_nodes
+        self.peers.sources.on_epoch = self._errands.note_group
+        self.explainer.find_peers = self.peers.sources.find_holders
+        if self.purger is not None:
+            self._handler.object_api.group = PeerObjects(
+                self.peers.sources, self.purger, self.peers.is_alone
+            )
+
+    def make_own_fetcher(self, excluded: tuple[str, ...]) -> AheadFetcher:
+        """For requests that no client has made; `excluded` are patterns of private URLs."""
+        return AheadFetcher(lambda: self._handler.sites, self._store.slab, self._clock, excluded)
+
+    async def start(self) -> None:
+        """Begins to serve."""
+        error_fields = text_fields(self._clock.wall_s(), CacheStatus(detail=b"failure"))
+        self._install(self._settings, self._make_table(self._settings))
+        if self.purger is not None:
+            self.purger.start()  # before the first hit
+        if self.peers is not None:
+            await self.peers.start()
+        self._bridge = EngineBridge(
+            self._engine,
+            self._handler,
+            self._errands,
+            error_fields=error_fields.without(b"date"),
+            notes=self._notes if self._text_every else None,
+        )
+        self._errands.start()
+        self._bridge.start()
+        self._buffer_monitor.start()
+        if self.prediction is not None:
+            self.prediction.start()
+
+    async def reload(self, settings: EdgeSettings) -> None:
+        """Puts other sites in force for requests that begin from now on; all of them, or none.
+
+        Listeners, limits of the node and the object API stay as they were started. Returns when
+        every thread of the engine works by the new rules, so that a rule that forbids something is
+        obeyed by then.
+
+        Raises:
+            ConfigError: a key file cannot be used any more.
+            OSError: an error page cannot be read any more.
+        """
+        table = await asyncio.to_thread(self._make_table, settings)
+        if self._bridge is None:
+            self._settings = settings  # `start` goes by them
+            return
+        self._install(settings, table)
+        while not self._engine.are_sites_settled():
+            await asyncio.sleep(_SETTLE_POLL_S)
+
+    async def check(self, settings: EdgeSettings) -> None:
+        """Raises what `reload` would, and changes nothing; that takes less time afterwards."""
+        await asyncio.to_thread(self._make_table, settings)
+
+    async def probe_origin(self, settings: OriginSettings) -> str:
+        """Connect to an origin as a fetch would. Return the error, or an empty string."""
+        pool = OriginPool(settings, self._exchanges)
+        try:
+            return await pool.probe()
+        finally:
+            pool.close()
+            del self._exchanges.pools[pool.origin.number]
+
+    async def drain(self, deadline_s: float) -> bool:
+        """Takes no new connections; whether all requests in flight ended within the deadline."""
+        if self._bridge is None:
+            return True
+        return await self._bridge.drain(deadline_s)
+
+    async def stop(self) -> None:
+        """Ends everything now, fills included; every pin is given back. Idempotent."""
+        if self._bridge is None:
+            self._buffer_monitor.stop()
+            self._engine.stop()
+            await self.lines.stop()
+            if self.peers is not None:
+                await self.peers.stop()
+            return
+        self.access.stop()
+        if self.prediction is not None:
+            await self.prediction.stop()
+        if self.peers is not None:
+            # The group has been told by now that this node leaves, so nothing new is asked.
+            await self.peers.server.drain(PEERS_DRAIN_S)
+        self._errands.stop()
+        await self._bridge.stop()
+        if self.peers is not None:
+            await self.peers.stop()
+        if self.purger is not None:
+            await self.purger.stop()
+        await self._background.stop()
+        for pool in self._pools.values():
+            pool.close()
+        await self.lines.stop()
+
+    # ------------------------------------------------------------- figures
+
+    def stats(self) -> dict[str, Any]:
+        """The engine's counters, and what Python counts beside them."""
+        figures: dict[str, Any] = dict(self._engine.stats())
+        figures["buffer_bytes_max"] = self._buffer_monitor.budget_bytes
+        figures["handler_failures"] = 0 if self._bridge is None else self._bridge.failures
+        figures["fetched_alone"] = self._errands.count_answered()
+        figures["questions"] = self._errands.question_count
+        figures["verdicts_checked"] = self._errands.check_count
+        figures["verdict_differences"] = self._errands.difference_count
+        figures["fast_path_suspensions"] = len(self._errands.suspensions)
+        figures["turned_away"] = self.lines.visitors.told_count
+        figures["background_tasks"] = self._background.count
+        figures["tunnels_open"] = len(self._tunnel_places)
+        figures["tunnels_joined"] = self._tunnel_places.taken_count
+        figures["tunnels_dropped"] = self._tunnel_places.dropped_count
+        return figures
+
+    def read_site_counts(self) -> SiteCounts:
+        """What was answered for each site since the start."""
+        sites = self._handler.sites
+        return SiteCounts(sites.rows, sites.titles, self._engine.read_site_counts(len(sites.rows)))
+
+    def upstream_stats(self) -> dict[str, dict[str, Any]]:
+        """The counters of each origin and its state, by its URL."""
+        return collect_figures(self._pools.values(), self._origins.values())
+
+    def describe_prediction(self) -> dict[str, Any] | None:
+        """What is fetched ahead; None: nothing."""
+        return None if self.prediction is None else self.prediction.describe()
+
+    def note_requests(self, every: int) -> None:
+        """From now on one request of so many has its text in `drain_access_log`; 0: none."""
+        self._text_every = every
+        self._engine.set_sites(self._handler.sites.encode(every))
+        self._notes.clear()
+        if self._bridge is not None:
+            self._bridge.notes = self._notes if every else None
+        if self._own_access is not None:
+            self.access.unsubscribe(self._own_access)
+        # At once, so that the next request is in it.
+        self._own_access = self.access.subscribe() if every else None
+
+    def drain_access_log(self) -> tuple[bytes, bytes, dict[int, str]]:
+        """Records, texts and reasons since the last call; see neuro.telemetry.access_log."""
+        records = self.poll_access(_LOG_RECORDS_MAX)
+        texts = b"".join(islice(iter(self._engine.poll_access_text, b""), _LOG_TEXT_POLLS_MAX))
+        # The reason for what the engine has fetched by itself was told before its record.
+        for _ in range(_LOG_TEXT_POLLS_MAX):
+            if self._bridge is None or self._bridge.take_events() < POLL_COUNT_MAX:
+                break
+        notes = dict(self._notes)
+        self._notes.clear()
+        return records, texts, notes
+
+    def poll_access(self, count: int = 4_096) -> bytes:
+        """Whole nc_access records of finished responses, oldest first; for one reader.
+
+        Further readers use `access.subscribe()`.
+        """
+        if self._own_access is None:
+            self._own_access = self.access.subscribe()
+        self.access.drain()
+        return self._own_access.poll(count)
+
+    # ------------------------------------------------------------- helpers
+
+    def _make_prediction(self) -> Prediction | None:
+        settings = self._settings.prediction
+        if settings is None:
+            return None
+        return Prediction(
+            settings,
+            self.access,
+            self._store,
+            self.make_own_fetcher(settings.excluded),
+            self._clock,
+            lambda key: self.peers is None or self.peers.sources.is_owner(key),
+        )
+
+    def _normalise(self, selector: Selector) -> Selector:
+        """A URL by the key rules of its site; an object's key is no URL."""
+        if selector.kind is Kind.PREFIX and selector.text.startswith(SITE_PREFIX):
+            return Selector(Kind.PREFIX, normalize_prefix(selector.text))
+        if selector.kind is not Kind.URL or not selector.text.startswith(SITE_PREFIX):
+            return selector
+        authority = selector.text[len(SITE_PREFIX) :].partition(b"/")[0]
+        site = self._handler.sites.find(authority)
+        if site is None:
+            return selector
+        target = target_of_key(selector.text, authority)
+        return Selector(Kind.URL, site_key(authority, target, site.rules.query))
+
+    def _make_table(self, settings: EdgeSettings) -> SiteTable:
+        """All that can fail; any thread may do it."""
+        table = SiteTable(self._open_site, settings, self._handler.sites, self._checked)
+        self._checked = table
+        return table
+
+    def _install(self, settings: EdgeSettings, table: SiteTable) -> None:
+        """Puts it in force without a step that can fail."""
+        # The engine first: what it does not answer yet, Python answers by either set of rules.
+        self._engine.set_sites(table.encode(self._text_every))
+        self._handler.sites, self._settings, self._checked = table, settings, table
+        self._errands.begin_era()
+        handlers = table.open()
+        self.lines.install((handler.rules, handler.origins.urls) for handler in handlers)
+        self.lending.keep({handler.rules.title for handler in handlers})
+        used = {id(handler.origins) for handler in handlers}
+        for gone in [each for each in self._origins.values() if id(each) not in used]:
+            self._origins.pop(gone.settings).stop_probes()
+        pools = {id(member.pool) for each in self._origins.values() for member in each.members}
+        for pool in [each for each in self._pools.values() if id(each) not in pools]:
+            self._pools.pop(pool.settings).retire()
+        self.explainer.knows_schemes = settings.speaks_tls or bool(settings.trusted_proxies)
+        self._handler.object_api.serves_sites = bool(settings.sites)
+        if self._purge_method is not None:
+            self._purge_method.admit(settings.purge_from, proxies=settings.trusted_proxies)
+        self._handler.objects_https = HttpsRules(redirects=settings.asks_certificates)
+
+    def _open_site(self, site: SiteSettings, rules: SiteRules) -> SiteHandler:
+        group = site.all_origins
+        if (origins := self._origins.get(group)) is None:
+            for member in group.members:
+                if member.origin not in self._pools:
+                    line = self.lines.find(member.origin.url)
+                    self._pools[member.origin] = OriginPool(member.origin, self._exchanges, line)
+            pools = [self._pools[member.origin] for member in group.members]
+            origins = self._origins[group] = Origins(group, pools, clock=self._clock)
+            origins.start_probes(self._background.spawn)
+        return self._make_site(self._settings, site, rules, origins)
+
+    def _make_site(
+        self, settings: EdgeSettings, site: SiteSettings, rules: SiteRules, origins: Origins
+    ) -> SiteHandler:
+        line = self.lines.make_site(rules, sorted(origins.urls))
+        cdn_id = settings.loop_token.encode("ascii")
+        forwarder = Forwarder(cdn_id, rules, settings, line)
+        policy = make_policy(site, rules)
+        if site.guesses_by_requests and self.prediction is not None:
+            policy = replace(policy, find_rate=self.prediction.find_rate)
+        hints = SiteHints(self.prediction, rules.config)
+        advises = self.prediction is not None
+        lender = Lender(self.lending, rules.config, policy, site.outdated_one_in, advises=advises)
+        idle_ms = self._settings.limits.tunnel_idle_ms
+        tunnels = Tunnels(self._engine, self._tunnel_places, rules.hosts[0], idle_ms=idle_ms)
+        slices = SliceStore(
+            source=SliceSource(origins, forwarder, rules, self._clock),
+            shelf=self._shelf,
+            background=self._background,
+            limits=self._settings.limits,
+            clock=self._clock,
+            notify_fill=self._notices.notify,
+        )
+        fetcher = OriginFetcher(
+            origins=origins,
+            forwarder=forwarder,
+            rules=rules,
+            policy=policy,
+            shelf=self._shelf,
+            flights=self._flights,
+            background=self._background,
+            limits=self._settings.limits,
+            clock=self._clock,
+            notify_fill=self._notices.notify,
+            peers=None if self.peers is None else self.peers.make_fetcher(policy, rules.limits),
+            set_joinable=self._engine.set_joinable,
+            slices=slices,
+            hints=hints,
+            lender=lender,
+        )
+        return SiteHandler(
+            fetcher=fetcher,
+            origins=origins,
+            forwarder=forwarder,
+            rules=rules,
+            policy=policy,
+            shelf=self._shelf,
+            flights=self._flights,
+            clock=self._clock,
+            slices=slices,
+            tunnels=tunnels,
+            hints=hints,
+            is_plain=rules.treats_all_alike and not site.tasted_as and not lender.is_in_force,
+            renewals=Renewals(
+                fetcher, self._flights, self._background, self._settings.limits.background_max
+            ),
+            answerer=Answerer(
+                policy=policy,
+                clock=self._clock,
+                sender=SliceSender(slices, self._clock, policy.object_bytes_max),
+                tunnels=tunnels,
+                start_run=fetcher.start_run,
+                line=line,
+            ),
+        )

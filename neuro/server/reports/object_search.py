@@ -1,0 +1,139 @@
+"""Objects in the slab, found by a part of their URL.
+
+Owns the walk and its bounds. Never holds the event loop for long, nor an object for longer than it
+takes to read its head.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from bisect import bisect
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from neuro.cache.entry_meta import EntryMalformed, EntryMeta
+from neuro.cache.key import primary_of, url_of
+from neuro.cache.messages import TIME_MAX_S
+from neuro.cache.slices.manifest import nonce_of_slice
+from neuro.native import VARIANTS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.storage import ObjectStore
+
+SCANNED_MAX: Final = 500_000
+"""In one search: about a second. What lies beyond is said to have been left out."""
+STEP: Final = 1_000
+"""Objects between two looks at other work: some milliseconds."""
+ROWS_MAX: Final = 100
+TEXT_LENGTH_MAX: Final = 2_048
+SIZES: Final = tuple(4_096 << shift for shift in range(0, 14, 2))
+AGES_S: Final = (60, 600, 3_600, 6 * 3_600, 86_400)
+"""Upper ends of the map by size and age; one row and one column more are for the rest."""
+
+
+class Row(NamedTuple):
+    """An object; ordered by size, and for equal ones by URL."""
+
+    size: int
+    url: str
+    status: int
+    born_s: int
+    expires_s: int
+    is_variant: bool
+
+
+class _Sum:
+    """What a search has found so far."""
+
+    def __init__(self, now_s: int) -> None:
+        self._now_s = now_s
+        self._largest: list[Row] = []
+        self._count = self._size = 0
+        self._grid = [[0] * (len(AGES_S) + 1) for _ in range(len(SIZES) + 1)]
+
+    def add(self, row: Row) -> None:
+        self._count += 1
+        self._size += row.size
+        self._grid[bisect(SIZES, row.size)][bisect(AGES_S, self._now_s - row.born_s)] += row.size
+        if len(self._largest) < ROWS_MAX:
+            heapq.heappush(self._largest, row)
+        else:
+            heapq.heappushpop(self._largest, row)
+
+    def describe(self) -> dict[str, Any]:
+        return {
+            "objects": self._count,
+            "bytes": self._size,
+            "grid": {"sizes": SIZES, "ages_s": AGES_S, "bytes": self._grid},
+            "rows": [
+                {
+                    "url": row.url,
+                    "status": row.status,
+                    "bytes": row.size,
+                    "age_s": self._now_s - row.born_s,
+                    "ttl_s": None if row.expires_s >= TIME_MAX_S else row.expires_s - self._now_s,
+                    "is_variant": row.is_variant,
+                }
+                for row in sorted(self._largest, reverse=True)
+            ],
+        }
+
+
+async def search_objects(
+    store: ObjectStore, text: str, now_s: int, is_wanted: Callable[[str], bool] | None = None
+) -> dict[str, Any]:
+    """The largest objects whose URL contains a text, and is wanted, for JSON.
+
+    A file in slices is one object: as fresh as its manifest, as large as the slices that are here.
+    """
+    wanted = text.encode("latin-1", "replace")
+    found, scanned = _Sum(now_s), 0
+    files: dict[int, Row] = {}
+    sizes = Counter[int]()
+    for stored in store.scan():
+        scanned += 1
+        pinned = stored.pinned
+        row = _read(pinned, wanted)
+        if row is None or (is_wanted is not None and not is_wanted(row.url)):
+            pass
+        elif (nonce := nonce_of_slice(pinned.key)) is not None:
+            sizes[nonce] += row.size
+            # Slices that have outlived their manifest take memory, and serve nobody.
+            files.setdefault(nonce, row._replace(expires_s=now_s, is_variant=False))
+        elif not row.size and (nonce := _nonce_of_manifest(pinned.meta)) is not None:
+            files[nonce] = row
+        else:
+            found.add(row)
+        if scanned >= SCANNED_MAX:
+            break
+        if scanned % STEP == 0:
+            await asyncio.sleep(0)
+    for count, (nonce, row) in enumerate(files.items(), 1):
+        found.add(row._replace(size=sizes[nonce]))
+        if count % STEP == 0:
+            await asyncio.sleep(0)
+    return {"scanned": scanned, "is_complete": scanned < SCANNED_MAX, **found.describe()}
+
+
+def _nonce_of_manifest(data: bytes) -> int | None:
+    try:
+        meta = EntryMeta.from_bytes(data)
+    except EntryMalformed:  # what was written through the object API has none
+        return None
+    return meta.slice_nonce if meta.slice_bytes else None
+
+
+def _read(pinned: Any, wanted: bytes) -> Row | None:
+    """None where the object is not meant, or only says which variants there are."""
+    if pinned.flags & VARIANTS:
+        return None
+    key: bytes = pinned.key
+    primary = primary_of(key)
+    if wanted not in primary:
+        return None
+    url = url_of(primary)[:TEXT_LENGTH_MAX].decode("latin-1")
+    length = pinned.body_length or 0
+    return Row(length, url, pinned.status, pinned.born, pinned.expires, primary != key)

@@ -1,0 +1,253 @@
+"""What a node takes from the machine at its start: its directory, what is in it, addresses.
+
+Owns the lock on the data directory, the node's name in it, the line that says what the last run has
+left, and the errors that name who is in the way.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import fcntl
+import logging
+import os
+import re
+import secrets
+import socket
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from neuro.config.sections.https import AUTO, OFF
+from neuro.errors import AddressInUse, SlabError, StartError
+from neuro.fd_limits import BESIDE_CLIENTS, ORIGIN_PART, raise_limit, share_clients, share_tunnels
+from neuro.server.port_owner import find_port_owner
+from neuro.units import Address, format_address
+
+if TYPE_CHECKING:
+    from neuro.config import Config, LoadedConfig
+    from neuro.storage import ObjectStore
+
+RESTORE_POLL_S = 0.05
+RESTORE_FIRST_US = 1_000_000
+RESTORE_AGAIN_US = 5_000_000
+"""A scan that takes longer than the first says how far it is, and again so often."""
+_LOCK_NAME = "lock"
+_NAME_NAME = "name"
+_log = logging.getLogger("neuro.server")
+
+
+def warn_of_old_place(loaded: LoadedConfig) -> None:
+    """Says so where data lies in the former default place, below the working directory."""
+    used = next(item for item in loaded.values if item.option.path == "node.data_dir")
+    old = Path.cwd() / ".neurocache" / f"node-{loaded.config.node.id}"
+    if used.source == "default" and old.is_dir():
+        _log.warning(
+            "ignoring data directory of an earlier version",
+            extra={
+                "found": str(old),
+                "used": str(used.value),
+                "fix": f"stop the node and move it to {used.value}, or start with --data {old}",
+            },
+        )
+
+
+class DataDirectory:
+    """The node's directory, made with mode 0700 and held by one process at a time."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._lock_fd = -1
+
+    def open(self) -> None:
+        """Creates what is missing and takes the lock.
+
+        Raises:
+            StartError: it cannot be created or written, or another node holds it.
+        """
+        try:
+            self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._lock_fd = os.open(self.path / _LOCK_NAME, os.O_RDWR | os.O_CREAT, 0o600)
+            fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            self.close()
+            raise StartError(
+                f"data directory `{self.path}` is in use by another node",
+                hint="give each node its own `--id`, or its own `--data DIR`",
+            ) from error
+        except OSError as error:
+            self.close()
+            raise StartError(
+                f"cannot use the data directory `{self.path}`: {error.strerror}",
+                hint="choose a directory that this user can write with `--data DIR`",
+            ) from error
+
+    def read_name(self) -> str:
+        """What the node calls itself to other servers on a request's way, drawn once and kept.
+
+        A request that finds the name of this node has been here before; an id is no name, because
+        every installation has a node 1 (RFC 8586 section 2).
+
+        Raises:
+            StartError: it cannot be written.
+        """
+        file = self.path / _NAME_NAME
+        try:
+            name = file.read_text("ascii", "replace").strip() if file.exists() else ""
+            if re.fullmatch(r"neurocache-[0-9a-f]{12}", name) is None:
+                name = f"neurocache-{secrets.token_hex(6)}"
+                new = file.with_suffix(".new")
+                new.write_text(f"{name}\n", "ascii")
+                new.replace(file)
+        except OSError as error:
+            raise StartError(
+                f"cannot store the node's name in `{file}`: {error.strerror}",
+                hint="choose a directory that this user can write with `--data DIR`",
+            ) from error
+        return name
+
+    def close(self) -> None:
+        """Gives the lock back. Idempotent."""
+        if self._lock_fd >= 0:
+            os.close(self._lock_fd)
+            self._lock_fd = -1
+
+
+def warn_about_limits(config: Config) -> None:
+    """Raises the limit of open files, and says what is less than asked for, or open to others."""
+    edge = config.edge
+    wanted = edge.connections_max + edge.tunnels_max + BESIDE_CLIENTS
+    limit = raise_limit(max(wanted, ORIGIN_PART * config.origin.connections_max))
+    if limit < wanted:
+        _log.warning(
+            "open file limit too low, connection limits reduced",
+            extra={
+                "open_files": limit,
+                "connections_max": share_clients(edge.connections_max, edge.tunnels_max),
+                "tunnels_max": share_tunnels(edge.tunnels_max),
+                "fix": f"set LimitNOFILE={wanted} in the systemd unit, or --ulimit "
+                f"nofile={wanted} for a container",
+            },
+        )
+    has_tls = config.https.certificates not in (AUTO, OFF)
+    has_tls |= config.cluster.shared_config and not config.sites  # they come together
+    for path, address in (("edge.bind", edge.bind), ("admin.bind", config.admin.bind)):
+        if not address.is_loopback and not (has_tls and path == "edge.bind"):
+            _log.warning(
+                "listening on a non-loopback address without TLS",
+                extra={"option": path, "address": str(address)},
+            )
+
+
+def probe_address(address: Address, option: str) -> None:
+    """Refuses an address that somebody listens on.
+
+    The engine's listeners share their port (SO_REUSEPORT), so a second node of the same user would
+    bind without an error and take half of the connections. A plain socket sees the conflict.
+
+    Raises:
+        AddressInUse: it is taken.
+        StartError: it is not an address of this machine, or not allowed.
+    """
+    if address.port == 0:
+        return
+    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+    with socket.socket(family, socket.SOCK_STREAM) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind((address.host, address.port))
+            probe.listen(1)
+        except OSError as error:
+            raise describe_bind_error(error, address, option) from error
+
+
+def describe_bind_error(error: OSError, address: Address, option: str) -> StartError:
+    """The failure to bind as a sentence with the way out."""
+    text = str(address)
+    if error.errno == errno.EADDRINUSE:
+        other = format_address(address.host, address.port + 10 if address.port < 65_000 else 8090)
+        owner = find_port_owner(address.port)
+        by_whom = f" by {owner}" if owner else ""
+        return AddressInUse(
+            f"port {address.port} on `{address.host}` is in use{by_whom}",
+            address=text,
+            option=option,
+            hint=f"stop the other program, or choose another port with `{option} {other}`",
+        )
+    if error.errno == errno.EACCES:
+        hint = "ports below 1024 require CAP_NET_BIND_SERVICE; grant it, or choose a higher port"
+    elif error.errno == errno.EADDRNOTAVAIL:
+        hint = (
+            f"no network interface of this host has that address; choose another with `{option} "
+            "HOST:PORT`"
+        )
+    else:
+        hint = f"choose another address with `{option} HOST:PORT`"
+    return StartError(f"cannot listen on `{text}`: {os.strerror(error.errno or 0)}", hint=hint)
+
+
+def close_store(store: ObjectStore) -> None:
+    """Closes the slab; one still in use at this point is a bug, but must not hide the exit."""
+    try:
+        store.close()
+    except SlabError:
+        _log.exception("closing the cache failed")
+
+
+def name_arena(config: Config) -> bytes:
+    """Whose responses the arena holds: with another origin the same URL is another resource."""
+    origin = config.origin
+    return f"format 1\norigin {origin.url or ''}\nhost {origin.host or ''}\n".encode()
+
+
+# -- Says in the log what became of the objects of the last run. The scan runs in threads of the
+# slab while the node serves; this looks now and then how far it is.
+
+
+class RestoreReport:
+    """Watches one store from `start` until its scan has ended, or until `stop`."""
+
+    def __init__(self, store: ObjectStore) -> None:
+        self._store = store
+        self._due_us = RESTORE_FIRST_US
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Logs at once what was dropped, and later what came back."""
+        attachment = self._store.attachment()
+        reason = attachment.drop_reason
+        if not self._store.is_claimed:
+            reason = "the origin has changed"
+        if reason is not None:
+            _log.warning("cache starting empty", extra={"reason": reason})
+        elif attachment.previous != "none":
+            self._look()
+
+    def stop(self) -> None:
+        """Looks no more. Idempotent."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _look(self) -> None:
+        attachment = self._store.attachment()
+        found = {
+            "objects": attachment.objects,
+            "bytes": attachment.bytes,
+            "duration_ms": round(attachment.duration_us / 1_000, 1),
+        }
+        if attachment.is_scanning:
+            if attachment.duration_us >= self._due_us:
+                self._due_us = attachment.duration_us + RESTORE_AGAIN_US
+                _log.info("cache restore in progress", extra=found)
+            self._timer = asyncio.get_running_loop().call_later(RESTORE_POLL_S, self._look)
+            return
+        self._timer = None
+        _log.info(
+            "cache restored",
+            extra={
+                **found,
+                "previous_shutdown": attachment.previous,
+                "torn": attachment.torn,
+                "superseded": attachment.superseded,
+            },
+        )

@@ -1,0 +1,213 @@
+"""Checks of the edges: misses, hits, collapsing, objects and purges, on every node.
+
+Owns those checks. Every body is compared with what its origin gives, byte by byte.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.testbed.checks.runner import Check, Run, require
+from neuro.testbed.errors import Unsupported
+from neuro.testbed.http_client import Answer, ask, ask_for_hit, ask_origin
+from neuro.testbed.origin import make_body
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+HOST: Final = {"Host": "check.example"}
+"""One name for all nodes: what they may share is the same URL then."""
+CROWD: Final = 20
+BODY_BYTES: Final = 3_000
+_HTTP_OK: Final = 200
+_CREATED: Final = frozenset({200, 201, 204})
+_SLOW_MS: Final = 300
+_SPREAD_DEADLINE_S: Final = 10.0
+_POLL_S: Final = 0.02
+
+
+async def get(run: Run, node: int, path: str) -> Answer:
+    """One GET through a node."""
+    return await asyncio.to_thread(ask, run.edge(node), path, fields=HOST)
+
+
+async def get_hit(run: Run, node: int, path: str) -> Answer:
+    """The first answer that the node has itself.
+
+    Raises:
+        CheckFailed: it does not keep the page.
+    """
+    answer = await asyncio.to_thread(ask_for_hit, run.edge(node), path, fields=HOST)
+    said = answer.fields.get("cache-status")
+    require(answer.is_hit, f"node {node} did not cache {path}: {said}")
+    return answer
+
+
+async def count_origin(run: Run) -> int:
+    """How many requests the origin has seen."""
+    return (await asyncio.to_thread(ask_origin, run.cluster.state.origin_port))["requests"]
+
+
+def _check_body(answer: Answer, path: str, told: str) -> None:
+    body = make_body(path.partition("?")[0], BODY_BYTES)
+    is_right = answer.status == _HTTP_OK and answer.body == body
+    require(
+        is_right,
+        f"{told}: response differs from the origin's (status {answer.status}, {len(answer.body)} "
+        "bytes)",
+    )
+
+
+async def miss_then_hit(run: Run) -> str:
+    """The first answer comes from elsewhere, the second from the node, both with the same bytes."""
+    run.need_demo_origin()
+    for node in run.node_ids:
+        path = f"/{run.tag}/first/{node}?bytes={BODY_BYTES}"
+        first = await get(run, node, path)
+        _check_body(first, path, f"node {node}, first response")
+        require(not first.is_hit, f"node {node}: the first request was a hit, expected a miss")
+        _check_body(await get_hit(run, node, path), path, f"node {node}, cache hit")
+    return f"bodies match the origin's on {len(run.node_ids)} nodes"
+
+
+async def collapse(run: Run) -> str:
+    """Many that want the same cold page are one request at the origin, for each node at most."""
+    run.need_demo_origin()
+    before, asked = await count_origin(run), 0
+    for node in run.node_ids:
+        path = f"/{run.tag}/crowd/{node}?bytes={BODY_BYTES}&delay={_SLOW_MS}"
+        answers = await asyncio.gather(*(get(run, node, path) for _ in range(CROWD)))
+        for answer in answers:
+            _check_body(answer, path, f"node {node}")
+        asked = await count_origin(run) - before
+        require(
+            asked <= 1,
+            f"node {node}: {CROWD} concurrent clients caused {asked} origin requests, expected 1",
+        )
+        before += asked
+    return (
+        f"{CROWD} concurrent clients caused one origin request, on each of {len(run.node_ids)} "
+        "nodes"
+    )
+
+
+async def share(run: Run) -> str:
+    """What one node has, the others get from it and not from the origin."""
+    run.need_demo_origin()
+    if not await shares_content(run):
+        raise Unsupported("this version does not share cached objects between nodes")
+    path = f"/{run.tag}/shared?bytes={BODY_BYTES}"
+    before = await count_origin(run)
+    _check_body(await get(run, run.node_ids[0], path), path, "the first node")
+    await asyncio.sleep(0)
+    for node in run.node_ids[1:]:
+        _check_body(await get(run, node, path), path, f"node {node}")
+    asked = await count_origin(run) - before
+    require(
+        asked == 1, f"requesting one URL from every node caused {asked} origin requests, expected 1"
+    )
+    return f"{len(run.node_ids)} nodes, one origin request"
+
+
+async def shares_content(run: Run) -> bool:
+    """Whether the nodes say that they share."""
+    if len(run.node_ids) < 2:
+        return False
+    port = run.cluster.state.find_node(run.node_ids[0]).admin
+    config: Any = (await asyncio.to_thread(ask, port, "/api/v1/config")).json()
+    return str(config.get("sharing.enabled", "")).lower() in ("true", "yes", "on")
+
+
+async def objects(run: Run) -> str:
+    """The object API of every node takes, gives and deletes."""
+    for node in run.node_ids:
+        port, path = run.edge(node), f"/cache/{run.tag}-{node}"
+        body = make_body(path, BODY_BYTES)
+        put = await asyncio.to_thread(ask, port, path, method="PUT", body=body)
+        require(put.status in _CREATED, f"node {node}: PUT returned {put.status}")
+        got = await asyncio.to_thread(ask, port, path)
+        require(got.body == body, f"node {node}: GET returned {got.status} with the wrong body")
+        gone = await asyncio.to_thread(ask, port, path, method="DELETE")
+        require(gone.status in _CREATED, f"node {node}: DELETE returned {gone.status}")
+        after = await asyncio.to_thread(ask, port, path)
+        require(
+            after.status == 404, f"node {node}: GET of a deleted object returned {after.status}"
+        )
+    return f"on {len(run.node_ids)} nodes"
+
+
+async def purge(run: Run) -> str:
+    """A purge by tag holds on the node that took it; the others follow where purges are shared."""
+    run.need_demo_origin()
+    tag = f"{run.tag}-tag"
+    kept = f"/{run.tag}/kept?bytes={BODY_BYTES}"
+    # A page for each node: once one of them has asked for it again, any may have a new copy.
+    paths = {n: f"/{run.tag}/purged/{n}?bytes={BODY_BYTES}&tag={tag}" for n in run.node_ids}
+    for node in run.node_ids:
+        await get_hit(run, node, kept)
+        await get_hit(run, node, paths[node])
+    taker, *others = run.node_ids
+    is_shared = await purges_are_shared(run)
+    started_s = time.monotonic()
+    await send_purge(run, taker, {"tags": [tag]})
+    is_hit = (await get(run, taker, paths[taker])).is_hit
+    require(not is_hit, "a purged URL was still a hit on the node that received the purge")
+    took_ms = 0.0
+    for node in others:
+        if not is_shared:
+            await send_purge(run, node, {"tags": [tag]})
+        took_ms = await _wait_for_miss(run, node, paths[node], started_s)
+    for node in run.node_ids:
+        require(
+            (await get(run, node, kept)).is_hit,
+            f"node {node} dropped an object that was not purged",
+        )
+    if is_shared:
+        return f"one request purged {len(run.node_ids)} nodes in {took_ms:.0f} ms"
+    return f"purged {len(run.node_ids)} nodes separately: this cluster does not replicate purges"
+
+
+async def purges_are_shared(run: Run) -> bool:
+    """Whether a purge of one node goes to all: its answer then names the nodes."""
+    answer = await send_purge(run, run.node_ids[0], {"urls": ["http://nowhere.example/"]})
+    return len(run.node_ids) > 1 and answer.get("nodes") is not None
+
+
+async def _wait_for_miss(run: Run, node: int, path: str, started_s: float) -> float:
+    """Milliseconds until the page is no hit; a fetch for it may make it one again after that."""
+    until_s = time.monotonic() + _SPREAD_DEADLINE_S
+    while (await get(run, node, path)).is_hit:
+        require(time.monotonic() < until_s, f"a purged URL is still a hit on node {node}")
+        await asyncio.sleep(_POLL_S)
+    return 1_000 * (time.monotonic() - started_s)
+
+
+async def send_purge(run: Run, node: int, document: Mapping[str, Any]) -> dict[str, Any]:
+    """Tells a node to purge; its answer."""
+    state = run.cluster.state.find_node(node)
+    fields = {"Authorization": f"Bearer {run.cluster.purge_token()}"}
+    fields["X-NeuroCache-Action"] = "1"
+    answer = await asyncio.to_thread(
+        ask,
+        state.admin,
+        "/api/v1/purge",
+        method="POST",
+        body=json.dumps(document).encode(),
+        fields=fields,
+    )
+    told = answer.body.decode(errors="replace")[:200]
+    require(answer.status == _HTTP_OK, f"purge on node {node} returned {answer.status}: {told}")
+    found: dict[str, Any] = answer.json()
+    return found
+
+
+CHECKS: Final = (
+    Check("edge: miss, then hit", miss_then_hit),
+    Check("edge: request collapsing", collapse),
+    Check("edge: cache sharing between nodes", share),
+    Check("edge: object API", objects),
+    Check("edge: purge by tag", purge),
+)

@@ -1,0 +1,356 @@
+"""Checks under faults: clients work while something breaks, and what they saw is judged.
+
+Owns those checks. During each, five clients read and write a few keys, one writes numbers and
+remembers which were acknowledged, and one asks every living edge for pages that it has. Afterwards
+everything is healed, the members must have the same state, the history must have an order that
+explains it, nothing acknowledged may be missing, and no edge may have failed a request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import http.client
+import itertools
+import random
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from neuro.cluster.client.client import Client
+from neuro.cluster.client.errors import ClientError, CompareFailed, KeyNotFound
+from neuro.errors import NeuroCacheError
+from neuro.testbed.checks.edge import BODY_BYTES, HOST
+from neuro.testbed.checks.runner import Check, Run, require
+from neuro.testbed.http_client import ask, ask_for_hit
+from neuro.testbed.linearizability import UNKNOWN_END, Operation, find_violation
+from neuro.testbed.origin import make_body
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+CLIENT_COUNT: Final = 5
+PAUSE_S_MAX: Final = 0.1
+CALM_S: Final = 1.0
+SETTLE_S: Final = 60.0
+DISK_DELAY_US: Final = 150_000
+_POLL_S: Final = 0.05
+_HTTP_OK: Final = 200
+KEYS = ("a", "b", "c")
+OPERATIONS_PER_KEY_MAX = 400
+"""The search's cost grows with what overlaps; this is judged within a second or two."""
+
+
+@dataclass
+class Traffic:
+    """What clients did and saw while something was broken."""
+
+    history: History
+    acknowledged: list[int] = field(default_factory=list)
+    ack_times_s: list[float] = field(default_factory=list)
+    edge_count: int = 0
+    edge_failures: list[str] = field(default_factory=list)
+    dead: set[int] = field(default_factory=set)
+    """Nodes that can not answer now, and are not asked."""
+
+
+async def under_traffic(
+    run: Run, name: str, break_it: Callable[[Traffic], Awaitable[str]]
+) -> tuple[Traffic, str]:
+    """Breaks something under traffic, heals, and judges; what was seen.
+
+    Raises:
+        CheckFailed, HistoryImpossible: the cluster broke a promise.
+    """
+    prefix = f"{run.tag}/{name}/"
+    traffic = Traffic(History(run.seed, prefix=prefix, pause_s_max=PAUSE_S_MAX))
+    stop = asyncio.Event()
+    clients = [run.cluster.client() for _ in range(CLIENT_COUNT)]
+    paths = await _store_pages(run)
+    workers = [
+        *(asyncio.create_task(traffic.history.work(c, n)) for n, c in enumerate(clients)),
+        asyncio.create_task(_count(run, prefix, traffic, stop)),
+        asyncio.create_task(_browse(run, paths, traffic, stop)),
+    ]
+    try:
+        await asyncio.sleep(CALM_S)
+        seen = await break_it(traffic)
+        await asyncio.to_thread(run.cluster.heal)
+        traffic.dead.clear()
+        await asyncio.sleep(CALM_S)
+    finally:
+        stop.set()
+        traffic.history.stop()
+        await asyncio.gather(*workers, return_exceptions=True)
+        for client in clients:
+            await client.close()
+    await wait_until_level(run)
+    await _judge(run, prefix, traffic)
+    return traffic, seen
+
+
+async def _judge(run: Run, prefix: str, traffic: Traffic) -> None:
+    async with run.cluster.client(timeout_ms=15_000) as client:
+        found = {item["key"]: item["value"].decode() async for item in client.scan(prefix)}
+    traffic.history.note_final(found)
+    await asyncio.to_thread(traffic.history.check)
+    missing = [n for n in traffic.acknowledged if f"{prefix}count/{n:06d}" not in found]
+    require(not missing, f"acknowledged writes were lost: {missing[:10]}")
+    require(traffic.acknowledged, "no write was acknowledged during the check")
+    failures = traffic.edge_failures
+    require(not failures, f"{len(failures)} HTTP requests failed: {failures[:3]}")
+
+
+def tell(traffic: Traffic, seen: str) -> str:
+    """The line of a check that has passed."""
+    done = sum(op.end != UNKNOWN_END for op in traffic.history.operations)
+    gaps = [b - a for a, b in itertools.pairwise(traffic.ack_times_s)]
+    return (
+        f"{seen}; {done} operations linearizable, all {len(traffic.acknowledged)} acknowledged "
+        f"writes present, longest write stall {max(gaps, default=0.0):.1f} s, "
+        f"{traffic.edge_count} HTTP requests without a failure"
+    )
+
+
+async def wait_until_level(run: Run) -> None:
+    """All members have applied the same, and their states are equal.
+
+    Raises:
+        CheckFailed: they are not, or not in time.
+    """
+    until_s, rows = time.monotonic() + SETTLE_S, []
+    while time.monotonic() < until_s:
+        documents = [await asyncio.to_thread(run.cluster.status, node) for node in run.node_ids]
+        rows = [document["store"] for document in documents if document and document["store"]]
+        is_level = len({row["applied_index"] for row in rows}) == 1
+        if len(rows) == len(run.node_ids) and is_level:
+            hashes = {row["state_hash"] for row in rows}
+            require(len(hashes) == 1, f"the members' state hashes differ: {hashes}")
+            return
+        await asyncio.sleep(_POLL_S)
+    require(
+        rows == [],
+        f"members not caught up after {SETTLE_S:.0f} s; applied indexes: "
+        f"{[r['applied_index'] for r in rows]}",
+    )
+
+
+async def _count(run: Run, prefix: str, traffic: Traffic, stop: asyncio.Event) -> None:
+    """Writes number after number, and remembers those that were acknowledged."""
+    async with run.cluster.client(timeout_ms=4_000) as client:
+        for number in itertools.count():
+            if stop.is_set():
+                return
+            with contextlib.suppress(ClientError):
+                await client.put(f"{prefix}count/{number:06d}", b"1")
+                traffic.acknowledged.append(number)
+                traffic.ack_times_s.append(time.monotonic())
+            await asyncio.sleep(0)
+
+
+async def _store_pages(run: Run) -> dict[str, bytes]:
+    """Pages that every edge has from now on."""
+    if not run.cluster.state.origin_port:
+        return {}
+    pages = {}
+    for number in range(4):
+        path = f"/{run.tag}/hot/{number}"
+        pages[f"{path}?bytes={BODY_BYTES}"] = make_body(path, BODY_BYTES)
+    for node in run.node_ids:
+        for path in pages:
+            await asyncio.to_thread(ask_for_hit, run.edge(node), path, fields=HOST)
+    return pages
+
+
+async def _browse(run: Run, pages: dict[str, bytes], traffic: Traffic, stop: asyncio.Event) -> None:
+    """Asks each living edge in turn; edges answer whatever happens to the store."""
+    for (path, body), node in itertools.cycle(itertools.product(pages.items(), run.node_ids)):
+        if stop.is_set():
+            return
+        if node not in traffic.dead:
+            told = ""
+            try:
+                answer = await asyncio.to_thread(ask, run.edge(node), path, fields=HOST)
+                if (answer.status, answer.body) != (_HTTP_OK, body):
+                    told = f"node {node}: {answer.status}, {len(answer.body)} bytes"
+            except (OSError, http.client.HTTPException) as error:
+                told = f"node {node}: {type(error).__name__}"
+            if node in traffic.dead:
+                continue  # it was taken down while it was asked
+            traffic.edge_count += 1
+            if told:
+                traffic.edge_failures.append(told)
+        await asyncio.sleep(0.005)
+
+
+async def wait_for_leader(run: Run, *, other_than: int = 0) -> tuple[int, float]:
+    """The leader, another one if that is wanted, and the seconds it took."""
+    started_s = time.monotonic()
+    while time.monotonic() - started_s < SETTLE_S:
+        leader = await asyncio.to_thread(run.cluster.find_leader)
+        if leader and leader != other_than:
+            return leader, time.monotonic() - started_s
+        await asyncio.sleep(_POLL_S)
+    require(other_than < 0, f"no new leader was elected within {SETTLE_S:.0f} s")
+    return 0, SETTLE_S
+
+
+async def _take_down(run: Run, traffic: Traffic, how: str) -> str:
+    """Does something to the leader, waits for another, and lets that one work a little."""
+    leader, _ = await wait_for_leader(run)
+    if how != "partition":
+        traffic.dead.add(leader)
+    await asyncio.to_thread(getattr(run.cluster, how), leader)
+    following, took_s = await wait_for_leader(run, other_than=leader)
+    await asyncio.sleep(CALM_S)
+    return f"node {leader} down, node {following} elected after {took_s:.1f} s"
+
+
+async def kill_leader(run: Run) -> str:
+    """kill -9 of the leader."""
+    run.need_group()
+    return tell(*await under_traffic(run, "kill", lambda t: _take_down(run, t, "kill")))
+
+
+async def pause_leader(run: Run) -> str:
+    """SIGSTOP of the leader: it wakes up and still believes that it leads."""
+    run.need_group()
+    return tell(*await under_traffic(run, "pause", lambda t: _take_down(run, t, "pause")))
+
+
+async def partition_leader(run: Run) -> str:
+    """The leader is parted from the others; its edge must not notice."""
+    run.need_group()
+    run.need_faults()
+    return tell(*await under_traffic(run, "part", lambda t: _take_down(run, t, "partition")))
+
+
+async def slow_disk(run: Run) -> str:
+    """The leader's disk becomes slow: writes wait, nothing breaks."""
+    run.need_faults()
+
+    async def break_it(_traffic: Traffic) -> str:
+        leader, _ = await wait_for_leader(run)
+        await asyncio.to_thread(run.cluster.slow_disk, leader, DISK_DELAY_US)
+        await asyncio.sleep(3 * CALM_S)
+        return f"fsync on node {leader} delayed by {DISK_DELAY_US // 1_000} ms"
+
+    return tell(*await under_traffic(run, "disk", break_it))
+
+
+async def restart_each(run: Run) -> str:
+    """Every member stops and comes back, one after another."""
+    run.need_group()
+
+    async def break_it(traffic: Traffic) -> str:
+        for node in run.node_ids:
+            traffic.dead.add(node)
+            await asyncio.to_thread(run.cluster.stop_node, node)
+            await asyncio.to_thread(run.cluster.spawn_node, node)
+            await asyncio.to_thread(run.cluster.wait_until_ready, node)
+            traffic.dead.discard(node)
+        return f"{len(run.node_ids)} nodes restarted one at a time"
+
+    return tell(*await under_traffic(run, "restart", break_it))
+
+
+CHECKS: Final = (
+    Check("fault: kill -9 of the leader", kill_leader, is_fault=True),
+    Check("fault: pause of the leader", pause_leader, is_fault=True),
+    Check("fault: partition of the leader", partition_leader, is_fault=True),
+    Check("fault: slow disk on the leader", slow_disk, is_fault=True),
+    Check("rolling restart", restart_each, is_fault=True),
+)
+
+
+# -- Clients that read and write a few keys while members fail, and remember what they saw.
+
+
+class HistoryImpossible(NeuroCacheError):
+    """Clients saw what no order of their calls explains; `key` is where."""
+
+    code = "history_impossible"
+    key: str = ""
+
+
+class History:
+    """What all clients did, in nanoseconds of this process."""
+
+    def __init__(self, seed: int, *, prefix: str = "", pause_s_max: float = 0.02) -> None:
+        self.prefix = prefix
+        self._pause_s_max = pause_s_max
+        self.operations: list[Operation] = []
+        self.unknown_count = 0
+        self._values = itertools.count(1)
+        self._seed = seed
+        self._count = dict.fromkeys(KEYS, 0)
+        self._stop = asyncio.Event()
+
+    def stop(self) -> None:
+        """Lets the workers end after the call they are in."""
+        self._stop.set()
+
+    async def work(self, client: Client, number: int) -> None:
+        """One client: puts, reads and compare-and-sets, one after another."""
+        chance = random.Random(f"{self._seed}-{number}")
+        last = dict.fromkeys(KEYS, "")
+        while not self._stop.is_set():
+            key = chance.choice(KEYS)
+            kind = chance.choice(("read", "read", "put", "cas"))
+            if self._count[key] >= OPERATIONS_PER_KEY_MAX:
+                return
+            self._count[key] += 1
+            value = "" if kind == "read" else str(next(self._values))
+            if kind == "cas" and not last[key]:
+                kind = "put"
+            expected = last[key] if kind == "cas" else ""
+            name = self.prefix + key
+            operation = Operation(name, kind, time.monotonic_ns(), value=value, expected=expected)
+            self.operations.append(operation)
+            await self._perform(client, operation)
+            if operation.kind == "read" and operation.result:
+                last[key] = operation.result
+            await asyncio.sleep(chance.uniform(0.0, self._pause_s_max))
+
+    async def _perform(self, client: Client, operation: Operation) -> None:
+        value, expected = operation.value.encode(), operation.expected.encode()
+        try:
+            if operation.kind == "read":
+                operation.result = (await client.get(operation.key))["value"].decode()
+            elif operation.kind == "put":
+                await client.put(operation.key, value)
+            else:
+                await client.cas(operation.key, value, expected=expected)
+                operation.result = "ok"
+        except KeyNotFound:
+            operation.result = ""
+        except CompareFailed:
+            operation.result = "differs"
+        except ClientError as error:
+            if error.is_certain and operation.kind != "read":
+                self.operations.remove(operation)
+            self.unknown_count += 1
+            return
+        operation.end = time.monotonic_ns()
+
+    def note_final(self, values: Mapping[str, str]) -> None:
+        """What each key has when all is over, as one more read of each."""
+        now = time.monotonic_ns()
+        for key in KEYS:
+            name = self.prefix + key
+            found = values.get(name, "")
+            self.operations.append(Operation(name, "read", now, now, result=found))
+
+    def check(self) -> None:
+        """Judges the history.
+
+        Raises:
+            HistoryImpossible: no order of the calls explains what clients saw of a key.
+        """
+        key = find_violation(self.operations)
+        if key is not None:
+            told = [op for op in self.operations if op.key == key]
+            raise HistoryImpossible(
+                f"seed {self._seed}: the history of `{key}` is not linearizable: {told}", key=key
+            )

@@ -1,0 +1,71 @@
+"""The helper processes of clusters, loads and trainings: what `neurocache test role NAME` runs.
+
+Owns the list. They are this program again, so that a frozen one needs nothing beside it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import signal
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import uvloop
+
+from neuro.testbed.fault_proxy import run_relays
+from neuro.testbed.origin import Origin
+from neuro.testbed.state import Place
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine, Sequence
+
+
+def run_role(words: Sequence[str]) -> int:
+    """Runs one until it is told to stop; the exit code.
+
+    Raises:
+        OSError: a port is taken.
+    """
+    name, *rest = words
+    if name == "origin":
+        return _run_until_stopped(Origin().serve(int(rest[0])))
+    if name == "relays":
+        directory = Path(rest[0])
+        return _run_until_stopped(run_relays(Place(directory.name, directory.parent)))
+    if name == "monitor":
+        from neuro.testbed.monitoring.monitor import run_monitor  # noqa: PLC0415 (imports most of the rest)
+        from neuro.testbed.monitoring.prometheus_grafana import OutsidePorts  # noqa: PLC0415
+
+        directory = Path(rest[0])
+        place = Place(directory.name, directory.parent)
+        outside = OutsidePorts(int(rest[3]), int(rest[4]))
+        return _run_until_stopped(run_monitor(place, float(rest[1]), int(rest[2]), outside))
+    if name == "load":
+        from neuro.testbed.load.worker import run_load  # noqa: PLC0415 (native, for this one only)
+
+        return run_load(sys.stdin.buffer, sys.stdout)
+    if name == "blank":
+        from neuro.testbed.load.worker import run_blank  # noqa: PLC0415
+
+        return run_blank(sys.stdin.buffer, sys.stdout)
+    if name == "trainer":
+        job = importlib.import_module(f"neuro.train.{rest[0]}.job")  # may load torch
+        return int(job.main(rest[1:]))
+    raise ValueError(name)
+
+
+def _run_until_stopped(work: Coroutine[Any, Any, None]) -> int:
+    async def run() -> None:
+        task = asyncio.ensure_future(work)
+        loop = asyncio.get_running_loop()
+        for number in (signal.SIGTERM, signal.SIGINT):
+            loop.add_signal_handler(number, task.cancel)
+        await asyncio.wait({task})
+        if not task.cancelled() and (error := task.exception()) is not None:
+            raise error
+
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.run(run())
+    return 0

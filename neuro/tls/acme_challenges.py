@@ -1,0 +1,83 @@
+"""Proofs that a name is ours, while an ACME server looks for them.
+
+Owns their places in the vault, whence every node of a group can give them, and the answer to two
+ways of asking: a path by http, a handshake by https. The third is the zone's. Never talks to the
+server.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from neuro.engine.settings import Certificate
+
+if TYPE_CHECKING:
+    from neuro.cluster.secrets.local_store import Vault
+    from neuro.dns.service import DnsService
+    from neuro.engine.settings import TlsEngine
+    from neuro.tls.acme_client import Proof
+
+PREFIX: Final = "proof/"
+_HTTP: Final = "proof/http/"
+_TLS: Final = "proof/tls/"
+_TOKEN = re.compile(rb"[A-Za-z0-9_-]{1,128}")  # RFC 8555 section 8.3
+_KEY_MARK: Final = b"-----BEGIN PRIVATE KEY-----"
+
+
+class Proofs:
+    """What is looked for now; belongs to the event loop."""
+
+    def __init__(self, vault: Vault, engine: TlsEngine, dns: DnsService | None = None) -> None:
+        self._dns = dns
+        self._vault = vault
+        self._engine = engine
+        self._shown: dict[str, bytes] = {}
+        self.close = vault.watch(self._note)
+        self._note()
+
+    async def show(self, proof: Proof) -> None:
+        """Returns when every node that is up to date gives it.
+
+        Raises:
+            OSError: it cannot be kept.
+        """
+        if proof.is_in_dns and self._dns is not None:
+            await self._dns.show(proof.text)
+            return
+        if proof.certificate is None:
+            name, value = _HTTP + proof.token, proof.text
+        else:
+            name = _TLS + proof.name
+            value = proof.certificate.chain_pem + proof.certificate.key_pem
+        await self._vault.put(name, value)
+        # Members of a group have it now, and hear with the next entry that it is in force. The
+        # server may ask one of them before there is another.
+        await self._vault.put(name, value)
+
+    async def clear(self) -> None:
+        """Nobody looks any more."""
+        if self._dns is not None:
+            await self._dns.clear()
+        for name in self._vault.items(PREFIX):
+            await self._vault.put(name, None)
+
+    def find(self, token: bytes) -> bytes | None:
+        """The text for a path's last part, if it is one of ours."""
+        if _TOKEN.fullmatch(token) is None:
+            return None
+        name = _HTTP + token.decode("ascii")
+        return self._vault.items(name).get(name)
+
+    def _note(self) -> None:
+        shown = self._vault.items(_TLS)
+        if shown != self._shown:
+            self._shown = shown
+            self._engine.set_challenges(
+                {name.removeprefix(_TLS): _split(name, both) for name, both in shown.items()}
+            )
+
+
+def _split(name: str, both: bytes) -> Certificate:
+    at = both.index(_KEY_MARK)
+    return Certificate((name.removeprefix(_TLS),), both[:at], both[at:])

@@ -1,0 +1,420 @@
+"""Certificates and keys from files: read, brought together, and judged before anybody serves them.
+
+Owns what an operator is told about a file that cannot be used. Which key belongs to which
+certificate is seen in them, not in their names or order, so that `CERT,KEY`, a folder of Let's
+Encrypt and one file with both all work. Never writes.
+
+Source: RFC 7468 (PEM), RFC 5280 section 4.2, RFC 6125 section 6.4.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Final
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.x509.oid import AuthorityInformationAccessOID, ExtensionOID, SignatureAlgorithmOID
+
+from neuro.engine.settings import Certificate
+from neuro.errors import ConfigError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+    from pathlib import Path
+
+    from cryptography.hazmat.primitives.asymmetric.types import (
+        CertificatePublicKeyTypes,
+        PrivateKeyTypes,
+    )
+
+FILE_BYTES_MAX: Final = 1 << 20
+"""Some hundred certificates; a bundle of all public authorities is a quarter of that."""
+FILE_COUNT_MAX: Final = 10_000
+CHAIN_LENGTH_MAX: Final = 10
+RSA_BITS_MIN: Final = 2_048  # what OpenSSL takes at its usual security level
+_ENDINGS: Final = (".pem", ".crt", ".cer", ".cert", ".key")
+ServerKey = rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey
+_BEGIN = re.compile(rb"-----BEGIN ([A-Z0-9 ]{1,40})-----")
+
+
+@dataclass(frozen=True, slots=True)
+class ServerCertificate:
+    """A certificate that can be served, and what an operator wants to know of it."""
+
+    served: Certificate
+    place: str  # file and line, or whoever issued it
+    not_before: datetime
+    not_after: datetime
+    remarks: tuple[str, ...] = ()
+    """Why clients may refuse it."""
+
+    @property
+    def title(self) -> str:
+        """Its first name."""
+        return self.served.names[0] if self.served.names else "(no host name)"
+
+    def days_left(self, now: datetime) -> float:
+        """Until it expires; below 0 afterwards."""
+        return (self.not_after - now).total_seconds() / 86_400
+
+
+@dataclass(frozen=True, slots=True)
+class _Block:
+    place: str
+    label: str
+    pem: bytes
+    is_public: bool  # its file can be read by everybody
+
+    @property
+    def file(self) -> str:
+        return self.place.rpartition(":")[0]
+
+
+@dataclass(slots=True)
+class _Found:
+    leaves: list[tuple[_Block, x509.Certificate]] = field(default_factory=list)
+    issuers: dict[x509.Name, list[x509.Certificate]] = field(default_factory=dict)  # by subject
+    issuers_by_file: dict[str, list[x509.Certificate]] = field(default_factory=dict)
+    seen: dict[bytes, x509.Certificate | None] = field(default_factory=dict)
+    """Parsed certificates by PEM text, because each chain repeats its issuers; None for a leaf."""
+    keys: list[tuple[_Block, ServerKey]] = field(default_factory=list)
+    faults: list[str] = field(default_factory=list)
+
+
+def read_certificates(paths: Sequence[Path]) -> list[ServerCertificate]:
+    """What the files, and the files in the folders, hold; in the order of the paths.
+
+    Raises:
+        ConfigError: something cannot be used; all of it is in `faults`, each with its way out.
+    """
+    found = _Found()
+    for path in paths:
+        for file in _list_files(path, found.faults):
+            _read_file(file, found)
+    served = _join(found) if not found.faults else []
+    if not served and not found.faults:
+        found.faults.append(f"no server certificate found in `{', '.join(map(str, paths))}`")
+    if found.faults:
+        raise ConfigError(
+            "cannot load the certificates: " + "; ".join(found.faults),
+            faults=tuple(found.faults),
+        )
+    return served
+
+
+def list_files(paths: Sequence[Path]) -> list[Path]:
+    """The files that are read; what cannot be looked at is left out."""
+    return [file for path in paths for file in _list_files(path, [])]
+
+
+def make_served(chain: Sequence[x509.Certificate], key: ServerKey, place: str) -> ServerCertificate:
+    """A certificate with its issuers, in order, as it is served."""
+    leaf = chain[0]
+    names = find_names(leaf)
+    pem = serialization.Encoding.PEM
+    issuers_pem = b"".join(issuer.public_bytes(pem) for issuer in chain[1:])
+    return ServerCertificate(
+        Certificate(
+            names,
+            leaf.public_bytes(pem) + issuers_pem,
+            key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()),
+            kind=_find_kind(leaf, key, issuers_pem),
+        ),
+        place,
+        leaf.not_valid_before_utc,
+        leaf.not_valid_after_utc,
+        tuple(_find_remarks(chain, names, place)),
+    )
+
+
+def find_names(certificate: x509.Certificate) -> tuple[str, ...]:
+    """Hosts that a certificate is for; its subject's common name counts no more."""
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (x509.ExtensionNotFound, ValueError):
+        return ()
+    hosts = [name.lower() for name in names.get_values_for_type(x509.DNSName)]
+    return (*hosts, *map(str, names.get_values_for_type(x509.IPAddress)))
+
+
+# ----------------------------------------------------------------------------- reading
+
+
+def _list_files(path: Path, faults: list[str]) -> list[Path]:
+    """The file itself, or those of a folder and of the folders in it."""
+    try:
+        if not path.is_dir():
+            return [path]
+        inside = sorted(path.iterdir())
+        files = [file for file in inside if file.is_file()]
+        files += [file for each in inside if each.is_dir() for file in sorted(each.iterdir())]
+    except OSError as error:
+        faults.append(f"cannot read `{error.filename or path}`: {error.strerror}")
+        return []
+    if len(files) > FILE_COUNT_MAX:
+        faults.append(f"`{path}` contains {len(files)} files: the limit is {FILE_COUNT_MAX}")
+        return []
+    return [file for file in files if file.suffix in _ENDINGS and file.is_file()]
+
+
+def _read_file(file: Path, found: _Found) -> None:
+    try:
+        with file.open("rb") as stream:
+            data = stream.read(FILE_BYTES_MAX + 1)
+        is_public = bool(file.stat().st_mode & 0o004)
+    except OSError as error:
+        hint = "; give the node's user read access" if isinstance(error, PermissionError) else ""
+        found.faults.append(f"cannot read `{file}`: {error.strerror}{hint}")
+        return
+    if len(data) > FILE_BYTES_MAX:
+        found.faults.append(f"`{file}` is larger than 1 MiB: expected a PEM certificate or key")
+        return
+    count = 0
+    for block in _split(file, data, found.faults, is_public=is_public):
+        count += 1
+        _read_block(block, found)
+    if not count and not found.faults:
+        found.faults.append(
+            f"`{file}` is not in PEM format (no `-----BEGIN` line); convert a DER file with "
+            f"`openssl x509 -inform der -in {file} -out NEW.pem`"
+        )
+
+
+def _split(file: Path, data: bytes, faults: list[str], *, is_public: bool) -> Iterator[_Block]:
+    for match in _BEGIN.finditer(data):
+        line = data.count(b"\n", 0, match.start()) + 1
+        end = b"-----END %b-----" % match[1]
+        stop = data.find(end, match.end())
+        place = f"{file}:{line}"
+        if stop < 0:
+            faults.append(f"`{place}`: truncated PEM block: `{end.decode()}` is missing")
+            return
+        pem = data[match.start() : stop + len(end)] + b"\n"
+        yield _Block(place, match[1].decode(), pem, is_public)
+
+
+def _read_block(block: _Block, found: _Found) -> None:
+    try:
+        if block.label in ("CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE"):
+            _read_certificate(block, found)
+        elif "PRIVATE KEY" in block.label:
+            if b"ENCRYPTED" in block.pem:
+                found.faults.append(
+                    f"`{block.place}`: encrypted private keys are not supported; remove the "
+                    "passphrase with `openssl pkey -in OLD.key -out NEW.key`"
+                )
+                return
+            key = _load_key(block.pem)
+            if isinstance(key, rsa.RSAPrivateKey) and key.key_size < RSA_BITS_MIN:
+                found.faults.append(
+                    f"`{block.place}`: an RSA key of {key.key_size} bits is too weak: get a new "
+                    f"certificate with a key of at least {RSA_BITS_MIN} bits"
+                )
+            elif not isinstance(key, rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey):
+                found.faults.append(
+                    f"`{block.place}`: unsupported key type: browsers accept only RSA and ECDSA "
+                    "keys"
+                )
+            else:
+                found.keys.append((block, key))
+    except (ValueError, TypeError) as error:
+        reason = str(error).partition("\n")[0][:200]
+        found.faults.append(f"`{block.place}`: cannot parse this {block.label.lower()}: {reason}")
+
+
+def _read_certificate(block: _Block, found: _Found) -> None:
+    if block.pem not in found.seen:
+        certificate = x509.load_pem_x509_certificate(block.pem)
+        if _is_authority(certificate):
+            found.seen[block.pem] = certificate
+            found.issuers.setdefault(certificate.subject, []).append(certificate)
+        else:
+            found.seen[block.pem] = None
+            found.leaves.append((block, certificate))
+    if (issuer := found.seen[block.pem]) is not None:
+        found.issuers_by_file.setdefault(block.file, []).append(issuer)
+
+
+def _load_key(pem: bytes) -> PrivateKeyTypes:
+    """The whole check of an RSA key tests its primes, for 70 ms. Damage shows without that: its
+    numbers no longer fit each other."""
+    key = serialization.load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True)
+    if isinstance(key, rsa.RSAPrivateKey) and not _do_numbers_fit(key.private_numbers()):
+        return serialization.load_pem_private_key(pem, None)
+    return key
+
+
+def _do_numbers_fit(key: rsa.RSAPrivateNumbers) -> bool:
+    """Source: RFC 8017 section 3.2."""
+    public = key.public_numbers
+    return (
+        key.p * key.q == public.n
+        and all(
+            prime > 2 and key.d % (prime - 1) == exponent and public.e * exponent % (prime - 1) == 1
+            for prime, exponent in ((key.p, key.dmp1), (key.q, key.dmq1))
+        )
+        and key.q * key.iqmp % key.p == 1
+    )
+
+
+def _is_authority(certificate: x509.Certificate) -> bool:
+    """Whether it is there to vouch for others; one that vouches for itself alone is not."""
+    try:
+        basic = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
+    except x509.ExtensionNotFound:
+        return False
+    # `openssl req -x509` makes an authority of every certificate for a server.
+    return basic.value.ca and not find_names(certificate)
+
+
+# ----------------------------------------------------------------------- bringing together
+
+
+def _join(found: _Found) -> list[ServerCertificate]:
+    """Each certificate with its key and issuers; of several for one key and host the newest."""
+    served: dict[bytes, list[ServerCertificate]] = {}
+    hosts: dict[bytes, set[str]] = {}
+    keys = {_name_key(key.public_key()): (block, key) for block, key in found.keys}
+    for block, leaf in found.leaves:
+        name = _name_key(leaf.public_key())
+        if name not in keys:
+            found.faults.append(_explain_missing_key(block, leaf, found))
+            continue
+        chain = _find_chain(leaf, found.issuers_by_file.get(block.file, ()), found.issuers)
+        key_block, key = keys[name]
+        one = make_served(chain, key, block.place)
+        if key_block.is_public:
+            file = key_block.file
+            text = f"the private key in `{file}` is world-readable: run `chmod 600 {file}`"
+            one = replace(one, remarks=(*one.remarks, text))
+        _add_newer(served.setdefault(name, []), hosts.setdefault(name, set()), one)
+    for block, key in found.keys:
+        if _name_key(key.public_key()) not in served and not found.faults:
+            found.faults.append(f"`{block.place}`: no certificate matches this private key")
+    return [each for certificates in served.values() for each in certificates]
+
+
+def _add_newer(known: list[ServerCertificate], hosts: set[str], one: ServerCertificate) -> None:
+    """Adds a certificate for the same key, in the place of an older one for a host of its own.
+
+    `hosts` are those that the key has been seen with: thousands of sites may share one.
+    """
+    names = set(one.served.names)
+    is_new = bool(names) and hosts.isdisjoint(names)
+    hosts.update(names)
+    for at, old in enumerate(() if is_new else known):
+        if names.intersection(old.served.names) or not names:
+            if old.not_after < one.not_after:
+                known[at] = one
+            return
+    known.append(one)
+
+
+def _explain_missing_key(block: _Block, leaf: x509.Certificate, found: _Found) -> str:
+    title = ", ".join(find_names(leaf)[:3]) or leaf.subject.rfc4514_string()
+    if len(found.keys) == 1:
+        return (
+            f"the private key in `{found.keys[0][0].place}` does not match the certificate in "
+            f"`{block.place}` ({title}): use the key that the certificate was issued for"
+        )
+    return (
+        f"`{block.place}`: no private key matches this certificate ({title}): add the key file, "
+        "as in `--tls CERTIFICATE,KEY`"
+    )
+
+
+def _find_kind(leaf: x509.Certificate, key: ServerKey, issuers_pem: bytes) -> bytes:
+    """All by which OpenSSL judges strength, at whichever level the machine has set; empty where
+    it has to see the certificate itself."""
+    signature = leaf.signature_algorithm_oid
+    try:
+        # The hash of such a signature is not in its name.
+        if signature == SignatureAlgorithmOID.RSASSA_PSS or leaf.public_key() != key.public_key():
+            return b""
+        signs_itself = leaf.subject == leaf.issuer
+    except (ValueError, UnsupportedAlgorithm):
+        return b""
+    size = key.key_size if isinstance(key, rsa.RSAPrivateKey) else key.curve.name
+    facts = (leaf.public_key_algorithm_oid.dotted_string, size, signature.dotted_string)
+    return blake2b(repr((facts, signs_itself)).encode() + issuers_pem, digest_size=16).digest()
+
+
+def _name_key(key: CertificatePublicKeyTypes) -> bytes:
+    return key.public_bytes(
+        serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
+    )
+
+
+def _find_chain(
+    leaf: x509.Certificate,
+    same_file: Sequence[x509.Certificate],
+    issuers: Mapping[x509.Name, Sequence[x509.Certificate]],
+) -> list[x509.Certificate]:
+    """Return the leaf and its intermediates, without roots.
+
+    An issuer can have several certificates (renewed or cross-signed). All of them are sent, in
+    file order, because only the client knows which path it can verify (RFC 8446 section 4.4.2).
+    Other files are searched only for an issuer that the leaf's own file lacks.
+    """
+    chain = [leaf]
+    for certificate in chain:  # The list grows while it is traversed.
+        signers = [each for each in same_file if _has_issued(each, certificate)] or [
+            each for each in issuers.get(certificate.issuer, ()) if _has_issued(each, certificate)
+        ]
+        for signer in signers:
+            is_root = signer.subject == signer.issuer
+            if not is_root and signer not in chain and len(chain) < CHAIN_LENGTH_MAX:
+                chain.append(signer)
+    return chain
+
+
+def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    if certificate.subject == certificate.issuer or issuer.subject != certificate.issuer:
+        return False
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature):
+        return False
+    return True
+
+
+def _find_remarks(
+    chain: Sequence[x509.Certificate], names: Sequence[str], place: str
+) -> Iterator[str]:
+    """What makes browsers refuse a certificate that can be served nevertheless."""
+    leaf, last, now = chain[0], chain[-1], datetime.now(UTC)
+    if leaf.not_valid_after_utc <= now:
+        yield (
+            f"the certificate in `{place}` expired on {leaf.not_valid_after_utc:%Y-%m-%d}: renew it"
+        )
+    elif leaf.not_valid_before_utc > now:
+        begin = f"{leaf.not_valid_before_utc:%Y-%m-%d %H:%M} UTC"
+        yield f"the certificate in `{place}` is not valid before {begin}: check this host's clock"
+    if not names:
+        yield (
+            f"the certificate in `{place}` has no host name in subjectAltName, which browsers "
+            "require"
+        )
+    # Public authorities issue from intermediates, and say where those can be had.
+    if len(chain) == 1 and _says_where_issuer_is(last):
+        yield (
+            f"the certificate in `{place}` lacks its intermediate chain, which some clients need: "
+            "use the file with the full chain, often called `fullchain.pem`"
+        )
+
+
+def _says_where_issuer_is(certificate: x509.Certificate) -> bool:
+    try:
+        access = certificate.extensions.get_extension_for_oid(
+            ExtensionOID.AUTHORITY_INFORMATION_ACCESS
+        ).value
+    except x509.ExtensionNotFound:
+        return False
+    assert isinstance(access, x509.AuthorityInformationAccess)
+    return any(item.access_method == AuthorityInformationAccessOID.CA_ISSUERS for item in access)

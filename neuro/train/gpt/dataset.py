@@ -1,0 +1,166 @@
+"""Access logs become visits, and visits sequences of numbers.
+
+Owns which requests may teach: those that many make and that name nobody. Robots, forms, errors,
+and URLs that look like a secret or that few ask for are left out, as neuro.prefetch.sessionizer
+does.
+Never keeps a client: an address becomes a number that means nothing outside this process.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import numpy as np
+
+from neuro.cache.sensitive_urls import find_secret
+from neuro.prefetch.predictors.onnx_inference import OTHER, SPECIAL_COUNT, START
+from neuro.prefetch.sessionizer import PACE_MAX, PACE_WINDOW_MS
+from neuro.train.log_reader import STATUSES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from neuro.prefetch.predictors.log_parser import AccessRecord
+
+REQUESTS_MAX: Final = 1_000_000
+"""The latest ones of longer logs: sites change, and a core learns a million in about 10 minutes."""
+GAP_S: Final = 30 * 60
+"""Of silence, after which a client's next request begins another visit."""
+VOCABULARY_MAX: Final = 4_096
+"""Of URLs the most asked for. What is rare cannot be learned from so few requests."""
+REQUESTS_MIN: Final = 5
+CLIENTS_MIN: Final = 3
+"""A URL that fewer ask for may be somebody's own."""
+_ROBOTS_FILE: Final = "/robots.txt"
+_ROBOT_NAMES: Final = ("bot", "crawl", "spider", "curl/", "wget/", "python-", "monitor")
+
+
+class Visit(NamedTuple):
+    """What one client asked for without a long pause."""
+
+    client: int
+    times_s: np.ndarray  # float64 [requests]
+    urls: np.ndarray  # int64 [requests], places in `History.urls`
+
+
+class History(NamedTuple):
+    """All visits of a log, by their beginning."""
+
+    urls: list[str]
+    visits: list[Visit]
+    request_count: int
+
+
+class HistoryReader:
+    """Collects requests until `finish`; logs may come in any order."""
+
+    def __init__(self, requests_max: int = REQUESTS_MAX) -> None:
+        self._requests_max = requests_max
+        self._places: dict[str, int] = {}
+        self._rows: list[tuple[float, int, int]] = []  # time, client, URL
+        self._robots: set[int] = set()
+        self.left_out: Counter[str] = Counter()
+        """Why requests do not count: method, status, robot, private, old."""
+
+    def take(self, records: Iterable[AccessRecord]) -> None:
+        """Adds the requests of one log."""
+        for record in records:
+            reason = self._take(record)
+            if reason:
+                self.left_out[reason] += 1
+            if len(self._rows) >= 2 * self._requests_max:
+                self._forget_old()
+
+    def _take(self, record: AccessRecord) -> str:
+        if record.method != "GET":
+            return "method"
+        client = hash((record.client, record.agent))  # salted for each process
+        agent = record.agent.lower()
+        if record.url == _ROBOTS_FILE or any(name in agent for name in _ROBOT_NAMES):
+            self._robots.add(client)
+            return "robot"
+        if record.status not in STATUSES:
+            return "status"
+        name = record.host + record.url
+        place = self._places.get(name)
+        if place is None:
+            url = f"http://{record.host or '-'}{record.url}".encode("latin-1", "replace")
+            if find_secret(url):
+                return "private"
+            place = self._places[name] = len(self._places)
+        self._rows.append((record.time_s, client, place))
+        return ""
+
+    def _forget_old(self) -> None:
+        """Keeps the latest, and only their URLs."""
+        self._rows.sort()
+        self.left_out["old"] += len(self._rows) - self._requests_max
+        del self._rows[: -self._requests_max]
+        names = list(self._places)  # in the order of their places
+        kept = {place: at for at, place in enumerate(sorted({row[2] for row in self._rows}))}
+        self._rows = [(time, client, kept[place]) for time, client, place in self._rows]
+        self._places = {names[place]: at for place, at in kept.items()}
+
+    def finish(self) -> History:
+        """The visits. Clients that no person can be are left out."""
+        if len(self._rows) > self._requests_max:
+            self._forget_old()
+        rows = sorted(self._rows, key=lambda row: (row[1], row[0]))
+        times = np.array([row[0] for row in rows], np.float64)
+        clients = np.array([row[1] for row in rows], np.int64)
+        urls = np.array([row[2] for row in rows], np.int64)
+        begins = np.flatnonzero((np.diff(clients) != 0) | (np.diff(times) > GAP_S)) + 1
+        visits = []
+        for chosen in np.split(np.arange(len(rows)), begins):
+            if not len(chosen):
+                continue
+            client = int(clients[chosen[0]])
+            if client in self._robots or _is_too_fast(times[chosen]):
+                self.left_out["robot"] += len(chosen)
+            else:
+                visits.append(Visit(client, times[chosen], urls[chosen]))
+        visits.sort(key=lambda visit: float(visit.times_s[0]))
+        return History(list(self._places), visits, sum(len(visit.urls) for visit in visits))
+
+
+def _is_too_fast(times_s: np.ndarray) -> bool:
+    """Whether some minute holds more requests than a person makes."""
+    if len(times_s) <= PACE_MAX:
+        return False
+    return bool(((times_s[PACE_MAX:] - times_s[:-PACE_MAX]) * 1_000 < PACE_WINDOW_MS).any())
+
+
+def split_by_time(history: History, share_max: float = 0.3) -> float:
+    """When the last day begins, or the last 30 % of the requests where that is later."""
+    times = np.sort(np.concatenate([visit.times_s for visit in history.visits]))
+    latest_share = float(times[int(len(times) * (1 - share_max))])
+    return max(float(times[-1]) - 86_400, latest_share)
+
+
+def choose_vocabulary(history: History, until_s: float) -> np.ndarray:
+    """For each URL its token, int64 [urls]: OTHER unless many have asked for it before a moment."""
+    requests = np.zeros(len(history.urls), np.int64)
+    askers: list[set[int]] = [set() for _ in history.urls]
+    for visit in history.visits:
+        for url in visit.urls[visit.times_s < until_s].tolist():
+            requests[url] += 1
+            if len(askers[url]) < CLIENTS_MIN:
+                askers[url].add(visit.client)
+    is_shared = np.array([len(clients) >= CLIENTS_MIN for clients in askers], np.bool_)
+    tokens = np.full(len(history.urls), OTHER, np.int64)
+    often = np.flatnonzero((requests >= REQUESTS_MIN) & is_shared)
+    chosen = often[np.argsort(-requests[often], kind="stable")]
+    chosen = chosen[: VOCABULARY_MAX - SPECIAL_COUNT]
+    tokens[chosen] = np.arange(len(chosen)) + SPECIAL_COUNT
+    return tokens
+
+
+def make_sequences(history: History, tokens: np.ndarray, until_s: float) -> list[np.ndarray]:
+    """What there is to learn before a moment: START and the tokens of each visit, int64."""
+    found = []
+    for visit in history.visits:
+        seen = tokens[visit.urls[visit.times_s < until_s]]
+        if len(seen) > 1:
+            found.append(np.concatenate([[START], seen]))
+    return found

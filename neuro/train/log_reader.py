@@ -1,0 +1,52 @@
+"""Access logs as trainings read them.
+
+Owns the way through several files, and which of their requests are for pages.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from typing import TYPE_CHECKING, Final
+
+from neuro.prefetch.predictors.log_parser import AccessLogReader
+from neuro.train.job import Teller, tell
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from pathlib import Path
+
+    from neuro.prefetch.predictors.log_parser import AccessRecord
+
+STATUSES: Final = frozenset((200, 206, 304))
+"""Of answers that a cache keeps."""
+_PART: Final = re.compile(
+    r"\.(?:css|m?js|json|xml|ico|svg|gif|jpe?g|png|webp|avif|woff2?|ttf)$", re.IGNORECASE
+)
+
+
+def is_page(url: str) -> bool:
+    """A document rather than a part of one, as far as its name says."""
+    return _PART.search(url.partition("?")[0]) is None
+
+
+def read_logs(
+    files: Sequence[Path], take: Callable[[list[AccessRecord]], None], teller: Teller
+) -> dict[str, int]:
+    """Gives all records to `take`, some at a time; how many lines there were."""
+    line_count = bad_count = 0
+    size_bytes = sum(file.stat().st_size for file in files) or 1
+    read_bytes = 0
+    for file in files:
+        with file.open("rb") as stream:
+            reader = AccessLogReader(stream)
+            records = iter(reader)
+            while part := list(itertools.islice(records, 4_096)):
+                take(part)
+                teller.step("read", (read_bytes + stream.tell()) / size_bytes, file.name)
+            if reader.damage:
+                tell({"warning": f"`{file}` is truncated or corrupt: {reader.damage}"})
+        read_bytes += file.stat().st_size
+        line_count += reader.lines
+        bad_count += reader.bad_lines
+    return {"files": len(files), "lines": line_count, "bad_lines": bad_count}

@@ -1,0 +1,51 @@
+"""An adviser in force, in a scenario: what it would have cost.
+
+Owns how an adviser is judged, in training and in benches. Needs no torch.
+"""
+
+from __future__ import annotations
+
+import statistics
+from random import Random
+from typing import TYPE_CHECKING
+
+from neuro.train.policy.scenario import OFF, Play
+from neuro.tuning.core.exploration import Practice
+from neuro.tuning.core.policy_api import RULE
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from neuro.train.policy.scenario import Scenario, Window
+    from neuro.tuning.core.learned_policy import TrainedAdviser
+    from neuro.tuning.core.policy_api import Adviser
+
+
+def play(adviser: Adviser, scenario: Scenario) -> list[Window]:
+    """Each window with the adviser in force; the rule has the first."""
+    going = Play(scenario)
+    windows = [going.step(RULE)]
+    while len(windows) < scenario.window_count:
+        windows.append(going.step(adviser.advise(windows[-1].observation)))
+    return windows
+
+
+def practise(adviser: TrainedAdviser, scenario: Scenario, random: Random) -> list[Window]:
+    """Each window as a node with a budget begins: the rule, and PPO's practice now and then."""
+    going = Play(scenario)
+    going.policy.practice = Practice(adviser, random.random)
+    return [going.step() for _ in range(scenario.window_count)]
+
+
+def sum_costs(windows: Iterable[Window]) -> float:
+    """Of a whole play."""
+    return sum(window.cost for window in windows)
+
+
+def gain(adviser: Adviser, scenarios: Iterable[Scenario]) -> float:
+    """Cost saved beyond the rule, in per cent of what it costs with everything off."""
+    gains = []
+    for scenario in scenarios:
+        rule, off = (sum_costs(scenario.play(action)) for action in (RULE, OFF))
+        gains.append(100 * (rule - sum_costs(play(adviser, scenario))) / off)
+    return statistics.fmean(gains)

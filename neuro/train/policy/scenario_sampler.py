@@ -1,0 +1,110 @@
+"""Scenarios drawn from traffic: which operators, origins and changes an adviser is to expect.
+
+Owns the three kinds that are trained and tested with, and how objects change, which no log tells.
+Never: the traffic itself.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from neuro.stale.budget import CODE, PAGE
+from neuro.train.policy.annotated_trace import HORIZONS_S, Request, Traffic
+from neuro.train.policy.scenario import OFF, WINDOW, Conditions, Scenario
+from neuro.tuning.core.presets import ORIGIN_PRICES
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from random import Random
+
+    from neuro.train.policy.simulated_cache import Changes
+
+KINDS: Final = ("steady", "changing", "slow")
+"""One site as it is; another site, price and lifetimes every quarter; an origin that slows down in
+the second third, by itself and by what it is asked."""
+LIFETIMES_S: Final = (60, 300, 3_600, None)  # None: each object one of the others
+ONE_INS: Final = (0, 1_000, 1_000, 100)
+UNCHANGED_S: Final = (3_600 * 3, 86_400, 30 * 86_400)
+"""For how long a usual page of a site stays as it is; single ones ten times more or less, and
+what pages are made of twenty times as long."""
+RESTLESS_SHARES: Final = (0.0, 0.0, 0.05, 0.3)
+"""Of the pages: those that differ at every view."""
+DEPLOY_COUNTS: Final = (0, 0, 1, 3)
+WINDOWS: Final = 24
+
+
+def draw_scenario(
+    random: Random, traffic: Mapping[str, Mapping[int, Traffic]], kind: str, windows: int = WINDOWS
+) -> Scenario:
+    """One of a kind, of so many windows, or as many as there are.
+
+    Args:
+        traffic: By name, then by horizon (`foresee`).
+    """
+    if kind == "changing":
+        return _join([draw_scenario(random, traffic, "steady", windows // 4) for _ in range(4)])
+    name = random.choice(sorted(traffic))
+    lifetime_s = random.choice(LIFETIMES_S)
+    # Where lifetimes differ, what lives shortest is missing most often.
+    whole = traffic[name][min(lifetime_s or min(HORIZONS_S), max(HORIZONS_S))]
+    windows = min(windows, len(whole.requests) // WINDOW)
+    part = whole.cut(random.randrange(len(whole.requests) - windows * WINDOW + 1), windows * WINDOW)
+    conditions = Conditions(random.choice(sorted(ORIGIN_PRICES)), random.choice(ONE_INS))
+    known = [lifetime_s] if lifetime_s else [each for each in LIFETIMES_S if each]
+    lifetimes_s = random.choices(known, k=len(part.things))
+    scenario = Scenario(name, part, lifetimes_s, _draw_changes(random, part), {0: conditions})
+    return _slow_down(random, scenario) if kind == "slow" else scenario
+
+
+def draw_times(random: Random, begin_s: float, end_s: float, mean_s: float) -> list[float]:
+    """Of what happens at any moment with the same chance."""
+    times = []
+    while (begin_s := begin_s + random.expovariate(1 / mean_s)) < end_s:
+        times.append(begin_s)
+    return times
+
+
+def _draw_changes(random: Random, traffic: Traffic) -> list[Changes]:
+    begin_s, end_s = traffic.requests[0].at_s, traffic.requests[-1].at_s
+    usual_s, restless = random.choice(UNCHANGED_S), random.choice(RESTLESS_SHARES)
+    deploys = [random.uniform(begin_s, end_s) for _ in range(random.choice(DEPLOY_COUNTS))]
+    changes: list[Changes] = []
+    for thing in traffic.things:
+        mean_s = usual_s * 10 ** random.uniform(-1, 1) * (1 if thing.kind == PAGE else 20)
+        times = draw_times(random, begin_s, end_s, mean_s)
+        times += deploys if thing.kind in (PAGE, CODE) else []
+        is_restless = thing.kind == PAGE and random.random() < restless
+        changes.append(None if is_restless else tuple(sorted(times)))
+    return changes
+
+
+def _slow_down(random: Random, scenario: Scenario) -> Scenario:
+    """With an origin that its busiest hours keep busy, and others for a third of the time."""
+    rates = sorted(
+        window.fetches / WINDOW * window.observation.requests_per_s for window in scenario.play(OFF)
+    )
+    capacity = rates[len(rates) * 19 // 20] / random.uniform(0.3, 0.6)
+    usual = scenario.conditions[0]._replace(origin_capacity=capacity)
+    busy = usual._replace(origin_load=random.uniform(0.3, 0.7))
+    third = scenario.window_count // 3
+    return replace(scenario, conditions={0: usual, third: busy, 2 * third: usual})
+
+
+def _join(parts: list[Scenario]) -> Scenario:
+    """One behind the other, each with objects of its own, under the budget of the first."""
+    whole = Traffic([], [])
+    changes: list[Changes] = []
+    conditions = {}
+    for part in parts:
+        first, requests = len(whole.things), part.traffic.requests
+        later_s = (whole.requests[-1].at_s + 1 if whole.requests else 0) - requests[0].at_s
+        one_in = parts[0].conditions[0].one_in
+        conditions[len(whole.requests) // WINDOW] = part.conditions[0]._replace(one_in=one_in)
+        whole.things.extend(part.traffic.things)
+        for at_s, asked, is_person, offers in requests:
+            moved = tuple((number + first, chance) for number, chance in offers)
+            whole.requests.append(Request(at_s + later_s, asked + first, is_person, moved))
+        changes += [each and tuple(at_s + later_s for at_s in each) for each in part.changes]
+    lifetimes_s = [each for part in parts for each in part.lifetimes_s]
+    return Scenario("+".join(part.name for part in parts), whole, lifetimes_s, changes, conditions)

@@ -1,0 +1,244 @@
+"""The policy's eyes and hands: a node's counters go in, its knobs are turned.
+
+Owns the pace, the log lines of decisions, what each knob moves (eviction in the slab, what is
+fetched ahead, what is given stale), and the file of an adviser that was trained on. Never decides
+anything (neuro.tuning.core).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.engine.settings import AheadTerms
+from neuro.stale.budget import KINDS
+from neuro.storage.atomic_files import replace_file
+from neuro.tasks import keep_running
+from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES
+from neuro.tuning.core.controller import Fetches, Figures, Policy, Said
+from neuro.tuning.core.knobs import KnobInvalid
+from neuro.tuning.core.learned_policy import (
+    SHIPPED,
+    AdviserConfigured,
+    AdviserInvalid,
+    load_advisers,
+    path_of,
+    read_adviser,
+)
+from neuro.tuning.online_learning import Learning
+
+if TYPE_CHECKING:
+    from neuro.clock import Clock
+    from neuro.config import Config
+    from neuro.prefetch.predictors.prefetch_budget import Outcomes
+    from neuro.server.edge import EdgeService
+    from neuro.storage import ObjectStore
+    from neuro.tuning.core.policy_api import Adviser
+
+_log = logging.getLogger("neuro.tuning.core")
+
+TURN_S: Final = 1.0
+TRAINED_NAME: Final = "adviser.json"
+"""In the data directory: what `neurocache ctl policy train` has made of an adviser."""
+_MS_PER_S: Final = 1_000
+
+
+class NodePolicy:
+    """One node's; `start` once, then `stop` once."""
+
+    def __init__(self, config: Config, edge: EdgeService, store: ObjectStore, clock: Clock) -> None:
+        self._edge = edge
+        self._store = store
+        self._clock = clock
+        self._eviction_policy = config.cache.eviction_policy
+        self._policy = Policy(read_said(config), self._now_s())
+        self._adviser_file = config.policy.weights_file
+        self._trained_file = config.node.data_dir / TRAINED_NAME
+        self._taking = asyncio.Lock()
+        self._policy.consult(self._load_advisers())
+        self._learning = Learning(config.node.data_dir)
+        self._switch_learning(config)
+        if edge.prediction is not None:
+            edge.prediction.keep_account(self._policy.account)
+        self._task: asyncio.Task[None] | None = None
+        self._turn_knobs()
+
+    def start(self) -> None:
+        """Begins to look."""
+        self._task = keep_running(self._run, "policy")
+
+    async def stop(self) -> None:
+        """Idempotent."""
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()
+            await asyncio.wait([task])
+        await self._learning.stop()
+
+    def configure(self, config: Config) -> None:
+        """Another configuration is in force; what the node has learned stays."""
+        self._eviction_policy = config.cache.eviction_policy
+        self._adviser_file = config.policy.weights_file
+        self._policy.consult(self._load_advisers())
+        self._switch_learning(config)
+        self._policy.configure(read_said(config), self._now_s())
+        self._turn_knobs()
+
+    def change(self, document: Any, *, by: str) -> dict[str, Any]:
+        """An operator sets knobs or takes that back; the new state.
+
+        Raises:
+            KnobInvalid: nothing was changed.
+        """
+        asked = document if isinstance(document, dict) else {}
+        values, names = asked.get("set", {}), asked.get("reset", [])
+        if asked.keys() - {"set", "reset"} or not (values or names):
+            raise KnobInvalid(
+                'invalid request body: expected `{"set": {KNOB: VALUE}}` or `{"reset": [KNOB]}`'
+            )
+        if not isinstance(values, dict) or not isinstance(names, list):
+            raise KnobInvalid("invalid request body: `set` must be an object and `reset` an array")
+        self._policy.knobs.change(values, names, self._now_s())
+        _log.info("knobs changed by operator", extra={"by": by, "set": values, "reset": names})
+        self._turn_knobs()
+        return self.describe()
+
+    def describe(self) -> dict[str, Any]:
+        """The body of `/api/v1/policy`."""
+        parts = {"stale": self._edge.lending.describe(), "learning": self._learning.describe()}
+        return self._policy.describe() | parts
+
+    def show_adviser(self) -> dict[str, Any]:
+        """The file that training goes on from: what it made last, or what came with this version.
+
+        Raises:
+            AdviserConfigured: it is the operator's.
+        """
+        self._check_free()
+        for file in (self._trained_file, path_of(SHIPPED[0])):
+            with suppress(OSError, AdviserInvalid):
+                data = file.read_bytes()
+                read_adviser(data)
+                document: dict[str, Any] = json.loads(data)
+                return document
+        raise AdviserInvalid(
+            "no policy weights found: this build includes none, and none were trained"
+        )
+
+    async def take_adviser(self, data: bytes, *, by: str) -> dict[str, Any]:
+        """Another file: its adviser is tried from now on, also after a restart; the new state.
+
+        Raises:
+            AdviserInvalid: nothing was changed.
+            AdviserConfigured: the same.
+            OSError: the disk refuses.
+        """
+        self._check_free()
+        read_adviser(data)
+        async with self._taking:  # two at once would write to one file
+            await asyncio.to_thread(replace_file, self._trained_file, data)
+            self._policy.consult(self._load_advisers())
+        _log.info("policy weights uploaded", extra={"by": by})
+        return self.describe()
+
+    def look(self) -> None:
+        """Decides anew, if a window has ended; it is called once in `TURN_S`."""
+        monotonic_s = self._clock.monotonic_ms() / _MS_PER_S
+        if self._policy.observe(self._read_figures(), monotonic_s, self._now_s()):
+            self._turn_knobs()
+            self._learning.look()
+
+    # ------------------------------------------------------------- helpers
+
+    def _switch_learning(self, config: Config) -> None:
+        rules = (rule for site in config.sites for rule in site.stale)
+        has_budget = config.policy.outdated_max > 0 or any(rule.outdated_max for rule in rules)
+        self._learning.switch(is_on=config.policy.online_learning and has_budget)
+        self._policy.practice = self._learning.practice
+
+    def _check_free(self) -> None:
+        if self._adviser_file is not None:
+            raise AdviserConfigured(
+                "this node's policy weights are set by `policy.weights_file` "
+                f"(`{self._adviser_file}`): train that file with `--file FILE`, then load it with "
+                "`neurocache ctl config reload`"
+            )
+
+    def _load_advisers(self) -> list[Adviser]:
+        if self._adviser_file is None and self._trained_file.exists():
+            return load_advisers(self._trained_file, "trained")
+        return load_advisers(self._adviser_file)
+
+    def _now_s(self) -> float:
+        return self._clock.wall_ms() / _MS_PER_S
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(TURN_S)
+            self.look()
+
+    def _read_figures(self) -> Figures:
+        engine = self._edge.stats()
+        outcomes = engine["outcomes"]
+        renewed, foreseen, purse = Fetches(), Fetches(), 1.0
+        if self._edge.prediction is not None:
+            renewals, others, purse = self._edge.prediction.count()
+            renewed, foreseen = sum_fetches(renewals), sum_fetches(*others)
+        return Figures(
+            renewed=renewed,
+            foreseen=foreseen,
+            purse=purse,
+            stale=self._edge.lending.staleness.read(),
+            requests=sum(outcomes[name] for name in LOOKUP_OUTCOMES),
+            hits=sum(outcomes[name] for name in HIT_OUTCOMES),
+            sent_bytes=engine["bytes_sent"],
+            first_bytes={
+                url: stats["first_byte"] for url, stats in self._edge.upstream_stats().items()
+            },
+        )
+
+    def _turn_knobs(self) -> None:
+        """What is in force becomes what happens."""
+        for decision in self._policy.knobs.take_decisions():
+            facts = {name: value for name, value in decision.describe().items() if name != "at"}
+            _log.info("knob changed", extra=facts)
+        knobs = self._policy.knobs
+        if not self._store.slab.closed:
+            self._store.set_eviction(self._eviction_policy, round(knobs["eviction_goal"]))
+        self._edge.lending.staleness.darings = tuple(knobs[f"{kind}_stale_risk"] for kind in KINDS)
+        if self._edge.prediction is not None:
+            self._edge.prediction.steer(
+                AheadTerms(
+                    price=knobs["origin_cost"],
+                    refresh_threshold=knobs["refresh_threshold"],
+                    prefetch_threshold=knobs["prefetch_threshold"],
+                    extra_requests=knobs["extra_requests"] / 100,
+                    wasted_bytes=knobs["wasted_bytes"] / 100,
+                    requests_per_s_max=knobs["prefetch_requests"],
+                    bytes_per_min_max=knobs["prefetch_bytes"],
+                )
+            )
+
+
+def sum_fetches(*outcomes: Outcomes) -> Fetches:
+    """Of several reasons to fetch something ahead."""
+    return Fetches(
+        sum(each.fetched for each in outcomes),
+        sum(each.used for each in outcomes),
+        sum(each.wasted for each in outcomes),
+    )
+
+
+def read_said(config: Config) -> Said:
+    """What an operator has written, as the policy is told."""
+    return Said(
+        goal=config.policy.goal,
+        origin_work=config.policy.origin_cost,
+        knobs={
+            "prefetch_requests": config.policy.prefetch_requests_max,
+            "prefetch_bytes": config.policy.prefetch_bytes_max,
+        },
+    )

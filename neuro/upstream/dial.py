@@ -1,0 +1,236 @@
+"""The way to a host that may have several addresses, of which some may be silent.
+
+Owns: names looked up for each new connection, addresses raced, and which ones answered last; the
+way to a unix socket; the handshake of TLS; how the time for all that is counted. Never: how long
+that is, whom to trust, what is said once a connection stands.
+
+Source: RFC 8305 (Happy Eyeballs), also among addresses of one family.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import ipaddress
+import os
+import socket
+from typing import TYPE_CHECKING, Final
+
+from neuro import native
+from neuro.engine.abi_constants import Shake
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+
+    from neuro.native import Connection, Origin
+
+UNSENT_BYTES_MAX: Final = 131_072
+"""Unsent upload bytes that the kernel accepts; by default a slow origin would tie up megabytes."""
+
+ATTEMPT_DELAY_S: Final = 0.25
+"""A head start for each address before the next one is tried; RFC 8305 section 5."""
+ADDRESSES_MAX: Final = 8
+LOOKS_MIN: Final = 10
+"""Turns of the event loop that a connection gets at least: it needs several to be noticed."""
+QUEUE_PAUSE_S: Final = 0.01
+"""Between tries of a unix socket whose queue is full: the kernel does not say when it has room."""
+
+
+@contextlib.asynccontextmanager
+async def limit_dialing(timeout_s: float) -> AsyncIterator[None]:
+    """As `asyncio.timeout`, but time in which this node's own loop is held up hardly counts.
+
+    When thousands come at once, a single turn may take longer than an origin is given.
+    """
+    loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
+
+    def look(left: int) -> None:
+        nonlocal timer
+        if left:
+            timer = loop.call_later(timeout_s / LOOKS_MIN, look, left - 1)
+        else:
+            timeout.reschedule(loop.time())
+
+    async with asyncio.timeout(None) as timeout:
+        timer = loop.call_later(timeout_s / LOOKS_MIN, look, LOOKS_MIN - 1)
+        try:
+            yield
+        finally:
+            timer.cancel()
+
+
+async def dial_socket(path: str, line: asyncio.Lock) -> socket.socket:
+    """A connection to a unix socket. Where TCP would try again by itself, the first in `line` does.
+
+    Raises:
+        OSError: it is not there, or takes no connections.
+    """
+    async with line:
+        with contextlib.ExitStack() as undo:
+            own = undo.enter_context(socket.socket(socket.AF_UNIX))
+            own.setblocking(False)
+            while True:
+                with contextlib.suppress(BlockingIOError):
+                    own.connect(path)
+                    undo.pop_all()
+                    return own
+                await asyncio.sleep(QUEUE_PAUSE_S)
+
+
+async def dial_address(address: str, port: int) -> socket.socket:
+    """A TCP connection to a numeric address.
+
+    Raises:
+        OSError: it takes none.
+    """
+    with contextlib.ExitStack() as undo:
+        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        own = undo.enter_context(socket.socket(family))
+        own.setblocking(False)
+        own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+        # Only a zone of IPv6 needs this; nobody is asked.
+        flags, kind = socket.AI_NUMERICHOST, socket.SOCK_STREAM
+        code = own.connect_ex(socket.getaddrinfo(address, port, family, kind, flags=flags)[0][4])
+        if code == errno.EINPROGRESS:
+            await _wait_until_ready(own.fileno(), is_reading=False)
+            code = own.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        if code:
+            raise OSError(code, os.strerror(code))
+        undo.pop_all()
+        return own
+
+
+async def greet(
+    own: socket.socket, origin: Origin, *, is_tls: bool, name: str | None
+) -> tuple[Connection, bytes]:
+    """The socket as a connection for the engine, and the certificate at its other end, in DER.
+
+    Args:
+        name: what that must be for; None: the caller looks at it.
+
+    Raises:
+        OSError: the handshake has failed.
+    """
+    with own:
+        wanted = None if name is None else name.encode("idna")
+        connection = native.Connection(origin, own.fileno(), is_tls, wanted)
+        descriptor = own.detach()
+    try:
+        shaken, said = connection.shake()
+        while shaken in (Shake.WANTS_BYTES, Shake.WANTS_ROOM):
+            await _wait_until_ready(descriptor, is_reading=shaken == Shake.WANTS_BYTES)
+            shaken, said = connection.shake()
+        if shaken != Shake.DONE:
+            raise OSError(_explain(said.decode("ascii"), is_untrusted=shaken == Shake.UNTRUSTED))
+    except BaseException:
+        connection.close()
+        raise
+    return connection, said
+
+
+def _explain(reason: str, *, is_untrusted: bool) -> str:
+    if not is_untrusted:
+        return f"TLS handshake failed: {reason}"
+    advice = ". Set `tls_server_name` to a name in the origin's certificate"
+    return f"certificate verify failed: {reason}{advice if 'mismatch' in reason else ''}"
+
+
+async def _wait_until_ready(descriptor: int, *, is_reading: bool) -> None:
+    loop = asyncio.get_running_loop()
+    ready = asyncio.Event()
+    (loop.add_reader if is_reading else loop.add_writer)(descriptor, ready.set)
+    try:
+        await ready.wait()
+    finally:
+        (loop.remove_reader if is_reading else loop.remove_writer)(descriptor)
+
+
+class Dialer:
+    """Connects to one host and port."""
+
+    def __init__(self, host: str, port: int) -> None:
+        self._host = host
+        self._port = port
+        self._silent: dict[str, None] = {}  # lost a race last time: tried last
+        try:
+            ipaddress.ip_address(host.partition("%")[0])
+            self.is_named = False
+        except ValueError:
+            self.is_named = True
+
+    async def dial(self, connect: Callable[[str], Awaitable[Connection]]) -> Connection:
+        """The first connection that stands; `connect` is given a numeric address.
+
+        Raises:
+            OSError: the name is unknown, or no address takes connections.
+        """
+        if not self.is_named:
+            return await connect(self._host)
+        addresses = await self._look_up()
+        if len(addresses) == 1:
+            return await connect(addresses[0])
+        return await self._race(addresses, connect)
+
+    async def _look_up(self) -> list[str]:
+        found = await asyncio.get_running_loop().getaddrinfo(
+            self._host, self._port, type=socket.SOCK_STREAM
+        )
+        families: dict[int, list[str]] = {}
+        for family, _, _, _, address in found:
+            known = families.setdefault(family, [])
+            if address[0] not in known:
+                known.append(str(address[0]))
+        turns = [list(group) for group in families.values()]
+        mixed: list[str] = []
+        while any(turns):
+            mixed += [group.pop(0) for group in turns if group]
+        self._silent = {address: None for address in self._silent if address in mixed}
+        return sorted(mixed, key=self._silent.__contains__)[:ADDRESSES_MAX]
+
+    async def _race(
+        self, addresses: Sequence[str], connect: Callable[[str], Awaitable[Connection]]
+    ) -> Connection:
+        attempts: dict[asyncio.Task[Connection], str] = {}
+        running: set[asyncio.Task[Connection]] = set()
+        failure: OSError | None = None
+        left = list(addresses)
+        winner: Connection | None = None
+        try:
+            while winner is None and (left or running):
+                if left:
+                    address = left.pop(0)
+                    task = asyncio.ensure_future(connect(address))
+                    attempts[task] = address
+                    running.add(task)
+                done, running = await asyncio.wait(
+                    running,
+                    timeout=ATTEMPT_DELAY_S if left else None,
+                    return_when=asyncio.FIRST_COMPLETED,
+                )
+                for task in done:
+                    error = task.exception()
+                    if error is None and winner is None:
+                        winner = task.result()
+                        self._silent.pop(attempts[task], None)
+                    elif isinstance(error, OSError):
+                        failure = error
+                    elif error is not None:
+                        raise error
+            if winner is None:
+                raise failure or OSError(f"{self._host} does not resolve to an IP address")
+            return winner
+        finally:
+            for task, address in attempts.items():
+                if not task.done():
+                    self._silent[address] = None
+                    task.cancel()
+                task.add_done_callback(lambda task: _drop(task, winner))
+
+
+def _drop(task: asyncio.Task[Connection], winner: Connection | None) -> None:
+    """Closes a connection that came too late."""
+    if not task.cancelled() and task.exception() is None and task.result() is not winner:
+        task.result().close()

@@ -1,0 +1,429 @@
+"""One request to an origin, which a thread of the engine carries out: Python's half.
+
+Owns: commands out and news in, the request's body at the origin's pace, the response's at its
+reader's, and the errors that failures are. Never: sockets, HTTP's syntax, time limits, or when a
+connection is used again; zig/src/origin has all that, for these and for the engine's own fetches.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+from itertools import count
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from neuro.engine.abi_constants import Failure, Manner, News, Note, Verb
+from neuro.errors import (
+    NeuroCacheError,
+    UploadBroken,
+    UpstreamClosed,
+    UpstreamError,
+    UpstreamProtocolError,
+    UpstreamTimeout,
+)
+from neuro.http.headers import Fields
+from neuro.http.semantics import is_live_stream
+from neuro.proxy.session import BodyWithheld, Signal
+from neuro.upstream.request import METHODS_WITH_CONTENT
+from neuro.upstream.response import ResponseHead, UpstreamResponse
+from neuro.upstream.slow_client import ClientWait
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable
+
+    from neuro.engine.settings import OriginSettings
+    from neuro.native import Connection, Engine, NewsEvent, Origin, RequestEvent
+    from neuro.upstream.request import UpstreamRequest
+
+SHORT_BODY_BYTES: Final = 65_536
+"""So much of a body comes before anybody has read any: `window_bytes_first` of the engine."""
+EVENT_BYTES_MIN: Final = 64
+"""As so many bytes each piece of a body counts at least."""
+WRITE_HIGH_BYTES: Final = 131_072
+LIVE_SILENT_MS: Final = 600_000  # between two events, as on a WebSocket by default
+
+EXPECT_CONTINUE_WAIT_S = 1.0
+"""How long a body waits for 100 (Continue): for ever is forbidden (RFC 9110 section 10.1.1)."""
+
+_THREAD_SHIFT: Final = 56
+_CROWD_COUNT: Final = 32
+"""Exchanges that one thread gets before the next one gets any: a few keep to few connections."""
+_PHASE_DESCRIPTIONS: Final = {
+    "connect": "connecting",
+    "send": "sending the request",
+    "head": "waiting for response headers",
+    "body": "reading the response body",
+    "total": "total time limit",
+}
+
+
+def describe_phase(phase: str) -> str:
+    """Describe the `phase` of an `UpstreamTimeout` for an error message."""
+    return _PHASE_DESCRIPTIONS.get(phase, phase)
+
+
+class Pool(Protocol):
+    """The origin of an exchange."""
+
+    settings: OriginSettings
+    origin: Origin
+    dial_failure: UpstreamError
+
+    def dial(self, fetch: int, timeout_ms: int | None) -> asyncio.Task[None]: ...
+    def note_freed(self) -> None: ...
+    def note_alone(self, facts: RequestEvent, elapsed_s: float, count: int) -> None: ...
+
+
+class Begun(NamedTuple):
+    """A fetch that the engine began for a request before it gave both to Python."""
+
+    exchange: Exchange
+    mark: int  # the newest purge when it left
+    elapsed_ms: int  # since then
+    flight_key: bytes  # of the flight that it leads; empty: none
+    head: bytes  # of the request, as it was sent
+
+
+class Exchanges:
+    """All of one engine; belongs to the event loop."""
+
+    def __init__(self, engine: Engine) -> None:
+        self.engine = engine
+        self.pools: dict[int, Pool] = {}  # by the number of their origin
+        self._going: dict[int, Exchange] = {}
+        self._begun: dict[int, Begun] = {}
+        self._dials: dict[int, asyncio.Task[None]] = {}  # for fetches of the engine's own
+        self._numbers = count(1)
+
+    def create(self, pool: Pool) -> Exchange:
+        """One that has not begun."""
+        thread = len(self._going) // _CROWD_COUNT % self.engine.thread_count
+        return self._enter(pool, thread << _THREAD_SHIFT | next(self._numbers))
+
+    def adopt(self, event: RequestEvent) -> Begun:
+        """The fetch that comes with a request; it waits for `take_begun` or `drop_begun`."""
+        note = Note(event.note)
+        origin, mark, elapsed_ms = note.numbers(3)
+        exchange = self._enter(self.pools[origin], event.fetch)
+        begun = Begun(exchange, mark, elapsed_ms, note.text(), note.text())
+        self._begun[event.fetch] = begun
+        return begun
+
+    def take_begun(self, fetch: int) -> Begun | None:
+        """Once; None: there is none, or somebody has taken it."""
+        return self._begun.pop(fetch, None)
+
+    def drop_begun(self, fetch: int) -> None:
+        """Its request is over."""
+        if (begun := self.take_begun(fetch)) is not None:
+            begun.exchange.close()
+
+    def take_news(self, event: NewsEvent) -> None:
+        """An event of a fetch or of an origin."""
+        exchange = self._going.get(event.fetch)
+        if event.news == News.FAILED and event.fetch in self._dials:
+            self._dials[event.fetch].cancel()
+        if event.news == News.FREED:
+            self.pools[event.number].note_freed()
+        elif exchange is not None:
+            exchange.take_news(event)
+        elif event.news == News.DIAL and event.fetch >> 48 & 1:  # one of the engine's own
+            task = self._dials[event.fetch] = self.pools[event.number].dial(event.fetch, None)
+            task.add_done_callback(lambda _: self._dials.pop(event.fetch, None))
+        elif event.has_socket and event.length is not None:
+            os.close(event.length)
+
+    def connect(self, fetch: int, connection: Connection | None) -> None:
+        """What has come of dialing for a fetch."""
+        verb = Verb.UNREACHED if connection is None else Verb.CONNECTED
+        self.engine.command(fetch, verb, about=connection)
+
+    def forget(self, fetch: int) -> bool:
+        """No more news of it are wanted; whether any could have come."""
+        return self._going.pop(fetch, None) is not None
+
+    def _enter(self, pool: Pool, fetch: int) -> Exchange:
+        exchange = self._going[fetch] = Exchange(self, pool, fetch)
+        return exchange
+
+
+class Exchange:
+    """A request and its response; `on_end` is called once, when its reader is done with it."""
+
+    def __init__(self, exchanges: Exchanges, pool: Pool, fetch: int) -> None:
+        self._exchanges = exchanges
+        self._fetch = fetch
+        self._loop = asyncio.get_running_loop()
+        self._request: UpstreamRequest | None = None
+        self._interims: list[tuple[int, Fields]] = []  # that came before anybody listened
+        self._head: ResponseHead | None = None
+        self._pieces: list[bytes] = []
+        self._is_done = False
+        self._failure: UpstreamError | None = None
+        self._socket: socket.socket | None = None  # after a 101
+        self._arrival = Signal()
+        self._departure = asyncio.Semaphore(0)  # its news may come before anybody waits
+        self._continue = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+        self._started_s = self._loop.time()
+        self._given_bytes = 0  # by the last read, to a client that may take its time
+        self._client_wait = ClientWait()
+        self.pool = pool
+        self.origin = pool.settings.url
+        self.on_end: Callable[[], None] | None = None
+        self.has_extra_bytes = False  # the origin sent more than it announced
+        self.is_live = False  # what it carries has no end
+
+    def begin(self, request: UpstreamRequest, head: bytes) -> None:
+        """Sends a request, whose head is given as bytes."""
+        has_body = request.body is not None
+        manner = (
+            Manner.HEAD.value * (request.method == b"HEAD")
+            | Manner.REPEATABLE.value * request.is_retryable
+            | Manner.UPGRADE.value * request.is_upgrade
+            | Manner.LOGS_IN.value * request.logs_in
+            | Manner.CONTENT.value * (request.method in METHODS_WITH_CONTENT)
+            | (Manner.BODY.value | Manner.GOES_ON.value) * has_body
+        )
+        self._exchanges.engine.command(self._fetch, Verb.BEGIN, manner, head, self.pool.origin)
+        if request.body is not None:
+            self._tasks.append(self._loop.create_task(self._send_body(request, request.body)))
+
+    async def wait_for_head(self, request: UpstreamRequest) -> UpstreamResponse:
+        """The response. Closes the exchange on failure.
+
+        Raises:
+            UpstreamError: there is no usable answer.
+        """
+        self._request = request
+        try:
+            while self._interims:
+                self._inform(*self._interims.pop(0))
+            while self._head is None:
+                await self._wait()
+        except BaseException:
+            self.close()
+            raise
+        self.is_live = not self._is_done and is_live_stream(self._head.fields)
+        if self.is_live:
+            self._say(Verb.BE_PATIENT, LIVE_SILENT_MS)
+        return UpstreamResponse(self, self._head)
+
+    async def read_body(self) -> bytes:
+        """What has arrived of the body, b"" at its end. Raises as UpstreamResponse.read does."""
+        self._client_wait.end(self._loop.time(), self._given_bytes)
+        try:
+            while not self._pieces and not self._is_done:
+                await self._wait()
+        except BaseException:
+            self.close()
+            raise
+        if not self._is_done:
+            self._say(Verb.READ, sum(max(len(piece), EVENT_BYTES_MIN) for piece in self._pieces))
+        data = self._take_pieces()
+        self._given_bytes = len(data)
+        self._client_wait.begin(self._loop.time())
+        return data
+
+    def take_rest(self) -> bytes | None:
+        """What is left of the body if all of it has arrived."""
+        return self._take_pieces() if self._is_done else None
+
+    def detach(self) -> tuple[socket.socket, bytes]:
+        """After a 101: a socket that leads to the origin, and the bytes behind the head."""
+        own, self._socket = self._socket, None
+        self._end()
+        if own is not None:
+            return own, self._take_pieces()
+        near, far = socket.socketpair()
+        near.setblocking(False)
+        far.setblocking(False)
+        # TLS stays where it is, so these bytes pass the event loop.
+        self._tasks.append(self._loop.create_task(self._relay(near)))
+        return far, b""
+
+    def close(self) -> None:
+        """Gives up what has not been read. Idempotent."""
+        if self._exchanges.forget(self._fetch):
+            self._say(Verb.CLOSE)
+            self._fail(
+                UpstreamClosed(f"request to origin {self.origin} was cancelled", origin=self.origin)
+            )
+        if self._socket is not None:
+            self._socket.close()
+        while self._tasks:
+            if (task := self._tasks.pop()) is not asyncio.current_task():
+                task.cancel()
+        self._end()
+
+    def held_s(self) -> float:
+        """How long it has been held for a client that is too slow to keep others out, or that has
+        left an answer nobody waits for; else 0."""
+        is_left = None if self._request is None else self._request.is_left
+        if self._head is None and is_left is not None:
+            return self._loop.time() - self._started_s if is_left() else 0.0
+        return self._client_wait.dawdled_s(self._loop.time())
+
+    def take_from_client(self) -> None:
+        """Ends an exchange whose client keeps it waiting: somebody else needs the connection."""
+        text = "origin connection held by a slow client was preempted for another request"
+        self._fail(UploadBroken(text, origin=self.origin, is_slow=True))
+        self.close()
+
+    @property
+    def has_long_body(self) -> bool:
+        """Whether more of the response may come than is read before the origin is held back."""
+        head = self._head
+        if head is None or self._is_done or head.status < 200:
+            return False
+        return head.content_length is None or head.content_length > SHORT_BODY_BYTES
+
+    # ---------------------------------------------------------------- news
+
+    def take_news(self, event: NewsEvent) -> None:
+        """An event of its fetch."""
+        news = event.news
+        if news in (News.HEAD, News.BODY):
+            self._take_response(event)
+        elif news == News.SENT:
+            self._departure.release()
+        elif news == News.INTERIM:
+            self._inform(event.number, Fields.from_bytes(event.note))
+        elif news == News.DIAL:
+            connect_ms = self.pool.settings.timeouts.connect_ms
+            timeout_ms = self._request.limit_connect_ms(connect_ms) if self._request else None
+            self._tasks.append(self.pool.dial(self._fetch, timeout_ms))
+        else:
+            self._exchanges.forget(self._fetch)
+            self._fail(self._make_error(Failure(event.number), event))
+            self.close()
+
+    def _take_response(self, event: NewsEvent) -> None:
+        if event.news == News.HEAD:
+            length = event.length
+            if event.has_socket and length is not None:
+                self._socket, length = socket.socket(fileno=length), None
+            fields = Fields.from_bytes(event.note)
+            self._head = ResponseHead(event.number, event.minor_version, fields, length)
+        if event.data:
+            self._pieces.append(event.data)
+        if event.is_last:
+            self._exchanges.forget(self._fetch)
+            self._is_done, self.has_extra_bytes = True, event.has_extra_bytes
+        self._arrival.give()
+
+    def _inform(self, status: int, fields: Fields) -> None:
+        if status == 100:
+            self._continue.set()
+        elif self._request is None:
+            self._interims.append((status, fields))
+        elif self._request.on_informational is not None:
+            self._request.on_informational(status, list(fields))
+
+    def _make_error(self, failure: Failure, event: NewsEvent) -> UpstreamError:
+        origin, timeouts = self.origin, self.pool.settings.timeouts
+        if failure is Failure.UNREACHED:
+            return self.pool.dial_failure.with_traceback(None)
+        if failure is Failure.PROTOCOL:
+            text = (
+                f"origin {origin} sent an invalid HTTP/1.1 response: {event.note.decode('ascii')}"
+            )
+            return UpstreamProtocolError(text, origin=origin)
+        if failure is Failure.CLOSED:
+            text = f"origin {origin} closed the connection before the response was complete"
+            received = event.length or 0
+            return UpstreamClosed(
+                text, origin=origin, received_bytes=received, is_retryable=received == 0
+            )
+        phase = failure.name.removeprefix("SLOW_").lower()
+        silent_ms = max(timeouts.between_bytes_ms, LIVE_SILENT_MS * self.is_live)
+        limits_ms = {"head": timeouts.first_byte_ms, "total": timeouts.total_ms}
+        timeout_ms = limits_ms.get(phase, silent_ms)
+        text = f"origin {origin} timed out after {timeout_ms} ms ({describe_phase(phase)})"
+        return UpstreamTimeout(text, origin=origin, phase=phase, timeout_ms=timeout_ms)
+
+    # ------------------------------------------------------------- helpers
+
+    async def _send_body(self, request: UpstreamRequest, body: AsyncIterator[bytes]) -> None:
+        """Nothing of it is read before the head has left: another origin may have to get it."""
+        missing, unsent = request.body_length, 0
+        try:
+            await self._departure.acquire()
+            if request.expects_continue:
+                await self._wait_for_continue()
+            self._client_wait.begin(self._loop.time())
+            async for data in body:
+                self._client_wait.end(self._loop.time(), len(data))
+                if missing is not None and (missing := missing - len(data)) < 0:
+                    break
+                unsent += len(data)
+                is_much = unsent >= WRITE_HIGH_BYTES and missing != 0
+                framed = b"%x\r\n%b\r\n" % (len(data), data) if missing is None and data else data
+                self._say(Verb.WRITE, is_much, framed)
+                if is_much:
+                    unsent = 0
+                    await self._departure.acquire()
+                self._client_wait.begin(self._loop.time())
+            self._client_wait.end(self._loop.time(), 0)
+            if missing:
+                text = f"request body for {self.origin} does not match its Content-Length"
+                self._fail(UpstreamProtocolError(text, origin=self.origin))
+                self.close()
+            elif missing is None:
+                self._say(Verb.WRITE, 0, b"0\r\n\r\n")
+            self._say(Verb.END)
+        except BodyWithheld:
+            self._say(Verb.END, 1)  # the answer goes on without it, and has its own time limits
+        except NeuroCacheError as error:  # the client left: it waits for nothing any more
+            self._fail(UploadBroken(f"request body failed: {error}", origin=self.origin))
+            self.close()
+
+    async def _wait_for_continue(self) -> None:
+        with contextlib.suppress(TimeoutError):  # an origin that does not know 100-continue
+            async with asyncio.timeout(EXPECT_CONTINUE_WAIT_S):
+                await self._continue.wait()
+
+    async def _relay(self, near: socket.socket) -> None:
+        """Both directions, each at the pace of who takes it; the end of one is the end of both."""
+
+        async def send() -> None:
+            with contextlib.suppress(OSError):
+                while data := await self._loop.sock_recv(near, WRITE_HIGH_BYTES):
+                    self._say(Verb.WRITE, 1, data)
+                    await self._departure.acquire()
+            self.close()
+
+        sending = self._loop.create_task(send())
+        try:
+            with contextlib.suppress(OSError, UpstreamError):
+                while data := await self.read_body():
+                    await self._loop.sock_sendall(near, data)
+        finally:
+            sending.cancel()
+            sending.add_done_callback(lambda _: near.close())
+            self.close()
+
+    async def _wait(self) -> None:
+        if self._failure is not None:
+            raise self._failure
+        await self._arrival.wait()
+
+    def _take_pieces(self) -> bytes:
+        pieces, self._pieces = self._pieces, []
+        return b"".join(pieces)
+
+    def _say(self, verb: Verb, number: int = 0, data: bytes = b"") -> None:
+        self._exchanges.engine.command(self._fetch, verb, number, data)
+
+    def _fail(self, error: UpstreamError) -> None:
+        """The first failure is the one that is told."""
+        if self._failure is None and not self._is_done:
+            self._failure = error
+        self._arrival.give()
+
+    def _end(self) -> None:
+        on_end, self.on_end = self.on_end, None
+        if on_end is not None:
+            on_end()

@@ -1,0 +1,44 @@
+"""What is told about each origin: the counters of its pools, and how sites regard it.
+
+Owns the sum over pools and sites that share an origin's URL. Never: formatting.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from neuro.upstream.origin_set import Origins
+    from neuro.upstream.pool import OriginPool
+
+STATES: Final = ("up", "half-open", "open", "down")
+"""From best to worst; sites may regard one origin differently, and the worst is told."""
+
+
+def collect_figures(
+    pools: Iterable[OriginPool], sites: Iterable[Origins]
+) -> dict[str, dict[str, Any]]:
+    """Counters by the origin's URL, with `state` and `weight`."""
+    figures: dict[str, dict[str, Any]] = {}
+    for pool in pools:
+        stats = pool.read_stats()
+        known = figures.get(pool.settings.url)
+        figures[pool.settings.url] = stats if known is None else _add(known, stats)
+    for site in sites:
+        for url, state, weight in site.states():
+            row = figures[url]
+            known_state = row.get("state", "up")
+            row["state"] = max(state, known_state, key=STATES.index)
+            row["weight"] = max(weight, row.get("weight", 0))
+    return figures
+
+
+def _add(first: Any, second: Any) -> Any:
+    if isinstance(first, dict):
+        names = first.keys() | second.keys()
+        return {name: _add(first.get(name, 0), second.get(name, 0)) for name in names}
+    if isinstance(first, list):
+        return [one + other for one, other in zip(first, second, strict=True)]
+    return first + second
