@@ -24,7 +24,7 @@ from neuro.cluster.kv.command_result import Outcome
 from neuro.raft.types import EntryKind
 
 include "parts/blake2b.pxi"
-include "parts/records.pxi"
+include "parts/named_tuples.pxi"
 
 cdef extern from "Python.h":
     object PyUnicode_DecodeASCII(const char *, Py_ssize_t, const char *)

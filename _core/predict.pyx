@@ -5,14 +5,14 @@ Owns the memory of it all, which has bounds whatever comes: `VisitModel` is told
 candidates, and learns. Never does input or output, never fetches, and keeps no clock.
 
 The parts, in reading order: `predict_tables.pxi` (URLs, what follows them, what a request teaches),
-`predict_drafts.pxi` (candidates, the hand rule, the inputs), `predict_network.pxi` (with the
+`predict_candidates.pxi` (candidates, the hand rule, the inputs), `predict_network.pxi` (with the
 predictions that wait for the truth).
 """
 
 from array import array
 
 include "parts/predict_tables.pxi"
-include "parts/predict_drafts.pxi"
+include "parts/predict_candidates.pxi"
 include "parts/predict_network.pxi"
 
 # -- The URLs themselves: their text, their slot, their neighbours by name.

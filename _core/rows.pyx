@@ -20,7 +20,7 @@ from libc.string cimport memcmp, memcpy
 from neuro.cluster.kv import limits
 from neuro.cluster.kv.revision_history import Change, ChangeGroup, Record
 
-include "parts/records.pxi"
+include "parts/named_tuples.pxi"
 
 cdef extern from "Python.h":
     const char *PyUnicode_AsUTF8AndSize(object, Py_ssize_t *) except NULL

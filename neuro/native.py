@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 from neuro.errors import NativeMismatch, NativeMissing
 
 if TYPE_CHECKING:
-    from neuro._core.disk import SyncThread
     from neuro._core.engine import (
         ACCESS_RECORD_BYTES,
         OUTCOME_BYPASS,
@@ -42,8 +41,6 @@ if TYPE_CHECKING:
         count_visits,
         pick_visits,
     )
-    from neuro._core.entries import encode_entries, pack_entries, read_entries
-    from neuro._core.fields import Fields, is_field_value, is_token, split_list
     from neuro._core.frame import (
         DEPTH_MAX,
         FRAME_BYTES_MAX,
@@ -55,7 +52,8 @@ if TYPE_CHECKING:
         FrameDecoder,
         FrameEncoder,
     )
-    from neuro._core.load import (
+    from neuro._core.headers import Fields, is_field_value, is_token, split_list
+    from neuro._core.load_generator import (
         FAILURE_NAMES,
         HISTOGRAM_BUCKETS,
         HISTOGRAM_SUB_BITS,
@@ -75,8 +73,9 @@ if TYPE_CHECKING:
         split_puts,
         tell_puts,
     )
-    from neuro._core.metadata import ENTRY_BYTES, HOLDINGS_ADDRESS, MetadataTable
+    from neuro._core.metadata_table import ENTRY_BYTES, HOLDINGS_ADDRESS, MetadataTable
     from neuro._core.predict import EXPERTS, INPUT_COUNT, WEIGHT_COUNT, VisitModel, run_weights
+    from neuro._core.raft_entries import encode_entries, pack_entries, read_entries
     from neuro._core.rows import GroupRows, KeyRows, read_groups, read_keys
     from neuro._core.slab import (
         ANY_COOKIE,
@@ -105,19 +104,20 @@ if TYPE_CHECKING:
         purge_sweep,
         watch_changes,
     )
+    from neuro._core.sync_thread import SyncThread
 
 ABI_VERSION = 10
 """The NC_ABI_VERSION of zig/include/neurocache.h that this package is written for."""
 
 _LINKED_MODULE = "neuro._core.slab"
 _UNLINKED_MODULES = (
-    "neuro._core.disk",
-    "neuro._core.entries",
-    "neuro._core.fields",
+    "neuro._core.sync_thread",
+    "neuro._core.raft_entries",
+    "neuro._core.headers",
     "neuro._core.frame",
-    "neuro._core.load",
+    "neuro._core.load_generator",
     "neuro._core.machine",
-    "neuro._core.metadata",
+    "neuro._core.metadata_table",
     "neuro._core.predict",
     "neuro._core.rows",
 )
@@ -129,25 +129,25 @@ _MODULE_OF_NAME = {
         "policy_defaults purge_enforce purge_sweep watch_changes poll_changes "
         "CHANGE_STORED CHANGE_REMOVED CHANGE_REFRESHED"
     ),
-    "neuro._core.disk": "SyncThread",
+    "neuro._core.sync_thread": "SyncThread",
     "neuro._core.engine": (
         "ACCESS_RECORD_BYTES OUTCOME_BYPASS OUTCOME_COLLAPSED OUTCOME_ERROR OUTCOME_HIT "
         "OUTCOME_MISS OUTCOME_OBJECT_API OUTCOME_PREFETCHED OUTCOME_REVALIDATED OUTCOME_STALE "
         "WRITE_HIGH_BYTES AskedTable BodyEvent ClosedEvent Engine RequestEvent WritableEvent "
         "Connection NewsEvent Origin count_visits pick_visits"
     ),
-    "neuro._core.entries": "encode_entries pack_entries read_entries",
-    "neuro._core.fields": "Fields is_field_value is_token split_list",
+    "neuro._core.raft_entries": "encode_entries pack_entries read_entries",
+    "neuro._core.headers": "Fields is_field_value is_token split_list",
     "neuro._core.frame": (
         "DEPTH_MAX FRAME_BYTES_MAX HEADER_BYTES ITEM_COUNT_MAX JSON MSGPACK STRING_BYTES_MAX "
         "FrameDecoder FrameEncoder"
     ),
-    "neuro._core.load": "FAILURE_NAMES HISTOGRAM_BUCKETS HISTOGRAM_SUB_BITS Blank Load bucket_of",
+    "neuro._core.load_generator": "FAILURE_NAMES HISTOGRAM_BUCKETS HISTOGRAM_SUB_BITS Blank Load bucket_of",
     "neuro._core.machine": (
         "PutRequest PutResults admit_puts apply_put apply_puts collect_payloads link_state "
         "make_put split_puts tell_puts"
     ),
-    "neuro._core.metadata": "ENTRY_BYTES HOLDINGS_ADDRESS MetadataTable",
+    "neuro._core.metadata_table": "ENTRY_BYTES HOLDINGS_ADDRESS MetadataTable",
     "neuro._core.predict": "EXPERTS INPUT_COUNT WEIGHT_COUNT VisitModel run_weights",
     "neuro._core.rows": "GroupRows KeyRows read_groups read_keys",
 }

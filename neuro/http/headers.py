@@ -4,7 +4,7 @@ Owns the syntax of names, values and comma lists. Never interprets a field. Exis
 rule sees the lines in the order of arrival, and repeated lines stay visible: a dictionary would
 hide the duplicates that a cache must notice (RFC 9111 section 4.2.1).
 
-The code is compiled (`_core/fields.pyx`): the rules look at field lines a hundred times for each
+The code is compiled (`_core/headers.pyx`): the rules look at field lines a hundred times for each
 miss. Its twin in plain Python is `tests/http/pure_fields.py`.
 """
 

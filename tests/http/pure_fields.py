@@ -1,4 +1,4 @@
-"""Field lines in plain Python: the oracle that tests hold `_core/fields.pyx` against.
+"""Field lines in plain Python: the oracle that tests hold `_core/headers.pyx` against.
 
 Owns a second statement of the same rules. Never used to serve.
 """

@@ -24,7 +24,7 @@ pub const Shared = struct {
     check_every: Atomic(u64) align(64) = .init(0),
     /// Python's answers are of one era.
     era: Atomic(u32) = .init(0),
-    /// By the digest of a key: 0 where no node of the group holds it (_core/metadata.pyx).
+    /// By the digest of a key: 0 where no node of the group holds it (_core/metadata_table.pyx).
     holdings: Atomic(?*const [types.holding_count]u8) = .init(null),
     long_count: Atomic(u32) align(64) = .init(0),
     report_count: Atomic(u32) = .init(0),

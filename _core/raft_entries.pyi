@@ -1,4 +1,4 @@
-"""Types of neuro._core.entries: log entries on their way to peers and to the disk."""
+"""Types of neuro._core.raft_entries: log entries on their way to peers and to the disk."""
 
 from typing import Any
 

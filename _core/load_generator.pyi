@@ -1,4 +1,4 @@
-"""Types of neuro._core.load: a load generator of one native thread, and a server without a thought."""
+"""Types of neuro._core.load_generator: a load generator of one native thread, and a server without a thought."""
 
 from collections.abc import Sequence
 from typing import Any, Final

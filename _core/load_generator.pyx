@@ -100,7 +100,7 @@ cdef extern from *:
     int SOCK_NONBLOCK
 
 
-include "parts/load_answers.pxi"
+include "parts/load_responses.pxi"
 
 
 cdef class Load:

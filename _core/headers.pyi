@@ -1,4 +1,4 @@
-"""Types of neuro._core.fields: field lines of HTTP messages."""
+"""Types of neuro._core.headers: field lines of HTTP messages."""
 
 from collections.abc import Iterable, Iterator
 from typing import final

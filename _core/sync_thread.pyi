@@ -1,4 +1,4 @@
-"""Types of neuro._core.disk: a thread that writes and syncs without the interpreter."""
+"""Types of neuro._core.sync_thread: a thread that writes and syncs without the interpreter."""
 
 class SyncThread:
     def fileno(self) -> int: ...
