@@ -244,7 +244,7 @@ cdef class Engine:
         return records if taken == capacity else records[:<Py_ssize_t>taken]
 
     def set_sites(self, bytes table not None):
-        """Puts a table of sites in force (layout: zig/src/bridge/sites.zig).
+        """Puts a table of sites in force (layout: zig/src/rules/sites.zig).
 
         Raises:
             InvalidArgument: it is malformed; the old table stays.

@@ -63,7 +63,7 @@ cdef struct Shard:
 
 
 # How many entries of all tables of this process meet in each place: the engine's threads, which
-# cannot look into a table, learn from a 0 that nobody holds a key (zig/src/misses/departure.zig).
+# cannot look into a table, learn from a 0 that nobody holds a key (zig/src/fastpath/eligibility.zig).
 cdef uint8_t holdings[HOLDING_PLACES]
 HOLDINGS_ADDRESS = <size_t> holdings
 

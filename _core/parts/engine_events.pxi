@@ -41,7 +41,7 @@ cdef class RequestEvent:
 
     @property
     def client_address(self):
-        """Numeric IPv4 or IPv6 address of whoever asks; see zig/src/answers/client.zig."""
+        """Numeric IPv4 or IPv6 address of whoever asks; see zig/src/proxy/client_identity.zig."""
         return address_text(self.families[1], self.client)
 
     @property

@@ -3,7 +3,7 @@
 Owns their move to the moment from which the response counts its age. Most 304s change these two and
 nothing else, and to write the head anew would copy the body. So a large response keeps its bytes,
 gets new times, and its dates follow from those whenever it is read. The twin of
-zig/src/answers/moment.zig. Never moves a date back, or one of another form than servers send.
+zig/src/proxy/date_rebase.zig. Never moves a date back, or one of another form than servers send.
 
 Source: RFC 9111 sections 3.2 and 4.3.4; RFC 9110 sections 5.6.7 and 6.6.1;
 docs/development/decisions/0349-a-date-makes-nothing-old.md.

@@ -85,7 +85,7 @@ class EntryMeta:
         return packed
 
     def to_template(self) -> Template:
-        """For the engine, which fills it in: zig/src/misses/meta.zig."""
+        """For the engine, which fills it in: zig/src/fastpath/entry_meta.zig."""
         items = [_PACKER.pack(item) for item in self._to_list()]
         end = items[_VARIANTS_AT + self.is_marker :]
         start = _PACKER.pack_array_header(len(items)) + items[0]

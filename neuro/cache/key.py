@@ -37,7 +37,7 @@ class QueryRules:
     """Which parameters of a query are part of the key, and whether the scheme is; a name may end
     with `*`.
 
-    The twin of `Site.appendTarget` in zig/src/bridge/sites.zig: one request, one key, whichever
+    The twin of `Site.appendTarget` in zig/src/rules/sites.zig: one request, one key, whichever
     side makes it. Parameters are split at `&` only and compared byte for byte.
     """
 

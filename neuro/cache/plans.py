@@ -145,7 +145,7 @@ class MarkerPlan:
 
     @property
     def body(self) -> bytes:
-        """How the key of a variant is made, for the native engine (zig/src/answers/variant.zig)."""
+        """How the key of a variant is made, for the native engine (zig/src/proxy/variant.zig)."""
         if not self.is_native:
             return b"0"
         return b"1 %d %b" % (self.meta.nonce, b",".join(self.meta.vary_names))

@@ -7,7 +7,7 @@ signed in. So requests with a cookie that may mean a person neither get such a r
 one behind. What pages are made of is the same for all and stays shared.
 
 Never: which cookies those are (neuro.http.proxying.ignored_cookies). The engine asks the same by the
-object's flags: zig/src/answers/audience.zig.
+object's flags: zig/src/proxy/shareability.zig.
 Source: docs/development/decisions/0011-cookies-and-explicit-freshness.md.
 """
 

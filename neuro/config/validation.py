@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from neuro.units import Address
 
 _MS_PER_S = 1_000
-_FURTHER_ADDRESSES_MAX = 8  # count_max in zig/src/engine/doors.zig
+_FURTHER_ADDRESSES_MAX = 8  # count_max in zig/src/engine/listeners.zig
 _WHOLE_SECONDS = (
     *("cache.default_ttl", "cache.negative_ttl", "cache.stale_when_disconnected", "zone.ttl"),
 )

@@ -1,7 +1,7 @@
 """What Python and the engine's threads say to each other about origins: numbers and packed texts.
 
 Owns Python's names for the enums of zig/include/neurocache.h, which says what each means, and the
-form of zig/src/bridge/packed.zig. Never what is said when.
+form of zig/src/shared/packed_reader.zig. Never what is said when.
 """
 
 from __future__ import annotations

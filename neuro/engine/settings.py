@@ -54,7 +54,7 @@ class OriginSettings:
     retries_max: int = 2  # hides a restart of the origin; more would multiply its load
     response_head_bytes_max: int = 49_152  # the engine sends 65,535 with what is added
     response_field_count_max: int = 200
-    tolerates_loose_framing: bool = False  # see zig/src/origin/reading.zig
+    tolerates_loose_framing: bool = False  # see zig/src/upstream/response_reader.zig
     timeouts: UpstreamTimeouts = field(default_factory=UpstreamTimeouts)
     tls_ca_digest: bytes = b""  # Changes with the CAs, so that a reload replaces the pool.
 

@@ -2,7 +2,7 @@
 
 Owns that answer. Never a rule of its own: it lets the site's forwarder write a request that asks in
 this way, and reads off what was done. Whatever cannot be said line by line stays Python's. The
-other half is zig/src/misses/route.zig.
+other half is zig/src/fastpath/request_template.zig.
 """
 
 from __future__ import annotations
@@ -178,7 +178,7 @@ def _is_plain(way: Way) -> bool:
 
 
 def _find_actions(way: Way, sent: Sequence[FieldLine]) -> list[int]:
-    """By the letters of `Action` in route.zig."""
+    """By the letters of `Action` in request_template.zig."""
     special = {b"cookie": "o", b"accept": "a" if way.kind.is_otherwise else "k"}
     if way.kind.method == b"GET":
         special |= dict.fromkeys(CLIENT_CONDITIONALS, "c")

@@ -3,7 +3,7 @@
 Owns that answer. Never a rule of its own: it lets the site judge a few responses that speak in this
 way, with and without a lifetime, fresh and spent, and reads off what was done. What is left to the
 engine is the arithmetic that tells which of them a real one is (`apply_terms`). Whatever cannot be
-said so stays Python's. The other half is zig/src/misses/verdict.zig.
+said so stays Python's. The other half is zig/src/fastpath/response_template.zig.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """What the engine tells of a miss that it has answered itself, and whether Python would agree.
 
-Owns reading such a report (zig/src/misses/report.zig), and judging its request again by the rules
+Owns reading such a report (zig/src/fastpath/miss_report.zig), and judging its request again by the rules
 themselves: what was sent, what was answered and what was stored must be the same to the byte.
 """
 
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from neuro.proxy.site_handler import SiteHandler
 
 FORWARDS: Final = ("method", "uri-miss", "stale")
-"""`Forward` in zig/src/misses/errand.zig."""
+"""`Forward` in zig/src/fastpath/fast_miss.zig."""
 STORED_DIFFERS: Final = "stored response"
 """The result of `find_difference` if the cached object is affected, not only one exchange."""
 

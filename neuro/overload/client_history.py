@@ -170,7 +170,7 @@ class Visitors:
     def is_regular(self, address: str) -> bool:
         """Whether it was here before the wave."""
         packed = ipaddress.ip_address(address).packed
-        # As Address.hash of zig/src/net/peer.zig.
+        # As Address.hash of zig/src/net/remote_address.zig.
         client = self._hash_key(packed.ljust(16, b"\0") if len(packed) == 4 else packed[:8])[0]
         return bool(self._regulars.get(client, self._now_s()))
 

@@ -154,7 +154,7 @@ class Forecast:
     async def forget_client(self, packed: bytes) -> bool:
         """Forgets the visit of an address; whether there was one. What it has taught others stays:
         nothing there says who it was."""
-        # As the engine names a client in its records: see Address.hash of zig/src/net/peer.zig.
+        # As the engine names a client in its records: see Address.hash of zig/src/net/remote_address.zig.
         is_short = len(packed) < ADDRESS_BYTES
         named = self._slab.hash(packed.ljust(ADDRESS_BYTES, b"\0") if is_short else packed[:8])[0]
         number = self._number(named)

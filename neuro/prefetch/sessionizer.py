@@ -5,7 +5,7 @@ randomness: it takes visits, `now` and secrets, and gives back finished sessions
 
 What leaves here has passed all of these, each of which would do for most sites:
 
-- the engine calls the request open (zig/src/answers/visit.zig), and its answer is a stored one;
+- the engine calls the request open (zig/src/proxy/access_flags.zig), and its answer is a stored one;
 - the URL bears no sign of a secret or a person (`private_urls`), nor has the operator excluded it;
 - so many different clients have asked for it the same day. A URL that one person alone was given
   is asked for by one client alone, whatever it looks like;

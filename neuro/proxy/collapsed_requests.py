@@ -1,7 +1,7 @@
 """Waiting for another request's answer: the event loop's side of neuro.cache.collapse.
 
 Owns: the futures of followers and the clock of their deadline; and that the engine's threads, which
-lead flights too, and Python know of each other's (zig/src/bridge/flights.zig). Keys whose responses
+lead flights too, and Python know of each other's (zig/src/shared/cache_lock.zig). Keys whose responses
 turned out uncacheable are remembered there for a while (hit-for-miss), so that their requests never
 queue behind each other. Never: who leads or what a follower does, which the table says.
 """

@@ -1,6 +1,6 @@
 """WebSocket: clients that leave HTTP for a protocol that their origin agrees to.
 
-Owns the step in which the two are joined. Never: the bytes of a tunnel (zig/src/edge/tunnel.zig
+Owns the step in which the two are joined. Never: the bytes of a tunnel (zig/src/downstream/tunnel.zig
 carries them), what they mean, or who gets a place (fair_slots.py). Only those of an origin behind TLS
 pass the event loop on their way, because a tunnel speaks no TLS.
 """

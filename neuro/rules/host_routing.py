@@ -1,7 +1,7 @@
 """Which site a host belongs to: exact name, then the longest wildcard, then the default.
 
 Owns the look-up on Python's side and the table that tells the native engine the same. The twin of
-both is zig/src/bridge/sites.zig. Never: anything else of a request.
+both is zig/src/rules/sites.zig. Never: anything else of a request.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _FORMAT_VERSION: Final = 4
-ENGINE_SITES_MAX: Final = 4_096  # site_count_max in zig/src/bridge/sites.zig
-ENGINE_ROWS_MAX: Final = 16_384  # row_count in zig/src/bridge/site_counts.zig
-# The bits of Flag in zig/src/bridge/sites.zig.
+ENGINE_SITES_MAX: Final = 4_096  # site_count_max in zig/src/rules/sites.zig
+ENGINE_ROWS_MAX: Final = 16_384  # row_count in zig/src/shared/site_counts.zig
+# The bits of Flag in zig/src/rules/sites.zig.
 ALWAYS_PYTHON: Final = 1
 PYTHON_WITH_COOKIE: Final = 2
 PYTHON_WITH_ORIGIN: Final = 4
@@ -91,7 +91,7 @@ def encode_sites(
 
     Args:
         text_every: one request of so many gets its text into the access log; 0: none.
-        trusted: networks of the proxies that are believed; see zig/src/answers/client.zig.
+        trusted: networks of the proxies that are believed; see zig/src/proxy/client_identity.zig.
         alike: rules without hosts and origins, each with the hosts of all sites that have them.
     """
     blocks = []

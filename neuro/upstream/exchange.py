@@ -2,7 +2,7 @@
 
 Owns: commands out and news in, the request's body at the origin's pace, the response's at its
 reader's, and the errors that failures are. Never: sockets, HTTP's syntax, time limits, or when a
-connection is used again; zig/src/origin has all that, for these and for the engine's own fetches.
+connection is used again; zig/src/upstream has all that, for these and for the engine's own fetches.
 """
 
 from __future__ import annotations

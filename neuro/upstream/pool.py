@@ -2,7 +2,7 @@
 
 Owns: the bounds on its connections and who gets one of them, how many the engine may use by itself,
 and dialing. Never: the connections once they stand, which the engine keeps and uses again
-(zig/src/origin); redirects, choosing an origin, caching. The address comes from the configuration
+(zig/src/upstream); redirects, choosing an origin, caching. The address comes from the configuration
 only, never from a request (RFC 9110 section 7.7 leaves no room for more).
 """
 

@@ -1,6 +1,6 @@
 """Where a response ends: what a lenient reader takes, what none does, and h11 as a second opinion.
 
-That it reads the same wherever its bytes are split is tested in zig/src/origin/reading.zig.
+That it reads the same wherever its bytes are split is tested in zig/src/upstream/response_reader.zig.
 """
 
 from __future__ import annotations

@@ -81,15 +81,15 @@ def test_imports_run_downwards() -> None:
 @pytest.mark.parametrize(
     ("name", "path", "is_allowed"),
     [
-        ("answers/hit.zig", "../http/head.zig", True),
-        ("answers/hit.zig", "join.zig", True),
-        ("arena/space.zig", "../slab/slab.zig", True),
-        ("arena/keeper.zig", "../sys.zig", True),
-        ("answers/hit.zig", "../edge/worker.zig", False),
-        ("answers/hit.zig", "../tls/channel.zig", False),
-        ("http/request.zig", "../bridge/sites.zig", False),
+        ("proxy/hit.zig", "../http/request_parser.zig", True),
+        ("proxy/hit.zig", "read_while_write.zig", True),
+        ("slab/maintenance/reclaim.zig", "../slab/slab.zig", True),
+        ("slab/maintenance/thread.zig", "../sys.zig", True),
+        ("proxy/hit.zig", "../downstream/worker.zig", False),
+        ("proxy/hit.zig", "../tls/channel.zig", False),
+        ("http/request.zig", "../rules/sites.zig", False),
         ("slab/slab.zig", "../http/date.zig", False),
-        ("sys.zig", "net/peer.zig", False),
+        ("sys.zig", "net/remote_address.zig", False),
         ("engine/core.zig", "../root.zig", False),
     ],
 )

@@ -425,7 +425,7 @@ typedef struct nc_engine_options {
     uint32_t thread_count;             /* 1..64 */
     uint32_t connections_max;          /* over all threads; further ones get 503 and are closed */
     uint32_t requests_in_flight_max;   /* whose answer has not begun; at most 16384. Further ones get
-                                          503, and so does who holds too many: bridge/places.zig */
+                                          503, and so does who holds too many: shared/request_quota.zig */
     uint32_t request_line_bytes_max;   /* 8192; beyond: 414 */
     uint32_t header_bytes_max;         /* 32768; beyond: 431 */
     uint32_t field_count_max;          /* 100; beyond: 431 */
@@ -461,7 +461,7 @@ enum { /* nc_event.kind */
     NC_EVENT_WRITABLE = 3,  /* the queue of nc_request_write fell to NC_WRITE_LOW_BYTES or less */
     NC_EVENT_CLOSED = 4,    /* the request is over: finished (status 0), or the client left or timed out (-1) */
     NC_EVENT_NEWS = 5,      /* of no request; status is an NC_NEWS_* */
-    NC_EVENT_REPORT = 6,    /* as REQUEST, of one that the engine has fetched and answered itself: misses/report.zig */
+    NC_EVENT_REPORT = 6,    /* as REQUEST, of one that the engine has fetched and answered itself: fastpath/miss_report.zig */
 };
 enum { /* nc_event.flags */
     NC_EVENT_LAST = 1u << 0,
@@ -505,10 +505,10 @@ typedef struct nc_event {
     uint8_t peer_address[16];
     uint16_t peer_port;
     uint8_t scheme;              /* NC_SCHEME_*: by which the client asked */
-    uint8_t client_family;       /* who asks: the peer, or whom a trusted proxy names (zig/src/answers/client.zig) */
+    uint8_t client_family;       /* who asks: the peer, or whom a trusted proxy names (zig/src/proxy/client_identity.zig) */
     uint8_t client_address[16];
     uint64_t fetch;              /* NEWS: its nc_fetch; REQUEST: the one that the engine has begun for it, or 0 */
-    const uint8_t *note;         /* REQUEST with a fetch: misses/errand.zig, `attach`; REPORT; NEWS */
+    const uint8_t *note;         /* REQUEST with a fetch: fastpath/fast_miss.zig, `attach`; REPORT; NEWS */
     uint64_t note_length;
 } nc_event;
 
@@ -612,7 +612,7 @@ typedef struct nc_access_text {
 /* Copies whole records of texts, up to capacity bytes; one consumer. */
 uint64_t nc_engine_poll_access_text(nc_engine *engine, uint8_t *out, uint64_t capacity);
 
-/* Puts a table of sites in force (layout: zig/src/bridge/sites.zig). Before the first one every host is served
+/* Puts a table of sites in force (layout: zig/src/rules/sites.zig). Before the first one every host is served
  * natively. NC_INVALID: malformed, the old table stays. One caller thread. */
 nc_status nc_engine_set_sites(nc_engine *engine, const uint8_t *table, uint64_t length);
 /* NC_OK once every thread works with the newest table, else NC_WRONG_STATE. */
@@ -674,7 +674,7 @@ typedef struct nc_origin_options {
     uint32_t first_byte_ms, between_bytes_ms, idle_ms;
     uint32_t total_ms, life_ms;               /* of an exchange, and of a connection; 0: any */
     uint32_t fresh_ms;                        /* idle at most, for a request that cannot be repeated */
-    uint32_t is_lenient;                      /* see http/response.zig */
+    uint32_t is_lenient;                      /* see http/response_parser.zig */
 } nc_origin_options;
 
 typedef struct nc_origin_stats {
@@ -715,7 +715,7 @@ enum { /* what is done with a fetch; one that is over ignores it */
 };
 enum {
     NC_MANNER_HEAD = 1, NC_MANNER_REPEATABLE = 2, NC_MANNER_UPGRADE = 4, NC_MANNER_LOGS_IN = 8, NC_MANNER_BODY = 16,
-    NC_MANNER_CONTENT = 32, NC_MANNER_GOES_ON = 64, /* see origin/fetch.zig */
+    NC_MANNER_CONTENT = 32, NC_MANNER_GOES_ON = 64, /* see upstream/fetch.zig */
 };
 nc_status nc_fetch_command(nc_engine *engine, nc_fetch fetch, uint32_t verb, uint64_t number, void *pointer, const uint8_t *data, uint64_t length);
 
@@ -727,7 +727,7 @@ enum { /* nc_event.status of NEWS; its number stands in nc_event.serial */
     NC_NEWS_BODY,     /* data; NC_EVENT_LAST: the fetch is over */
     NC_NEWS_SENT,     /* all that was written has left */
     NC_NEWS_FAILED,   /* the fetch is over. number: NC_FAILURE_*; note: what was malformed; content_length: bytes received */
-    NC_NEWS_QUESTION, /* note: misses/route.zig or verdict.zig */
+    NC_NEWS_QUESTION, /* note: fastpath/request_template.zig or response_template.zig */
     NC_NEWS_LANDED,   /* note: the key of a flight that is followed; number 0: look again, 1: each fetches for itself */
     NC_NEWS_FREED,    /* number: a scarce origin, with which the engine has one fetch less */
 };
@@ -737,12 +737,12 @@ enum {
 };
 
 #define NC_HOLDING_COUNT 4194304u
-enum { /* what threads that fetch by themselves and Python tell each other: bridge/flights.zig */
+enum { /* what threads that fetch by themselves and Python tell each other: shared/cache_lock.zig */
     NC_WORD_GO_ALONE,  /* number: they do, and one of so many is reported for a check; 0: they do not */
     NC_WORD_BEGIN_ERA, /* all answers to questions are void; gives the new era's number */
     NC_WORD_MARK,      /* number: of the newest purge */
     NC_WORD_PURGING,   /* number 1: a purge has its mark, and does not strike in the slab yet */
-    NC_WORD_HOLDINGS,  /* number: the address of NC_HOLDING_COUNT bytes that last, see bridge/shared.zig */
+    NC_WORD_HOLDINGS,  /* number: the address of NC_HOLDING_COUNT bytes that last, see shared/shared_state.zig */
     /* Of the key of a flight: */
     NC_WORD_HOLD, NC_WORD_LET_GO, /* its page, which no thread fetches in between */
     NC_WORD_FOLLOW,               /* gives the mark of the thread that leads it, and LANDED follows; -1: none does */

@@ -6,7 +6,7 @@
 
 const std = @import("std");
 const libc = @import("libc.zig");
-const folder = @import("folder.zig");
+const folder = @import("unpack_dir.zig");
 
 const program_magic = "neurocache file1";
 const learning_magic = "neurocache learn";

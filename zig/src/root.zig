@@ -23,12 +23,12 @@ pub const slab = struct {
     pub const index = @import("slab/index.zig");
     pub const memory = @import("memory.zig");
     pub const arena = @import("arena/arena.zig");
-    pub const object = @import("slab/object.zig");
+    pub const object = @import("arena/object.zig");
     pub const pages = @import("arena/pages.zig");
     pub const purge = @import("slab/purge.zig");
-    pub const relocation = @import("arena/relocation.zig");
-    pub const size_class = @import("arena/size_class.zig");
-    pub const space = @import("arena/space.zig");
+    pub const relocation = @import("slab/maintenance/relocation.zig");
+    pub const size_class = @import("size_class.zig");
+    pub const space = @import("slab/maintenance/reclaim.zig");
     pub const stats = @import("slab/stats.zig");
     pub const Options = @import("slab/slab.zig").Options;
     pub const Slab = @import("slab/slab.zig").Slab;
@@ -40,14 +40,14 @@ pub const http1 = struct {
     pub const body = @import("http/body.zig");
     pub const conditional = @import("http/conditional.zig");
     pub const dot_segments = @import("http/dot_segments.zig");
-    pub const head = @import("http/head.zig");
+    pub const head = @import("http/request_parser.zig");
     pub const request = @import("http/request.zig");
 };
 
 /// The engine's queues and sites, for the tests in zig/test.
 pub const engine = struct {
-    pub const queue = @import("bridge/queue.zig");
-    pub const Site = @import("bridge/sites.zig").Site;
+    pub const queue = @import("shared/queue.zig");
+    pub const Site = @import("rules/sites.zig").Site;
 };
 
 comptime {
@@ -57,8 +57,8 @@ comptime {
     if (!builtin.sanitize_thread and !is_bench) {
         _ = @import("slab/slab_abi.zig");
         _ = @import("slab/purge_abi.zig");
-        _ = @import("slab/changes_abi.zig");
-        _ = @import("eviction/simulator_abi.zig");
+        _ = @import("slab/change_feed_abi.zig");
+        _ = @import("slab/maintenance/simulator_abi.zig");
         _ = @import("engine/abi.zig");
         _ = @import("http3/ngtcp2.zig");
     }

@@ -1,4 +1,4 @@
-/* The engine's structures as C lays them out; zig/src/bridge/types.zig asserts the same figures.
+/* The engine's structures as C lays them out; zig/src/shared/abi_types.zig asserts the same figures.
  *
  * Owns: nothing at run time. Compiled with -fsyntax-only by `python build/zig_archive.py abi-check`. */
 #include "neurocache.h"

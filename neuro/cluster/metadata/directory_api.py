@@ -45,7 +45,7 @@ def hash_key(key: bytes) -> bytes:
     """A stored key, that of a variant included, as the cluster names it: 16 bytes.
 
     The slab's own hash is keyed with a secret of each arena, so two nodes cannot compare it.
-    The twin of `digestOf` in zig/src/slab/changes.zig.
+    The twin of `digestOf` in zig/src/slab/change_feed.zig.
     """
     return blake2b(key, digest_size=KEY_HASH_BYTES, person=_PERSON).digest()
 

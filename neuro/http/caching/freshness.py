@@ -268,7 +268,7 @@ def describe_terms(
 def apply_terms(terms: Terms, moments: Moments) -> Freshness:
     """Lifetime and birth of one response.
 
-    Arithmetic alone, which the engine has too (zig/src/misses/verdict.zig).
+    Arithmetic alone, which the engine has too (zig/src/fastpath/response_template.zig).
     Source: RFC 9111 sections 4.2.1 to 4.2.3.
     """
     lifetime_s = terms.lifetime_s

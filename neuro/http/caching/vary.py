@@ -5,7 +5,7 @@ given here. Normalising must keep requests apart that an origin could tell apart
 matters; that is why unknown fields only lose the blanks and line breaks that RFC 9111 names.
 
 Browsers name other codings and get the same body, so a copy is kept by the coding that it has, and
-answers all who accept that. The engine's twin is zig/src/answers/variant.zig.
+answers all who accept that. The engine's twin is zig/src/proxy/variant.zig.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ at its server put cookies into every browser, and no page differs by them. Any o
 a person, whatever its name; a list of names that do would never be complete. Never decides what
 becomes of a response (neuro.cache.shareability).
 
-The engine has the same table, as a site's list: zig/src/bridge/cookies.zig.
+The engine has the same table, as a site's list: zig/src/rules/ignored_cookies.zig.
 Source: the names that each product's own documentation gives.
 """
 

@@ -10,7 +10,7 @@ What browsers send when they open pages or load images, styles and films, `*/*` 
 name of an app that Android's web views send, count as the plain way: they share one copy. Feed
 readers share another.
 
-The twin of zig/src/http/asking.zig. Source: docs/development/decisions/0241.
+The twin of zig/src/rules/implicit_vary.zig. Source: docs/development/decisions/0241.
 """
 
 from __future__ import annotations

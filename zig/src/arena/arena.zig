@@ -6,10 +6,10 @@
 
 const std = @import("std");
 const memory = @import("../memory.zig");
-const size_class = @import("size_class.zig");
+const size_class = @import("../size_class.zig");
 const journal = @import("journal.zig");
 const superblock = @import("superblock.zig");
-const Span = @import("../disk/granules.zig").Span;
+const Span = @import("../disk/residency_bitmap.zig").Span;
 const Residency = @import("../disk/residency.zig").Residency;
 const c = std.c;
 

@@ -148,7 +148,7 @@ pub const Journal = struct {
     synced: Atomic(u64) = .init(0),
     is_checkpoint_due: Atomic(bool) = .init(false),
     /// The disk refused. What a later sync would say of the pages that were lost is not known, so nothing is
-    /// durable any more until all of them were written again (keeper.zig).
+    /// durable any more until all of them were written again (thread.zig).
     has_failed: Atomic(bool) = .init(false),
     sync_word: c.pthread_mutex_t = .{},
 

@@ -7,7 +7,7 @@
 //! AND or OR without a lock, touches no cached byte, knows no ABA, and nothing can be torn. Each shard of
 //! threads has for each class a current page, from which it takes, and a stack of further pages with free
 //! slots; so threads rarely meet on one bitmap. In front of that, a thread keeps a magazine of slots it gave
-//! back. What needs the whole picture (a page changes its class) is in page_life.zig, under the slab's lock.
+//! back. What needs the whole picture (a page changes its class) is in page_lifecycle.zig, under the slab's lock.
 //!
 //! A page is *placed* while it is current or in a stack; `placement` says so and counts how often the page
 //! was retired, so that a late giver cannot place a page that has meanwhile gone to another class. A page is
@@ -16,17 +16,17 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const memory = @import("../memory.zig");
-const size_class = @import("size_class.zig");
-const stack_module = @import("stack.zig");
+const size_class = @import("../size_class.zig");
+const stack_module = @import("page_stack.zig");
 const magazine_module = @import("magazine.zig");
-const life = @import("page_life.zig");
+const life = @import("page_lifecycle.zig");
 const Arena = @import("arena.zig").Arena;
-const Object = @import("../slab/object.zig").Object;
+const Object = @import("object.zig").Object;
 const Stack = stack_module.Stack;
 const Magazine = magazine_module.Magazine;
 
 pub const none: u32 = std.math.maxInt(u32);
-const unit_bytes = @import("../slab/object.zig").unit_bytes;
+const unit_bytes = @import("object.zig").unit_bytes;
 const page_units: u32 = size_class.page_bytes / unit_bytes;
 const word_count_max = 64;
 /// Words beside the page's state; the rest, used by slots below 2 KiB only, stands apart.
@@ -329,7 +329,7 @@ pub const Pages = struct {
         self.noted.push(self.table.items, .next_noted, index);
     }
 
-    // Under the lock: see page_life.zig.
+    // Under the lock: see page_lifecycle.zig.
     pub const take = life.take;
     pub const takeFromPool = life.takeFromPool;
     pub const giveToPool = life.giveToPool;

@@ -6,9 +6,9 @@
 
 const std = @import("std");
 const crc32c = @import("../crc32c.zig");
-const size_class = @import("size_class.zig");
-const Object = @import("../slab/object.zig").Object;
-const steady = @import("../steady.zig");
+const size_class = @import("../size_class.zig");
+const Object = @import("object.zig").Object;
+const steady = @import("../monotonic_clock.zig");
 const c = std.c;
 
 const magic: u64 = 0x314245_4152434e; // "NCRAEB1" in memory order
@@ -133,7 +133,7 @@ pub const Superblock = extern struct {
     }
 };
 
-/// Behind each copy: what the moments in objects lack to those of the wall clock (steady.zig).
+/// Behind each copy: what the moments in objects lack to those of the wall clock (monotonic_clock.zig).
 pub const Shift = extern struct {
     seconds: i64 = 0,
     crc32c: u32 = 0,

@@ -9,7 +9,7 @@
 //!
 //! Source: S3-FIFO (Yang et al., SOSP 2023), with a clock as its main queue and that mark as its ghost.
 const std = @import("std");
-const granules = @import("granules.zig");
+const granules = @import("residency_bitmap.zig");
 const Mutex = @import("../threads.zig").Mutex;
 const Page = granules.Page;
 const Span = granules.Span;

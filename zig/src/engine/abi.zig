@@ -4,12 +4,12 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const site_counts = @import("../bridge/site_counts.zig");
-const types = @import("../bridge/types.zig");
+const site_counts = @import("../shared/site_counts.zig");
+const types = @import("../shared/abi_types.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 const Engine = @import("core.zig").Engine;
 const origins = @import("origins_abi.zig");
-const tables = @import("tables.zig");
+const tables = @import("config_publish.zig");
 
 const Status = types.Status;
 

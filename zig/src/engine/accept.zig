@@ -4,14 +4,14 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../bridge/types.zig");
-const peer_of = @import("../net/peer.zig");
-const hit = @import("../answers/hit.zig");
-const ending = @import("../edge/ending.zig");
-const Doors = @import("doors.zig").Doors;
-const Share = @import("../edge/share.zig").Share;
-const Socket = @import("../edge/socket.zig").Socket;
-const Worker = @import("../edge/worker.zig").Worker;
+const types = @import("../shared/abi_types.zig");
+const peer_of = @import("../net/remote_address.zig");
+const hit = @import("../proxy/hit.zig");
+const ending = @import("../downstream/teardown.zig");
+const Doors = @import("listeners.zig").Doors;
+const Share = @import("../downstream/connection_fairness.zig").Share;
+const Socket = @import("../downstream/socket.zig").Socket;
+const Worker = @import("../downstream/worker.zig").Worker;
 
 const accepts_per_turn_max = 64;
 const accept_pause_ms = 100;

@@ -6,20 +6,20 @@
 //!
 //! Above half of the budget the engine is under pressure and reduces windows and read-ahead. Above the budget it closes
 //! the slowest connections (net/usage.zig). Client addresses play no part, so many addresses do not help an attacker.
-//! Cached objects that unread responses pin are not buffers; holding.zig limits those.
+//! Cached objects that unread responses pin are not buffers; pin_limit.zig limits those.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../bridge/types.zig");
-const ending = @import("../edge/ending.zig");
+const types = @import("../shared/abi_types.zig");
+const ending = @import("../downstream/teardown.zig");
 const Atomic = std.atomic.Value;
-const Exchange = @import("../answers/exchange.zig").Exchange;
+const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Http2Session = @import("../http2/session.zig").Session;
 const Http3Session = @import("../http3/session.zig").Session;
 const Link = @import("../net/link.zig").Link;
-const Parent = @import("../edge/session.zig").Parent;
+const Parent = @import("../downstream/session.zig").Parent;
 const Sample = @import("../net/usage.zig").Sample;
-const Socket = @import("../edge/socket.zig").Socket;
+const Socket = @import("../downstream/socket.zig").Socket;
 const Thread = @import("thread.zig").Thread;
 const Usage = @import("../net/usage.zig").Usage;
 

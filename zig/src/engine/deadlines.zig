@@ -3,15 +3,15 @@
 //! Owns: the walk over a thread's sockets and streams. Never: how much time anybody gets. Why a walk: a structure that
 //! is always in order would cost every hit some writes.
 
-const types = @import("../bridge/types.zig");
-const events = @import("../answers/events.zig");
-const hit = @import("../answers/hit.zig");
-const commands = @import("../edge/commands.zig");
-const ending = @import("../edge/ending.zig");
-const pace = @import("../edge/pace.zig");
-const Exchange = @import("../answers/exchange.zig").Exchange;
+const types = @import("../shared/abi_types.zig");
+const events = @import("../proxy/events.zig");
+const hit = @import("../proxy/hit.zig");
+const commands = @import("../downstream/commands.zig");
+const ending = @import("../downstream/teardown.zig");
+const pace = @import("../downstream/min_data_rate.zig");
+const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Session = @import("../http2/session.zig").Session;
-const Worker = @import("../edge/worker.zig").Worker;
+const Worker = @import("../downstream/worker.zig").Worker;
 
 pub fn scan(worker: *Worker) void {
     const now_ms = worker.turn.now_ms;

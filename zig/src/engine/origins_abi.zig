@@ -4,14 +4,14 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../bridge/types.zig");
+const types = @import("../shared/abi_types.zig");
 const purge = @import("../slab/purge.zig");
-const client = @import("../tls/client.zig");
-const origin_of = @import("../origin/origin.zig");
-const Command = @import("../bridge/command.zig").Command;
-const Connection = @import("../origin/connection.zig").Connection;
+const client = @import("../tls/origin_tls.zig");
+const origin_of = @import("../upstream/origin.zig");
+const Command = @import("../shared/command.zig").Command;
+const Connection = @import("../upstream/connection.zig").Connection;
 const Engine = @import("core.zig").Engine;
-const FlightKey = @import("../bridge/flights.zig").Key;
+const FlightKey = @import("../shared/cache_lock.zig").Key;
 const Origin = origin_of.Origin;
 const Status = types.Status;
 

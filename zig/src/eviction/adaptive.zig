@@ -16,7 +16,7 @@
 const std = @import("std");
 const memory = @import("../memory.zig");
 const eviction = @import("settings.zig");
-const Knobs = @import("worth.zig").Knobs;
+const Knobs = @import("gdsf.zig").Knobs;
 const Simulator = @import("simulator.zig").Simulator;
 
 const Expert = struct {

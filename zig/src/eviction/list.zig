@@ -15,7 +15,7 @@ const Atomic = std.atomic.Value;
 pub const Node = extern struct {
     next_link: Atomic(u32) = .init(0),
     prev_link: Atomic(u32) = .init(0),
-    /// Low bits of the object's rank, see eviction/rank.zig.
+    /// Low bits of the object's rank, see eviction/priority_queues.zig.
     priority: u16 = 0,
     /// Which queue of the policy; the highest bit tells which of two policies during a change.
     place: u16 = 0,

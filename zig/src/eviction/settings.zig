@@ -22,7 +22,7 @@ pub const Settings = extern struct {
     /// W-TinyLFU: window, and the protected part of what the window leaves.
     window_permille: u32 = 10,
     protected_permille: u32 = 800,
-    /// GDSF and adaptive, see eviction/worth.zig. Of adaptive, the object weight is where it starts.
+    /// GDSF and adaptive, see eviction/gdsf.zig. Of adaptive, the object weight is where it starts.
     object_weight_permille: u32 = 1000,
     newcomer_permille: u32 = 1000,
     history_permille: u32 = 0,

@@ -1,12 +1,12 @@
 //! Limits on the number of items in a request: list members, cookies, query parameters and path segments.
 //!
 //! Parsing costs time per item, not per byte, and HPACK or QPACK can repeat 4 KiB of items with one byte. The byte
-//! limits of head.zig alone would let a request of 26 bytes cost 26 ms. These limits are checked for every protocol,
+//! limits of request_parser.zig alone would let a request of 26 bytes cost 26 ms. These limits are checked for every protocol,
 //! before anything else reads the items. Delimiters are counted without regard to quoting, so that the count is an upper
 //! bound for every parser. Source: RFC 9110 sections 5.4 and 17.5.
 
 const std = @import("std");
-const Head = @import("head.zig").Head;
+const Head = @import("request_parser.zig").Head;
 
 /// Per name in `parsed_lists`, over all its lines: 64 members with a weight each. Browsers send about 10 members.
 pub const list_delimiters_max = 128;

@@ -7,7 +7,7 @@
 const std = @import("std");
 const scan = @import("scan.zig");
 const authority_of = @import("authority.zig");
-const head_of = @import("head.zig");
+const head_of = @import("request_parser.zig");
 const list_limits = @import("list_limits.zig");
 
 pub const Field = head_of.Field;
@@ -54,12 +54,12 @@ const absent = std.math.maxInt(u16);
 pub const Request = struct {
     head: Head = undefined,
     method: Method = .other,
-    /// Origin-form, or "*". answers/hit.zig removes its dot segments before any rule sees it.
+    /// Origin-form, or "*". proxy/hit.zig removes its dot segments before any rule sees it.
     target: []const u8 = "",
     authority: authority_of.Authority = .{},
-    /// Set by answers/client.zig, which also corrects the authority.
+    /// Set by proxy/client_identity.zig, which also corrects the authority.
     scheme: Scheme = .http,
-    /// Set by answers/hit.zig, when the host is known.
+    /// Set by proxy/hit.zig, when the host is known.
     is_object_api: bool = false,
     /// NC_LENGTH_UNKNOWN for chunked.
     content_length: u64 = 0,
@@ -69,7 +69,7 @@ pub const Request = struct {
     /// The client wants to speak WebSocket. Every other protocol is ignored, as RFC 9110 section 7.8 allows:
     /// over h2c it could ask the origin for what the site's rules forbid.
     is_upgrade: bool = false,
-    /// One of its cookies may mean a person. Set by answers/hit.zig, when its site is known.
+    /// One of its cookies may mean a person. Set by proxy/hit.zig, when its site is known.
     has_own_cookie: bool = false,
     first: [Known.count]u16 = @splat(absent),
     occurrences: [Known.count]u16 = @splat(0),

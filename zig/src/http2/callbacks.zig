@@ -4,9 +4,9 @@
 //! they submit, and `flush` of http2/session.zig sends.
 
 const nghttp2 = @import("nghttp2.zig");
-const ending = @import("../edge/ending.zig");
-const opening = @import("../edge/opening.zig");
-const streams = @import("../edge/streams.zig");
+const ending = @import("../downstream/teardown.zig");
+const opening = @import("../downstream/stream_input.zig");
+const streams = @import("../downstream/stream_output.zig");
 const Buffers = @import("../net/buffers.zig").Buffers;
 const Session = @import("session.zig").Session;
 

@@ -4,7 +4,7 @@
 //! library's header.
 
 const std = @import("std");
-const Pair = @import("../http/fields.zig").Pair;
+const Pair = @import("../http/header_list.zig").Pair;
 
 pub const Session = opaque {};
 pub const Callbacks = opaque {};
@@ -125,7 +125,7 @@ pub fn makeOptions() ?*Option {
     const option = made.?;
     // A stream's window opens when Python has taken its bytes.
     nghttp2_option_set_no_auto_window_update(option, 1);
-    // More than one receive can bring: who floods is told so (http2/patience.zig), instead of being cut off here.
+    // More than one receive can bring: who floods is told so (http2/flood_limit.zig), instead of being cut off here.
     nghttp2_option_set_max_outbound_ack(option, acknowledgements_max);
     // Closed streams are only kept for the priorities of RFC 7540, which nobody uses any more.
     nghttp2_option_set_no_closed_streams(option, 1);

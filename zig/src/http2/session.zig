@@ -1,26 +1,26 @@
 //! HTTP/2 on one connection: libnghttp2 between its bytes and the engine's streams.
 //!
 //! Owns: the library's session, what the connection waits for. Never: requests and answers
-//! (edge/opening.zig, edge/streams.zig), TLS, the order in which streams are sent (the library follows RFC 9218).
+//! (downstream/stream_input.zig, downstream/stream_output.zig), TLS, the order in which streams are sent (the library follows RFC 9218).
 //!
 //! Callbacks come while the library reads or writes, and it must not be called for either from inside of them. So they
-//! only submit, and everything leaves in `flush` at the end of the turn. See edge/session.zig for what a stream is.
+//! only submit, and everything leaves in `flush` at the end of the turn. See downstream/session.zig for what a stream is.
 
 const sys = @import("../sys.zig");
-const types = @import("../bridge/types.zig");
+const types = @import("../shared/abi_types.zig");
 const callbacks = @import("callbacks.zig");
 const nghttp2 = @import("nghttp2.zig");
-const ending = @import("../edge/ending.zig");
-const opening = @import("../edge/opening.zig");
-const output = @import("../edge/output.zig");
-const pace = @import("../edge/pace.zig");
-const edge = @import("../edge/session.zig");
-const HeadText = @import("../http/fields.zig").HeadText;
-const Pair = @import("../http/fields.zig").Pair;
-const Patience = @import("patience.zig").Patience;
-const SessionMemory = @import("../net/blocks.zig").SessionMemory;
-const Worker = @import("../edge/worker.zig").Worker;
-const Socket = @import("../edge/socket.zig").Socket;
+const ending = @import("../downstream/teardown.zig");
+const opening = @import("../downstream/stream_input.zig");
+const output = @import("../downstream/output.zig");
+const pace = @import("../downstream/min_data_rate.zig");
+const edge = @import("../downstream/session.zig");
+const HeadText = @import("../http/header_list.zig").HeadText;
+const Pair = @import("../http/header_list.zig").Pair;
+const Patience = @import("flood_limit.zig").Patience;
+const SessionMemory = @import("../net/small_allocator.zig").SessionMemory;
+const Worker = @import("../downstream/worker.zig").Worker;
+const Socket = @import("../downstream/socket.zig").Socket;
 const Stream = edge.Stream;
 const Parent = edge.Parent;
 

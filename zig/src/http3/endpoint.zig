@@ -9,16 +9,16 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../bridge/types.zig");
+const types = @import("../shared/abi_types.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const datagrams = @import("datagrams.zig");
-const identities = @import("identities.zig");
-const chunks = @import("chunks.zig");
-const kernel = @import("kernel.zig");
+const identities = @import("certificates.zig");
+const chunks = @import("send_buffer.zig");
+const kernel = @import("syscalls.zig");
 const Timers = @import("timers.zig").Timers;
 const Session = @import("session.zig").Session;
-const HeadText = @import("../http/fields.zig").HeadText;
-const Worker = @import("../edge/worker.zig").Worker;
+const HeadText = @import("../http/header_list.zig").HeadText;
+const Worker = @import("../downstream/worker.zig").Worker;
 const Id = ngtcp2.Id;
 
 const memory = std.heap.c_allocator;

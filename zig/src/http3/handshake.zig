@@ -7,8 +7,8 @@
 
 const ngtcp2 = @import("ngtcp2.zig");
 const gnutls = @import("gnutls.zig");
-const identities = @import("identities.zig");
-const replays = @import("replays.zig");
+const identities = @import("certificates.zig");
+const replays = @import("anti_replay.zig");
 const requests = @import("requests.zig");
 const session_of = @import("session.zig");
 const Session = session_of.Session;

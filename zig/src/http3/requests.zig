@@ -1,24 +1,24 @@
 //! Requests of a QUIC session: HTTP/3 (RFC 9114) between libnghttp3 and the engine's streams.
 //!
 //! Owns: libnghttp3's callbacks, and for each request a record of what is under way on both sides. Never: what a
-//! request means or how it is answered; edge/opening.zig gives it to the same code as HTTP/1.1's, and answers.zig sends
+//! request means or how it is answered; downstream/stream_input.zig gives it to the same code as HTTP/1.1's, and responses.zig sends
 //! what comes of it.
 //!
 //! Bytes of answers are copied once, because they must lie still until they are acknowledged, which may be long after
 //! the object in the slab has gone. Bytes of requests extend the window of their stream when somebody has taken them.
 
 const std = @import("std");
-const opening = @import("../edge/opening.zig");
-const ending = @import("../edge/ending.zig");
+const opening = @import("../downstream/stream_input.zig");
+const ending = @import("../downstream/teardown.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
-const chunks = @import("chunks.zig");
-const early = @import("early.zig");
-const Lines = @import("lines.zig").Lines;
+const chunks = @import("send_buffer.zig");
+const early = @import("early_data.zig");
+const Lines = @import("header_count.zig").Lines;
 const session_of = @import("session.zig");
-const HeadText = @import("../http/fields.zig").HeadText;
+const HeadText = @import("../http/header_list.zig").HeadText;
 const Session = session_of.Session;
-const Stream = @import("../edge/session.zig").Stream;
+const Stream = @import("../downstream/session.zig").Stream;
 
 const memory = std.heap.c_allocator;
 const Any = ?*anyopaque;

@@ -7,23 +7,23 @@
 //! its session, because an error that ends the process would take the cache, the store and the admin server along.
 
 const std = @import("std");
-const types = @import("../bridge/types.zig");
-const edge = @import("../edge/session.zig");
+const types = @import("../shared/abi_types.zig");
+const edge = @import("../downstream/session.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
 const gnutls = @import("gnutls.zig");
 const datagrams = @import("datagrams.zig");
-const identities = @import("identities.zig");
-const answers = @import("answers.zig");
+const identities = @import("certificates.zig");
+const answers = @import("responses.zig");
 const requests = @import("requests.zig");
 const handshake = @import("handshake.zig");
-const kernel = @import("kernel.zig");
-const Patience = @import("../http2/patience.zig").Patience;
+const kernel = @import("syscalls.zig");
+const Patience = @import("../http2/flood_limit.zig").Patience;
 const timers_of = @import("timers.zig");
 const Endpoint = @import("endpoint.zig").Endpoint;
-const SessionMemory = @import("../net/blocks.zig").SessionMemory;
+const SessionMemory = @import("../net/small_allocator.zig").SessionMemory;
 const Usage = @import("../net/usage.zig").Usage;
-const run_of = @import("run.zig");
+const run_of = @import("packet_batch.zig");
 const Id = ngtcp2.Id;
 
 const memory = std.heap.c_allocator;

@@ -20,10 +20,10 @@ pub const Link = struct {
     awaited: Awaited = .nothing,
     /// Steady milliseconds; 0: none.
     deadline_ms: u64 = 0,
-    /// See edge/pace.zig.
+    /// See downstream/min_data_rate.zig.
     window_ms: u64 = 0,
     window_start: u64 = 0,
-    /// Since when its answer waits for the client, and what had moved by then. See engine/holding.zig.
+    /// Since when its answer waits for the client, and what had moved by then. See engine/pin_limit.zig.
     waits_since_ms: u64 = 0,
     waits_from: u64 = 0,
 

@@ -4,14 +4,14 @@
 //! Everything that says "locked" is called under the slab's lock.
 
 const std = @import("std");
-const changes = @import("changes.zig");
-const size_class = @import("../arena/size_class.zig");
+const changes = @import("change_feed.zig");
+const size_class = @import("../size_class.zig");
 const pages_module = @import("../arena/pages.zig");
-const object_module = @import("object.zig");
+const object_module = @import("../arena/object.zig");
 const purge = @import("purge.zig");
-const quarantine = @import("../arena/quarantine.zig");
-const seal = @import("seal.zig");
-const space = @import("../arena/space.zig");
+const quarantine = @import("maintenance/quarantine.zig");
+const seal = @import("checksum.zig");
+const space = @import("maintenance/reclaim.zig");
 const stats = @import("stats.zig");
 const Index = @import("index.zig").Index;
 const Slab = @import("slab.zig").Slab;

@@ -1,7 +1,7 @@
 //! Epochs: when a slot that left the index may be used again.
 //!
 //! Owns: the global epoch, one cache line for each registered reader, and the guest counters of threads
-//! that are no registered readers. Never: what is retired (see arena/space.zig).
+//! that are no registered readers. Never: what is retired (see slab/maintenance/reclaim.zig).
 //!
 //! Rule: what was unlinked while the global epoch was r may be reused once it is r + 2.
 //! Why that holds: a reader announces the epoch it saw (seq_cst store), then loads index words (seq_cst).

@@ -8,13 +8,13 @@
 //! unknown length grows by extents; when it ends, a small or wasteful one is copied to a slot that fits.
 
 const std = @import("std");
-const size_class = @import("../arena/size_class.zig");
-const object_module = @import("object.zig");
-const space = @import("../arena/space.zig");
-const bodies = @import("bodies.zig");
+const size_class = @import("../size_class.zig");
+const object_module = @import("../arena/object.zig");
+const space = @import("maintenance/reclaim.zig");
+const bodies = @import("body_io.zig");
 const catalog = @import("catalog.zig");
 const crc32c = @import("../crc32c.zig");
-const seal = @import("seal.zig");
+const seal = @import("checksum.zig");
 const Slab = @import("slab.zig").Slab;
 const Object = object_module.Object;
 const Extent = object_module.Extent;

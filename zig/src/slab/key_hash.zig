@@ -7,7 +7,7 @@
 //! another schema of the file.
 
 const std = @import("std");
-const Hash = @import("object.zig").Hash;
+const Hash = @import("../arena/object.zig").Hash;
 
 const State = struct {
     v0: u64,

@@ -15,11 +15,11 @@ const std = @import("std");
 const Atomic = std.atomic.Value;
 const memory = @import("../memory.zig");
 const catalog = @import("catalog.zig");
-const object_module = @import("object.zig");
+const object_module = @import("../arena/object.zig");
 const pages_module = @import("../arena/pages.zig");
-const seal = @import("seal.zig");
-const size_class = @import("../arena/size_class.zig");
-const space = @import("../arena/space.zig");
+const seal = @import("checksum.zig");
+const size_class = @import("../size_class.zig");
+const space = @import("maintenance/reclaim.zig");
 const Slab = @import("slab.zig").Slab;
 const Object = object_module.Object;
 

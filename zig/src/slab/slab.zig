@@ -2,7 +2,7 @@
 //!
 //! Owns: the parts (arena, pages, index, epochs, eviction queues, counters) and the one lock of the write
 //! side. Reads (find, touch, pin, unpin, chunkAt, objectOf) take no lock and may run on any thread; fills,
-//! deletes and evictions (fill.zig, catalog.zig, space.zig) hold the lock for short steps.
+//! deletes and evictions (fill.zig, catalog.zig, reclaim.zig) hold the lock for short steps.
 //! Never: parses, formats or interprets what an object means.
 //!
 //! Invariants: a slot is reused only when it left the index, two epochs have passed and its pins are 0;
@@ -12,26 +12,26 @@ const std = @import("std");
 const Atomic = std.atomic.Value;
 const Mutex = @import("../threads.zig").Mutex;
 const memory = @import("../memory.zig");
-const size_class = @import("../arena/size_class.zig");
+const size_class = @import("../size_class.zig");
 const arena_module = @import("../arena/arena.zig");
-const attach = @import("../arena/attach.zig");
-const changes = @import("changes.zig");
+const attach = @import("maintenance/recovery_scan.zig");
+const changes = @import("change_feed.zig");
 const crc32c = @import("../crc32c.zig");
 const journal = @import("../arena/journal.zig");
-const keeper = @import("../arena/keeper.zig");
+const keeper = @import("maintenance/thread.zig");
 const key_hash = @import("key_hash.zig");
 const lookups = @import("lookups.zig");
 const superblock = @import("../arena/superblock.zig");
-const page_move = @import("../arena/page_move.zig");
+const page_move = @import("maintenance/page_rebalance.zig");
 const pages_module = @import("../arena/pages.zig");
-const object_module = @import("object.zig");
+const object_module = @import("../arena/object.zig");
 const index_module = @import("index.zig");
 const epoch = @import("epoch.zig");
-const eviction = @import("../eviction/eviction.zig");
+const eviction = @import("maintenance/eviction.zig");
 const purge = @import("purge.zig");
-const relocation = @import("../arena/relocation.zig");
+const relocation = @import("maintenance/relocation.zig");
 const stats = @import("stats.zig");
-const space = @import("../arena/space.zig");
+const space = @import("maintenance/reclaim.zig");
 
 pub const Hash = object_module.Hash;
 pub const Object = object_module.Object;

@@ -4,15 +4,15 @@
 //! as an epoch guest, so a stale one is refused even while its slot is being reused.
 
 const std = @import("std");
-const bodies = @import("bodies.zig");
+const bodies = @import("body_io.zig");
 const catalog = @import("catalog.zig");
 const crc32c = @import("../crc32c.zig");
 const fill_module = @import("fill.zig");
-const object_module = @import("object.zig");
-const quarantine = @import("../arena/quarantine.zig");
-const size_class = @import("../arena/size_class.zig");
+const object_module = @import("../arena/object.zig");
+const quarantine = @import("maintenance/quarantine.zig");
+const size_class = @import("../size_class.zig");
 const slab_module = @import("slab.zig");
-const space = @import("../arena/space.zig");
+const space = @import("maintenance/reclaim.zig");
 const stats = @import("stats.zig");
 const sys = @import("../sys.zig");
 const Slab = slab_module.Slab;

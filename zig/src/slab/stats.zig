@@ -4,9 +4,9 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const size_class = @import("../arena/size_class.zig");
+const size_class = @import("../size_class.zig");
 const Slab = @import("slab.zig").Slab;
-const Object = @import("object.zig").Object;
+const Object = @import("../arena/object.zig").Object;
 
 pub const Counter = struct {
     value: Atomic(u64) = .init(0),

@@ -5,11 +5,11 @@
 //! that is in force may be looked at.
 
 const std = @import("std");
-const library = @import("library.zig");
+const library = @import("openssl.zig");
 const scan = @import("../http/scan.zig");
 const Channel = @import("channel.zig").Channel;
 const Choice = @import("credentials.zig").Choice;
-const Clients = @import("clients.zig").Clients;
+const Clients = @import("client_auth.zig").Clients;
 const TicketKey = @import("credentials.zig").TicketKey;
 
 const protocol_challenge = "acme-tls/1";

@@ -9,9 +9,9 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../bridge/types.zig");
+const types = @import("../shared/abi_types.zig");
 const callbacks = @import("callbacks.zig");
-const library = @import("library.zig");
+const library = @import("openssl.zig");
 const credentials_of = @import("credentials.zig");
 const Descriptor = @import("../net/descriptor.zig").Descriptor;
 const Received = sys.Received;
@@ -36,7 +36,7 @@ pub const Desk = struct {
     stats: *types.Stats,
     /// In force for this turn.
     credentials: *const credentials_of.Table = undefined,
-    /// Their generation; see bridge/published.zig.
+    /// Their generation; see shared/rcu.zig.
     credentials_seen: std.atomic.Value(u64) = .init(0),
     /// Of this turn.
     hello_count: u32 = 0,

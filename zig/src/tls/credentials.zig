@@ -1,6 +1,6 @@
 //! With which certificate the engine answers which name, and the keys of its session tickets.
 //!
-//! Owns: one immutable table (see bridge/published.zig for how a new one takes its place), OpenSSL's contexts made of
+//! Owns: one immutable table (see shared/rcu.zig for how a new one takes its place), OpenSSL's contexts made of
 //! it, and the choice by name: the exact one, then `*.parent`, then the first certificate. Never: files, renewal,
 //! validity in time: Python reads and checks certificates before they come here.
 //!
@@ -9,10 +9,10 @@
 //! other is made by the thread whose client first asks for it: the one thing in a table that changes, once.
 
 const std = @import("std");
-const library = @import("library.zig");
+const library = @import("openssl.zig");
 const callbacks = @import("callbacks.zig");
-const Clients = @import("clients.zig").Clients;
-const Reader = @import("../bridge/packed.zig").Reader;
+const Clients = @import("client_auth.zig").Clients;
+const Reader = @import("../shared/packed_reader.zig").Reader;
 
 /// What Python writes: version, ticket keys, what clients have to show and by whose word, then certificates and
 /// challenges, each a list behind its count.

@@ -1,0 +1,172 @@
+//! How sockets, streams and exchanges end, and what each gives back.
+//!
+//! Owns: every way back into the tables, and the last seconds of a socket. Never: the reason. A record that has ended
+//! stays readable, and says that it is not open: whoever may have ended one asks before he goes on.
+
+const sys = @import("../sys.zig");
+const types = @import("../shared/abi_types.zig");
+const account = @import("../proxy/accounting.zig");
+const events = @import("../proxy/events.zig");
+const Exchange = @import("../proxy/exchange.zig").Exchange;
+const Link = @import("../net/link.zig").Link;
+const Socket = @import("socket.zig").Socket;
+const Stream = @import("session.zig").Stream;
+const Worker = @import("worker.zig").Worker;
+
+/// How long a client that was answered may be silent, and how long it may go on talking.
+const linger_silence_ms = 2_000;
+const linger_total_ms = 30_000;
+
+/// The engine gives up whatever has this link.
+pub fn close(worker: *Worker, link: *Link) void {
+    if (Socket.of(link)) |socket| return closeSocket(worker, socket);
+    abandonStream(worker, Stream.of(link).?);
+}
+
+// ---------------------------------------------------------------- exchanges
+
+/// `status`: of the request's last event.
+fn releaseExchange(worker: *Worker, exchange: *Exchange, status: i16) void {
+    worker.followers.remove(exchange);
+    releaseTunnel(worker, exchange);
+    events.endRequest(&worker.turn, exchange, status);
+    exchange.source.release(worker.turn.slab);
+    worker.exchanges.give(exchange);
+}
+
+/// The last step of every tunnel, however it ended.
+fn releaseTunnel(worker: *Worker, exchange: *Exchange) void {
+    const pipe = exchange.tunnel orelse return;
+    for (&pipe.flows) |*flow| flow.pending.deinit();
+    _ = sys.close(pipe.origin_fd);
+    account.recordEnd(&worker.turn, exchange, pipe.sent -| pipe.head_bytes);
+    sys.free(pipe);
+    events.endRequest(&worker.turn, exchange, 0);
+}
+
+// ---------------------------------------------------------------- sockets
+
+/// No more requests of HTTP/1.1 come by this socket.
+pub fn dropExchange(worker: *Worker, socket: *Socket) void {
+    releaseExchange(worker, socket.exchange orelse return, -1);
+    socket.exchange = null;
+}
+
+/// Close a connection; the client still gets what the kernel has accepted.
+///
+/// After close() the kernel would keep that data where the buffer budget can neither measure nor free it. So a socket
+/// with a long send queue stays in the phase `closing` until the queue is sent.
+pub fn closeSocket(worker: *Worker, socket: *Socket) void {
+    if (isTruncating(socket)) return resetSocket(worker, socket);
+    releaseContents(worker, socket);
+    if (worker.turn.is_draining or !hasLongSendQueue(socket)) return releaseSocket(worker, socket);
+    socket.phase = .closing;
+    _ = sys.shutdown(socket.descriptor.fd, sys.SHUT_WR);
+    // Edge-triggered, because a socket that both ends have shut down reports EPOLLHUP until it is closed.
+    socket.watch(worker.epoll, sys.EPOLLET);
+    const timeout_ms = worker.options.send_timeout_ms;
+    socket.link = .{
+        .carrier = .socket,
+        .deadline_ms = worker.turn.now_ms + timeout_ms,
+        .window_ms = timeout_ms,
+        .window_start = socket.descriptor.moved(),
+    };
+}
+
+/// Close a connection with a reset, which also frees its kernel buffers.
+pub fn resetSocket(worker: *Worker, socket: *Socket) void {
+    releaseContents(worker, socket);
+    sys.dropOnClose(socket.descriptor.fd);
+    releaseSocket(worker, socket);
+}
+
+/// Release a socket in the phase `closing` if its send queue has been sent or dropped.
+pub fn releaseIfSent(worker: *Worker, socket: *Socket) void {
+    if (!hasLongSendQueue(socket)) releaseSocket(worker, socket);
+}
+
+fn hasLongSendQueue(socket: *const Socket) bool {
+    const descriptor = &socket.descriptor;
+    return descriptor.handed_to_kernel > sys.orphan_bytes_max and sys.hasLongSendQueue(descriptor.fd);
+}
+
+/// Whether an orderly close would pass a partial body off as complete (RFC 9112 sections 8 and 9.8).
+fn isTruncating(socket: *const Socket) bool {
+    return (socket.exchange orelse return false).isSendingUntilClose();
+}
+
+fn releaseContents(worker: *Worker, socket: *Socket) void {
+    if (socket.session) |session| session.operations.destroy.?(session);
+    if (socket.tls) |channel| if (isTruncating(socket)) {
+        channel.is_failed = true; // Suppresses close_notify.
+    };
+    dropExchange(worker, socket);
+    socket.link.pending.deinit();
+    if (socket.tls) |channel| channel.destroy();
+    socket.tls = null;
+    worker.buffers.clear(&socket.link.input);
+}
+
+/// Close the descriptor and free the record of a socket that carries nothing any more.
+pub fn releaseSocket(worker: *Worker, socket: *Socket) void {
+    _ = sys.close(socket.descriptor.fd);
+    _ = worker.turn.shared.connection_count.fetchSub(1, .monotonic);
+    types.bump(&worker.turn.stats.connections_open, @as(u64, 0) -% 1);
+    worker.sockets.give(socket);
+}
+
+/// Shuts our side and reads on for a while: a reset on unread input would take the answer away.
+pub fn linger(worker: *Worker, socket: *Socket) void {
+    dropExchange(worker, socket);
+    socket.phase = .lingering;
+    if (socket.tls) |channel| channel.end();
+    _ = sys.shutdown(socket.descriptor.fd, sys.SHUT_WR);
+    if (socket.inflow == .ended) return closeSocket(worker, socket);
+    worker.buffers.clear(&socket.link.input);
+    socket.link.window_ms = worker.turn.now_ms + linger_total_ms;
+    discard(worker, socket);
+    if (socket.isOpen()) socket.watch(worker.epoll, sys.EPOLLIN);
+}
+
+/// Reads and drops input after the last answer, within bounds of time: who sends a large body and only then
+/// reads would lose the answer to a reset.
+pub fn discard(worker: *Worker, socket: *Socket) void {
+    socket.link.deadline_ms = @min(worker.turn.now_ms + linger_silence_ms, socket.link.window_ms);
+    const result = sys.receive(socket.descriptor.fd, worker.inbox);
+    if (result < 0 and sys.errno() == sys.errno_again) return;
+    if (result <= 0) closeSocket(worker, socket);
+}
+
+// ---------------------------------------------------------------- streams
+
+/// Its session has the last byte of the answer.
+pub fn finishStream(worker: *Worker, stream: *Stream) void {
+    const exchange = stream.exchange;
+    if (exchange.isAnswering() and exchange.tunnel == null) account.recordEnd(&worker.turn, exchange, exchange.source.sent);
+    releaseStream(worker, stream, 0);
+}
+
+/// Its session knows that it is over: the client has reset it, the session ends, or the answer has broken off.
+pub fn leaveStream(stream: *Stream) void {
+    releaseStream(stream.parent.?.worker, stream, -1);
+}
+
+/// The engine gives the request up, and tells its session.
+pub fn abandonStream(worker: *Worker, stream: *Stream) void {
+    const parent = stream.parent.?;
+    parent.operations.reset(parent, stream, .internal);
+    releaseStream(worker, stream, -1);
+}
+
+fn releaseStream(worker: *Worker, stream: *Stream, status: i16) void {
+    const parent = stream.parent.?;
+    releaseExchange(worker, stream.exchange, status);
+    stream.link.pending.deinit();
+    worker.buffers.clear(&stream.link.input);
+    worker.wide_count -= @intFromBool(stream.is_wide);
+    if (stream.next) |next| next.previous = stream.previous;
+    if (stream.previous) |previous| previous.next = stream.next else parent.streams = stream.next;
+    parent.stream_count -= 1;
+    worker.stream_count -= 1;
+    worker.streams.give(stream);
+}

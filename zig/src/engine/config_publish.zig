@@ -1,0 +1,80 @@
+//! What Python tells all threads at once: its sites, and the certificates for their names.
+//!
+//! Owns: publishing such a table, and freeing the one before when no thread looks at it any more. Never: their
+//! contents (rules/sites.zig, tls/credentials.zig).
+
+const std = @import("std");
+const sys = @import("../sys.zig");
+const datagrams = @import("../http3/datagrams.zig");
+const sites_of = @import("../rules/sites.zig");
+const credentials_of = @import("../tls/credentials.zig");
+const Endpoint = @import("../http3/endpoint.zig").Endpoint;
+const Thread = @import("thread.zig").Thread;
+const Engine = @import("core.zig").Engine;
+
+pub fn setSites(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory }!void {
+    engine.sites.publish(try sites_of.Table.create(bytes));
+    wakeAll(engine);
+    _ = areSitesSettled(engine);
+}
+
+/// Also frees the tables that no thread looks at any more.
+pub fn areSitesSettled(engine: *Engine) bool {
+    return release(engine, &engine.sites, sitesSeenBy);
+}
+
+/// For handshakes from now on.
+pub fn setCredentials(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory }!void {
+    const former = engine.credentials.current.load(.monotonic);
+    engine.credentials.publish(try credentials_of.Table.create(bytes, former));
+    if (bytes.len > 0) openHttp3(engine);
+    wakeAll(engine);
+    _ = release(engine, &engine.credentials, credentialsSeenBy);
+}
+
+/// A socket for each thread, on the UDP port of the same number as its listener. By Python's thread, once there is a
+/// certificate. Where another program has the port there is no HTTP/3, and clients are not told of any.
+fn openHttp3(engine: *Engine) void {
+    const memory = std.heap.c_allocator;
+    const threads = engine.threads;
+    if (engine.life == .stopped or threads[0].quic.load(.monotonic) != null) return;
+    var address = datagrams.addressOf(threads[0].acceptor.doors.first) orelse return;
+    const made = memory.alloc(?*Endpoint, threads.len) catch return;
+    defer memory.free(made);
+    @memset(made, null);
+    for (threads, made) |thread, *place| {
+        const fd = datagrams.open(&address);
+        if (fd < 0) break;
+        place.* = Endpoint.create(&thread.worker, fd, @intCast(threads.len)) catch {
+            _ = sys.close(fd);
+            break;
+        };
+    }
+    const is_whole = made[made.len - 1] != null and datagrams.steer(made[0].?.fd, @intCast(threads.len));
+    for (threads, made) |thread, one| {
+        const endpoint = one orelse continue;
+        if (is_whole) thread.quic.store(endpoint, .release) else endpoint.destroy();
+    }
+}
+
+fn wakeAll(engine: *Engine) void {
+    for (engine.threads) |thread| thread.commands.wake();
+}
+
+fn release(engine: *Engine, tables: anytype, comptime seenBy: fn (*const Thread) u64) bool {
+    const newest = tables.generation.load(.monotonic);
+    var seen = newest;
+    if (engine.life == .running) for (engine.threads) |thread| {
+        seen = @min(seen, seenBy(thread));
+    };
+    tables.release(seen);
+    return seen == newest;
+}
+
+fn sitesSeenBy(thread: *const Thread) u64 {
+    return thread.worker.turn.sites_seen.load(.acquire);
+}
+
+fn credentialsSeenBy(thread: *const Thread) u64 {
+    return thread.worker.tls.credentials_seen.load(.acquire);
+}

@@ -1,0 +1,108 @@
+//! What is told of a request: counters and an access record at the end of its answer, its texts at its begin.
+//!
+//! Owns: what goes into them. Never: the rings in which they wait for Python (shared/queue.zig, shared/access_log_ring.zig).
+
+const std = @import("std");
+const scan = @import("../http/scan.zig");
+const types = @import("../shared/abi_types.zig");
+const Request = @import("../http/request.zig").Request;
+const Turn = @import("loop_context.zig").Turn;
+const Account = @import("loop_context.zig").Account;
+const Exchange = @import("exchange.zig").Exchange;
+
+const selecting_bytes_max = 512;
+/// By which most answers are chosen, so that a request can be explained as it came. None names a person.
+const selecting_names = [_][]const u8{ "accept", "accept-encoding", "accept-language", "x-requested-with" };
+
+/// The answers of the batch have left.
+pub fn recordBatch(turn: *Turn) void {
+    if (turn.batch_count == 0) return;
+    turn.readSteadyClock();
+    for (turn.batch[0..turn.batch_count]) |*entry| record(turn, entry);
+    turn.batch_count = 0;
+}
+
+/// An answer that has outlived its batch is over.
+pub fn recordEnd(turn: *Turn, exchange: *Exchange, body_bytes: u64) void {
+    exchange.account.access.body_bytes = body_bytes;
+    exchange.account.row = exchange.takeRow();
+    turn.readSteadyClock();
+    record(turn, &exchange.account);
+}
+
+fn record(turn: *Turn, account: *Account) void {
+    const stats = &turn.stats;
+    const access = &account.access;
+    const duration_us = turn.now_us -| account.started_us;
+    access.duration_us = std.math.cast(u32, duration_us) orelse std.math.maxInt(u32);
+    access.time_us = turn.wallUs();
+    types.bump(&stats.outcomes[access.outcome], 1);
+    types.bump(&stats.status_class[access.status / 100], 1);
+    turn.site_rows[account.row].count(access, account.timed_as != .nothing);
+    const bucket = @min(64 - @as(usize, @clz(duration_us)), types.duration_buckets - 1);
+    switch (account.timed_as) {
+        .hit => {
+            types.bump(&stats.hit_duration[bucket], 1);
+            types.bump(&stats.hit_duration_sum_us, duration_us);
+        },
+        .other => {
+            types.bump(&stats.other_duration[bucket], 1);
+            types.bump(&stats.other_duration_sum_us, duration_us);
+        },
+        .nothing => {},
+    }
+    if (turn.access_ring.slots.len == 0) return;
+    if (turn.access_ring.push(access)) {
+        types.bump(&stats.access_recorded, 1);
+    } else types.bump(&stats.access_dropped, 1);
+}
+
+/// Writes what the access log will want to know, if it wants this request; gives its serial.
+pub fn noteTexts(turn: *Turn, exchange: *const Exchange, request: *const Request) u64 {
+    const every = turn.sites.text_every;
+    if (every == 0 or turn.text_ring.bytes.len == 0) return types.serial_unlogged;
+    if (turn.text_countdown > 0) {
+        turn.text_countdown -= 1;
+        return types.serial_unlogged;
+    }
+    turn.text_countdown = every - 1;
+    turn.serial += 1;
+    const serial = @as(u64, turn.number) << 56 | turn.serial;
+    const protocol = exchange.peer.protocol;
+    var selecting: [selecting_bytes_max]u8 = undefined;
+    const is_written = turn.text_ring.push(&.{
+        .serial = serial,
+        .received_us = turn.wallUs(),
+        .minor_version = if (protocol == .http1) request.head.minor_version else @backingInt(protocol),
+        .client_family = exchange.client.address.family,
+        .client_address = exchange.client.address.bytes,
+    }, &.{
+        .method = request.head.method,
+        .target = request.target,
+        .authority = request.authority.slice(),
+        .referer = if (request.has(.referer)) request.value(.referer) else "",
+        .agent = if (request.has(.user_agent)) request.value(.user_agent) else "",
+        .selecting = writeSelecting(request, &selecting),
+    });
+    if (is_written) return serial;
+    types.bump(&turn.stats.text_dropped, 1);
+    return types.serial_unlogged;
+}
+
+/// Whole lines, as far as they fit; of credentials only that there were some.
+fn writeSelecting(request: *const Request, out: []u8) []const u8 {
+    const credentials: []const u8 = if (request.has(.authorization)) "authorization:hidden\n" else "";
+    @memcpy(out[0..credentials.len], credentials);
+    var at = credentials.len;
+    const bytes = request.head.bytes;
+    for (request.head.fields) |field| for (selecting_names) |name| {
+        if (!scan.equalsIgnoringCase(field.name(bytes), name)) continue;
+        const value = field.value(bytes);
+        if (out.len - at < name.len + value.len + 2) continue;
+        for ([_][]const u8{ name, ":", value, "\n" }) |part| {
+            @memcpy(out[at..][0..part.len], part);
+            at += part.len;
+        }
+    };
+    return out[0..at];
+}

@@ -1,0 +1,418 @@
+//! Where the body of an answer comes from: an object of the slab, or chunks that Python queued.
+//!
+//! Owns: the position in the body, the framing (plain or chunked) and the pin of a body in flight.
+//! Never: sockets. It only names the next bytes and is told how many the kernel took. Bytes of an object
+//! are sent by copying calls (sendmsg), never by sendfile: queued page references would be read after
+//! the slot has a new owner. Only bytes that are in memory are named; the others are asked for, and waited for
+//! as those of a fill are.
+
+const std = @import("std");
+const sys = @import("../sys.zig");
+const types = @import("../shared/abi_types.zig");
+const slab_of = @import("../slab/slab.zig");
+const bodies = @import("../slab/body_io.zig");
+const quarantine = @import("../slab/maintenance/quarantine.zig");
+const eviction = @import("../slab/maintenance/eviction.zig");
+const Command = @import("../shared/command.zig").Command;
+const Passage = @import("../disk/direct_io.zig").Passage;
+const ReadAhead = @import("read_ahead.zig").ReadAhead;
+const Span = @import("../disk/residency_bitmap.zig").Span;
+const Slab = slab_of.Slab;
+const Object = slab_of.Object;
+
+pub const Kind = enum(u8) { none, object, stream };
+pub const State = enum { more, starved, finished, failed };
+
+/// Vectors of one sendmsg; extents of 1 MiB make 16 of them already long.
+pub const vector_count_max = 32;
+
+pub const Vectors = struct {
+    items: [vector_count_max]sys.Vector = undefined,
+    count: usize = 0,
+    bytes: usize = 0,
+
+    pub fn isFull(self: *const Vectors) bool {
+        return self.count == vector_count_max;
+    }
+
+    pub fn add(self: *Vectors, part: []const u8) void {
+        if (part.len == 0) return;
+        self.items[self.count] = .{ .base = part.ptr, .length = part.len };
+        self.count += 1;
+        self.bytes += part.len;
+    }
+};
+
+pub const Source = struct {
+    kind: Kind = .none,
+    is_chunked: bool = false,
+    is_pinned: bool = false,
+    /// The last bytes are named; nothing follows but what is in `frame`.
+    is_ended: bool = false,
+    has_run: bool = false,
+    frame: [24]u8 = undefined,
+    frame_at: u8 = 0,
+    frame_end: u8 = 0,
+    /// Body bytes handed to the kernel.
+    sent: u64 = 0,
+
+    object: ?*Object = null,
+    handle: u64 = 0,
+    position: u64 = 0,
+    /// Body bytes before this offset may go without a new chunk header.
+    run_end: u64 = 0,
+    /// One past the last byte to send; length_unknown while a fill has no promised length.
+    end: u64 = 0,
+
+    first: ?*Command = null,
+    last: ?*Command = null,
+    /// Stream: bytes queued in all, and the length promised in the head.
+    queued: u64 = 0,
+    promised: u64 = types.length_unknown,
+    unsent: u64 = 0,
+    since_writable: u64 = 0,
+    is_finished: bool = false,
+    /// Stream: `handle` names a fill whose next bytes are due, from `position` on.
+    is_waiting: bool = false,
+    read_ahead: ReadAhead = .{},
+    /// The granule that has to come from the disk before more can be named; none: an empty mask. With a passage
+    /// `page` is its job.
+    awaited: Span = .{ .page = 0, .mask = 0 },
+    /// The rest of the answer comes by this instead. An answer tries that once.
+    passage: ?*Passage = null,
+    has_tried_passage: bool = false,
+
+    pub fn frameRest(self: *const Source) []const u8 {
+        return self.frame[self.frame_at..self.frame_end];
+    }
+
+    fn setFrame(self: *Source, parts: []const []const u8) void {
+        self.frame_at = 0;
+        self.frame_end = 0;
+        for (parts) |part| {
+            @memcpy(self.frame[self.frame_end..][0..part.len], part);
+            self.frame_end += @intCast(part.len);
+        }
+    }
+
+    /// Names the next bytes of the body, at most about `budget`, without taking them.
+    pub fn gather(self: *Source, slab: *Slab, vectors: *Vectors, budget: usize) State {
+        self.awaited.mask = 0;
+        if (self.read_ahead.isDue()) self.askAhead(slab);
+        return switch (self.kind) {
+            .none => .finished,
+            .object => self.gatherObject(slab, vectors, budget),
+            .stream => self.gatherStream(slab, vectors, budget),
+        };
+    }
+
+    fn gatherObject(self: *Source, slab: *Slab, vectors: *Vectors, budget: usize) State {
+        const object = self.object.?;
+        if (self.position == self.run_end and self.frameRest().len == 0 and !self.is_ended) {
+            switch (self.nextRun(object)) {
+                .more => {},
+                else => |state| return state,
+            }
+        }
+        vectors.add(self.frameRest());
+        var left = budget;
+        const state = self.gatherBody(slab, object, self.position, self.run_end, vectors, &left);
+        if (state != .finished) return state;
+        return if (self.is_ended and self.frameRest().len == 0) .finished else .more;
+    }
+
+    /// Names bytes of a body that are filled; finished: all from `first` up to `end`.
+    fn gatherBody(self: *Source, slab: *Slab, object: *Object, first: u64, end: u64, vectors: *Vectors, left: *usize) State {
+        if (first == end) return .finished;
+        if (object.isUnverified() or object.isDamaged()) switch (quarantine.judge(slab, object, 0)) {
+            .servable => {},
+            .refused => return .failed,
+            .in_doubt => {
+                bodies.ask(slab, object, 0, object.filled());
+                return self.wait(slab, object, bodies.findAbsent(slab, object, 0, object.filled()) orelse first);
+            },
+        };
+        const wanted = @min(end, first +| left.*);
+        if (self.passage) |passage| switch (passage.state.load(.seq_cst)) {
+            .reading => return .starved,
+            .ready => {
+                vectors.add(passage.buffer[first - passage.first .. wanted - passage.first]);
+                return .more;
+            },
+            .failed, .abandoned => self.leavePassage(slab),
+        };
+        const ready = bodies.findAbsent(slab, object, first, wanted) orelse wanted;
+        // What can be sent goes first: the client may not even take that.
+        if (ready == first and wanted != first and vectors.count == 0) return self.wait(slab, object, first);
+        var at = first;
+        while (at < ready and !vectors.isFull()) {
+            const chunk = slab.chunkAt(object, at);
+            const count: usize = @intCast(@min(chunk.len, ready - at));
+            if (count == 0) return .failed;
+            vectors.add(chunk[0..count]);
+            at += count;
+            left.* -= count;
+        }
+        bodies.noteUse(slab, object, first, at, self.read_ahead.isOpen());
+        return if (at == end) .finished else .more;
+    }
+
+    /// Nothing can be sent before this byte of the body has come from the disk.
+    fn wait(self: *Source, slab: *Slab, object: *Object, at: u64) State {
+        const residency = &slab.arena.residency;
+        const byte = slab.chunkAt(object, at)[0..1];
+        const granule = residency.spanOf(byte);
+        if (residency.isUnreadable(granule)) {
+            object.markDamaged();
+            return .failed;
+        }
+        if (self.mayTakePassage(object) and residency.isForgotten(granule)) {
+            self.has_tried_passage = true;
+            self.passage = bodies.askThrough(slab, object, at, @min(self.end, object.filled()));
+            if (self.passage) |passage| {
+                self.awaited.page = residency.jobOf(passage);
+                return .starved;
+            }
+        }
+        self.read_ahead.stall(residency.isWanted(granule), residency.bytes_max);
+        if (self.read_ahead.isDue()) self.askAhead(slab);
+        residency.ask(byte);
+        self.awaited = granule;
+        return .starved;
+    }
+
+    fn mayTakePassage(self: *const Source, object: *const Object) bool {
+        if (self.kind != .object or self.has_tried_passage or self.read_ahead.isOpen()) return false;
+        return object.state() == .live and !object.isUnverified();
+    }
+
+    fn leavePassage(self: *Source, slab: *Slab) void {
+        if (self.passage) |passage| slab.arena.residency.passages.leave(passage);
+        self.passage = null;
+    }
+
+    /// Asks for the next bytes of the answer, a window's worth of them.
+    fn askAhead(self: *Source, slab: *Slab) void {
+        var left: u64 = self.read_ahead.window_bytes;
+        self.read_ahead.left_bytes = self.read_ahead.window_bytes;
+        if (self.kind == .object) return bodies.ask(slab, self.object.?, self.position, @min(self.end, self.position + left));
+        var item = self.first;
+        while (item) |command| : (item = command.following) {
+            const count = @min(left, command.length - command.taken);
+            const first = command.offset + command.taken;
+            if (command.object) |object| bodies.ask(slab, object, first, first + count);
+            left -= count;
+            if (left == 0) return;
+        }
+        self.read_ahead.left_bytes -= @intCast(left);
+    }
+
+    /// Opens the next run of readable bytes, or finds that there is none yet, or none any more.
+    fn nextRun(self: *Source, object: *Object) State {
+        const state = object.state();
+        const filled = object.followable();
+        if (state == .free) return .failed;
+        const end = if (self.end != types.length_unknown)
+            self.end
+        else if (state == .live) object.bodyLength() else types.length_unknown;
+        const readable = @min(filled, end);
+        const separator: []const u8 = if (self.has_run) "\r\n" else "";
+        if (readable > self.position) {
+            self.run_end = readable;
+            if (self.is_chunked) {
+                var digits: [16]u8 = undefined;
+                const size = std.fmt.bufPrint(&digits, "{x}", .{readable - self.position}) catch unreachable;
+                self.setFrame(&.{ separator, size, "\r\n" });
+                self.has_run = true;
+            }
+            return .more;
+        }
+        // What came of a fill that was given up is sent before its reader is cut.
+        if (self.position < end) return if (state == .filling) .starved else .failed;
+        self.is_ended = true;
+        if (!self.is_chunked) return .finished;
+        self.setFrame(&.{ separator, "0\r\n\r\n" });
+        return .more;
+    }
+
+    fn gatherStream(self: *Source, slab: *Slab, vectors: *Vectors, budget: usize) State {
+        self.is_waiting = false;
+        var left = budget;
+        var item = self.first;
+        while (item) |command| : (item = command.following) {
+            if (left == 0 or vectors.isFull()) return .more;
+            if (command.object) |object| {
+                switch (self.gatherStored(slab, command, object, vectors, &left)) {
+                    .finished => continue,
+                    else => |state| return state,
+                }
+            }
+            const rest = command.framedRest();
+            const count = @min(rest.len, left);
+            vectors.add(rest[0..count]);
+            left -= count;
+        }
+        if (vectors.isFull()) return .more;
+        vectors.add(self.frameRest());
+        if (vectors.count > 0) return .more;
+        if (!self.is_finished) return .starved;
+        return .finished;
+    }
+
+    /// Names the bytes of one write of stored bytes; finished: all of them.
+    fn gatherStored(self: *Source, slab: *Slab, command: *Command, object: *Object, vectors: *Vectors, left: *usize) State {
+        const state = object.state();
+        if (state == .free) return .failed;
+        const end = command.offset + command.length;
+        const readable = @min(object.filled(), end);
+        const first = command.offset + command.taken;
+        const at = @max(first, readable);
+        const gathered = self.gatherBody(slab, object, first, at, vectors, left);
+        if (gathered != .finished) return gathered;
+        if (at == end) return .finished;
+        if (state != .filling) return .failed;
+        if (vectors.count > 0) return .more;
+        self.is_waiting = true;
+        self.object = object;
+        self.handle = command.handle;
+        self.position = at;
+        return .starved;
+    }
+
+    /// Of one that starves: whether the next bytes are those of a fill or of the disk, and not Python's.
+    pub fn isFollowing(self: *const Source) bool {
+        return self.kind == .object or self.is_waiting or self.awaited.mask != 0;
+    }
+
+    /// Of one that follows: what it is woken by, the job of a loader or the handle of a fill.
+    pub fn followed(self: *const Source) u64 {
+        return if (self.awaited.mask != 0 or self.passage != null) self.awaited.page else self.handle;
+    }
+
+    /// Of one that follows: whether something has happened since it was found to starve.
+    pub fn hasMoved(self: *const Source, slab: *Slab) bool {
+        if (self.passage) |passage| return passage.state.load(.seq_cst) != .reading;
+        if (self.awaited.mask != 0) return !slab.arena.residency.isWanted(self.awaited);
+        return self.object.?.state() != .filling or self.object.?.followable() > self.position;
+    }
+
+    /// The kernel took `count` of the bytes that gather named.
+    pub fn advance(self: *Source, slab: *Slab, count: usize) void {
+        var left = count;
+        self.read_ahead.advance(count);
+        if (self.kind == .object) {
+            left -= self.advanceFrame(left);
+            self.position += left;
+            self.sent += left;
+            return;
+        }
+        while (left > 0) {
+            const command = self.first orelse {
+                _ = self.advanceFrame(left);
+                return;
+            };
+            const rest: usize = if (command.object != null)
+                @intCast(command.length - command.taken)
+            else
+                command.framedRest().len;
+            const taken = @min(rest, left);
+            if (command.object != null) command.taken += taken else command.framed_at += taken;
+            left -= taken;
+            if (taken < rest) return;
+            self.first = command.following;
+            if (self.first == null) self.last = null;
+            self.unsent -= command.length;
+            self.sent += command.length;
+            drop(slab, command);
+        }
+    }
+
+    fn advanceFrame(self: *Source, count: usize) usize {
+        const taken: u8 = @intCast(@min(self.frame_end - self.frame_at, count));
+        self.frame_at += taken;
+        return taken;
+    }
+
+    fn drop(slab: *Slab, command: *Command) void {
+        if (command.object) |object| slab.unpin(object);
+        command.destroy();
+    }
+
+    /// Takes over a chunk from Python. False: more bytes than the head promised, or stored bytes in a
+    /// body of unknown length.
+    pub fn enqueue(self: *Source, command: *Command) bool {
+        if (command.object == null) command.frameAs(self.is_chunked);
+        command.following = null;
+        if (self.last) |last| last.following = command else self.first = command;
+        self.last = command;
+        self.queued += command.length;
+        self.unsent += command.length;
+        self.since_writable += command.length;
+        if (self.promised == types.length_unknown) return command.object == null;
+        return self.queued <= self.promised;
+    }
+
+    /// Whether the body began without a Content-Length.
+    pub fn hasUnknownLength(self: *const Source) bool {
+        return (if (self.kind == .stream) self.promised else self.end) == types.length_unknown;
+    }
+
+    /// No more chunks follow. False: fewer bytes than the head promised.
+    pub fn finish(self: *Source) bool {
+        if (self.promised != types.length_unknown and self.queued != self.promised) return false;
+        if (self.is_chunked) self.setFrame(&.{"0\r\n\r\n"});
+        self.is_finished = true;
+        return true;
+    }
+
+    /// True once for every time the queue has fallen low after it had risen above the low mark. The
+    /// writer counts its own bytes since the last WRITABLE, so each of its full queues is answered.
+    pub fn takeWritable(self: *Source) bool {
+        if (self.kind != .stream or self.is_finished) return false;
+        if (self.since_writable <= types.write_low_bytes) return false;
+        if (self.unsent > types.write_low_bytes) return false;
+        self.since_writable = 0;
+        return true;
+    }
+
+    /// Keeps the object from being reused beyond this turn.
+    pub fn pin(self: *Source, slab: *Slab) void {
+        if (self.kind != .object or self.is_pinned) return;
+        slab.pin(self.object.?);
+        self.is_pinned = true;
+    }
+
+    /// Bytes of the slab that cannot be used for anything else because of this answer. What others hold as well counts
+    /// for each of them in part.
+    pub fn heldBytes(self: *const Source, slab: *Slab) u64 {
+        if (self.kind == .object) return if (self.is_pinned) partOf(slab, self.object.?) else 0;
+        var sum: u64 = 0;
+        var item = self.first;
+        while (item) |command| : (item = command.following) {
+            if (command.object) |object| sum += partOf(slab, object);
+        }
+        return sum;
+    }
+
+    /// Memory of the queued chunks. Stored bytes stay in the slab and are not counted.
+    pub fn bufferedBytes(self: *const Source) u64 {
+        var sum: u64 = 0;
+        var item = self.first;
+        while (item) |command| : (item = command.following) sum += @sizeOf(Command) + if (command.object == null) command.length else 0;
+        return sum;
+    }
+
+    fn partOf(slab: *Slab, object: *const Object) u64 {
+        return eviction.footprint(slab, object) / @max(1, object.pinCount());
+    }
+
+    pub fn release(self: *Source, slab: *Slab) void {
+        self.leavePassage(slab);
+        if (self.is_pinned) slab.unpin(self.object.?);
+        while (self.first) |command| {
+            self.first = command.following;
+            drop(slab, command);
+        }
+        self.* = .{};
+    }
+};

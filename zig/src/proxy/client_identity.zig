@@ -1,0 +1,188 @@
+//! Who asks, by which scheme and for which host: decided here for each request, and nowhere else.
+//!
+//! Owns: what is believed of the proxies that the operator trusts (Forwarded,
+//! RFC 7239; X-Forwarded-For, -Proto and, if enabled, -Host). Never: what follows from it: keys, rules, logs and origins
+//! take it from here. Who is not trusted is the client itself, whatever it says of others.
+//!
+//! Lists are read from their end, which the last proxy wrote, and only over addresses that are trusted: what
+//! stands before the first other one is a client's own invention.
+
+const std = @import("std");
+const scan = @import("../http/scan.zig");
+const peer_of = @import("../net/remote_address.zig");
+const authority_of = @import("../http/authority.zig");
+const Request = @import("../http/request.zig").Request;
+const Scheme = @import("../http/request.zig").Scheme;
+const Exchange = @import("exchange.zig").Exchange;
+const Slab = @import("../slab/slab.zig").Slab;
+const Table = @import("../rules/sites.zig").Table;
+const Address = peer_of.Address;
+const Network = peer_of.Network;
+const isTrusted = peer_of.isTrusted;
+
+/// Fills in what `exchange` and `request` say of the client. Before the first look at the request's site.
+pub fn identify(sites: *const Table, slab: *const Slab, exchange: *Exchange, request: *Request) void {
+    const networks = sites.trusted;
+    const peer = exchange.peer;
+    request.scheme = peer.scheme;
+    if (request.scheme == .https) authority_of.dropPort(&request.authority, ":443");
+    const is_relayed = networks.len != 0 and isTrusted(networks, &peer.client.address);
+    if (is_relayed or exchange.is_relayed) {
+        // Each request behind a proxy may be another client's.
+        var address = peer.client.address;
+        if (is_relayed) believe(networks, sites.trusts_forwarded_host, &address, request);
+        exchange.client = .at(address, slab);
+    }
+    exchange.is_relayed = is_relayed;
+}
+
+fn believe(networks: []const Network, trusts_host: bool, client: *Address, request: *Request) void {
+    var host: ?[]const u8 = null;
+    var scheme: ?[]const u8 = null;
+    // Proxies that write X-Forwarded-* hand on a client's Forwarded as it came, so it counts only without them.
+    if (hasOldFields(request, trusts_host)) {
+        var hops: usize = 0;
+        var chain = List.of(request, "x-forwarded-for");
+        while (isTrusted(networks, client)) {
+            client.* = Address.parse(chain.next() orelse break) orelse break;
+            hops += 1;
+        }
+        scheme = nth(request, "x-forwarded-proto", hops);
+        host = nth(request, "x-forwarded-host", hops);
+    } else {
+        var chain = List.of(request, "forwarded");
+        while (isTrusted(networks, client)) {
+            const element = chain.next() orelse break;
+            scheme = parameter(element, "proto") orelse scheme;
+            host = parameter(element, "host") orelse host;
+            client.* = Address.parse(parameter(element, "for") orelse break) orelse break;
+        }
+    }
+    if (scheme) |name| request.scheme = schemeOf(name) orelse request.scheme;
+    var named = authority_of.Authority{};
+    // Most proxies pass on a client's X-Forwarded-Host, which would then select the site.
+    if (host) |name| if (trusts_host and authority_of.normalize(name, &named)) {
+        request.authority = named;
+    };
+    if (request.scheme == .https) authority_of.dropPort(&request.authority, ":443");
+}
+
+fn hasOldFields(request: *const Request, trusts_host: bool) bool {
+    return request.hasNamed("x-forwarded-for") or request.hasNamed("x-forwarded-proto") or
+        (trusts_host and request.hasNamed("x-forwarded-host"));
+}
+
+/// What the proxy wrote that the client spoke to: as many from the end as proxies are believed. A proxy that
+/// replaces the value instead of adding to it leaves fewer.
+fn nth(request: *const Request, name: []const u8, hops: usize) ?[]const u8 {
+    var list = List.of(request, name);
+    var found: ?[]const u8 = null;
+    for (0..@max(hops, 1)) |_| found = list.next() orelse break;
+    return found;
+}
+
+fn schemeOf(name: []const u8) ?Scheme {
+    for ([_][]const u8{ "https", "wss" }) |secure| if (scan.equalsIgnoringCase(name, secure)) return .https;
+    for ([_][]const u8{ "http", "ws" }) |plain| if (scan.equalsIgnoringCase(name, plain)) return .http;
+    return null;
+}
+
+/// The value of a parameter of one element of Forwarded, without its quotes.
+fn parameter(element: []const u8, name: []const u8) ?[]const u8 {
+    var pairs = std.mem.splitScalar(u8, element, ';');
+    while (pairs.next()) |pair| {
+        const equals = std.mem.indexOfScalar(u8, pair, '=') orelse continue;
+        if (!scan.equalsIgnoringCase(std.mem.trim(u8, pair[0..equals], " \t"), name)) continue;
+        return std.mem.trim(u8, pair[equals + 1 ..], " \t\"");
+    }
+    return null;
+}
+
+/// The members of a list field, all its lines taken together, from the last to the first.
+const List = struct {
+    request: *const Request,
+    name: []const u8,
+    /// Lines that are not looked at yet.
+    lines_left: usize,
+    rest: ?[]const u8 = null,
+
+    fn of(request: *const Request, name: []const u8) List {
+        return .{ .request = request, .name = name, .lines_left = request.head.fields.len };
+    }
+
+    fn next(self: *List) ?[]const u8 {
+        const head = &self.request.head;
+        while (self.rest == null) {
+            if (self.lines_left == 0) return null;
+            self.lines_left -= 1;
+            const field = head.fields[self.lines_left];
+            if (scan.equalsIgnoringCase(field.name(head.bytes), self.name)) self.rest = field.value(head.bytes);
+        }
+        const text = self.rest.?;
+        const comma = std.mem.lastIndexOfScalar(u8, text, ',');
+        self.rest = if (comma) |at| text[0..at] else null;
+        return std.mem.trim(u8, text[if (comma) |at| at + 1 else 0..], " \t");
+    }
+};
+
+const testing = std.testing;
+
+const Case = struct {
+    peer: []const u8 = "127.0.0.1",
+    fields: []const u8,
+    client: []const u8,
+    scheme: Scheme = .http,
+    host: []const u8 = "own.example",
+    trusts_host: bool = true,
+};
+
+fn expectClient(networks: []const Network, case: Case) !void {
+    const head_of = @import("../http/request_parser.zig");
+    var text: [1024]u8 = undefined;
+    const bytes = try std.fmt.bufPrint(&text, "GET / HTTP/1.1\r\nHost: own.example\r\n{s}\r\n", .{case.fields});
+    var table: [16]head_of.Field = undefined;
+    var request = Request{};
+    try testing.expect(head_of.parse(bytes, .{}, &table, &request.head) == .complete);
+    try testing.expectEqual(0, @import("../http/request.zig").interpret(&request));
+    var client = Address.parse(case.peer).?;
+    if (isTrusted(networks, &client)) believe(networks, case.trusts_host, &client, &request);
+    try testing.expectEqual(Address.parse(case.client).?, client);
+    try testing.expectEqual(case.scheme, request.scheme);
+    try testing.expectEqualStrings(case.host, request.authority.slice());
+}
+
+test "only trusted proxies are believed, from right to left" {
+    const networks = [_]Network{
+        Network.read(&.{ 32, 127, 0, 0, 1 }).?,
+        Network.read(&.{ 9, 10, 128, 0, 0 }).?,
+        Network.read(&.{ 33, 0x20, 1, 0xd, 0xb8, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0 }).?,
+    };
+    const own = "X-Forwarded-For: 192.0.2.1\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: a.example\r\n";
+    for ([_]Case{
+        .{ .peer = "127.0.0.2", .fields = own, .client = "127.0.0.2" },
+        .{ .peer = "10.127.0.1", .fields = own, .client = "10.127.0.1" },
+        .{ .peer = "2001:db8::1", .fields = own, .client = "2001:db8::1" },
+        .{ .peer = "2001:db8:8000::1", .fields = own, .client = "192.0.2.1", .scheme = .https, .host = "a.example" },
+        .{ .fields = own, .client = "192.0.2.1", .scheme = .https, .host = "a.example" },
+        .{ .fields = own, .client = "192.0.2.1", .scheme = .https, .trusts_host = false },
+        .{ .fields = "", .client = "127.0.0.1" },
+        .{ .fields = "X-Forwarded-For: 6.6.6.6, 192.0.2.1, 10.200.0.1\r\n", .client = "192.0.2.1" },
+        .{ .fields = "X-Forwarded-For: 6.6.6.6\r\nx-forwarded-for: 192.0.2.1:4711\r\n", .client = "192.0.2.1" },
+        .{ .fields = "X-Forwarded-For: 10.200.0.2, 10.200.0.1\r\n", .client = "10.200.0.2" },
+        .{ .fields = "X-Forwarded-For: 6.6.6.6, unknown\r\n", .client = "127.0.0.1" },
+        .{ .fields = "X-Forwarded-For: [2001:db8::7]:1\r\n", .client = "2001:db8::7" },
+        .{ .fields = "X-Forwarded-For: ::ffff:192.0.2.1\r\n", .client = "192.0.2.1" },
+        // The client's own word stands first, the nearest proxy's last.
+        .{ .fields = "X-Forwarded-Proto: https, http\r\n", .client = "127.0.0.1" },
+        .{ .fields = "X-Forwarded-Proto: WSS\r\nX-Forwarded-Host: A.example:443\r\n", .client = "127.0.0.1", .scheme = .https, .host = "a.example" },
+        .{ .fields = "X-Forwarded-Proto: gopher\r\nX-Forwarded-Host: a b\r\n", .client = "127.0.0.1" },
+        // Two proxies: what the outer one wrote is one further to the left.
+        .{ .fields = "X-Forwarded-For: 192.0.2.1, 10.200.0.1\r\nX-Forwarded-Proto: gopher, https, http\r\n", .client = "192.0.2.1", .scheme = .https },
+        .{ .fields = "Forwarded: for=6.6.6.6;proto=http, For=\"[2001:db8::7]:1\"; Proto=https;host=\"a.example:443\"\r\n", .client = "2001:db8::7", .scheme = .https, .host = "a.example" },
+        .{ .fields = "Forwarded: for=192.0.2.1;proto=https, for=10.200.0.1;proto=http\r\n", .client = "192.0.2.1", .scheme = .https },
+        .{ .fields = "Forwarded: for=_hidden;proto=https\r\n", .client = "127.0.0.1", .scheme = .https },
+        .{ .fields = "Forwarded: for=6.6.6.6;proto=https\r\nX-Forwarded-For: 192.0.2.1\r\n", .client = "192.0.2.1" },
+    }) |case| try expectClient(&networks, case);
+    try testing.expectEqual(null, Network.read(&.{ 33, 127, 0, 0, 1 }));
+    try testing.expectEqual(null, Network.read("127.0.0.1"));
+}

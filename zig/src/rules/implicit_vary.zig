@@ -1,0 +1,126 @@
+//! How a request asks: for what its URL stands for, as browsers and tools do, or otherwise.
+//!
+//! Owns: one question about a request's head, on whose answer its cache key depends. Frameworks give scripts a part
+//! of a page, programs JSON and prefetches nothing, mostly without a word of it in Vary. Never: which of such
+//! answers is whose; those are variants (neuro/cache/variants.py). Python's twin is neuro/http/proxying/implicit_vary.py,
+//! with the table's sources; docs/development/decisions/0241.
+
+const std = @import("std");
+const scan = @import("../http/scan.zig");
+const Request = @import("../http/request.zig").Request;
+
+/// No answer of a site depends on Accept, a GET's Content-Type, X-Requested-With, or Sec-Purpose and its kin. Bits of
+/// the same word as its other flags (rules/sites.zig).
+pub const SiteFlag = struct {
+    pub const any_accept: u32 = 1 << 10;
+    pub const any_type: u32 = 1 << 11;
+    pub const any_script: u32 = 1 << 12;
+    pub const any_purpose: u32 = 1 << 13;
+};
+
+/// Of the key of whoever asks otherwise; no target has it.
+pub const mark = "#";
+
+/// Whether the answer may be another than what others get who ask for this URL.
+pub fn isOtherwise(request: *const Request, site_flags: u32) bool {
+    if (request.has(.purpose) and site_flags & SiteFlag.any_purpose == 0) return true;
+    if (request.has(.content_type) and site_flags & SiteFlag.any_type == 0) return true;
+    if (request.has(.x_requested_with) and site_flags & SiteFlag.any_script == 0) {
+        if (request.isRepeated(.x_requested_with) or !isApp(request.value(.x_requested_with))) return true;
+    }
+    return request.has(.accept) and site_flags & SiteFlag.any_accept == 0 and !acceptsPage(request);
+}
+
+/// Whether it asks for the page, before anybody opens it: what a visitor would get is right for it too.
+pub fn isAhead(request: *const Request, site_flags: u32) bool {
+    return request.has(.purpose) and !isOtherwise(request, site_flags | SiteFlag.any_purpose);
+}
+
+/// Android's web views send the name of their app with every request.
+fn isApp(value: []const u8) bool {
+    if (value.len == 0) return true;
+    for (value) |letter| if (!std.ascii.isAlphanumeric(letter) and letter != '.' and letter != '_') return false;
+    return std.mem.indexOfScalar(u8, value, '.') != null and std.ascii.findIgnoreCase(value, "xmlhttprequest") == null;
+}
+
+const after_html = [_][]const u8{ "application/xhtml+xml", "application/xml", "application/signed-exchange;v=b3" };
+/// Nothing but what is sent: many an application looks for `json` anywhere in the field.
+const parts = [_][]const u8{
+    "text/css",   "application/ogg", "application/font-woff", "application/font-woff2", "font/*",          "font/otf",
+    "font/ttf",   "font/woff",       "font/woff2",            "audio/*",                "audio/aac",       "audio/mp4",
+    "audio/mpeg", "audio/ogg",       "audio/wav",             "audio/webm",             "video/*",         "video/mp4",
+    "video/ogg",  "video/webm",      "image/*",               "image/apng",             "image/avif",      "image/bmp",
+    "image/gif",  "image/heic",      "image/heic-sequence",   "image/jpeg",             "image/jpg",       "image/jxl",
+    "image/jxr",  "image/png",       "image/svg+xml",         "image/webp",             "image/x-xbitmap", "*",
+};
+
+fn isAmong(name: []const u8, known: []const []const u8) bool {
+    for (known) |other| if (scan.equalsIgnoringCase(name, other)) return true;
+    return false;
+}
+
+/// A member of Accept without its weight. Any other parameter stays, and 0 is no weight.
+fn withoutWeight(member: []const u8) []const u8 {
+    const end = std.mem.lastIndexOfScalar(u8, member, ';') orelse return member;
+    const parameter = scan.trim(member[end + 1 ..]);
+    if (!std.ascii.startsWithIgnoreCase(parameter, "q=")) return member;
+    for (parameter[2..]) |letter| if (!std.ascii.isDigit(letter) and letter != '.') return member;
+    if (std.mem.countScalar(u8, parameter, '.') > 1) return member;
+    return if (std.mem.indexOfAny(u8, parameter, "123456789") != null) scan.trim(member[0..end]) else member;
+}
+
+/// What the browsers of 2026 send for pages, styles and pictures, and tools for anything: known at a glance, as
+/// reading the list takes half as long as the rest of the head.
+const usual = [_][]const u8{
+    "*/*",
+    "text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,image/webp,image/apng,*/*;q=0.8," ++
+        "application/signed-exchange;v=b3;q=0.7",
+    "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8",
+    "image/avif,image/webp,image/apng,image/svg+xml,image/*,*/*;q=0.8",
+    "image/avif,image/webp,image/png,image/svg+xml,image/*;q=0.8,*/*;q=0.5",
+    "image/webp,image/avif,image/jxl,image/heic,image/heic-sequence,video/*;q=0.8,image/png,image/svg+xml," ++
+        "image/*;q=0.8,*/*;q=0.5",
+    "text/css,*/*;q=0.1",
+};
+
+/// Whether Accept is one by which applications give the page, or what belongs to it. HTML with a weight is no such
+/// wish: among data and pages, `*/*` beside it means data. Nor is a list that begins with `*/*` and a weight: browsers
+/// end with it, and Rails knows them by that.
+fn acceptsPage(request: *const Request) bool {
+    if (!request.isRepeated(.accept)) {
+        for (usual) |known| if (std.mem.eql(u8, request.value(.accept), known)) return true;
+    }
+    var is_first = true;
+    var begins_with_html = false;
+    var takes_html = false;
+    var takes_anything = false;
+    var lines = request.values(.accept);
+    while (lines.next()) |line| {
+        var members = std.mem.splitScalar(u8, line, ',');
+        while (members.next()) |text| {
+            const member = scan.trim(text);
+            if (member.len == 0) continue;
+            const name = withoutWeight(member);
+            if (scan.equalsIgnoringCase(member, "text/html")) {
+                takes_html = true;
+                if (is_first) begins_with_html = true;
+            } else if (std.mem.eql(u8, name, "*/*")) {
+                if (!is_first or name.len == member.len) takes_anything = true;
+            } else if (!isAmong(name, &parts) and !(takes_html and isAmong(name, &after_html))) return false;
+            is_first = false;
+        }
+    }
+    return takes_anything or is_first or begins_with_html;
+}
+
+const feeds = "application/rss+xml,application/atom+xml,application/rdf+xml;q=0.9,application/xml;q=0.9,text/xml;q=0.9";
+
+/// The Accept of all feed readers, if this one (its members joined by commas) is of such: RSS or Atom comes first, or
+/// after plain XML.
+pub fn findReaders(accept: []const u8) ?[]const u8 {
+    var members = std.mem.splitScalar(u8, accept, ',');
+    var first = members.first();
+    while (isAmong(first, &.{ "application/xml", "text/xml" })) first = members.next() orelse return null;
+    if (!isAmong(first, &.{ "application/rss+xml", "application/atom+xml" })) return null;
+    return if (std.mem.indexOf(u8, accept, "*/*") != null) feeds ++ ",*/*;q=0.1" else feeds;
+}

@@ -1,0 +1,251 @@
+//! The engine's side of neurocache.h: structures, constants and status codes of the C ABI.
+//!
+//! Owns: the byte layout shared with C. Never: behaviour. zig/test/engine_abi_check.c has the same sizes.
+
+const std = @import("std");
+const Field = @import("../http/request_parser.zig").Field;
+
+pub const Status = i32;
+pub const ok: Status = 0;
+pub const not_found: Status = -1;
+pub const invalid: Status = -4;
+pub const wrong_state: Status = -6;
+pub const system: Status = -7;
+pub const no_memory: Status = -8;
+pub const full: Status = -10;
+
+pub const length_unknown: u64 = std.math.maxInt(u64);
+pub const time_never: u32 = std.math.maxInt(u32);
+pub const key_bytes_max = 16384;
+pub const thread_count_max = 64;
+pub const requests_in_flight_ceiling = 16384;
+/// Indices of exchanges take 24 bits of a request's name.
+pub const connections_ceiling = 1 << 24;
+pub const answer_fields_bytes_max = 65535;
+
+pub const write_low_bytes = 65536;
+pub const body_chunk_bytes_max = 65536;
+pub const holding_count = 1 << 22;
+
+pub const Options = extern struct {
+    host: ?[*:0]const u8,
+    port: u32,
+    thread_count: u32,
+    connections_max: u32,
+    requests_in_flight_max: u32,
+    request_line_bytes_max: u32,
+    header_bytes_max: u32,
+    field_count_max: u32,
+    header_timeout_ms: u32,
+    idle_timeout_ms: u32,
+    body_timeout_ms: u32,
+    send_timeout_ms: u32,
+    access_ring_count: u32,
+    access_text_bytes: u32,
+    client_bytes_per_s_min: u32 = 0,
+    proxy_protocol: u32 = 0,
+    alt_svc_port: u32 = 0,
+    buffer_bytes_max: u64,
+};
+
+pub const EventKind = struct {
+    pub const request: u16 = 1;
+    pub const body: u16 = 2;
+    pub const writable: u16 = 3;
+    pub const closed: u16 = 4;
+    pub const news: u16 = 5;
+    pub const report: u16 = 6;
+};
+
+/// NC_NEWS_*.
+pub const News = enum(i16) { dial, interim, head, body, sent, failed, question, landed, freed };
+
+/// NC_VERB_*.
+pub const Verb = enum(u32) { begin, connected, unreached, write, end, read, be_patient, close, teach };
+
+/// NC_WORD_*.
+pub const Word = enum(u32) {
+    go_alone,
+    begin_era,
+    mark,
+    purging,
+    holdings,
+    hold,
+    let_go,
+    follow,
+    take_over,
+    is_flying,
+    remember_uncacheable,
+    forget_uncacheable,
+    uncacheable_for,
+    encoder_bytes,
+};
+
+pub const EventFlag = struct {
+    pub const last: u16 = 1 << 0;
+    pub const object_api: u16 = 1 << 1;
+    pub const has_body: u16 = 1 << 2;
+    pub const expects_100: u16 = 1 << 3;
+    pub const stale_hit: u16 = 1 << 4;
+    pub const peer_loopback: u16 = 1 << 5;
+    pub const upgrade: u16 = 1 << 6;
+    pub const relayed: u16 = 1 << 7;
+    pub const extra_bytes: u16 = 1 << 8;
+};
+
+pub const Event = extern struct {
+    request: u64 = 0,
+    data: ?[*]const u8 = null,
+    fields: ?[*]const Field = null,
+    data_length: u64 = 0,
+    content_length: u64 = 0,
+    received_ms: u64 = 0,
+    serial: u64 = 0,
+    hash: [2]u64 = .{ 0, 0 },
+    field_count: u32 = 0,
+    method_offset: u32 = 0,
+    method_length: u32 = 0,
+    target_offset: u32 = 0,
+    target_length: u32 = 0,
+    authority_offset: u32 = 0,
+    authority_length: u32 = 0,
+    key_offset: u32 = 0,
+    key_length: u32 = 0,
+    kind: u16,
+    flags: u16 = 0,
+    status: i16 = 0,
+    minor_version: u8 = 0,
+    peer_family: u8 = 0,
+    peer_address: [16]u8 = @splat(0),
+    peer_port: u16 = 0,
+    scheme: u8 = 0,
+    client_family: u8 = 0,
+    client_address: [16]u8 = @splat(0),
+    fetch: u64 = 0,
+    note: ?[*]const u8 = null,
+    note_length: u64 = 0,
+};
+
+pub const Outcome = struct {
+    pub const hit: u8 = 0;
+    pub const miss: u8 = 1;
+    pub const revalidated: u8 = 2;
+    pub const stale: u8 = 3;
+    pub const collapsed: u8 = 4;
+    pub const bypass: u8 = 5;
+    pub const err: u8 = 6;
+    pub const prefetched: u8 = 8;
+    pub const count = 9;
+};
+
+pub const Answer = extern struct {
+    fields: ?[*]const u8,
+    object: u64,
+    offset: u64,
+    length: u64,
+    fields_length: u32,
+    status: u16,
+    outcome: u8,
+    flags: u8,
+};
+
+pub const AnswerFlag = struct {
+    pub const close: u8 = 1 << 0;
+    pub const more: u8 = 1 << 1;
+};
+
+pub const AccessFlag = struct {
+    pub const head: u8 = 1 << 0;
+    pub const not_modified: u8 = 1 << 1;
+    pub const partial: u8 = 1 << 2;
+    pub const open: u8 = 1 << 3;
+    pub const cookie: u8 = 1 << 4;
+    pub const robot: u8 = 1 << 5;
+};
+
+pub const Access = extern struct {
+    time_us: u64 = 0,
+    hash: [2]u64 = .{ 0, 0 },
+    client_hash: u64 = 0,
+    body_bytes: u64 = 0,
+    object: u64 = 0,
+    duration_us: u32 = 0,
+    status: u16 = 0,
+    outcome: u8 = 0,
+    flags: u8 = 0,
+    /// Of the request's record in the text log; 0: it has none, because it could not be read.
+    serial: u64 = 0,
+};
+
+/// A request that the text log leaves out, by its sampling or for want of room.
+pub const serial_unlogged: u64 = std.math.maxInt(u64);
+
+pub const duration_buckets = 24;
+
+/// Only 64-bit counters, so that the statistics of threads can be summed word by word.
+pub const Stats = extern struct {
+    connections_accepted: u64 = 0,
+    connections_open: u64 = 0,
+    connections_refused: u64 = 0,
+    requests: u64 = 0,
+    hits_native: u64 = 0,
+    hits_not_modified: u64 = 0,
+    hits_partial: u64 = 0,
+    handed_over: u64 = 0,
+    shed: u64 = 0,
+    bytes_received: u64 = 0,
+    bytes_sent: u64 = 0,
+    rejected_400: u64 = 0,
+    rejected_408: u64 = 0,
+    rejected_414: u64 = 0,
+    rejected_431: u64 = 0,
+    rejected_501: u64 = 0,
+    rejected_505: u64 = 0,
+    timeouts_idle: u64 = 0,
+    timeouts_send: u64 = 0,
+    timeouts_body: u64 = 0,
+    access_recorded: u64 = 0,
+    access_dropped: u64 = 0,
+    text_dropped: u64 = 0,
+    requests_in_flight: u64 = 0,
+    outcomes: [Outcome.count]u64 = @splat(0),
+    status_class: [6]u64 = @splat(0),
+    hit_duration: [duration_buckets]u64 = @splat(0),
+    hit_duration_sum_us: u64 = 0,
+    other_duration: [duration_buckets]u64 = @splat(0),
+    other_duration_sum_us: u64 = 0,
+    buffer_bytes: u64 = 0,
+    buffer_pressure: u64 = 0,
+    buffer_drops: u64 = 0,
+};
+
+/// Adds the words of `other`, which its thread may be writing.
+pub fn addCounters(comptime Counters: type, sum: *Counters, other: *const Counters) void {
+    const to: *[@sizeOf(Counters) / 8]u64 = @ptrCast(sum);
+    const from: *const [to.len]u64 = @ptrCast(other);
+    for (to, from) |*word, *theirs| word.* +%= @atomicLoad(u64, theirs, .monotonic);
+}
+
+/// Adds to a counter that one thread writes and others read: a plain store, no locked instruction.
+pub fn bump(counter: *u64, amount: u64) void {
+    @atomicStore(u64, counter, counter.* +% amount, .monotonic);
+}
+
+// The figures of zig/test/engine_abi_check.c.
+comptime {
+    std.debug.assert(@sizeOf(Options) == 80);
+    std.debug.assert(@sizeOf(Field) == 16);
+    std.debug.assert(@sizeOf(Event) == 176);
+    std.debug.assert(@offsetOf(Event, "hash") == 56);
+    std.debug.assert(@offsetOf(Event, "field_count") == 72);
+    std.debug.assert(@offsetOf(Event, "kind") == 108);
+    std.debug.assert(@offsetOf(Event, "peer_address") == 116);
+    std.debug.assert(@offsetOf(Event, "peer_port") == 132);
+    std.debug.assert(@offsetOf(Event, "client_address") == 136);
+    std.debug.assert(@sizeOf(Answer) == 40);
+    std.debug.assert(@offsetOf(Answer, "status") == 36);
+    std.debug.assert(@sizeOf(Access) == 64);
+    std.debug.assert(@offsetOf(Access, "status") == 52);
+    std.debug.assert(@sizeOf(Stats) == 92 * 8);
+    std.debug.assert(@offsetOf(Stats, "outcomes") == 24 * 8);
+}

@@ -1,0 +1,55 @@
+//! What one thread has answered for each site, since its start.
+//!
+//! Owns: the rows and what an answer adds to one. Never: which site a row is; Python says so (sites.zig). No other
+//! thread writes here, so counting takes no lock and shares no cache line.
+
+const std = @import("std");
+const types = @import("abi_types.zig");
+
+/// Rows that nobody counts in take no memory. Row 0 is of requests without a site.
+pub const row_count = 16384;
+pub const time_buckets = 7;
+
+/// nc_site_counts of neurocache.h.
+pub const Row = extern struct {
+    requests: u64,
+    body_bytes: u64,
+    hits: u64,
+    lookups: u64,
+    status_class: [4]u64,
+    duration_sum_us: u64,
+    duration: [time_buckets]u64,
+
+    pub fn count(self: *Row, access: *const types.Access, is_timed: bool) void {
+        const Outcome = types.Outcome;
+        const outcome = access.outcome;
+        types.bump(&self.requests, 1);
+        types.bump(&self.body_bytes, access.body_bytes);
+        const is_hit = outcome == Outcome.hit or outcome == Outcome.stale or outcome == Outcome.prefetched;
+        if (is_hit) types.bump(&self.hits, 1);
+        if (is_hit or outcome < Outcome.bypass) types.bump(&self.lookups, 1);
+        if (access.status >= 200) types.bump(&self.status_class[access.status / 100 - 2], 1);
+        if (!is_timed) return;
+        types.bump(&self.duration_sum_us, access.duration_us);
+        const bits = 32 - @as(usize, @clz(access.duration_us / 1000));
+        types.bump(&self.duration[@min((bits + 1) / 2, time_buckets - 1)], 1);
+    }
+
+    /// Adds a row that its thread goes on writing.
+    pub fn add(self: *Row, other: *const Row) void {
+        const Words = [@sizeOf(Row) / 8]u64;
+        for (@as(*Words, @ptrCast(self)), @as(*const Words, @ptrCast(other))) |*sum, *word| {
+            sum.* +%= @atomicLoad(u64, word, .monotonic);
+        }
+    }
+};
+
+/// All zero; for `sys.free`.
+pub fn create() error{NoMemory}![]Row {
+    const rows = std.c.calloc(row_count, @sizeOf(Row)) orelse return error.NoMemory;
+    return @as([*]Row, @ptrCast(@alignCast(rows)))[0..row_count];
+}
+
+comptime {
+    std.debug.assert(@sizeOf(Row) == 128);
+}

@@ -1,0 +1,87 @@
+//! What becomes findable and what ceases to be, for whoever tells other nodes.
+//!
+//! Owns: a bounded ring of changes, written under the slab's lock, and the names under which other nodes
+//! know a key. Never: blocks a writer; when the ring is full the newest change is dropped and counted, and
+//! the reader walks all objects once more. Nobody pays for it before somebody watches.
+
+const std = @import("std");
+const memory = @import("../memory.zig");
+const object_module = @import("../arena/object.zig");
+const Slab = @import("slab.zig").Slab;
+const Object = object_module.Object;
+const Blake2b128 = std.crypto.hash.blake2.Blake2b128;
+
+/// More would be no ring but a copy of the index.
+pub const count_max = 1 << 20;
+
+pub const Kind = enum(u32) { stored = 1, removed = 2, refreshed = 3 };
+
+/// nc_change.
+pub const Change = extern struct {
+    object: u64,
+    key: [16]u8,
+    kind: Kind,
+    reserved: u32 = 0,
+};
+
+/// BLAKE2b of the key: one on all nodes, unlike the hash of the index, whose key is a secret of the arena.
+/// The twin of `hash_key` in neuro/cluster/metadata/directory_api.py.
+pub fn digestOf(key: []const u8) [16]u8 {
+    var out: [16]u8 = undefined;
+    Blake2b128.hash(key, &out, .{ .context = "nc-cache-key\x00\x00\x00\x00".* });
+    return out;
+}
+
+pub const Changes = struct {
+    ring: memory.Table(Change) = .{},
+    head: u64 = 0,
+    tail: u64 = 0,
+    dropped: u64 = 0,
+
+    pub fn deinit(self: *Changes) void {
+        self.ring.deinit();
+    }
+};
+
+/// Begins anew with an empty ring of so many changes; 0 ends it.
+pub fn watch(slab: *Slab, count: u32) error{ NoMemory, Invalid }!void {
+    if (count > count_max) return error.Invalid;
+    var ring: memory.Table(Change) = .{};
+    if (count != 0) ring = try memory.Table(Change).init(&slab.failpoint, count);
+    slab.lock();
+    var old = slab.changes;
+    slab.changes = .{ .ring = ring };
+    slab.unlock();
+    old.deinit();
+}
+
+/// Locked.
+pub fn note(slab: *Slab, object: *Object, kind: Kind) void {
+    const self = &slab.changes;
+    if (self.ring.items.len == 0) return;
+    if (self.head - self.tail == self.ring.items.len) {
+        self.dropped += 1;
+        return;
+    }
+    self.ring.items[self.head % self.ring.items.len] = .{
+        .object = slab.handleOf(object),
+        .key = digestOf(object.key()),
+        .kind = kind,
+    };
+    self.head += 1;
+}
+
+/// The oldest ones, and how many were dropped since the last call.
+pub fn poll(slab: *Slab, out: []Change, dropped: *u64) u32 {
+    slab.lock();
+    defer slab.unlock();
+    const self = &slab.changes;
+    const count = @min(out.len, self.head - self.tail);
+    for (out[0..count]) |*change| {
+        change.* = self.ring.items[self.tail % self.ring.items.len];
+        self.tail += 1;
+    }
+    dropped.* = self.dropped;
+    self.dropped = 0;
+    return @intCast(count);
+}

@@ -1,0 +1,275 @@
+//! Attach: the objects of an earlier process are found again.
+//!
+//! Owns: the scan of the head pages, by a few threads, while the slab serves; which objects are taken over;
+//! and the free slots of the pages that were in use. Never: believes a byte before it was checked.
+//!
+//! Until a head page has been read it has no class and is in no pool: no allocation, eviction or handle gets
+//! near it. Its objects appear in the index all at once, under the slab's lock. A key that misses before is
+//! fetched again; the object found later is older and gives way. Pages of extents have their class from the
+//! start, but no free slots: those that no object claims become free when the last head page has been read.
+
+const std = @import("std");
+const Atomic = std.atomic.Value;
+const memory = @import("../../memory.zig");
+const size_class = @import("../../size_class.zig");
+const object_module = @import("../../arena/object.zig");
+const pages_module = @import("../../arena/pages.zig");
+const quarantine = @import("quarantine.zig");
+const catalog = @import("../catalog.zig");
+const reopen = @import("../../arena/page_recovery.zig");
+const seal = @import("../checksum.zig");
+const space = @import("reclaim.zig");
+const superblock = @import("../../arena/superblock.zig");
+const sys = @import("../../sys.zig");
+const threads = @import("../../threads.zig");
+const Arena = @import("../../arena/arena.zig").Arena;
+const Slab = @import("../slab.zig").Slab;
+const Object = object_module.Object;
+const TableHeader = object_module.TableHeader;
+
+const helpers_max = 3;
+const slots_max = size_class.page_bytes / 256;
+const Bits = [slots_max / 64]u64;
+/// Headers asked for before the one that is being checked, and lines of each: header, key and most fields.
+const heads_ahead = 3;
+const lines_ahead = 8;
+/// Objects whose place in the index is asked for before the one that is being entered.
+const entries_ahead = 8;
+
+pub const Attach = struct {
+    /// Slots of extent pages that objects were found to own; a page has at most 64 of them.
+    claimed: memory.Table(u64) = .{},
+    /// The class of every page when the arena was opened: what new fills do to other pages is not to be read.
+    classes: memory.Table(u8) = .{},
+    next_page: Atomic(u32) = .init(1),
+    /// Threads that still read pages.
+    readers: Atomic(u32) = .init(0),
+    stop: Atomic(bool) = .init(false),
+    /// Changes under the slab's lock.
+    is_scanning: bool = false,
+    is_done: Atomic(bool) = .init(true),
+    /// Whether bodies must be checked before they are served.
+    is_suspect: bool = false,
+    /// An object was taken over whose body has to be checked.
+    restored: Atomic(u64) = .init(0),
+    restored_bytes: Atomic(u64) = .init(0),
+    /// Headers that said LIVE and were not whole, and whole ones that had been removed or replaced.
+    torn: Atomic(u64) = .init(0),
+    superseded: Atomic(u64) = .init(0),
+    started_us: u64 = 0,
+    duration_us: Atomic(u64) = .init(0),
+
+    pub fn deinit(self: *Attach) void {
+        self.claimed.deinit();
+        self.classes.deinit();
+    }
+};
+
+/// Before anybody else uses the slab: pages of the earlier process wait to be read.
+pub fn prepare(slab: *Slab, failpoint: *memory.Failpoint) memory.Error!void {
+    const self = &slab.attach;
+    self.claimed = try memory.Table(u64).init(failpoint, slab.arena.pageCount());
+    self.classes = try memory.Table(u8).init(failpoint, slab.arena.pageCount());
+    forgetSurplusHeads(&slab.arena);
+    for (self.classes.items, 0..) |*class, index| class.* = slab.arena.recordedClass(@intCast(index));
+    self.is_suspect = slab.arena.previous == .crashed;
+    self.is_scanning = true;
+    self.is_done.store(false, .release);
+    self.started_us = sys.steadyMicroseconds();
+    reopen.prepare(&slab.pages);
+    var slots: u64 = 0;
+    for (self.classes.items[1..]) |class| {
+        if (class < size_class.head_count) slots += size_class.slotCount(class);
+    }
+    try slab.index.reserve(failpoint, slots);
+}
+
+/// The earlier process may have had more memory. The pages of the largest slots go: they have the fewest objects.
+fn forgetSurplusHeads(arena: *Arena) void {
+    if (!arena.residency.is_scarce) return;
+    var left = arena.headPagesMax();
+    for (0..size_class.head_count) |class| for (1..arena.pageCount()) |page| {
+        if (arena.recordedClass(@intCast(page)) != class) continue;
+        if (left == 0) arena.recordClass(@intCast(page), size_class.none) else left -= 1;
+    };
+}
+
+/// Reads all pages, with helpers where there are CPUs for them. Returns early when the slab is closed.
+pub fn run(slab: *Slab) void {
+    const self = &slab.attach;
+    slab.arena.block.attempts +|= 1;
+    slab.arena.heartbeat(slab.generation.load(.monotonic));
+    for (self.classes.items, 0..) |class, page| {
+        if (class != size_class.none and !self.stop.load(.acquire)) slab.arena.residency.adopt(@intCast(page));
+    }
+    var helpers: [helpers_max]?std.Thread = @splat(null);
+    const cpu_count = std.Thread.getCpuCount() catch 1;
+    const pages = slab.arena.pageCount();
+    const wanted = @min(helpers_max, @min(cpu_count -| 1, pages / 64));
+    for (helpers[0..wanted]) |*helper| {
+        helper.* = threads.spawn(readPages, .{slab}) catch null;
+    }
+    readPages(slab);
+    for (helpers) |helper| if (helper) |thread| thread.join();
+    if (self.stop.load(.acquire)) return;
+    slab.lock();
+    for (1..pages) |index| {
+        reopen.offerUnclaimed(&slab.pages, @intCast(index), self.classes.items[index], self.claimed.items[index]);
+    }
+    self.is_scanning = false;
+    // Pages that nothing claimed join the pool: the first turn retires them, the second one's epochs end their grace.
+    for (0..2) |_| _ = space.reclaim(slab, 0);
+    slab.unlock();
+    self.duration_us.store(sys.steadyMicroseconds() - self.started_us, .release);
+    self.is_done.store(true, .release);
+}
+
+fn readPages(slab: *Slab) void {
+    const self = &slab.attach;
+    const count = slab.arena.pageCount();
+    while (!self.stop.load(.acquire)) {
+        const index = self.next_page.fetchAdd(1, .monotonic);
+        if (index >= count) return;
+        const class = self.classes.items[index];
+        // One that the disk cannot read stays without a class, and out of the pool.
+        if (class < size_class.head_count and slab.arena.residency.hold(slab.arena.pageBytes(index))) readPage(slab, index, class);
+    }
+}
+
+fn readPage(slab: *Slab, index: u32, class: u8) void {
+    var whole: Bits = @splat(0);
+    const slots = size_class.slotCount(class);
+    var count: u32 = 0;
+    for (0..slots) |slot| {
+        if (slot + heads_ahead < slots) prefetchHead(slab, pages_module.refOf(index, class, @intCast(slot + heads_ahead)));
+        const object = slab.pages.object(pages_module.refOf(index, class, @intCast(slot)));
+        if (object.state_word.load(.monotonic) == @backingInt(object_module.State.live) and object.isIndexed()) {
+            if (seal.isHeaderWhole(slab, object, class)) {
+                whole[slot / 64] |= @as(u64, 1) << @intCast(slot % 64);
+                count += 1;
+                continue;
+            }
+            _ = slab.attach.torn.fetchAdd(1, .monotonic);
+        }
+        if (!object.isFormatted()) object.format();
+    }
+    slab.lock();
+    defer slab.unlock();
+    if (count == 0) return reopen.adoptEmpty(&slab.pages, index);
+    reopen.adopt(&slab.pages, index, class, &whole);
+    for (0..slots) |slot| {
+        if (slot + entries_ahead < slots) {
+            const later = slab.pages.object(pages_module.refOf(index, class, @intCast(slot + entries_ahead)));
+            slab.index.prefetch(later.hash);
+        }
+        if (whole[slot / 64] >> @intCast(slot % 64) & 1 == 0) continue;
+        const ref = pages_module.refOf(index, class, @intCast(slot));
+        const object = slab.pages.object(ref);
+        if (restore(slab, object)) continue;
+        object.format();
+        slab.pages.give(ref);
+    }
+    // Also lets the index grow.
+    _ = space.reclaim(slab, 0);
+}
+
+/// Memory answers while the headers before are checked.
+fn prefetchHead(slab: *Slab, ref: u32) void {
+    const bytes: [*]const u8 = @ptrCast(slab.pages.object(ref));
+    for (0..lines_ahead) |line| @prefetch(bytes + line * object_module.unit_bytes, .{});
+}
+
+/// Locked. False: the object was removed or replaced, or somebody else owns its extents.
+fn restore(slab: *Slab, object: *Object) bool {
+    const self = &slab.attach;
+    const generation = object.generation.load(.monotonic);
+    var is_stale = false;
+    switch (slab.journal.find(object.hash)) {
+        .nothing => {},
+        .remove => return supersede(self),
+        .keep => |kept| {
+            if (kept.ref != slab.refOf(object) or kept.generation != generation) return supersede(self);
+            is_stale = kept.is_stale;
+        },
+    }
+    // Records were lost, and no header says what was removed. Fail closed.
+    if (slab.journal.hasLostSince(self.is_suspect)) return supersede(self);
+    if (slab.findMatch(.{ .lo = object.hash, .hi = 0 }, object.key())) |found| {
+        const other = slab.pages.object(found.ref).generation.load(.monotonic);
+        if (@as(i32, @bitCast(generation -% other)) <= 0) return supersede(self);
+    }
+    if (!claimAll(slab, object)) return supersede(self);
+    object.pins.store(0, .monotonic);
+    const lasting = object_module.mark_extents | object_module.mark_unverified | object_module.mark_any_cookie;
+    object.marks.store(object.marks.load(.monotonic) & lasting, .monotonic);
+    if (self.is_suspect or quarantine.isShort(object)) _ = object.marks.fetchOr(object_module.mark_unverified, .monotonic);
+    if (is_stale and object.expires() > object.born()) {
+        object.setExpires(object.born());
+        seal.seal(slab, object);
+    }
+    _ = catalog.put(slab, object);
+    _ = self.restored.fetchAdd(1, .monotonic);
+    _ = self.restored_bytes.fetchAdd(object.bodyLength(), .monotonic);
+    return true;
+}
+
+fn supersede(self: *Attach) bool {
+    _ = self.superseded.fetchAdd(1, .monotonic);
+    return false;
+}
+
+/// Locked. Takes the extents and tables of an object, all or none: after a machine crash the header of an
+/// object that was evicted long ago may name slots that have another owner.
+fn claimAll(slab: *Slab, object: *Object) bool {
+    if (!object.hasExtents()) return true;
+    const owner = slab.refOf(object);
+    const extents = slab.extents(object);
+    for (extents, 0..) |extent, taken| {
+        if (claim(slab, extent.ref, owner)) continue;
+        for (extents[0..taken]) |other| unclaim(slab, other.ref);
+        return false;
+    }
+    const first = slab.extentHeader(object).table.load(.monotonic);
+    var table = first;
+    while (table != 0) : (table = previousOf(slab, table)) {
+        if (claim(slab, table, owner)) continue;
+        var other = first;
+        while (other != table) : (other = previousOf(slab, other)) unclaim(slab, other);
+        for (extents) |extent| unclaim(slab, extent.ref);
+        return false;
+    }
+    table = first;
+    while (table != 0) : (table = previousOf(slab, table)) slab.arena.residency.markHeld(space.bytesOf(slab, table));
+    return true;
+}
+
+fn previousOf(slab: *Slab, table: u32) u32 {
+    const header: *const TableHeader = @ptrCast(slab.pages.object(table));
+    return header.previous;
+}
+
+const Place = struct { word: *u64, mask: u64 };
+
+fn placeOf(slab: *Slab, ref: u32) Place {
+    const slot = pages_module.slotOf(ref, slab.pages.classOf(ref)).?;
+    const word = &slab.attach.claimed.items[pages_module.pageOf(ref)];
+    return .{ .word = word, .mask = @as(u64, 1) << @intCast(slot) };
+}
+
+fn claim(slab: *Slab, ref: u32, owner: u32) bool {
+    const place = placeOf(slab, ref);
+    if (place.word.* & place.mask != 0) return false;
+    place.word.* |= place.mask;
+    space.ownerOf(slab, ref).store(owner, .release);
+    return true;
+}
+
+fn unclaim(slab: *Slab, ref: u32) void {
+    const place = placeOf(slab, ref);
+    place.word.* &= ~place.mask;
+    space.ownerOf(slab, ref).store(0, .release);
+}
+
+comptime {
+    std.debug.assert(size_class.granules_per_page <= 64);
+}

@@ -1,0 +1,164 @@
+//! A response as it arrives: bytes in; interim heads, the final head and the body out.
+//!
+//! Owns: where a response ends, and whether its connection can be trusted with another one (RFC 9112 sections 6.3 and
+//! 9.3). Never: sockets or clocks. The same bytes give the same response however they were split.
+
+const std = @import("std");
+const response = @import("../http/response_parser.zig");
+const Decoder = @import("../http/body.zig").Decoder;
+const Options = @import("origin.zig").Options;
+
+const memory = std.heap.c_allocator;
+
+/// An origin that says "wait" for ever is broken.
+const interim_count_max = 16;
+
+pub const Error = response.Fault || error{OutOfMemory};
+
+pub const Reading = struct {
+    state: enum { head, body, until_close, done } = .head,
+    is_head_method: bool = false,
+    may_upgrade: bool = false,
+    /// Of a head that is not whole.
+    begun: std.ArrayList(u8) = .empty,
+    /// Those that nobody has taken yet; their lines are their own.
+    interims: std.ArrayList(response.Head) = .empty,
+    interim_count: u8 = 0,
+    head: response.Head = .{},
+    decoder: Decoder = .{},
+    /// What nobody has taken yet, without its framing.
+    body: std.ArrayList(u8) = .empty,
+    keeps_alive: bool = false,
+    /// More came than was announced: right for who asked, nothing to keep.
+    has_extra_bytes: bool = false,
+
+    pub fn deinit(self: *Reading) void {
+        while (self.interims.items.len > 0) self.dropInterim();
+        self.interims.deinit(memory);
+        self.begun.deinit(memory);
+        self.body.deinit(memory);
+        memory.free(self.head.lines);
+    }
+
+    pub fn dropInterim(self: *Reading) void {
+        memory.free(self.interims.orderedRemove(0).lines);
+    }
+
+    pub fn take(self: *Reading, fresh: []const u8, options: *const Options) Error!void {
+        var rest = fresh;
+        var known = self.begun.items.len;
+        if (known > 0) {
+            try self.begun.appendSlice(memory, fresh);
+            rest = self.begun.items;
+        }
+        while (self.state == .head) : (known = 0) {
+            const end = try response.findEnd(rest, known);
+            if ((end orelse rest.len) > options.head_bytes_max) return error.HeadLength;
+            if (end == null) return self.keepBegun(rest);
+            try self.takeHead(rest[0..end.?], options);
+            rest = rest[end.?..];
+        }
+        try self.takeBody(rest, options);
+        self.begun.clearAndFree(memory);
+    }
+
+    /// The origin has closed its side.
+    pub fn takeEnd(self: *Reading) void {
+        if (self.state == .until_close) self.state = .done;
+    }
+
+    /// Bytes behind the end of the response.
+    pub fn takeExtra(self: *Reading, options: *const Options) void {
+        self.keeps_alive = false;
+        // Section 6.3 allows to cut a body at its announced length.
+        self.has_extra_bytes = options.is_lenient == 0 or (self.head.content_length orelse 0) == 0;
+    }
+
+    /// `rest` may be a part of what is kept already.
+    fn keepBegun(self: *Reading, rest: []const u8) Error!void {
+        if (self.begun.items.len == 0) return self.begun.appendSlice(memory, rest);
+        std.mem.copyForwards(u8, self.begun.items, rest);
+        self.begun.shrinkRetainingCapacity(rest.len);
+    }
+
+    fn takeHead(self: *Reading, bytes: []const u8, options: *const Options) Error!void {
+        const room = try memory.alloc(u8, 2 * bytes.len);
+        defer memory.free(room);
+        var head = try response.parse(bytes, .{ .field_count_max = options.field_count_max, .is_lenient = options.is_lenient != 0 }, room);
+        const is_interim = head.status < 200 and head.status != 101;
+        if (is_interim) {
+            self.interim_count += 1;
+            if (self.interim_count > interim_count_max) return error.Interims;
+            try self.interims.ensureUnusedCapacity(memory, 1);
+        } else try self.frame(&head);
+        errdefer self.state = .head;
+        head.lines = try memory.dupe(u8, head.lines);
+        if (is_interim) self.interims.appendAssumeCapacity(head) else self.head = head;
+    }
+
+    fn frame(self: *Reading, head: *response.Head) Error!void {
+        self.keeps_alive = head.minor_version == 1 and !head.says_close and !self.may_upgrade;
+        if (head.status == 101) {
+            if (!self.may_upgrade or !head.says_websocket) return error.Switch;
+            head.content_length = null;
+            head.is_chunked = false;
+        } else if (self.is_head_method or head.status == 204 or head.status == 304) {
+            // It ends here, but whoever announces a body may send one.
+            if (head.is_chunked or (head.status == 204 and head.content_length orelse 0 != 0)) self.keeps_alive = false;
+            self.state = .body;
+            return;
+        }
+        if (head.is_chunked and head.content_length != null) return error.LengthAndCoding;
+        if (head.is_chunked and head.minor_version == 0) return error.Coding;
+        self.state = .body;
+        if (head.is_chunked) {
+            self.decoder = .initChunked();
+            self.decoder.allows_blanks = true;
+        } else if (head.content_length) |length| {
+            self.decoder = .initLength(length);
+        } else {
+            self.keeps_alive = false;
+            self.state = .until_close;
+        }
+    }
+
+    fn takeBody(self: *Reading, bytes: []const u8, options: *const Options) Error!void {
+        if (self.state == .until_close) return self.body.appendSlice(memory, bytes);
+        var rest = bytes;
+        while (rest.len > 0 and !self.decoder.isDone()) {
+            const step = self.decoder.next(rest, std.math.maxInt(u64)) catch return error.Chunk;
+            // Most come whole, and small ones from the allocator's fastest list.
+            if (self.body.capacity == 0) try self.body.ensureTotalCapacityPrecise(memory, step.data.len);
+            try self.body.appendSlice(memory, step.data);
+            rest = rest[step.consumed..];
+        }
+        if (self.decoder.isDone()) self.state = .done;
+        if (rest.len > 0) self.takeExtra(options);
+    }
+};
+
+const testing = std.testing;
+
+test "a response is the same wherever it is split" {
+    const options = std.mem.zeroInit(Options, .{ .head_bytes_max = 200, .field_count_max = 9 });
+    const Case = struct { text: []const u8, body: []const u8 = "hello", keeps_alive: bool = true, interims: usize = 0 };
+    for ([_]Case{
+        .{ .text = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello" },
+        .{ .text = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2;a=b\r\nhe\r\n3\r\nllo\r\n0\r\nA: b\r\n\r\n" },
+        .{ .text = "HTTP/1.1 200 OK\nConnection: close\nContent-Length: 5\n\nhello", .keeps_alive = false },
+        .{ .text = "HTTP/1.0 200 OK\r\nContent-Length: 5\r\n\r\nhello", .keeps_alive = false },
+        .{ .text = "HTTP/1.1 200 OK\r\nTransfer-Encoding: odd\r\n\r\nhello", .keeps_alive = false },
+        .{ .text = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhelloEXTRA", .keeps_alive = false },
+        .{ .text = "HTTP/1.1 100 C\r\n\r\nHTTP/1.1 103\r\nLink: a\r\n\r\nHTTP/1.1 204 N\r\n\r\n", .body = "", .interims = 2 },
+    }) |case| for (1..case.text.len + 1) |step| {
+        var reading = Reading{};
+        defer reading.deinit();
+        var pieces = std.mem.window(u8, case.text, step, step);
+        while (pieces.next()) |piece| try reading.take(piece, &options);
+        reading.takeEnd();
+        try testing.expectEqual(.done, reading.state);
+        try testing.expectEqualStrings(case.body, reading.body.items);
+        try testing.expectEqual(case.keeps_alive, reading.keeps_alive);
+        try testing.expectEqual(case.interims, reading.interims.items.len);
+    };
+}
