@@ -1,14 +1,14 @@
 // The layout shared by all pages: node name, site selector, connection status and navigation.
 
 import { useEffect, useState } from "react";
-import type { Site } from "./logic/documents.ts";
+import type { Site } from "./logic/api_types.ts";
 import { age } from "./logic/format.ts";
-import { useLive } from "./logic/live.ts";
+import { useLive } from "./logic/live_stream.ts";
 import { makeHref, useRoute } from "./logic/route.ts";
 import { useSession } from "./logic/session.ts";
 import { listPages } from "./pages/index.ts";
-import { SiteSelector, WithSite } from "./parts/site_choice.tsx";
-import { ThemeButton } from "./parts/theme.tsx";
+import { SiteSelector, WithSite } from "./components/site_selector.tsx";
+import { ThemeButton } from "./components/theme.tsx";
 
 export function App() {
   const live = useLive();

@@ -1,4 +1,4 @@
-// Client for the admin API. The request and response types are generated into documents.ts.
+// Client for the admin API. The request and response types are generated into api_types.ts.
 
 /** An error response from the admin API. */
 export class ApiError extends Error {

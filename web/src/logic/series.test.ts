@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { History } from "./documents.ts";
+import type { History } from "./api_types.ts";
 import { append, findIsolatedPoints, selectSeries, quantile, offloadRatio, total } from "./series.ts";
 
 const columns = [

@@ -1,6 +1,6 @@
 // Time series helpers for the node's history: column selection, totals and quantile estimates.
 
-import type { History } from "./documents.ts";
+import type { History } from "./api_types.ts";
 
 export type Column =
   | "requests" | "lookups" | "hits" | "errors" | "sent_bytes"

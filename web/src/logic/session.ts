@@ -4,7 +4,7 @@
 
 import { useSyncExternalStore } from "react";
 import { callApi, storeSessionProof } from "./api.ts";
-import type { Opened, Session } from "./documents.ts";
+import type { Opened, Session } from "./api_types.ts";
 
 export interface SessionState extends Session {
   /** Why the login link was rejected; empty if there was no error. */

@@ -1,14 +1,14 @@
 // The Cluster page: leader, replication lag, shared cache nodes and membership actions.
 
 import { useState } from "react";
-import type { Member, Store } from "../logic/documents.ts";
+import type { Member, Store } from "../logic/api_types.ts";
 import { age, bytes, count, latency, NONE } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
-import { Command } from "../parts/command.tsx";
-import { type Action, ActionForm } from "../parts/order.tsx";
-import { JoinInstructions } from "../parts/joining.tsx";
-import { Table } from "../parts/table.tsx";
-import { LeaderHistory } from "../parts/terms.tsx";
+import { Command } from "../components/cli_command.tsx";
+import { type Action, ActionForm } from "../components/confirm_action.tsx";
+import { JoinInstructions } from "../components/add_node.tsx";
+import { Table } from "../components/table.tsx";
+import { LeaderHistory } from "../components/leader_timeline.tsx";
 import { Tile } from "./objects.tsx";
 import type { PageProps } from "./index.ts";
 

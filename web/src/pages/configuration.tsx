@@ -3,12 +3,12 @@
 
 import { useEffect, useState } from "react";
 import { callApi } from "../logic/api.ts";
-import type { Difference, Pushed, RevisionRow, RevisionText, Revisions } from "../logic/documents.ts";
+import type { Difference, Pushed, RevisionRow, RevisionText, Revisions } from "../logic/api_types.ts";
 import { useSession } from "../logic/session.ts";
-import { Command } from "../parts/command.tsx";
-import { type Action, ActionForm } from "../parts/order.tsx";
-import { Table } from "../parts/table.tsx";
-import { usePoll } from "../parts/use_poll.ts";
+import { Command } from "../components/cli_command.tsx";
+import { type Action, ActionForm } from "../components/confirm_action.tsx";
+import { Table } from "../components/table.tsx";
+import { usePoll } from "../components/use_poll.ts";
 
 const DIFF_CLASSES: Record<string, string> = { "+": "added", "-": "removed", "@": "muted" };
 const STATE_LABELS: Record<RevisionRow["state"], string> = {

@@ -2,17 +2,17 @@
 
 import { useEffect, useState } from "react";
 import { callApi } from "../logic/api.ts";
-import { completeUrl } from "../logic/complete.ts";
-import type { ExplainResponse, Top } from "../logic/documents.ts";
+import { completeUrl } from "../logic/complete_url.ts";
+import type { ExplainResponse, Top } from "../logic/api_types.ts";
 import { age, bytes, clock } from "../logic/format.ts";
 import { makeHref, setQuery } from "../logic/route.ts";
-import { quote } from "../logic/words.ts";
-import { Command } from "../parts/command.tsx";
-import { RecentMisses } from "../parts/misses.tsx";
-import { NextRequests } from "../parts/next.tsx";
-import { listPlainHosts, topPath } from "../parts/site_choice.tsx";
-import { Table } from "../parts/table.tsx";
-import { CacheStatus } from "../parts/verdict.tsx";
+import { quote } from "../logic/shell_quote.ts";
+import { Command } from "../components/cli_command.tsx";
+import { RecentMisses } from "../components/recent_misses.tsx";
+import { NextRequests } from "../components/next_pages.tsx";
+import { listPlainHosts, topPath } from "../components/site_selector.tsx";
+import { Table } from "../components/table.tsx";
+import { CacheStatus } from "../components/cache_status_badge.tsx";
 import type { PageProps } from "./index.ts";
 
 const TIMESTAMP_TERMS = /^(date|expires|.*_until)$/;

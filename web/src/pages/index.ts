@@ -1,7 +1,7 @@
 // The page registry, in navigation order. A page is hidden if the node has no data for it.
 
 import type { ComponentType } from "react";
-import type { History, LiveEvent, Site } from "../logic/documents.ts";
+import type { History, LiveEvent, Site } from "../logic/api_types.ts";
 import { Cluster } from "./cluster.tsx";
 import { Configuration } from "./configuration.tsx";
 import { Explain } from "./explain.tsx";

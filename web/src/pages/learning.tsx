@@ -2,14 +2,14 @@
 // knobs that it controls.
 
 import { useState } from "react";
-import type { Knob, Policy, Stale } from "../logic/documents.ts";
+import type { Knob, Policy, Stale } from "../logic/api_types.ts";
 import { age, bytes, clock, count, latency, NONE, percent, tick } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
-import { LearnedPolicies } from "../parts/advisers.tsx";
-import { Command } from "../parts/command.tsx";
-import { Name } from "../parts/name.tsx";
-import { type Action, ActionForm } from "../parts/order.tsx";
-import { Table } from "../parts/table.tsx";
+import { LearnedPolicies } from "../components/policy_comparison.tsx";
+import { Command } from "../components/cli_command.tsx";
+import { Name } from "../components/setting_name.tsx";
+import { type Action, ActionForm } from "../components/confirm_action.tsx";
+import { Table } from "../components/table.tsx";
 import { Tile } from "./objects.tsx";
 import type { PageProps } from "./index.ts";
 

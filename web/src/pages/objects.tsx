@@ -2,15 +2,15 @@
 
 import { useEffect, useState } from "react";
 import { callApi } from "../logic/api.ts";
-import type { ObjectList } from "../logic/documents.ts";
+import type { ObjectList } from "../logic/api_types.ts";
 import { age, bytes, count, latency, NONE, percent } from "../logic/format.ts";
 import { setQuery } from "../logic/route.ts";
-import { siteFlag, quote } from "../logic/words.ts";
-import { AgeHeatmap } from "../parts/ages.tsx";
-import { Command } from "../parts/command.tsx";
-import { SlabMap } from "../parts/slab_map.tsx";
-import { RatioBar, Table } from "../parts/table.tsx";
-import { Url } from "../parts/url.tsx";
+import { siteFlag, quote } from "../logic/shell_quote.ts";
+import { AgeHeatmap } from "../components/age_heatmap.tsx";
+import { Command } from "../components/cli_command.tsx";
+import { SlabMap } from "../components/slab_map.tsx";
+import { RatioBar, Table } from "../components/table.tsx";
+import { Url } from "../components/url.tsx";
 import type { PageProps } from "./index.ts";
 
 const DEBOUNCE_MS = 300;

@@ -1,18 +1,18 @@
 // The Overview page of one node: alerts, overloaded origins, traffic statistics and top URLs.
 
 import { useMemo } from "react";
-import type { Alert, Costly, Ranked, Site } from "../logic/documents.ts";
+import type { Alert, Costly, Ranked, Site } from "../logic/api_types.ts";
 import { bytes, count, latency, percent, rate } from "../logic/format.ts";
 import { makeHref, setQuery } from "../logic/route.ts";
 import { RANGES, selectSeries, quantile, ratio, offloadRatio, total } from "../logic/series.ts";
 import type { Range } from "../logic/series.ts";
-import { Chart } from "../parts/chart.tsx";
-import { Command } from "../parts/command.tsx";
-import { OverloadStatus } from "../parts/line.tsx";
-import { useTop } from "../parts/site_choice.tsx";
-import { TrafficSummary, useAnalytics } from "../parts/sums.tsx";
-import { RatioBar, Table } from "../parts/table.tsx";
-import { Url } from "../parts/url.tsx";
+import { Chart } from "../components/chart.tsx";
+import { Command } from "../components/cli_command.tsx";
+import { OverloadStatus } from "../components/overload.tsx";
+import { useTop } from "../components/site_selector.tsx";
+import { TrafficSummary, useAnalytics } from "../components/site_analytics.tsx";
+import { RatioBar, Table } from "../components/table.tsx";
+import { Url } from "../components/url.tsx";
 import type { PageProps } from "./index.ts";
 
 const RANGE_LABELS: Record<Range, string> = { "5m": "5 minutes", "1h": "hour", "24h": "day" };

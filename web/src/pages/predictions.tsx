@@ -2,15 +2,15 @@
 // accuracy.
 
 import type { CSSProperties } from "react";
-import type { Expert, Outcomes, Prediction } from "../logic/documents.ts";
+import type { Expert, Outcomes, Prediction } from "../logic/api_types.ts";
 import { bytes, count, percent } from "../logic/format.ts";
 import { makeHref } from "../logic/route.ts";
 import { ratio } from "../logic/series.ts";
-import { Command } from "../parts/command.tsx";
-import { Graph } from "../parts/graph.tsx";
-import { NextRequests } from "../parts/next.tsx";
-import { useTop } from "../parts/site_choice.tsx";
-import { RatioBar, Table } from "../parts/table.tsx";
+import { Command } from "../components/cli_command.tsx";
+import { Graph } from "../components/navigation_graph.tsx";
+import { NextRequests } from "../components/next_pages.tsx";
+import { useTop } from "../components/site_selector.tsx";
+import { RatioBar, Table } from "../components/table.tsx";
 import { formatPolicyName } from "./learning.tsx";
 import { Tile } from "./objects.tsx";
 import type { PageProps } from "./index.ts";

@@ -3,12 +3,12 @@
 
 import { useState } from "react";
 import { callApi } from "../logic/api.ts";
-import type { PurgeReport } from "../logic/documents.ts";
+import type { PurgeReport } from "../logic/api_types.ts";
 import { bytes, count } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
-import { quote } from "../logic/words.ts";
-import { Command } from "../parts/command.tsx";
-import { listPlainHosts } from "../parts/site_choice.tsx";
+import { quote } from "../logic/shell_quote.ts";
+import { Command } from "../components/cli_command.tsx";
+import { listPlainHosts } from "../components/site_selector.tsx";
 import type { PageProps } from "./index.ts";
 
 const KINDS = {

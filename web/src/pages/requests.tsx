@@ -2,15 +2,15 @@
 
 import { memo, useEffect, useState } from "react";
 import { callApi } from "../logic/api.ts";
-import type { Reasons } from "../logic/documents.ts";
+import type { Reasons } from "../logic/api_types.ts";
 import { bytes, count, latency } from "../logic/format.ts";
-import { useRequests } from "../logic/requests.ts";
-import type { Row } from "../logic/requests.ts";
+import { useRequests } from "../logic/access_log.ts";
+import type { Row } from "../logic/access_log.ts";
 import { makeHref, setQuery } from "../logic/route.ts";
-import { quote } from "../logic/words.ts";
-import { Command } from "../parts/command.tsx";
-import { Url } from "../parts/url.tsx";
-import { CacheStatus } from "../parts/verdict.tsx";
+import { quote } from "../logic/shell_quote.ts";
+import { Command } from "../components/cli_command.tsx";
+import { Url } from "../components/url.tsx";
+import { CacheStatus } from "../components/cache_status_badge.tsx";
 import type { PageProps } from "./index.ts";
 
 const CACHE_STATUSES = ["HIT", "STALE", "MISS", "REVALIDATED", "COLLAPSED", "BYPASS", "ERROR", "OBJECT", "PREFETCHED"];

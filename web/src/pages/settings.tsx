@@ -2,11 +2,11 @@
 
 import { useEffect, useState } from "react";
 import { callApi } from "../logic/api.ts";
-import type { Settings as Document } from "../logic/documents.ts";
+import type { Settings as Document } from "../logic/api_types.ts";
 import { setQuery } from "../logic/route.ts";
-import { Command } from "../parts/command.tsx";
-import { Name } from "../parts/name.tsx";
-import { Table } from "../parts/table.tsx";
+import { Command } from "../components/cli_command.tsx";
+import { Name } from "../components/setting_name.tsx";
+import { Table } from "../components/table.tsx";
 import type { PageProps } from "./index.ts";
 
 export function Settings({ query }: PageProps) {

@@ -1,11 +1,11 @@
 // The Sites page: traffic of the cluster by site and by node, for up to one year.
 
-import type { Traffic } from "../logic/documents.ts";
+import type { Traffic } from "../logic/api_types.ts";
 import { bytes, count, latency, percent } from "../logic/format.ts";
 import { makeHref } from "../logic/route.ts";
 import { ratio } from "../logic/series.ts";
-import { TrafficSummary, useAnalytics } from "../parts/sums.tsx";
-import { RatioBar, Table } from "../parts/table.tsx";
+import { TrafficSummary, useAnalytics } from "../components/site_analytics.tsx";
+import { RatioBar, Table } from "../components/table.tsx";
 import type { PageProps } from "./index.ts";
 import { Health } from "./overview.tsx";
 

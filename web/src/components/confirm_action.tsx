@@ -3,7 +3,7 @@
 
 import { useState } from "react";
 import { callApi } from "../logic/api.ts";
-import { Command } from "./command.tsx";
+import { Command } from "./cli_command.tsx";
 
 export interface Action {
   title: string;

@@ -1,7 +1,7 @@
 // Switchback test results: the reward of each learned policy relative to the baseline policy, with
 // its 95% confidence interval, as a chart and as a table.
 
-import type { LearnedPolicy } from "../logic/documents.ts";
+import type { LearnedPolicy } from "../logic/api_types.ts";
 import { count, NONE, percent } from "../logic/format.ts";
 import { Table } from "./table.tsx";
 

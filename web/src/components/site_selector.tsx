@@ -1,7 +1,7 @@
 // The site selector and helpers for filtering by site. The selection is kept in the URL.
 
 import type { ReactNode } from "react";
-import type { Analytics, Site, Top } from "../logic/documents.ts";
+import type { Analytics, Site, Top } from "../logic/api_types.ts";
 import { setQuery } from "../logic/route.ts";
 import { usePoll } from "./use_poll.ts";
 

@@ -1,9 +1,9 @@
 // Graph of the next two requests that clients make after a URL. Line width shows the probability.
-// The table in next.tsx has the same data for the first step.
+// The table in next_pages.tsx has the same data for the first step.
 
 import { useEffect, useState } from "react";
 import { callApi } from "../logic/api.ts";
-import type { Successor, Successors } from "../logic/documents.ts";
+import type { Successor, Successors } from "../logic/api_types.ts";
 import { percent } from "../logic/format.ts";
 
 const FIRST_MAX = 6;

@@ -1,13 +1,13 @@
 // Traffic totals and charts for all sites or the selected site, for up to one year.
 
 import { useMemo } from "react";
-import type { Traffic, Analytics } from "../logic/documents.ts";
+import type { Traffic, Analytics } from "../logic/api_types.ts";
 import { bytes, count, latency, percent } from "../logic/format.ts";
 import { setQuery } from "../logic/route.ts";
 import { ratio } from "../logic/series.ts";
-import { siteFlag } from "../logic/words.ts";
+import { siteFlag } from "../logic/shell_quote.ts";
 import { Chart } from "./chart.tsx";
-import { Command } from "./command.tsx";
+import { Command } from "./cli_command.tsx";
 import { usePoll } from "./use_poll.ts";
 
 const PERIODS: Record<string, string> = { hour: "per minute", day: "per hour", month: "per day", year: "per month" };

@@ -1,8 +1,8 @@
 // Recent cache misses, which the Explain page offers as starting points.
 
-import type { Site } from "../logic/documents.ts";
+import type { Site } from "../logic/api_types.ts";
 import { age } from "../logic/format.ts";
-import { useTop } from "./site_choice.tsx";
+import { useTop } from "./site_selector.tsx";
 import { Table } from "./table.tsx";
 import { Url } from "./url.tsx";
 

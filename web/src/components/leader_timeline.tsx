@@ -1,6 +1,6 @@
 // Raft leader history, as a timeline and as a table.
 
-import type { TermChange } from "../logic/documents.ts";
+import type { TermChange } from "../logic/api_types.ts";
 import { age, clock, count } from "../logic/format.ts";
 import { Table } from "./table.tsx";
 

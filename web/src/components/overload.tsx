@@ -1,9 +1,9 @@
 // Overload protection status of one origin. It is hidden until the origin has been overloaded.
 
-import type { OriginOverload } from "../logic/documents.ts";
+import type { OriginOverload } from "../logic/api_types.ts";
 import { age, count, latency, percent, rate } from "../logic/format.ts";
 import { makeHref } from "../logic/route.ts";
-import { Command } from "./command.tsx";
+import { Command } from "./cli_command.tsx";
 
 type Tile = [name: string, value: string, note: string];
 

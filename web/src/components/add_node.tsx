@@ -1,8 +1,8 @@
 // Instructions for adding a second node to a single-node cluster.
 
-import type { Member } from "../logic/documents.ts";
-import { quote } from "../logic/words.ts";
-import { Command } from "./command.tsx";
+import type { Member } from "../logic/api_types.ts";
+import { quote } from "../logic/shell_quote.ts";
+import { Command } from "./cli_command.tsx";
 
 /** The default endpoint of `neurocache ctl members`. */
 const DEFAULT_CLIENT = "127.0.0.1:3001";

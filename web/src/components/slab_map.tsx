@@ -3,7 +3,7 @@
 
 import { useEffect, useRef, useState } from "react";
 import { callApi } from "../logic/api.ts";
-import type { SlabPages } from "../logic/documents.ts";
+import type { SlabPages } from "../logic/api_types.ts";
 import { bytes, count } from "../logic/format.ts";
 import { useTheme } from "./theme.tsx";
 

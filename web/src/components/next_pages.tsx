@@ -2,7 +2,7 @@
 
 import { useEffect, useState } from "react";
 import { callApi } from "../logic/api.ts";
-import type { Successors } from "../logic/documents.ts";
+import type { Successors } from "../logic/api_types.ts";
 import { percent } from "../logic/format.ts";
 import { RatioBar, Table } from "./table.tsx";
 import { Url } from "./url.tsx";

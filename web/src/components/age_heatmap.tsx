@@ -1,7 +1,7 @@
 // Heatmap of cached bytes by object size and age.
 
 import type { CSSProperties } from "react";
-import type { ObjectList } from "../logic/documents.ts";
+import type { ObjectList } from "../logic/api_types.ts";
 import { age, bytes, NONE, tick } from "../logic/format.ts";
 
 export function AgeHeatmap({ found }: { found: ObjectList }) {

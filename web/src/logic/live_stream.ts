@@ -3,7 +3,7 @@
 
 import { useSyncExternalStore } from "react";
 import { callApi, streamEvents } from "./api.ts";
-import type { History, LiveEvent } from "./documents.ts";
+import type { History, LiveEvent } from "./api_types.ts";
 import { append } from "./series.ts";
 
 const IDLE_TIMEOUT_MS = 5_000;

@@ -2,7 +2,7 @@
 
 import { useEffect, useRef, useState } from "react";
 import { ApiError, streamEvents } from "./api.ts";
-import type { LogLine } from "./documents.ts";
+import type { LogLine } from "./api_types.ts";
 
 export const LINES_MAX = 100;
 const IDLE_TIMEOUT_MS = 25_000;
