@@ -171,7 +171,7 @@ soak-disk: tools ## run a 20 GiB cache in 2 GiB of memory with mixed traffic and
 	@$(PYTHON) -m tests.soak.disk --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
 
 soak-parts: tools ## send range requests in random order against origins with inconsistent content for SOAK_MINUTES (10)
-	@$(PYTHON) -m tests.soak.parts --minutes $(or $(SOAK_MINUTES),10) $(SOAK_ARGS)
+	@$(PYTHON) -m tests.soak.ranges --minutes $(or $(SOAK_MINUTES),10) $(SOAK_ARGS)
 
 soak-clients: tools ## fuzz HTTP/2 and HTTP/3 with random frames, streams and TLS messages, HOSTILE_CONNECTIONS (10000) of each kind (about 1 hour)
 	@NEUROCACHE_HOSTILE_CONNECTIONS=$(or $(HOSTILE_CONNECTIONS),10000) $(PYTHON) -m pytest -q -s -n 0 -o faulthandler_timeout=0 -k random tests/engine/protocols/test_http2_hostile.py tests/engine/protocols/test_http3_hostile.py tests/engine/protocols/test_http3_handshake.py
@@ -180,7 +180,7 @@ soak-sharing: tools ## test cache sharing among 5 failing nodes in network names
 	@$(PYTHON) -m tests.soak.sharing --minutes $(or $(SOAK_MINUTES),10) $(SOAK_ARGS)
 
 soak-join: tools ## run the guide's `up` and `join` commands in network namespaces, expect HTTPS on all 3 nodes within 1 minute, then inject failures; needs root
-	@$(PYTHON) -m tests.soak.joining
+	@$(PYTHON) -m tests.soak.join
 
 soak-dns: tools ## test `up --zone` under a private DNS root with Zonemaster, unbound, BIND, gdnsd and PowerDNS, and fail a node under load (3 minutes); needs root
 	@PATH=$$PATH:/usr/sbin $(PYTHON) -m tests.soak.zone

@@ -6,7 +6,7 @@ knows what a message means. It exists because each Raft message and each client 
 here, and because what arrives is untrusted: a length is believed only after it was compared with
 what is allowed and with what is there.
 
-The twin `tests.wire.pure_frame` says the same in plain Python; tests hold them equal, faults
+The twin `tests.wire.reference_frame` says the same in plain Python; tests hold them equal, faults
 included. Source: the msgpack specification (formats), RFC 8259 (JSON), RFC 3629 (UTF-8).
 """
 

@@ -2,7 +2,7 @@
 """Field lines of HTTP messages: the list that every rule of the cache looks at, many times a miss.
 
 Owns the syntax of names, values and comma lists, and the lookups. Never interprets a field. The same
-rules stand in plain Python in tests/http/pure_fields.py, and a test holds one against the other.
+rules stand in plain Python in tests/http/reference_headers.py, and a test holds one against the other.
 
 Names are kept as they came and, beside that, in lower case. Lower-case names are shared between
 messages, so most comparisons end with their addresses.

@@ -16,7 +16,7 @@ import pytest
 import uvloop
 
 from neuro.framing import FrameDecoder, FrameEncoder
-from tests.wire.pure_frame import PureFrameDecoder, PureFrameEncoder
+from tests.wire.reference_frame import PureFrameDecoder, PureFrameEncoder
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -24,7 +24,7 @@ from neuro.cluster.log.wal_format import Record, encode_records, frame_batch
 from neuro.cluster.member.replica import ReplicaError
 from neuro.cluster.member.settings import DriverSettings
 from neuro.raft import Configuration, Entry, EntryKind, HardState, Options, found_group
-from tests.cluster.member.member_group import Group, Member
+from tests.cluster.member.in_memory_cluster import Group, Member
 
 VALUE_BYTES = 256 + 8 + 16  # the value, the key and the command around them
 BASE = found_group(Configuration(voters=(1,)))

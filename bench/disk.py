@@ -32,8 +32,8 @@ from bench.figures import PAGES
 from bench.macro.load import count_nginx, count_wrong, fetch, run_wrk
 from bench.macro.run import Verdict, choose_servers, say
 from bench.macro.servers import CEILING, OURS, SERVERS, Nginx, Server
+from tests.disk.cgroup import limit_memory, why_no_groups
 from tests.disk.kernel import count_major_faults
-from tests.disk.memory_group import limit_memory, why_no_groups
 
 MIB: Final = 1 << 20
 LARGE_BYTES, PICTURE_BYTES, SMALL_BYTES = MIB, 100 << 10, 1 << 10

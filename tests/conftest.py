@@ -24,9 +24,9 @@ from tests.programs import find_program
 
 settings.load_profile("free" if seeds.IS_FREE else "repeating")
 
-pytest_plugins = ("tests.nodes.edge", "tests.nodes.target")
+pytest_plugins = ("tests.nodes.edge", "tests.nodes.attack_target")
 STARTS_PROCESSES = re.compile(r"tests\.(nodes|soak)|import subprocess")
-TECHNIQUES = ("rfc", "paper", "twin", "fuzz", "attacks")
+TECHNIQUES = ("rfc", "paper", "differential", "fuzz", "attacks")
 """Markers that are words of a file's name."""
 
 
@@ -78,7 +78,7 @@ def pytest_asyncio_loop_factories(
 def has_edge(item: pytest.Item) -> bool:
     """Whether an edge runs in the test's own process."""
     fixtures = getattr(item, "fixturenames", ())
-    is_imported = re.search(r"tests\.nodes\.(edge|peer_group)", read_source(item.path))
+    is_imported = re.search(r"tests\.nodes\.(edge|peer_cluster)", read_source(item.path))
     return "edge" in fixtures or "start_edge" in fixtures or is_imported is not None
 
 

@@ -24,7 +24,7 @@ from neuro.cluster.client.client import Client
 from neuro.cluster.client.errors import ClientError
 from neuro.cluster.pki import ca
 from neuro.framing import FrameEncoder
-from tests.nodes.obituary import describe_group
+from tests.nodes.failure_report import describe_group
 from tests.nodes.program import SOURCES
 from tests.ports import reserve_ports
 

@@ -23,7 +23,7 @@ from typing import Final
 from neuro.http.dates import format_date
 from neuro.train.policy.scenario_sampler import draw_times
 from tests.nodes.edge import Client, Origin, OriginRequest, Reply
-from tests.nodes.serving import ServedNode, served
+from tests.nodes.node_process import ServedNode, served
 
 HOUR_S: Final = 3_600
 LIFETIME_S: Final = 300

@@ -7,7 +7,7 @@ would be found corrupt. So whatever is new is used only once every member knows 
 
 Whoever adds a command, or a form that a log, a snapshot or a message has not had, raises `VERSION`
 once a release, names the command below, and writes the old form until the group has the new
-version. Old forms stay readable (tests/cluster/test_former_bytes.py), and what a command does
+version. Old forms stay readable (tests/cluster/test_format_compatibility.py), and what a command does
 never changes: that is another command.
 """
 

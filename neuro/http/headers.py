@@ -5,7 +5,7 @@ rule sees the lines in the order of arrival, and repeated lines stay visible: a 
 hide the duplicates that a cache must notice (RFC 9111 section 4.2.1).
 
 The code is compiled (`_core/headers.pyx`): the rules look at field lines a hundred times for each
-miss. Its twin in plain Python is `tests/http/pure_fields.py`.
+miss. Its twin in plain Python is `tests/http/reference_headers.py`.
 """
 
 from __future__ import annotations

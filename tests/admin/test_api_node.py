@@ -16,7 +16,7 @@ from schemathesis.specs.openapi.checks import (
 )
 
 from neuro.admin.api.operation import EVENTS
-from tests.nodes.serving import running_origin, served
+from tests.nodes.node_process import running_origin, served
 
 if TYPE_CHECKING:
     from pathlib import Path

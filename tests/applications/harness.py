@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING
 import httpx
 import pytest
 
-from tests.nodes.program import SOURCES
-from tests.nodes.serving import (
+from tests.lint.repository import ROOT
+from tests.nodes.node_process import (
     DEADLINE_S,
     ServedNode,
     clean_environment,
@@ -29,9 +29,9 @@ from tests.nodes.serving import (
     served,
     wait_until,
 )
+from tests.nodes.program import SOURCES
 from tests.ports import reserve_ports
 from tests.programs import SEARCH_PATH
-from tests.tidy.repository import ROOT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from tests.applications.harness import DEBIAN, Site
-from tests.nodes.serving import wait_until
+from tests.nodes.node_process import wait_until
 
 FILM = "video/sintel"
 

@@ -8,7 +8,7 @@ import random
 import subprocess
 
 from tests.applications.harness import DEBIAN, PASSWORD, Site, is_confirmed, stop
-from tests.nodes.serving import wait_until
+from tests.nodes.node_process import wait_until
 
 MODULES = "dav dav_fs auth_basic authn_core authn_file authz_user headers"
 SERVER = """

@@ -14,7 +14,7 @@ from bench.control.measure import Run
 from bench.control.run import count_quiet, judge, keep_quiet, summarize, to_markdown, write
 from bench.control.stores import VALUE, make_call, make_frame
 from neuro.framing import FrameDecoder
-from tests.tidy.repository import ROOT
+from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,8 @@ import pytest
 
 from bench import disk
 from bench.macro.servers import Nginx
-from tests.disk.memory_group import why_no_groups
-from tests.tidy.repository import ROOT
+from tests.disk.cgroup import why_no_groups
+from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ import pytest
 from bench.macro.load import HEAD_BYTES_MAX, Load, count_wrong
 from bench.macro.measure import Disturbance, Run, cpu_time_us
 from bench.macro.run import judge, judge_disturbance, summarize, to_markdown
-from tests.tidy.repository import ROOT
+from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -17,7 +17,7 @@ from bench.macro.load import Load
 from bench.misses import kinds
 from bench.misses.liar import Label
 from bench.misses.soak import Asked, WrongAnswerError
-from tests.tidy.repository import ROOT
+from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ from bench.policy import traces
 from bench.slab import hits
 from bench.slab.run import judge, metadata_bytes, summarize
 from bench.slab.sizes import bucket_of, load_mix
-from tests.tidy.repository import ROOT
+from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,7 @@ from bench.prediction import report, run, traces
 from bench.stampede import run_crowd
 from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
-from tests.tidy.repository import ROOT
+from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -22,8 +22,8 @@ from neuro.cli.local.recipes import RECIPES
 from neuro.cli.main import main
 from neuro.config import OPTIONS, load_config
 from tests.certificate_files import issue, write
+from tests.lint.repository import ROOT
 from tests.ports import reserve_port
-from tests.tidy.repository import ROOT
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.nodes.serving import (
+from tests.nodes.node_process import (
     DEADLINE_S,
     clean_environment,
     request,

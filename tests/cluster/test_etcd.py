@@ -12,8 +12,8 @@ import pytest
 from neuro.cli.main import main
 from neuro.cluster.pki import ca
 from tests.nodes.etcd_server import EtcdServer
-from tests.nodes.serving import request, wait_until
-from tests.peer.test_sharing import SharingGroup, purge_everywhere
+from tests.nodes.node_process import request, wait_until
+from tests.peers.test_sharing import SharingGroup, purge_everywhere
 from tests.purge.test_node import TaggingOrigin, purge
 
 if TYPE_CHECKING:

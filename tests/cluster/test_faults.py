@@ -20,7 +20,7 @@ from neuro.cluster.client.client import Client
 from neuro.cluster.client.errors import ClientError
 from neuro.testbed.checks.faults import History
 from neuro.testbed.linearizability import UNKNOWN_END
-from tests.nodes.serving import clean_environment
+from tests.nodes.node_process import clean_environment
 from tests.soak import rounds
 from tests.soak.cluster import Cluster, can_mount
 from tests.soak.faults import FAULTS, Fault

@@ -15,9 +15,9 @@ from neuro.cluster.member.system_state import encode_version
 from neuro.cluster.transport.codec import encode_message
 from neuro.cluster.transport.frames import Member, Sealer
 from neuro.raft import messages as m
-from tests.nodes.serving import DEADLINE_S, ServedNode, wait_until
+from tests.nodes.node_process import DEADLINE_S, ServedNode, wait_until
 from tests.ports import reserve_ports
-from tests.revisions.revision_group import PathOrigin
+from tests.rollout.cluster_fixture import PathOrigin
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

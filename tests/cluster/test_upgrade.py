@@ -25,9 +25,9 @@ from neuro.testbed.cluster import LocalCluster, running_cluster
 from neuro.testbed.http_client import ask
 from neuro.testbed.process import program_words
 from neuro.testbed.state import NodeState
-from tests.cluster.test_rolling import purge
+from tests.cluster.test_rolling_restart import purge
 from tests.nodes.balancer import HOST, Balancer, Page, is_hit
-from tests.nodes.serving import wait_until
+from tests.nodes.node_process import wait_until
 
 OLD_PROGRAM = os.environ.get("NEUROCACHE_OLD_PROGRAM", "")
 OLDER = [OLD_PROGRAM] if OLD_PROGRAM else ["env", f"{VARIABLE}={VERSION - 1}", *program_words()]

@@ -31,7 +31,7 @@ from neuro.rollout import rollout
 from neuro.rollout.revision_store import Ledger
 from neuro.rules.config_hash import digest_rules
 from neuro.server.edge_settings import make_edge_settings
-from tests.tidy.repository import ROOT
+from tests.lint.repository import ROOT
 
 CONSTANTS = {
     # Headers between peers

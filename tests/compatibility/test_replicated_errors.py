@@ -13,7 +13,7 @@ import pytest
 
 from neuro.cluster.kv import command_result
 from neuro.cluster.kv.limits import explain_key
-from tests.tidy.repository import ROOT
+from tests.lint.repository import ROOT
 
 REPLICATED_TEXTS = {
     "machine/commands.py": {"not a command", "not a command of this version", "not msgpack"},

@@ -14,10 +14,10 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from tests.conformance.misses import MISSES
+from tests.conformance.known_failures import MISSES
 from tests.conformance.report import KINDS, count_passed, missed, to_markdown
 from tests.conformance.suite import PROTOCOLS, SuiteUnavailable, install, run_on_node
-from tests.tidy.repository import ROOT
+from tests.lint.repository import ROOT
 
 
 def main() -> int:

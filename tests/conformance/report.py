@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from tests.conformance.misses import MISSES
+from tests.conformance.known_failures import MISSES
 from tests.conformance.suite import HTTP1, SUITE, Row
 
 KINDS: Final = ("required", "optimal")

@@ -10,10 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.conformance.misses import ALWAYS, MISSES
+from tests.conformance.known_failures import ALWAYS, MISSES
 from tests.conformance.report import count_passed, missed, score
 from tests.conformance.suite import HTTP1, Row, SuiteUnavailable, install, run_on_node
-from tests.tidy.repository import ROOT
+from tests.lint.repository import ROOT
 
 GATE = {"strict": "h3", "permissive": HTTP1}
 """A protocol for each profile: `python -m tests.conformance` compares all of them."""

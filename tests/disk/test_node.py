@@ -15,9 +15,9 @@ import pytest
 
 from neuro.cli.local.config_loading import load_running
 from tests.disk import kernel
-from tests.disk.scarce import noise
+from tests.disk.small_memory_slab import noise
+from tests.nodes.node_process import ServedNode, request, served, wait_until
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, whole
-from tests.nodes.serving import ServedNode, request, served, wait_until
 from tests.slab.arena_file import change_in_memory
 from tests.slab.slab_driver import MIB
 

@@ -17,8 +17,8 @@ from neuro.storage import ObjectStore, async_io
 from neuro.storage.async_io import is_at_hand
 from neuro.storage.head import ObjectHead
 from tests.disk import kernel
-from tests.disk.scarce import MEMORY_BYTES, count, noise, open_scarce, push_out
-from tests.nodes.serving import wait_until
+from tests.disk.small_memory_slab import MEMORY_BYTES, count, noise, open_scarce, push_out
+from tests.nodes.node_process import wait_until
 from tests.slab.arena_file import change_in_memory
 from tests.slab.slab_driver import MIB, begin, put
 

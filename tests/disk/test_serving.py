@@ -12,11 +12,11 @@ from neuro._core.engine import OUTCOME_MISS
 from neuro.storage.async_io import is_at_hand
 from tests.certificates import make_certificate
 from tests.disk import kernel
-from tests.disk.scarce import count, forget, noise, open_scarce, push_out
+from tests.disk.small_memory_slab import count, forget, noise, open_scarce, push_out
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.http2_client import Http2Client
 from tests.engine.protocols.quic_client import QuicClient
-from tests.nodes.serving import wait_until
+from tests.nodes.node_process import wait_until
 from tests.slab.arena_file import change_in_memory
 from tests.slab.slab_driver import MIB
 

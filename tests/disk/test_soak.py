@@ -7,11 +7,11 @@ import contextlib
 import pytest
 
 from neuro.units import Address
-from tests.disk.memory_group import why_no_groups
+from tests.disk.cgroup import why_no_groups
 from tests.nodes.recording_origin import RecordingOrigin, whole
 from tests.soak import disk
+from tests.soak.disk_client import Visitor, Wrong
 from tests.soak.disk_site import MIB, PICTURE, Site
-from tests.soak.disk_visitor import Visitor, Wrong
 
 
 @pytest.mark.slow

@@ -22,7 +22,7 @@ from neuro.server.reports.alerts import find_attention
 from neuro.server.reports.capacity_monitor import STEPS, RoomWatch, judge_counters
 from neuro.server.startup_resources import RestoreReport
 from neuro.storage import Attachment, ObjectStore
-from tests.nodes.serving import served
+from tests.nodes.node_process import served
 from tests.ports import reserve_port
 from tests.slab.slab_driver import MIB
 from tests.telemetry.samples import slab_stats

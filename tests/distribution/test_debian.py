@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tidy.repository import ROOT
+from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -12,10 +12,10 @@ import smoke
 
 import processes
 from neuro.cli.local.recipes import RECIPES
+from tests.lint.repository import ROOT
 from tests.nodes.program import find_one_file
 from tests.ports import reserve_ports
 from tests.programs import environment_program
-from tests.tidy.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from tests.cli.parsing import parse
+from tests.lint.repository import ROOT
 from tests.telemetry.samples import collect_all, make_metrics
-from tests.tidy.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

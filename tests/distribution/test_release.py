@@ -17,7 +17,7 @@ from types import ModuleType
 import pytest
 
 import neuro
-from tests.tidy.repository import ROOT
+from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ import pytest
 from neuro.cli.local.dns_delegation import find_changes
 from neuro.cli.local.doctor_checks import report_unresponsive_server
 from neuro.dns.zone import messages as m
-from tests.dns.asking import ZONE
+from tests.dns.dns_client import ZONE
 
 NS1, NS2, NS3, NS4 = (f"ns{node}.{ZONE}" for node in (1, 2, 3, 4))
 ONE, TWO, THREE, FOUR, OTHER = (f"81.0.0.{last}" for last in (1, 2, 3, 4, 9))

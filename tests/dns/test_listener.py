@@ -15,10 +15,10 @@ from neuro.dns.listener import STREAMS_MAX, NameServer
 from neuro.dns.peer_probes import find_public_hosts
 from neuro.errors import ConfigError
 from neuro.units import Address
-from tests.dns.asking import ZONE, ask, pack_query, read_values
-from tests.dns.test_rfc_answers import make_answers
+from tests.dns.dns_client import ZONE, ask, pack_query, read_values
+from tests.dns.test_rfc_responses import make_answers
 from tests.nodes.edge import poll_until
-from tests.nodes.serving import DEADLINE_S
+from tests.nodes.node_process import DEADLINE_S
 from tests.ports import reserve_port
 
 if TYPE_CHECKING:

@@ -22,12 +22,12 @@ from neuro.dns.listener import STREAMS_MAX
 from neuro.dns.service import TELL_S
 from neuro.dns.zone import messages
 from tests.certificate_files import write
-from tests.dns.asking import WWW, ZONE, ask, pack_query, read_values
-from tests.https.test_node import get
+from tests.dns.dns_client import WWW, ZONE, ask, pack_query, read_values
+from tests.nodes.node_process import DEADLINE_S, ServedNode, served, wait_until
 from tests.nodes.pebble import PROGRAMS, running_pebble
-from tests.nodes.serving import DEADLINE_S, ServedNode, served, wait_until
 from tests.ports import reserve_port, reserve_ports
-from tests.revisions.revision_group import RevisionGroup, revision_group
+from tests.rollout.cluster_fixture import RevisionGroup, revision_group
+from tests.tls.test_node import get
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

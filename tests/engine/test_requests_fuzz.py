@@ -19,8 +19,7 @@ from pathlib import Path
 import pytest
 
 from neuro.http.dot_segments import remove_dot_segments
-from tests.engine.request_grammar import Grammar
-from tests.engine.request_readers import (
+from tests.engine.reference_parsers import (
     END,
     Meaning,
     Sender,
@@ -28,8 +27,9 @@ from tests.engine.request_readers import (
     running_nginx,
     without_port,
 )
+from tests.engine.request_grammar import Grammar
+from tests.nodes.node_process import served
 from tests.nodes.recording_origin import RecordingOrigin
-from tests.nodes.serving import served
 
 CASE_COUNT = 1000
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.nodes.serving import ServedNode, request, served, wait_until
+from tests.nodes.node_process import ServedNode, request, served, wait_until
 from tests.ports import reserve_port
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from neuro.http.content.ranges import Span
+from tests.nodes.node_process import ServedNode, served
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin
-from tests.nodes.serving import ServedNode, served
 from tests.purge.test_node import TOKEN, curl, purge
 from tests.ranges import parse_range
 

@@ -18,7 +18,7 @@ from neuro.cluster.service.raft_control_plane import ControlPlane
 from neuro.config import load_config
 from neuro.errors import StartError
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.member_group import Group
+from tests.cluster.member.in_memory_cluster import Group
 
 if TYPE_CHECKING:
     from pathlib import Path

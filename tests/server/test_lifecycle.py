@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.nodes.serving import (
+from tests.nodes.node_process import (
     DEADLINE_S,
     ServedNode,
     clean_environment,

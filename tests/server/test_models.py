@@ -14,7 +14,7 @@ from neuro.prefetch.erasure import Forgetting
 from neuro.prefetch.model_sync import MODELS_MAX, KnownModel, ModelKeeper, ModelRecord
 from neuro.prefetch.predictors.model_card import ModelInvalid, name_model
 from neuro.prefetch.predictors.model_store import ModelFolder
-from tests.predict.test_model_folder import make_model
+from tests.prefetch.predictors.test_model_store import make_model
 
 
 class Files:

@@ -11,7 +11,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import neuro
-from tests.nodes.serving import (
+from tests.nodes.node_process import (
     ServedNode,
     clean_environment,
     request,
@@ -23,7 +23,7 @@ from tests.nodes.serving import (
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from tests.nodes.serving import Origin
+    from tests.nodes.node_process import Origin
 
 
 @pytest.fixture(scope="module")

@@ -15,7 +15,7 @@ import pytest
 
 from neuro.config import Config, load_config
 from neuro.server.reload import Reloader
-from tests.nodes.serving import (
+from tests.nodes.node_process import (
     Origin,
     ServedNode,
     clean_environment,

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.certificate_files import issue, write
-from tests.nodes.serving import ServedNode, request, served
+from tests.nodes.node_process import ServedNode, request, served
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.nodes.serving import Origin, ServedNode, running_origin, wait_until
+from tests.nodes.node_process import Origin, ServedNode, running_origin, wait_until
 
 BODY = b"hello from the origin"
 

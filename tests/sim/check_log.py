@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cluster.kv import Outcome
 from neuro.raft import Configuration, Entry, EntryKind, SnapshotMeta
 from neuro.raft.log import RaftLog
-from tests.sim.ledger import Ledger, Violation, require
+from tests.sim.global_state import Ledger, Violation, require
 from tests.sim.oracle import Oracle, describe_rows
 
 if TYPE_CHECKING:

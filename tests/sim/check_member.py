@@ -12,7 +12,7 @@ from neuro.raft.core import Core
 from neuro.raft.log import RaftLog
 from neuro.raft.messages import Append, InstallSnapshot
 from tests.sim.check_log import check_configuration
-from tests.sim.ledger import Ledger, MemberView, Violation, has_quorum, require
+from tests.sim.global_state import Ledger, MemberView, Violation, has_quorum, require
 
 if TYPE_CHECKING:
     from tests.sim.shell import Shell

@@ -21,7 +21,7 @@ from neuro.raft.messages import (
     TimeoutNow,
     VoteReply,
 )
-from tests.sim.ledger import Ledger, Violation, has_quorum, require
+from tests.sim.global_state import Ledger, Violation, has_quorum, require
 
 if TYPE_CHECKING:
     from tests.sim.shell import Shell

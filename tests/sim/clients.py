@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.kv import Op, Outcome
 from neuro.testbed.linearizability import Operation
-from tests.sim.ledger import require
+from tests.sim.global_state import require
 from tests.sim.machine import Command, compare_and_set, delete, judge, put
 
 if TYPE_CHECKING:

@@ -18,9 +18,9 @@ from neuro.cluster.log.wal import WalFailed
 from neuro.cluster.member.transport_api import SnapshotOffer
 from neuro.raft import Entry, HardState, Ready, SnapshotMeta
 from tests.cluster.log.fault_disk import SECTOR_BYTES
-from tests.sim.chance import Chance
-from tests.sim.ledger import Violation
-from tests.sim.platter import BIG_SECTOR_COUNT, Platter, PowerCut
+from tests.sim.global_state import Violation
+from tests.sim.rng import Chance
+from tests.sim.simulated_storage import BIG_SECTOR_COUNT, Platter, PowerCut
 
 STEP_COUNT: Final = 12
 """A commit takes two steps, with a new segment or a snapshot up to ten more."""

@@ -79,7 +79,7 @@ from neuro.raft.messages import (
     RequestVote,
 )
 from tests.sim import check_log, check_member, check_messages
-from tests.sim.ledger import Ledger, MemberView, require
+from tests.sim.global_state import Ledger, MemberView, require
 from tests.sim.oracle import Oracle
 
 if TYPE_CHECKING:

@@ -9,9 +9,9 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from neuro.raft import Change, ChangeKind
+from tests.sim.fault_schedule import Strike
 from tests.sim.network import Weather
 from tests.sim.operators import PROCESS_COUNT_MAX, Operators
-from tests.sim.strikes import Strike
 
 if TYPE_CHECKING:
     from tests.sim.process import Process

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from neuro.raft import Message
-from tests.sim.platter import Parcel
+from tests.sim.simulated_storage import Parcel
 from tests.sim.world import World
 
 

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.raft import EMPTY_BASE, Change, ChangeKind, RaftError
-from tests.sim.chance import Chance
 from tests.sim.machine import put
+from tests.sim.rng import Chance
 
 if TYPE_CHECKING:
     from tests.sim.process import Process

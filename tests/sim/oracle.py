@@ -1,7 +1,7 @@
 """What every committed command should come to, by a second and simpler statement of it.
 
 Owns the expected state, one for the whole group: sessions, leases and revisions in plain
-dictionaries (`tests.cluster.machine.naive_machine` says what commands mean). Each entry is judged
+dictionaries (`tests.cluster.kv.reference_machine` says what commands mean). Each entry is judged
 when the first member applies it; that the others agree is shown by the hashes of their states.
 """
 
@@ -13,8 +13,8 @@ from neuro.cluster.kv import Op, Outcome
 from neuro.cluster.kv.commands import Command, parse_payload
 from neuro.cluster.member.replica import CONTROL_MARK
 from neuro.raft import Entry, EntryKind
-from tests.cluster.machine.naive_machine import NaiveMachine, Rows
-from tests.sim.ledger import Ledger, require
+from tests.cluster.kv.reference_machine import NaiveMachine, Rows
+from tests.sim.global_state import Ledger, require
 
 Answer = tuple[str, int]
 OP_NAMES: Final = {int(op): op.name.lower() for op in Op}

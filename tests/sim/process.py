@@ -19,13 +19,13 @@ from neuro.cluster.member.system_state import encode_alarm
 from neuro.invariants import check
 from neuro.raft import LogStore, Message, Node, RaftError
 from neuro.raft.messages import InstallSnapshot
+from tests.sim.client_frontend import Desk, Reply
 from tests.sim.clock import Clock
-from tests.sim.desk import Desk, Reply
 from tests.sim.disk import SnapshotFile
-from tests.sim.ledger import require
+from tests.sim.global_state import require
 from tests.sim.machine import Command, Machine
-from tests.sim.platter import DAMAGE, Parcel
 from tests.sim.shell import FULL_RETRY_MS, Shell
+from tests.sim.simulated_storage import DAMAGE, Parcel
 
 HOUSE_MS: Final = 200
 

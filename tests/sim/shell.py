@@ -25,13 +25,13 @@ from neuro.raft import (
     SnapshotMeta,
 )
 from neuro.raft.messages import InstallSnapshot
-from tests.sim.chance import Chance
+from tests.sim.client_frontend import Desk
 from tests.sim.clock import Clock
-from tests.sim.desk import Desk
 from tests.sim.disk import Batch, CompactLog, Disk, Image, SnapshotFile, TakeSnapshot
-from tests.sim.ledger import Violation
+from tests.sim.global_state import Violation
 from tests.sim.machine import Machine
-from tests.sim.platter import Platter
+from tests.sim.rng import Chance
+from tests.sim.simulated_storage import Platter
 
 if TYPE_CHECKING:
     from tests.sim.simulation import Simulation

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
+from tests.sim.fault_schedule import Strike, draw_strikes
 from tests.sim.simulation import FAULT_MS, Report, Simulation
-from tests.sim.strikes import Strike, draw_strikes
 from tests.sim.swarm import Swarm, draw_swarm
 from tests.sim.world import World
 

@@ -18,14 +18,14 @@ from neuro.raft import Configuration, SnapshotMeta, found_group
 from neuro.raft.messages import InstallSnapshot, Message
 from neuro.testbed.linearizability import Operation, find_violation
 from tests.sim.clients import Client, Holder, Watcher
-from tests.sim.ledger import Violation, require
+from tests.sim.fault_schedule import Strike, draw_strikes
+from tests.sim.global_state import Violation, require
 from tests.sim.monitor import Monitor
 from tests.sim.nemesis import Nemesis
 from tests.sim.network import Network
 from tests.sim.oracle import describe_rows
-from tests.sim.platter import Parcel, known_secrets
 from tests.sim.process import Process
-from tests.sim.strikes import Strike, draw_strikes
+from tests.sim.simulated_storage import Parcel, known_secrets
 from tests.sim.swarm import Swarm, draw_swarm
 from tests.sim.world import World
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from neuro.raft import Options
-from tests.sim.chance import Chance
+from tests.sim.rng import Chance
 
 FAULTS = (
     "crash",

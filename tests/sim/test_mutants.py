@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.sim.mutants.catalogue import MUTANTS, Mutant
-from tests.sim.mutants.hunting import ROOT, hunt, open_grounds, plant
+from tests.sim.mutants.runner import ROOT, hunt, open_grounds, plant
 from tests.sim.mutants.table import read_catches
 
 pytestmark = pytest.mark.slow
@@ -51,7 +51,7 @@ def test_planted_bug_is_caught(mutant: Mutant, grounds: Pool) -> None:
 
 SHRINKING = """
 from tests.sim.mutants.catalogue import MUTANTS
-from tests.sim.mutants.hunting import plant_here
+from tests.sim.mutants.runner import plant_here
 
 plant_here(next(bug for bug in MUTANTS if bug.name == "a leader answers reads by itself").edits)
 

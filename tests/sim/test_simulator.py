@@ -19,14 +19,14 @@ import pytest
 from neuro.cluster.kv import Op, Outcome
 from neuro.raft import EMPTY_BASE, Entry, EntryKind, HardState
 from neuro.testbed.linearizability import UNKNOWN_END, Operation, find_violation, is_linearizable
-from tests.sim.chance import Chance
 from tests.sim.clock import Clock
 from tests.sim.disk import Batch, Disk, Image, Record
-from tests.sim.ledger import Ledger, Violation
+from tests.sim.global_state import Ledger, Violation
 from tests.sim.machine import Command, Machine, put
 from tests.sim.oracle import Oracle
-from tests.sim.platter import DAMAGE, Platter
+from tests.sim.rng import Chance
 from tests.sim.shrink import chart
+from tests.sim.simulated_storage import DAMAGE, Platter
 from tests.sim.simulation import Simulation
 from tests.sim.swarm import EFFECTS, FAULTS, draw_swarm
 from tests.sim.world import World

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 from zlib import crc32
 
-from tests.sim.chance import Chance
+from tests.sim.rng import Chance
 
 MASK: Final = (1 << 32) - 1
 DIGEST_PRIME: Final = 16_777_619

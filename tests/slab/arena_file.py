@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from neuro._core.slab import Slab, crc32c
-from tests.nodes.serving import wait_until
+from tests.nodes.node_process import wait_until
 from tests.slab.slab_driver import MIB, body_of, put, read
 
 PAGE = 4096

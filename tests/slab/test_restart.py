@@ -8,7 +8,7 @@ import pytest
 
 from neuro._core.slab import Slab
 from neuro.errors import SlabBusy
-from tests.nodes.serving import wait_until
+from tests.nodes.node_process import wait_until
 from tests.slab.arena_file import (
     LENGTHS,
     PAGE,

@@ -20,10 +20,10 @@ from pathlib import Path
 from typing import Final
 
 from neuro.testbed.load.traces import read_trace
+from tests.soak.cache_client import Visitor
 from tests.soak.cache_node import CacheNode
 from tests.soak.cache_origin import FaultyOrigin
 from tests.soak.cache_record import PAGE, Record, Sample, add_up, render, tell
-from tests.soak.cache_visitor import Visitor
 
 _TICK_S: Final = 0.2
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from tests.soak.cache_visitor import Visitor
+from tests.soak.cache_client import Visitor
 
 PAGE: Final = Path(__file__).parents[2] / "docs" / "benchmarks" / "soak.md"
 _GROWTH_BYTES_MAX: Final = 24 << 20

@@ -22,9 +22,9 @@ from neuro.cluster.client.client import Client
 from neuro.cluster.client.errors import ClientError
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import TlsFiles
-from tests.nodes.obituary import describe_group, find_ended
+from tests.nodes.failure_report import describe_group, find_ended
+from tests.nodes.node_process import clean_environment
 from tests.nodes.program import SOURCES
-from tests.nodes.serving import clean_environment
 from tests.soak.networks import Network
 
 SMALL_DISK_BYTES = 192 << 20

@@ -24,13 +24,13 @@ from typing import Final
 
 from neuro.units import Address
 from tests.disk import kernel
-from tests.disk.memory_group import MemoryGroup, limit_memory, why_no_groups
+from tests.disk.cgroup import MemoryGroup, limit_memory, why_no_groups
+from tests.nodes.node_process import ServedNode, wait_until
 from tests.nodes.recording_origin import RecordingOrigin
-from tests.nodes.serving import ServedNode, wait_until
 from tests.ports import reserve_port
 from tests.soak.cache_node import PURGE_TOKEN, is_fault
+from tests.soak.disk_client import BROKEN, Visitor, Wrong
 from tests.soak.disk_site import MIB, PICTURE, File, Site
-from tests.soak.disk_visitor import BROKEN, Visitor, Wrong
 
 FIRST_HIT_S_MAX: Final = 5.0
 CLIENTS: Final = 16

@@ -14,7 +14,7 @@ from typing import Final
 
 from neuro.http.content.ranges import Span
 from tests.nodes.recording_origin import RecordedRequest
-from tests.soak.parts_files import find_span
+from tests.soak.range_files import find_span
 
 KIB, MIB = 1 << 10, 1 << 20
 _PLACES: Final = 1 << 24

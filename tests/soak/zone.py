@@ -31,11 +31,11 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from neuro.dns.zone import messages
 from neuro.testbed.process import find_strays
-from tests.dns.asking import WWW, ZONE, ask, pack_query, read_values
-from tests.dns.test_rfc_answers import break_queries
+from tests.dns.dns_client import WWW, ZONE, ask, pack_query, read_values
+from tests.dns.test_rfc_responses import break_queries
+from tests.nodes.node_process import wait_until
 from tests.nodes.pebble import running_pebble
-from tests.nodes.serving import wait_until
-from tests.soak.joining import Machines, Site, find_lines
+from tests.soak.join import Machines, Site, find_lines
 from tests.soak.networks import NamespaceNetwork
 from tests.soak.zone_servers import BIND, PACKAGES, PEERS, UNBOUND, World
 

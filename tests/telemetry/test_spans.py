@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from neuro.telemetry.spans import Span, begin_request, tracing
+from tests.nodes.node_process import request, served, wait_until
 from tests.nodes.recording_origin import RecordingOrigin, whole
-from tests.nodes.serving import request, served, wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path

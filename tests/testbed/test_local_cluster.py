@@ -17,9 +17,9 @@ from typing import Any
 
 import pytest
 
-from tests.nodes.serving import clean_environment, wait_until
+from tests.nodes.node_process import clean_environment, wait_until
 from tests.web.browser import VIEWS, find_barriers, open_browser, open_page, walk
-from tests.web.visitors import visit
+from tests.web.demo_traffic import visit
 
 DEADLINE_S = 120.0
 PAGES = (

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.revisions.revision_group import revision_group
+from tests.rollout.cluster_fixture import revision_group
 from tests.web.browser import find_barriers, open_browser, open_page
 from tests.web.test_dashboard import make_link
 

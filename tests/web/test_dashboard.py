@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.nodes.serving import DEADLINE_S, running_origin, served
+from tests.nodes.node_process import DEADLINE_S, running_origin, served
 from tests.web.browser import open_browser, open_page
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes.serving import ServedNode
+    from tests.nodes.node_process import ServedNode
 
 pytestmark = pytest.mark.slow
 

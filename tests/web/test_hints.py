@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from tests.nodes.node_process import DEADLINE_S, request, served, wait_until
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, whole
-from tests.nodes.serving import DEADLINE_S, request, served, wait_until
 from tests.web.browser import open_browser
 from tests.web.test_protocols import NEAR, find_key_digest
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from playwright.async_api import Browser, Page
 
-    from tests.nodes.serving import ServedNode
+    from tests.nodes.node_process import ServedNode
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from tests.nodes.serving import DEADLINE_S, request, served
+from tests.nodes.node_process import DEADLINE_S, request, served
 from tests.web.browser import open_browser
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from playwright.async_api import expect
 
 from neuro.admin.inspection import TOP_COUNT
 from neuro.cli.main import main
-from tests.nodes.serving import DEADLINE_S, ServedNode, request, served
-from tests.revisions.revision_group import running_origin
+from tests.nodes.node_process import DEADLINE_S, ServedNode, request, served
+from tests.rollout.cluster_fixture import running_origin
 from tests.web.browser import find_barriers, open_browser, open_page
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ import pytest
 
 from neuro.errors import FrameError, FrameMalformed, FrameTooLarge, FrameTruncated
 from neuro.framing import FrameDecoder, FrameEncoder
-from tests.wire.pure_frame import PureFrameDecoder, PureFrameEncoder
+from tests.wire.reference_frame import PureFrameDecoder, PureFrameEncoder
 
 DECODERS = [FrameDecoder, PureFrameDecoder]
 ENCODERS = [FrameEncoder, PureFrameEncoder]

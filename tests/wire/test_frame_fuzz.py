@@ -9,7 +9,7 @@ import pytest
 
 from neuro.errors import FrameError
 from neuro.framing import FrameDecoder, FrameEncoder
-from tests.wire.pure_frame import PureFrameDecoder
+from tests.wire.reference_frame import PureFrameDecoder
 
 MESSAGES: list[tuple[dict[str, Any], Any]] = [
     ({}, "msgpack"),

@@ -24,11 +24,11 @@ from neuro.cluster.metadata.commands import pack_secret
 from neuro.cluster.metadata.directory_api import Holding, PurgeRefused, PurgeUncertain, hash_key
 from neuro.tls.acme_challenges import Proofs
 from neuro.tls.acme_client import Proof
-from tests.cluster.control_plane import plane_groups
-from tests.cluster.control_plane.plane_groups import KINDS, PlaneGroup, running_group
-from tests.cluster.member.member_group import FAST
+from tests.cluster.control_plane import cluster_fixtures
+from tests.cluster.control_plane.cluster_fixtures import KINDS, PlaneGroup, running_group
+from tests.cluster.member.in_memory_cluster import FAST
 from tests.cluster.member.memory_replica import MemoryGroup
-from tests.https.test_vault import NoEngine
+from tests.tls.test_secret_store import NoEngine
 from tests.waiting import wait_for
 
 KEY = hash_key(b"http://example.org/a")
@@ -347,7 +347,7 @@ async def test_a_proof_that_is_shown_is_given_by_a_majority_at_once(
 ) -> None:
     """The server asks whichever member the DNS gives, and does not ask twice."""
     slow = replace(FAST, heartbeat_ms=200, commit_delay_ms=200)
-    monkeypatch.setattr(plane_groups, "FAST", slow)
+    monkeypatch.setattr(cluster_fixtures, "FAST", slow)
     async with running_group("raft", tmp_path) as group:
         known = []
         for node in (1, 2, 3):  # one of them leads

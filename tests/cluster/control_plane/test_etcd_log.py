@@ -23,7 +23,7 @@ from neuro.cluster.metadata import MetadataMachine, Op, make_command
 from neuro.cluster.metadata.commands import pack_secret
 from neuro.cluster.metadata.directory_api import PurgeRefused, hash_key
 from neuro.units import parse_address
-from tests.cluster.control_plane.plane_groups import EtcdGroup
+from tests.cluster.control_plane.cluster_fixtures import EtcdGroup
 from tests.cluster.control_plane.test_control_plane import (
     KEY,
     OTHER_KEY,

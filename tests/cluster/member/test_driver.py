@@ -20,7 +20,7 @@ from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.member.system_state import Control
 from neuro.raft import Change, ChangeKind, NodeId, NotLeader, Role
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.member_group import Group
+from tests.cluster.member.in_memory_cluster import Group
 from tests.waiting import wait_for
 
 MakeGroup = Callable[..., Group]

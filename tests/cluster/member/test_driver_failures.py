@@ -16,7 +16,7 @@ from neuro.errors import NeuroCacheError
 from neuro.invariants import check
 from neuro.raft import NodeId, Options
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.member_group import DEADLINE_S, Group
+from tests.cluster.member.in_memory_cluster import DEADLINE_S, Group
 from tests.waiting import wait_for
 
 QUICK = Options(

@@ -19,7 +19,7 @@ from neuro.cluster.member.transport_api import SnapshotOffer
 from neuro.raft import Change, ChangeKind, LogIndex, Message, NodeId, SnapshotMeta, Term
 from neuro.raft.messages import AppendReply, InstallSnapshot
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.member_group import DEADLINE_S, FAST, Group, ListMachine
+from tests.cluster.member.in_memory_cluster import DEADLINE_S, FAST, Group, ListMachine
 from tests.waiting import wait_for
 
 SETTINGS = DriverSettings(

@@ -34,7 +34,7 @@ from neuro.raft.messages import (
 )
 from tests.cluster.api.api_harness import serve
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.member_group import Group, Member
+from tests.cluster.member.in_memory_cluster import Group, Member
 from tests.waiting import wait_for
 
 MakeGroup = Callable[[int], Group]

@@ -24,7 +24,7 @@ from neuro.cluster.member.replica import Replica
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.member.tick_proposer import MachineClock
 from neuro.raft import Change, ChangeKind, Configuration, InvalidTransfer, Role
-from tests.cluster.member.member_group import FAST, MemoryTransport, Network
+from tests.cluster.member.in_memory_cluster import FAST, MemoryTransport, Network
 from tests.cluster.member.memory_replica import MemoryGroup
 
 Pair = tuple[Replica[Outcome], KeyValueMachine]

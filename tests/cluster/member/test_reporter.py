@@ -17,7 +17,7 @@ from neuro.cluster.member.tick_proposer import MachineClock
 from neuro.raft import Change, ChangeKind, NodeId
 from tests.cluster.api.api_harness import Cluster, serve
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.member_group import Group
+from tests.cluster.member.in_memory_cluster import Group
 from tests.waiting import wait_for
 
 SETTINGS = DriverSettings(space_reserve_bytes=0, housekeeping_ms=50)

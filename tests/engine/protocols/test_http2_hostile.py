@@ -11,7 +11,7 @@ import pytest
 
 from neuro._core.engine import ClosedEvent
 from tests.engine.engine_driver import HOST, EngineDriver
-from tests.engine.protocols.hostile import LIFETIME_S, seeds
+from tests.engine.protocols.fuzz_budget import LIFETIME_S, seeds
 from tests.engine.protocols.http2_client import (
     CONTINUATION,
     DATA,

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives import hashes
 from neuro.engine.settings import ClientCheck
 from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
-from tests.engine.protocols.hostile import LIFETIME_S, seeds
+from tests.engine.protocols.fuzz_budget import LIFETIME_S, seeds
 from tests.engine.protocols.quic_client import QuicClient, hello_changed
 from tests.engine.protocols.tls_messages import (
     CLIENT_HELLO,

@@ -16,7 +16,7 @@ from aioquic.quic.connection import QuicConnection, QuicConnectionState
 from neuro._core.engine import OUTCOME_MISS, RequestEvent
 from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, WAIT_S, EngineDriver
-from tests.engine.protocols.hostile import CONNECTION_COUNT, FIRST_SEED, LIFETIME_S, seeds
+from tests.engine.protocols.fuzz_budget import CONNECTION_COUNT, FIRST_SEED, LIFETIME_S, seeds
 from tests.engine.protocols.http3_streams import Streams
 from tests.engine.protocols.quic_client import Answer, Frames, Mute, QuicClient
 

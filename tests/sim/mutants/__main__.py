@@ -10,7 +10,7 @@ import argparse
 import sys
 
 from tests.sim.mutants.catalogue import MUTANTS
-from tests.sim.mutants.hunting import hunt_task, open_grounds
+from tests.sim.mutants.runner import hunt_task, open_grounds
 from tests.sim.mutants.table import format_row, read_catches, write_catches
 
 PROCESS_COUNT = 2

@@ -100,7 +100,7 @@ MEMBERS = (
     plant_shell(
         40,
         "a read does not wait for the applied index",
-        "desk",
+        "client_frontend",
         "            elif machine.applied_index >= index:",
         "            elif machine.applied_index >= 0:",
     ),

@@ -112,7 +112,7 @@ STORAGE = (
     plant_shell(
         75,
         "an unknown outcome is reported as refused",
-        "desk",
+        "client_frontend",
         "            for _, _, reply in self._waiting[index]:\n"
         '                reply("unknown", "")',
         "            for _, _, reply in self._waiting[index]:\n"

@@ -10,7 +10,7 @@ import re
 import statistics
 
 from tests.sim.mutants.catalogue import MUTANTS, Mutant
-from tests.sim.mutants.hunting import ROOT
+from tests.sim.mutants.runner import ROOT
 
 DOCUMENT = ROOT / "docs/development/internals/raft.md"
 HEAD = "| line | planted bug | seed | caught by |\n|---|---|---|---|\n"

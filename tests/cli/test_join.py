@@ -1,0 +1,195 @@
+"""`up`, `join` and `ctl join-token create`, with machines that are folders and ports of this one.
+
+`make soak-join` has machines with networks of their own, https, and the words of the guide.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import re
+import socket
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from neuro.cli.main import main
+from neuro.cli.setup.install_layout import write_file
+from neuro.cli.setup.service import let_group_read
+from neuro.testbed.process import find_strays
+from neuro.units import Address
+from tests.nodes.node_process import request, wait_until
+from tests.nodes.program import SOURCES
+from tests.nodes.recording_origin import RecordingOrigin, whole
+from tests.ports import reserve_port, reserve_ports
+from tests.server.test_clock_step import DAY_S, clock, step  # noqa: F401  (a fixture)
+
+HOST = "www.example.org"
+
+
+class Machine:
+    """What an operator types there is run in this process; its node is another."""
+
+    def __init__(self, place: Path, capsys: pytest.CaptureFixture[str]) -> None:
+        self.place, self._capsys = place, capsys
+        self.file = place / "config.toml"
+        self.edge, self.admin = (Address("127.0.0.1", port) for port in reserve_ports(2))
+        self.port = reserve_port(following=2)
+        self.words = ["--config", str(self.file), "--data", str(place / "data")]
+        self.words += ["--edge", str(self.edge), "--admin", str(self.admin)]
+        self.words += ["--port", str(self.port), "--cache-size", "16MiB", "--no-prediction"]
+
+    def run(self, *words: str, code: int = 0) -> str:
+        own = ["--config", str(self.file)] if words[0] == "ctl" else self.words
+        found = main([*words, *own])
+        said = "".join(self._capsys.readouterr())
+        assert found == code, said
+        return said
+
+    def up(self, origin: str, code: int = 0) -> str:
+        site = f"{HOST}={origin}"
+        return self.run("up", "--site", site, "--address", "127.0.0.1", "--tls", "off", code=code)
+
+    def get(self, path: str) -> str:
+        status, fields, _ = request(self.edge, "GET", path, headers={"Host": HOST})
+        assert status == 200
+        return fields["cache-status"]
+
+    def ask(self, path: str = "/api/v1/status") -> Any:
+        return json.loads(request(self.admin, "GET", path)[2])
+
+    def list_kinds(self) -> dict[int, str]:
+        return {each["node"]: each["kind"] for each in self.ask()["store"]["members"]}
+
+    def kill(self) -> None:
+        for process in find_strays(self.place, "serve"):
+            process.kill()
+
+
+@pytest.fixture
+def rent(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Callable[[], Machine]]:
+    machines: list[Machine] = []
+
+    def make() -> Machine:
+        machines.append(Machine(tmp_path / str(len(machines) + 1), capsys))
+        return machines[-1]
+
+    yield make
+    for machine in machines:
+        machine.kill()
+
+
+def find_tokens(said: str) -> list[str]:
+    return re.findall(r"^neurocache join (\S+)$", said, re.MULTILINE)
+
+
+@pytest.mark.slow
+def test_a_cdn_begins_with_two_machines_and_a_witness_and_outlives_the_first(
+    rent: Callable[[], Machine],
+) -> None:
+    first, second, witness, spare = (rent() for _ in range(4))
+    with RecordingOrigin() as origin:
+        origin.default = lambda asked: asked.send(whole(b"page", b"Cache-Control: max-age=600"))
+        for_second, unused = find_tokens(first.up(origin.url))
+        first.get("/before")
+        assert "; hit" in first.get("/before")  # what was asked for once warms nobody
+        said = second.run("join", for_second, "--region", "us")
+        assert "node 2 is a voter" in said
+        assert "--witness" in said
+        assert "used by another host, as node 2" in spare.run("join", for_second, code=1)
+        assert "already node 2 of a cluster" in second.run("join", unused, code=1)
+        assert "already running" in second.run("join", for_second)
+        assert "cannot be changed" in second.run(
+            "join", for_second, "--address", "10.0.0.2", code=1
+        )
+        second.get("/page")
+        assert "; hit" in second.get("/before")
+
+        (token,) = find_tokens(second.run("ctl", "join-token", "create", "--witness"))
+        assert "node 3 is a witness" in witness.run("join", token)
+        assert "witness" in witness.run("ctl", "purge", "--all", code=2)
+        first.kill()
+        wait_until(lambda: second.ask()["store"]["leader"] == 2, "another leader")
+        second.run("ctl", "purge", f"http://{HOST}/before", "--timeout", "60s")
+        second.get("/before")
+        assert "; hit" in second.get("/before")
+        assert origin.count(b"/before") == 2
+
+        (token,) = find_tokens(second.run("ctl", "members", "replace", "1"))
+        assert "node 1 was removed" in spare.run("join", token)
+        assert spare.list_kinds() == {2: "voter", 3: "witness", 4: "voter"}
+        assert "; hit" in spare.get("/before")
+        assert origin.count(b"/before") == 2
+
+
+@pytest.mark.slow
+def test_nothing_that_can_be_found_out_spends_an_invitation(
+    rent: Callable[[], Machine],
+    clock: Path,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    first, second = rent(), rent()
+    with monkeypatch.context() as right:
+        right.delenv("LD_PRELOAD")
+        token, _ = find_tokens(first.up("http://127.0.0.1:1"))
+    step(clock, wall_s=-2 * DAY_S)
+    words = [*SOURCES, "join", "-", *second.words]
+    line = f"neurocache join {token}\n"
+    ran = subprocess.run(words, input=line, capture_output=True, text=True, check=False)
+    assert "this host's clock is 2d behind the cluster's" in ran.stderr
+    with socket.create_server(("127.0.0.1", second.port + 2)):
+        assert "--port" in second.run("join", token, code=1)
+    assert "part of the cluster configuration" in second.run("join", token, "--tls", "off", code=2)
+    exposed = rent()
+    exposed.words[exposed.words.index("--admin") + 1] = f"0.0.0.0:{exposed.admin.port}"
+    assert "`--insecure`" in exposed.run("join", token, code=2)
+    said = second.run("join", token[:-3], code=1)
+    assert "invalid or incomplete join token" in said
+    assert token[10:30] not in said
+    assert "join token redeemed" not in (first.place / "data/node.log").read_text()
+    assert not second.file.exists()
+    assert "ctl config push" in first.up("http://127.0.0.1:2", code=1)
+    assert (first.place / "first.toml").stat().st_mode & 0o777 == 0o600
+    assert (second.place / "data").stat().st_mode & 0o777 == 0o700
+    assert (second.place / "data/tls/node.key").stat().st_mode & 0o777 == 0o600
+
+
+def test_up_writes_nothing_where_it_is_wrong_and_nothing_over_another_node(
+    rent: Callable[[], Machine],
+) -> None:
+    machine = rent()
+    words = ("up", "--address", "127.0.0.1", "--site")
+    assert "the private name" in machine.run(*words, "shop.internal=http://10.0.0.9", code=2)
+    assert "sets it automatically" in machine.run(*words, f"{HOST}=http://a", "--id", "2", code=2)
+    machine.words[machine.words.index("--edge") + 1] = f"0.0.0.0:{machine.edge.port}"
+    for source in ("auto", "off"):
+        said = machine.run(*words, f"{HOST}=http://a", "--tls", source, code=2)
+        assert "`--tls acme`" in said and "`--insecure`" in said
+    assert not machine.place.exists()
+    machine.place.mkdir()
+    machine.file.write_text(text := '[origin]\nurl = "http://127.0.0.1:9000"\n')
+    assert "of another node" in machine.up("http://127.0.0.1:1", code=1)
+    assert machine.file.read_text() == text
+
+
+def test_the_lines_of_a_machine_that_is_insecure_say_so(
+    rent: Callable[[], Machine], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = rent(), rent()
+    first.words.append("--insecure")
+    line, _ = re.findall(r"^neurocache join .*", first.up("http://127.0.0.1:1"), re.MULTILINE)
+    assert line.split()[3:] == ["--insecure"]
+    monkeypatch.setattr("sys.stdin", io.StringIO(line))
+    assert "node 2 is a voter" in second.run("join", "-")
+
+
+def test_the_group_of_the_service_may_read_a_secret_file_and_not_write_it(tmp_path: Path) -> None:
+    group = 54_321 if os.geteuid() == 0 else os.getegid()
+    write_file(file := tmp_path / "first.toml", b"", 0o600)
+    let_group_read(file, group)
+    found = file.stat()
+    assert (found.st_uid, found.st_gid, found.st_mode & 0o777) == (os.geteuid(), group, 0o640)

@@ -1,0 +1,242 @@
+"""Groups of nodes over one control plane, for the contract that every control plane keeps.
+
+Owns starting, stopping and cutting off. Never sleeps to synchronise: `wait_for` polls with a
+deadline.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Protocol
+
+import pytest
+
+from neuro.clock import SystemClock
+from neuro.cluster.control_plane.control_plane import GroupPlane
+from neuro.cluster.control_plane.node_registration import GroupMember, PlaneSettings
+from neuro.cluster.control_plane.raft_log import RaftLog
+from neuro.cluster.control_plane.secret_store import GroupSecrets
+from neuro.cluster.etcd.client import EtcdAccess, EtcdClient
+from neuro.cluster.etcd.replicated_log import EtcdLog
+from neuro.cluster.etcd.snapshots import LOG_BYTES_MIN, EtcdUpkeep
+from neuro.cluster.kv import Outcome
+from neuro.cluster.log.disk import RealDisk
+from neuro.cluster.log.storage import Founding
+from neuro.cluster.member.driver import Driver
+from neuro.cluster.member.replicated_state import ReplicatedState
+from neuro.cluster.member.settings import DriverSettings
+from neuro.cluster.member.tick_proposer import MachineClock
+from neuro.cluster.metadata.access_patterns import Patterns
+from neuro.cluster.metadata.directory_api import ControlPlane
+from neuro.raft import Configuration
+from neuro.units import parse_address
+from tests.cluster.member.in_memory_cluster import FAST, MemoryTransport, Network
+from tests.nodes.etcd_server import EtcdServer
+from tests.waiting import wait_for
+
+DEADLINE_S = 60.0
+SETTINGS = PlaneSettings(
+    lease_ttl_ms=15_000,  # what a test says once is forgotten with a lease: none ends by itself
+    gather_s=0.02,
+    counts_s=0.1,
+    retry_s=0.05,
+    propose_ms=1_500,
+    purge_attempt_ms=500,
+    refuse_after_s=3.0,
+)
+
+
+class Plane(ControlPlane, Protocol):
+    """What the contract sees of a running plane."""
+
+    @property
+    def member(self) -> GroupMember: ...
+
+    @property
+    def patterns(self) -> Patterns: ...
+
+    @property
+    def secrets(self) -> GroupSecrets: ...
+
+    async def stop(self) -> None: ...
+
+
+class PlaneGroup(Protocol):
+    """Nodes 1 to 3; `planes` holds those that run."""
+
+    planes: dict[int, Plane]
+
+    async def start(self, node: int) -> Plane: ...
+
+    async def stop(self, node: int) -> None:
+        """In an orderly way."""
+
+    async def kill(self, node: int) -> None:
+        """Without a word to the group."""
+
+    async def cut(self) -> None:
+        """Nobody reaches a quorum any more."""
+
+    async def heal(self) -> None: ...
+
+    async def close(self) -> None: ...
+
+
+class RaftGroup:
+    """Three real members with disks, on a network in memory.
+
+    With `has_learner`, node 1 is one, as an edge beyond the seventh is. A fourth member, which
+    shares nothing, then votes in its place.
+    """
+
+    def __init__(
+        self, directory: Path, settings: PlaneSettings, *, has_learner: bool = False
+    ) -> None:
+        self._directory = directory
+        self._settings = settings
+        self._network = Network()
+        self._needs_fourth = has_learner
+        voters = (2, 3, 4) if has_learner else (1, 2, 3)
+        self._founders = Configuration(
+            voters=voters,
+            learners=(1,) if has_learner else (),
+            addresses=tuple((node, f"127.0.0.1:{node}") for node in {1, *voters}),
+        )
+        self.planes: dict[int, Plane] = {}
+        self.states: dict[int, ReplicatedState] = {}
+        self._drivers: dict[int, Driver[Outcome]] = {}
+        self._clocks: dict[int, MachineClock] = {}
+
+    async def start(self, node: int) -> GroupPlane:
+        needs_fourth, self._needs_fourth = self._needs_fourth, False
+        if needs_fourth:
+            await self._start_member(4)
+        driver, state = await self._start_member(node)
+        log = RaftLog(driver, state)
+        plane = GroupPlane(log, f"127.0.0.1:{9000 + node}", settings=self._settings)
+        plane.start()
+        self.planes[node] = plane
+        return plane
+
+    async def _start_member(self, node: int) -> tuple[Driver[Outcome], ReplicatedState]:
+        directory = self._directory / str(node)
+        directory.mkdir(exist_ok=True)
+        state = self.states[node] = ReplicatedState()
+        driver = self._drivers[node] = await Driver.start(
+            RealDisk(directory),
+            Founding("test", node, self._founders, ReplicatedState().snapshot),
+            state,
+            MemoryTransport(self._network, node),
+            options=FAST,
+            settings=DriverSettings(space_reserve_bytes=0),
+        )
+        clock = self._clocks[node] = MachineClock(driver, state, SystemClock())
+        clock.start()
+        return driver, state
+
+    async def stop(self, node: int) -> None:
+        await self.planes.pop(node).stop()
+        await self._close(node)
+
+    async def kill(self, node: int) -> None:
+        plane = self.planes.pop(node)
+        plane.member.epoch = 0  # so that stopping says nothing
+        await plane.stop()
+        await self._close(node)
+
+    async def _close(self, node: int) -> None:
+        await self._clocks.pop(node).close()
+        await self._drivers.pop(node).close()
+
+    async def cut(self) -> None:
+        for node in self.planes:
+            self._network.isolate(node)
+
+    async def heal(self) -> None:
+        self._network.heal()
+
+    async def close(self) -> None:
+        self._network.heal()
+        for node in list(self.planes):
+            await self.kill(node)
+        for node in list(self._drivers):
+            await self._close(node)
+
+
+class EtcdGroup:
+    """Three nodes over one real etcd."""
+
+    def __init__(self, directory: Path, settings: PlaneSettings = SETTINGS) -> None:
+        self.server = EtcdServer(directory)
+        self._settings = settings
+        self.planes: dict[int, Plane] = {}
+        self.logs: dict[int, EtcdLog] = {}
+        self._upkeep: dict[int, EtcdUpkeep] = {}
+        self.log_bytes_min = LOG_BYTES_MIN
+        self.starts_server = True
+        self.history_s = 0.0
+
+    @property
+    def stored_count(self) -> int:
+        """States that were stored by nodes that run."""
+        return sum(upkeep.stored_count for upkeep in self._upkeep.values())
+
+    async def start(self, node: int) -> GroupPlane:
+        if self.starts_server and not self.server.is_running:
+            self.server.start()
+        client = EtcdClient(EtcdAccess((parse_address(self.server.address),)), timeout_s=1.0)
+        silence_s = self._settings.lease_ttl_ms / 1_000
+        log = self.logs[node] = EtcdLog(client, "test", node, silence_s=silence_s)
+        log.start()
+        upkeep = EtcdUpkeep(
+            client, log, history_s=self.history_s, log_bytes_min=self.log_bytes_min, round_s=0.05
+        )
+        upkeep.start()
+        self._upkeep[node] = upkeep
+        plane = GroupPlane(log, f"127.0.0.1:{9000 + node}", settings=self._settings)
+        plane.start()
+        self.planes[node] = plane
+        return plane
+
+    async def stop(self, node: int) -> None:
+        await self.planes.pop(node).stop()
+        await self._upkeep.pop(node).stop()
+        await self.logs.pop(node).stop()
+
+    async def kill(self, node: int) -> None:
+        self.planes[node].member.epoch = 0  # so that stopping says nothing
+        await self.stop(node)
+
+    async def cut(self) -> None:
+        self.server.pause()
+
+    async def heal(self) -> None:
+        self.server.resume()
+
+    async def close(self) -> None:
+        for node in list(self.planes):
+            await self.kill(node)
+        self.server.kill()
+
+
+KINDS = ("raft", "raft learner", pytest.param("etcd", marks=pytest.mark.needs("etcd")))
+"""Every control plane, as parameters of a fixture."""
+
+
+@contextlib.asynccontextmanager
+async def running_group(
+    kind: str, directory: Path, *, lease_ttl_ms: int = SETTINGS.lease_ttl_ms
+) -> AsyncIterator[PlaneGroup]:
+    """Three nodes that know each other."""
+    settings = replace(SETTINGS, lease_ttl_ms=lease_ttl_ms)
+    made: PlaneGroup = EtcdGroup(directory, settings)
+    if kind != "etcd":
+        made = RaftGroup(directory, settings, has_learner=kind == "raft learner")
+    await asyncio.gather(*(made.start(node) for node in (1, 2, 3)))
+    await wait_for(lambda: all(len(plane.metadata.nodes()) == 3 for plane in made.planes.values()))
+    yield made
+    await made.close()

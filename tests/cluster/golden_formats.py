@@ -1,0 +1,209 @@
+"""`python -m tests.cluster.golden_formats`: what a build writes and sends, as text for a file.
+
+Run it in a checkout of the last release, before `VERSION` rises, and keep the output beside this
+file: the next build must read those bytes, do the same with those commands, and write the same
+while a member of that release may be there.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import tempfile
+import textwrap
+import zlib
+from base64 import b64decode, b64encode
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, Final
+
+import msgpack
+
+from neuro.cache.entry_meta import EntryMeta
+from neuro.cache.purge_rule import Kind, Purge, Selector
+from neuro.cluster.kv import commands as keys
+from neuro.cluster.log import snapshot_format, wal_format
+from neuro.cluster.member.replicated_state import ReplicatedState
+from neuro.cluster.member.transport_api import SnapshotOffer
+from neuro.cluster.metadata import commands as metadata
+from neuro.cluster.transport import codec, frames
+from neuro.peers import protocol
+from neuro.purge.log import LocalPurgeLog, LoggedPurge
+from neuro.raft import Code, Configuration, Entry, EntryKind, HardState, SnapshotMeta
+from neuro.raft import messages as kinds
+
+FILE: Final = Path(__file__).with_name("former_bytes.json")
+MEMBERS: Final = Configuration(voters=(1, 2, 3), addresses=((1, "a:1 a:2"),), group="g")
+META: Final = SnapshotMeta(8, 2, MEMBERS)
+MEMBER: Final = frames.Member("cluster", 1, 4)
+PURGE: Final = Purge(1, 1_800_000_000, True, "somebody", (Selector(Kind.URL, b"http://a/"),))
+NOW_S: Final = 1_800_000_000
+META_BYTES: Final = EntryMeta(NOW_S, NOW_S, "max-age", True, tags=(b"tag",)).to_bytes()
+
+
+def make_commands() -> list[bytes]:
+    """Each command once or more, with what it needs before it."""
+    key, says = keys.make_payload, metadata.make_command
+    op, told = keys.Op, metadata.Op
+    holding = metadata.HOLDING.pack(b"k" * 16, b"c" * 32, 5, 1_900_000_000)
+    return [
+        key(op.SESSION_OPEN),
+        key(op.LEASE_GRANT, 30_000),
+        key(op.PUT, "a", b"1", 0),
+        key(op.PUT, "b", b"2", 2, session=1, sequence=1),
+        key(op.CAS, "a", 1, None, b"3", 0),
+        key(op.TXN, [["a", "value", "=", b"3"]], [["put", "c", b"4", 0]], [["delete", "a"]]),
+        key(op.LEASE_KEEPALIVE, 2),
+        key(op.TICK, 0, 500),
+        key(op.DELETE, "c", False),
+        key(op.COMPACT, 2),
+        says(told.JOIN, 1, 0, metadata.JOIN_HEAD.pack(10_000, 3, 0) + b"a:3"),
+        says(told.CHANGES, 1, 11, metadata.pack_changes([holding], [b"x" * 16])),
+        says(told.COUNTS, 1, 11, metadata.COUNTED.pack(b"k" * 16, 7)),
+        says(told.RENEW, 1, 11, metadata.LOAD.pack(5)),
+        says(told.PURGE, 1, 0, PURGE.to_bytes()),
+        says(told.APPLIED, 1, 11, metadata.POSITION.pack(1)),
+        says(told.PATTERNS, 1, 0, metadata.STARTED.pack(NOW_S) + b"patterns"),
+        says(told.SECRET, 1, 0, metadata.pack_secret("name", b"secret", 0)),
+        says(told.JOIN, 2, 0, metadata.JOIN_HEAD.pack(10_000, 3, 0) + b"b:3"),
+        says(told.LEAVE, 2, 19),
+        key(op.LEASE_REVOKE, 2),
+        key(op.SESSION_CLOSE, 1),
+    ]
+
+
+def make_refused() -> list[bytes]:
+    """Commands that are refused, each in other words, behind `make_commands`."""
+    key, says, op, told = keys.make_payload, metadata.make_command, keys.Op, metadata.Op
+    put, equal = ["put", "k", b"", 0], ["k", "version", "=", 0]
+    joins = metadata.JOIN_HEAD.pack
+    return [
+        *(b"\x93", b"\x90", msgpack.packb([1, 1, -1, 0, 0, []]), key(99), key(op.PUT)),  # type: ignore[arg-type]
+        *(key(op.PUT, name, b"", 0) for name in (1, "", "a" * 9_999, "\n")),
+        *(key(op.PUT, "k", value, 0) for value in ("text", bytes(9 << 20))),
+        *(key(op.PUT, "k", b"", lease) for lease in (-1, 77)),
+        *(key(op.CAS, "k", None, None, b"", 0), key(op.CAS, "k", 7, None, b"", 0)),
+        *(key(op.DELETE, "none", False), key(op.COMPACT, 99_999), key(op.COMPACT, 1)),
+        *(key(op.LEASE_GRANT, 0), key(op.LEASE_REVOKE, 77), key(op.SESSION_CLOSE, 77)),
+        key(op.PUT, "k", b"", 0, session=77, sequence=1),
+        *(key(op.TXN, compares, [], []) for compares in (1, [equal] * 999, [1])),
+        *(key(op.TXN, [["k", *rest]], [], []) for rest in (["version", "~", 0], ["x", "=", 0])),
+        *(key(op.TXN, [], operations, []) for operations in ([1], [["x"]], [put, put])),
+        *(b"\x4d", b"\x4d\x02" + bytes(20), says(99, 1, 0), says(told.JOIN, 1, 0)),  # type: ignore[arg-type]
+        *(says(told.JOIN, 1, 0, joins(1, 0, 0)), says(told.RENEW, 9, 9, b"\0\0")),
+        *(
+            says(told.RENEW, 1, 11),
+            says(told.RENEW, 1, 11, b"\xff\xff"),
+            says(told.COUNTS, 1, 11, b"x"),
+        ),
+        *(
+            says(told.CHANGES, 1, 11),
+            says(told.CHANGES, 1, 11, b"\1\0\0\0"),
+            says(told.PURGE, 1, 0),
+        ),
+        *(says(told.PATTERNS, 1, 0), says(told.SECRET, 1, 0), says(told.SECRET, 1, 0, bytes(9))),
+        says(told.SECRET, 1, 0, metadata.pack_secret("name", b"other", 3)),
+        says(told.SECRET, 1, 0, metadata.pack_secret("name", bytes(99_999), 3)),
+    ]
+
+
+def run_refused() -> list[list[Any]]:
+    """What the members of a group hold against each other for each of these."""
+    state = run_commands(make_commands())[0]
+    return [
+        list(state.apply(index, 1, payload)) for index, payload in enumerate(make_refused(), 99)
+    ]
+
+
+def run_commands(commands: list[bytes]) -> tuple[ReplicatedState, list[str]]:
+    """The state after these, and what became of each."""
+    state = ReplicatedState()
+    codes = [state.apply(index, 1, payload).code for index, payload in enumerate(commands, 1)]
+    return state, codes
+
+
+def make_messages() -> list[kinds.Message]:
+    """One of each kind."""
+    entries = (Entry(6, 2, EntryKind.COMMAND, b"data"), Entry(7, 2, EntryKind.NO_OP, b""))
+    return [
+        kinds.PreVote(1, 2, 3, 5, 2),
+        kinds.PreVoteReply(1, 2, 3, granted=True),
+        kinds.RequestVote(1, 2, 3, 5, 2, transfer=True),
+        kinds.VoteReply(1, 2, 3, granted=True),
+        kinds.Append(1, 2, 3, 5, 2, entries, 5, 9),
+        kinds.AppendReply(1, 2, 3, 5, 9, rejected=True, rejected_index=7, hint_index=5),
+        kinds.Heartbeat(1, 2, 3, 5, 9),
+        kinds.HeartbeatReply(1, 2, 3, 9),
+        kinds.TimeoutNow(1, 2, 3),
+        kinds.Propose(1, 2, 3, 11, (b"one", b"two")),
+        kinds.ProposeReply(1, 2, 3, 11, Code.OK, 3, 6),
+        kinds.ReadRequest(1, 2, 3, (12, 13)),
+        kinds.ReadReply(1, 2, 3, (12, 13), Code.OK, 7),
+    ]
+
+
+def make_log() -> list[wal_format.Record]:
+    """One of each kind."""
+    return [
+        wal_format.SegmentHead("disk", 1, META, HardState(2, 1, 8)),
+        Entry(9, 2, EntryKind.COMMAND, b"data"),
+        HardState(3, 2, 9),
+        wal_format.Base(META),
+        wal_format.Reset(META),
+    ]
+
+
+def make_entry() -> Any:
+    """A stored response, as the slab shows it."""
+    return SimpleNamespace(
+        key=b"http://a/", status=200, fields=b"A: b\r\n", meta=META_BYTES, body_length=3, born=NOW_S,
+        expires=NOW_S + 60, stale_while_revalidate_s=5, stale_if_error_s=6, flags=0,
+    )  # fmt: skip
+
+
+def write_samples(sealer: frames.Sealer) -> dict[str, bytes]:
+    """What is the same each time it is written."""
+    offer = SnapshotOffer(kinds.InstallSnapshot(1, 2, 3, META, 9), 100, b"digest")
+    hello = frames.Hello(frames.PROTOCOL_VERSION, MEMBER, 2, frames.Lane.MESSAGES, "a:1", "g")
+    return {
+        "commands": msgpack.packb(make_commands()),
+        "refused": msgpack.packb(run_refused()),
+        "state": b"".join(run_commands(make_commands())[0].snapshot()),
+        "log": wal_format.frame_batch(7, 0, 5, 0, wal_format.encode_records(make_log())),
+        "hello": frames.encode_hello(hello),
+        "welcome": frames.encode_welcome(MEMBER),
+        "messages": sealer.messages([codec.encode_message(each) for each in make_messages()]),
+        "offer": sealer.offer(offer),
+        "entry": protocol.pack_entry(make_entry(), 0, NOW_S),
+        "purge": PURGE.to_bytes(),
+    }
+
+
+def write_files(directory: Path) -> dict[str, bytes]:
+    """What has a mark or a time of its own."""
+    state = run_commands(make_commands())[0]
+    log = LocalPurgeLog(directory / "purges")
+    log.append([LoggedPurge(PURGE, 3)], (b"i" * 16, 1))
+    log.close()
+    return {
+        "snapshot": b"".join(
+            snapshot_format.encode_snapshot(META, {"alarms": []}, state.snapshot())
+        ),
+        "purges": (directory / "purges").read_bytes(),
+    }
+
+
+def read_former() -> dict[str, bytes]:
+    """What the last release wrote."""
+    lines: dict[str, list[str]] = json.loads(FILE.read_text("ascii"))
+    return {name: zlib.decompress(b64decode("".join(text))) for name, text in lines.items()}
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as made:
+        found = {**write_samples(frames.Sealer(MEMBER)), **write_files(Path(made))}
+    packed = {name: b64encode(zlib.compress(data, 9)).decode() for name, data in found.items()}
+    json.dump(
+        {name: textwrap.wrap(text, 96) for name, text in packed.items()}, sys.stdout, indent=1
+    )
+    sys.stdout.write("\n")

@@ -1,0 +1,284 @@
+"""Members hold their states against each other: who is found corrupt, and what that costs it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+
+import pytest
+
+from neuro.cluster.member.replica import CONTROL_MARK, Alarm, AlarmKind, StateCorrupt
+from neuro.cluster.member.settings import DriverSettings
+from neuro.cluster.member.system_state import Control, HashCheck, encode_alarm, encode_hash
+from neuro.errors import NeuroCacheError
+from neuro.raft import Change, ChangeKind, Configuration, InvalidTransfer, NodeId
+from tests.cluster.log.fault_disk import FaultDisk
+from tests.cluster.member.in_memory_cluster import FAST, Group, Member
+from tests.waiting import wait_for
+
+SETTINGS = DriverSettings(
+    space_reserve_bytes=0, housekeeping_ms=20, compare_ms=300, compare_idle_ms=300
+)
+FULL = Alarm(4, AlarmKind.NO_SPACE)
+
+
+class Case:
+    """A group whose disks outlive its members."""
+
+    def __init__(self, count: int) -> None:
+        self.disks: dict[NodeId, FaultDisk] = {}
+        self.group = Group(
+            count,
+            lambda node: self.disks.setdefault(node, FaultDisk()),
+            settings=SETTINGS,
+            options=FAST,
+        )
+
+    async def start(self) -> Member:
+        """A group with two entries on each member; its leader."""
+        await self.group.start_all()
+        leader = await self.group.leader()
+        for item in (b"one", b"two"):
+            await leader.propose(item)
+        await wait_for(lambda: all(len(self.group.items(n)) == 2 for n in self.group.members))
+        return leader
+
+    def spoil(self, node: NodeId) -> None:
+        """Damages a member's state in memory."""
+        machine = self.group.members[node].applier.machine
+        machine.spoil()  # type: ignore[attr-defined]
+        self.group.items(node)[0] = b"WRONG"
+
+    def corrupt(self) -> list[set[NodeId]]:
+        """Whom each member holds for corrupt."""
+        return [
+            {alarm.node for alarm in member.alarms() if alarm.kind is AlarmKind.CORRUPT}
+            for member in self.group.members.values()
+        ]
+
+    async def wait_for_corrupt(self, *nodes: NodeId) -> None:
+        """Until everybody holds exactly these for corrupt."""
+        await wait_for(lambda: all(found == set(nodes) for found in self.corrupt()))
+
+    async def read(self, node: NodeId) -> list[bytes]:
+        """What a client of that member is told."""
+        while True:
+            try:
+                await self.group.members[node].read_barrier()
+            except StateCorrupt:
+                raise
+            except NeuroCacheError:
+                await asyncio.sleep(0.01)
+            else:
+                return self.group.items(node)
+
+
+@pytest.fixture
+async def three() -> AsyncIterator[Case]:
+    case = Case(3)
+    yield case
+    await case.group.close()
+
+
+@pytest.fixture
+async def two() -> AsyncIterator[Case]:
+    case = Case(2)
+    yield case
+    await case.group.close()
+
+
+async def test_a_leader_whose_state_is_wrong_is_found_out_and_replaced(three: Case) -> None:
+    bad = (await three.start()).node.id
+    three.spoil(bad)
+    await three.wait_for_corrupt(bad)
+    await wait_for(lambda: three.group.members[bad].node.leader not in (0, bad))
+    for node in {1, 2, 3} - {bad}:
+        assert (await three.read(node))[0] == b"one"
+    with pytest.raises(StateCorrupt):
+        await three.read(bad)
+
+
+async def test_a_corrupt_follower_is_not_made_leader(three: Case) -> None:
+    leader = await three.start()
+    bad = next(node for node in (1, 2, 3) if node != leader.node.id)
+    three.spoil(bad)
+    await three.wait_for_corrupt(bad)
+    with pytest.raises(InvalidTransfer, match="corrupt"):
+        await leader.transfer_leadership(bad)
+
+
+async def test_a_corrupt_member_that_wins_an_election_hands_over(three: Case) -> None:
+    leader = await three.start()
+    bad = next(node for node in (1, 2, 3) if node != leader.node.id)
+    three.spoil(bad)
+    await three.wait_for_corrupt(bad)
+    leader.node.transfer_leadership(bad, leader.now_ms)
+    leader.wake()
+    term = leader.node.term
+    await wait_for(lambda: leader.node.term > term and leader.node.leader not in (0, bad))
+    await asyncio.sleep(2 * SETTINGS.compare_ms / 1_000)
+    await three.wait_for_corrupt(bad)
+
+
+async def test_a_corrupt_member_stores_nothing_and_a_restart_heals_it(three: Case) -> None:
+    """The log since the last good snapshot makes the state anew; a comparison has to say so."""
+    leader = await three.start()
+    bad = next(node for node in (1, 2, 3) if node != leader.node.id)
+    three.spoil(bad)
+    await three.wait_for_corrupt(bad)
+    with pytest.raises(StateCorrupt):
+        await three.group.members[bad].take_snapshot()
+    await three.group.stop(bad)
+    await three.group.start(bad)
+    await three.wait_for_corrupt()
+    assert (await three.read(bad))[0] == b"one"
+
+
+async def test_a_damaged_snapshot_keeps_its_member_out_over_restarts(three: Case) -> None:
+    leader = await three.start()
+    bad = next(node for node in (1, 2, 3) if node != leader.node.id)
+    three.spoil(bad)
+    await three.group.members[bad].take_snapshot()
+    await three.wait_for_corrupt(bad)
+    for _ in range(2):
+        await three.group.stop(bad)
+        await three.group.start(bad)
+        with pytest.raises(StateCorrupt):
+            while True:
+                assert (await three.read(bad))[0] == b"one"
+    await three.group.stop(bad)
+    del three.disks[bad]
+    await three.group.start(bad)
+    await three.wait_for_corrupt()
+    assert (await three.read(bad))[0] == b"one"
+
+
+@pytest.mark.slow
+async def test_of_two_that_differ_none_serves_until_one_is_made_anew(two: Case) -> None:
+    leader = await two.start()
+    two.spoil(leader.node.id)
+    await two.wait_for_corrupt(1, 2)
+    for node in (1, 2):
+        with pytest.raises(StateCorrupt):
+            await two.read(node)
+    await two.group.stop(leader.node.id)
+    await two.group.start(leader.node.id)
+    await two.wait_for_corrupt()
+    assert (await two.read(leader.node.id))[0] == b"one"
+
+
+async def test_a_third_voter_decides_when_it_comes_back(three: Case) -> None:
+    leader = await three.start()
+    bad, away = (node for node in (1, 2, 3) if node != leader.node.id)
+    await three.group.stop(away)
+    three.spoil(bad)
+    await three.wait_for_corrupt(leader.node.id, bad)
+    await three.group.start(away)
+    await three.wait_for_corrupt(bad)
+
+
+async def test_what_was_let_in_before_is_not_answered_from_a_corrupt_state(three: Case) -> None:
+    leader = await three.start()
+    bad = next(node for node in (1, 2, 3) if node != leader.node.id)
+    reader = asyncio.get_running_loop().create_future()
+    three.group.members[bad].waiting.ask_read(1, [reader])
+    three.spoil(bad)
+    with pytest.raises(StateCorrupt):
+        await reader
+
+
+async def test_a_learner_is_compared_and_does_not_count(two: Case) -> None:
+    leader = await two.start()
+    await two.group.start(4, joins=True)
+    await leader.change_members([Change(ChangeKind.ADD_LEARNER, 4, address="node-4")])
+    await wait_for(lambda: len(two.group.items(4)) == 2)
+    two.spoil(4)
+    await two.wait_for_corrupt(4)
+
+
+# -- the entries themselves
+
+
+def make_control(*voters: NodeId) -> Control:
+    control = Control()
+    control.keep_members(Configuration(voters=voters))
+    return control
+
+
+def say(control: Control, index: int, **states: str) -> set[NodeId]:
+    """Members a, b, c, ... speak; who is corrupt after it."""
+    for name, state in states.items():
+        control.apply(encode_hash(HashCheck(index, state), ord(name) - ord("a") + 1))
+    return {alarm.node for alarm in control.alarms}
+
+
+def test_nobody_speaks_while_all_are_equal() -> None:
+    control = make_control(1, 2, 3)
+    control.record_hash(8, b"\1")
+    say(control, 8, a="01")
+    assert control.find_answer(2) is None
+    say(control, 8, c="02")
+    assert control.find_answer(2) == HashCheck(8, "01")
+    say(control, 8, b="01")
+    assert control.find_answer(2) is None
+
+
+def test_news_of_an_older_comparison_changes_nothing() -> None:
+    control = make_control(1, 2, 3)
+    assert say(control, 8, a="01", b="01", c="02") == {3}
+    assert say(control, 16, a="03", b="03", c="03") == set()
+    assert say(control, 8, a="01", b="01", c="02") == set()
+
+
+def test_what_a_removed_member_said_condemns_nobody() -> None:
+    control = make_control(1, 2, 3)
+    say(control, 8, a="01", c="02")
+    control.keep_members(Configuration(voters=(1, 2), removed=(3,)))
+    assert say(control, 16, a="03") == set()
+
+
+def test_a_comparison_goes_on_after_a_snapshot() -> None:
+    control, restored = make_control(1, 2, 3), make_control(1, 2, 3)
+    say(control, 8, a="01", c="02")
+    restored.restore(control.to_fields())
+    assert restored.to_fields() == control.to_fields()
+    for each in (control, restored):
+        assert say(each, 8, b="02") == {1}
+
+
+def test_entries_of_other_builds_change_nothing() -> None:
+    control = make_control(1, 2, 3)
+    control.record_hash(8, b"\1")
+    control.apply(b'\xc1{"hash":"02","index":8}')
+    control.apply(b'\xc1{"something":"new"}')
+    assert control.alarms == set()
+    assert Alarm(1, AlarmKind.CORRUPT) not in control.alarms
+
+
+# -- Alarms in the log, and whom they may be about.
+
+
+def test_removal_takes_a_members_alarm_along() -> None:
+    control = Control()
+    control.apply(encode_alarm(FULL, is_on=True))
+    assert control.alarms == {FULL}
+    control.keep_members(Configuration(voters=(1, 2, 3), removed=(4,)))
+    assert control.alarms == set()
+
+
+def test_an_alarm_that_comes_after_the_removal_is_nobodys() -> None:
+    control = Control()
+    control.keep_members(Configuration(voters=(1, 2, 3), removed=(4,)))
+    restored = Control()
+    restored.restore(control.to_fields())
+    for each in (control, restored):
+        each.apply(encode_alarm(FULL, is_on=True))
+        assert each.alarms == set()
+
+
+@pytest.mark.parametrize("text", [b"", b"{", b"[]", b"7", b'{"alarm":"x","node":1,"on":true}'])
+def test_an_entry_that_is_none_changes_nothing(text: bytes) -> None:
+    """It would end every member of the group, again at each start."""
+    control = Control()
+    assert not control.apply(bytes([CONTROL_MARK]) + text)
+    assert control.to_fields() == Control().to_fields()

@@ -1,0 +1,122 @@
+"""A rolling change: each of three nodes drains, stops, starts with another command and rejoins,
+while clients behind a load balancer go on. Not one request fails, nothing acknowledged is lost."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import random
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from neuro.testbed.cluster import LocalCluster, running_cluster
+from neuro.testbed.http_client import ask
+from neuro.testbed.state import NodeState
+from tests.nodes.balancer import HOST, Balancer, Page, Seen, is_hit
+from tests.nodes.node_process import wait_until
+
+HOT = [Page(f"/hot/{number}", 2_000 + number) for number in range(20)]
+CLIENT_COUNT = 4
+DRAIN_DELAY = "2s"
+"""A node serves on for so long after it has said that it is not ready: the balancer looks each 50 ms,
+on a busy machine much less often."""
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
+    extra = ("--drain-delay", DRAIN_DELAY)
+    with running_cluster(tmp_path, count=3, memory="32MiB", extra=extra) as running:
+        yield running
+
+
+def next_pages(seed: int) -> Iterator[Page]:
+    """Mostly what is stored, also what nobody has yet: quick, slow, and a body of many pieces."""
+    chance = random.Random(seed)
+    for number in itertools.count():
+        kind = chance.random()
+        if kind < 0.7:
+            yield chance.choice(HOT)
+        elif kind < 0.85:
+            yield Page(f"/cold/{number}", 5_000)
+        elif kind < 0.95:
+            yield Page(f"/slow/{number}", 5_000, "&delay=150")
+        else:
+            yield Page(f"/big/{number}", 1_500_000)
+
+
+@pytest.mark.slow
+def test_each_node_is_changed_under_load_and_no_request_fails(cluster: LocalCluster) -> None:
+    nodes = cluster.state.nodes
+    for node in nodes:
+        for page in HOT:
+            while not is_hit(node, page):
+                pass
+    pages, lock = next_pages(7), threading.Lock()
+
+    def next_page() -> Page:
+        with lock:
+            return next(pages)
+
+    balancer = Balancer(nodes, next_page)
+    acknowledged: list[int] = []
+    with balancer.running(CLIENT_COUNT) as seen:
+        for node in nodes:
+            wait_for_answers(seen, 50, *(each.id for each in nodes))
+            assert cluster.stop_node(node.id), "it ended by itself"
+            others = [each for each in nodes if each.id != node.id]
+            purged = HOT[node.id]
+            purge(cluster, purged, *others)
+            acknowledged.append(asyncio.run(write(cluster, node.id)))
+            at = node.command.index("--threads")
+            changed = [*node.command[: at + 1], "2", *node.command[at + 2 :]]
+            cluster.spawn_node(node.id, changed)
+            cluster.wait_until_ready(node.id)
+            kept = [is_hit(node, page) for page in HOT if page != purged]
+            assert all(kept[node.id :]), "it has what it had, but for what was purged"
+            wait_for_answers(seen, 5, node.id)
+    assert seen.failures == []
+    assert min(seen.answered.values()) > 50
+    assert asyncio.run(read(cluster)) == acknowledged == [1, 2, 3]
+    threads = [ask(node.admin, "/api/v1/config").json()["edge.threads"] for node in nodes]
+    assert threads == ["2", "2", "2"]
+
+
+def wait_for_answers(seen: Seen, count: int, *nodes: int) -> None:
+    """Returns when these nodes have answered so many requests more."""
+
+    def sum_up() -> int:
+        return sum(seen.answered[node] for node in nodes)
+
+    wanted = sum_up() + count
+    wait_until(lambda: sum_up() >= wanted, f"{count} answers of {nodes}")
+
+
+def purge(cluster: LocalCluster, page: Page, *nodes: NodeState) -> None:
+    """Purges a page through the first of these, until all of them say that they have done so."""
+    document = json.dumps({"urls": [f"http://{HOST}{page.target}"]}).encode()
+    fields = {"Authorization": f"Bearer {cluster.purge_token()}", "X-NeuroCache-Action": "1"}
+
+    def is_applied() -> bool:
+        path = "/api/v1/purge"
+        answer = ask(nodes[0].admin, path, method="POST", body=document, fields=fields)
+        wanted = [node.id for node in nodes]
+        return answer.status == 200 and sorted(answer.json()["nodes"]["applied"]) == wanted
+
+    wait_until(is_applied, f"the purge of {page.path}")
+
+
+async def write(cluster: LocalCluster, number: int) -> int:
+    """A write of the store, acknowledged while a node is away."""
+    async with cluster.client(timeout_ms=30_000) as client:
+        await client.put(f"rolling/{number}", str(number).encode())
+    return number
+
+
+async def read(cluster: LocalCluster) -> list[int]:
+    """All that was written."""
+    async with cluster.client() as client:
+        return [int(item["value"]) async for item in client.scan("rolling/")]

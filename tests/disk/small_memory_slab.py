@@ -1,0 +1,43 @@
+"""A slab with less memory than file, and bodies that tell whose they are."""
+
+from __future__ import annotations
+
+import random
+from typing import cast
+
+from neuro._core.slab import Slab
+from tests.nodes.node_process import wait_until
+from tests.slab.slab_driver import MIB, put
+
+MEMORY_BYTES = 16 * MIB
+
+
+def open_scarce(path: str, mib: int = 96, memory_bytes: int = MEMORY_BYTES) -> Slab:
+    """One whose scan has ended."""
+    slab = Slab(mib * MIB, path=path, hash_key=(3, 4), memory_bytes=memory_bytes)
+    wait_until(lambda: not slab.attachment()["is_scanning"], "the scan ends")
+    return slab
+
+
+def noise(name: str | bytes, length: int) -> bytes:
+    """No two places in it are alike."""
+    return random.Random(name).randbytes(length)
+
+
+def count(slab: Slab, name: str) -> int:
+    return cast("int", slab.stats()[name])
+
+
+def push_out(slab: Slab) -> None:
+    """Stores twice as much as memory holds: what was asked for only once is on the disk then."""
+    for number in range(2 * MEMORY_BYTES // MIB):
+        put(slab, b"filler-%d" % number, bytes(MIB)).release()
+
+
+def forget(slab: Slab) -> None:
+    """After `push_out`: so much else is asked for that nothing before it is remembered."""
+    for number in [*range(2 * MEMORY_BYTES // MIB)] * 2:
+        filler = slab.acquire(b"filler-%d" % number)
+        assert filler is not None
+        filler.load(0, MIB)
+        filler.release()

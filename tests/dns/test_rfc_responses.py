@@ -1,0 +1,185 @@
+"""What the zone answers, a sentence of the standards at a time, and whatever it is sent."""
+
+from __future__ import annotations
+
+import ipaddress
+import random
+import weakref
+from collections import Counter
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from neuro.dns.zone import messages as m
+from neuro.dns.zone.geo_routing import Nearness
+from neuro.dns.zone.node_health import Host
+from neuro.dns.zone.responder import GAIN_MAX, HEADERS_BYTES, Answers, RateLimit, Zone
+from tests.dns.dns_client import WWW, ZONE, pack_query, read_values
+
+EU, EU_TOO = Host(1, "eu", ("192.0.2.1", "2001:db8::1")), Host(2, "eu", ("192.0.2.2",))
+US, ASIA = Host(3, "us", ("192.0.2.3",)), Host(4, "asia", ("192.0.2.4",))
+HOSTS = (EU, EU_TOO, US, ASIA)
+RESOLVER = bytes((198, 51, 100, 1))
+TABLE = [(ipaddress.ip_network(n), r) for n, r in (("10.0.0.0/8", "eu"), ("10.1.0.0/16", "asia"))]
+
+
+def make_answers(**changes: Any) -> Answers:
+    zone = Zone(ZONE, 30, 2, 9, HOSTS, 4, HOSTS, US, proofs=(b"p" * 43,))
+    return Answers(replace(zone, **changes), Nearness(TABLE, {}, {}, None).find_region)
+
+
+def answer(query: bytes, **changes: Any) -> bytes:
+    found = make_answers(**changes).answer(query, RESOLVER)
+    assert found is not None
+    return found
+
+
+def read_head(message: bytes) -> tuple[int, bool, int, int]:
+    """Status, whether it is authoritative, answers, authorities."""
+    _, flags, _, answers, authorities, _ = m.HEAD.unpack_from(message)
+    return flags & 15, bool(flags & m.AUTHORITATIVE), answers, authorities
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "head"),
+    [
+        (ZONE, m.SOA, (0, True, 1, 0)),
+        (ZONE, m.NS, (0, True, 4, 0)),
+        (ZONE, m.A, (0, True, 2, 0)),
+        (f"a.b.{ZONE}", m.AAAA, (0, True, 1, 0)),
+        (WWW, m.NS, (0, True, 0, 1)),  # RFC 2308 section 2.2
+        (WWW, m.TXT, (0, True, 0, 1)),
+        (f"_ACME-challenge.{WWW}", m.TXT, (0, True, 1, 0)),
+        (f"ns3.{ZONE}", m.AAAA, (0, True, 0, 1)),
+        (WWW, m.ANY, (0, True, 1, 0)),  # RFC 8482 section 4.2
+        (ZONE, m.AXFR, (m.REFUSED, False, 0, 0)),
+        ("test", m.A, (m.REFUSED, False, 0, 0)),
+        ("x\x03cdn.test", m.A, (m.REFUSED, False, 0, 0)),  # ends in the zone's bytes, not labels
+    ],
+)
+def test_each_name_has_what_it_should(name: str, kind: int, head: object) -> None:
+    assert read_head(answer(pack_query(name, kind))) == head
+
+
+def test_rfc4343_a_name_comes_back_in_its_own_letters() -> None:
+    found = answer(pack_query("Ns1.cDn.TEST"))
+    assert b"\3Ns1\3cDn\4TEST" in found
+    assert read_values(found) == ["192.0.2.1"]
+
+
+def test_name_servers_stay_while_their_nodes_are_down() -> None:
+    found = answer(pack_query(ZONE, m.NS), named=(US,), server_count=2)
+    assert read_values(found) == [f"ns1.{ZONE}", f"ns2.{ZONE}"]
+
+
+@pytest.mark.parametrize(("count", "ttl_s"), [(1, 30), (2, 30), (3, 3_600)])
+def test_resolvers_do_not_keep_the_servers_of_a_group_that_grows(count: int, ttl_s: int) -> None:
+    query = pack_query(ZONE, m.NS)
+    assert m.RECORD.unpack_from(answer(query, servers=HOSTS[:count]), len(query) + 2)[2] == ttl_s
+
+
+def test_rfc6891_unknown_things_are_not_sent_back_and_other_versions_refused() -> None:
+    found = answer(pack_query(options=b"\0\x64\0\1x", ttl=0x8080))
+    assert found.endswith(b"\0\0\x29\x04\xd0\0\0\x80\0\0\0")  # DO alone: RFC 3225 section 3
+    found = answer(pack_query(options=b"", ttl=1 << 16))
+    assert found.endswith(b"\0\0\x29\x04\xd0\1\0\0\0\0\0")
+    assert not read_values(found)
+
+
+@pytest.mark.parametrize(
+    ("subnet", "first", "scope"),
+    [
+        ("10.1.2.0/24", "192.0.2.4", 16),
+        ("10.2.2.0/24", "192.0.2.1", 16),  # with 8, a resolver would give it to 10.1.0.0/16
+        ("9.9.9.0/24", "192.0.2.3", 16),  # with 0, to everybody
+        ("10.0.0.0/9", "192.0.2.1", 9),
+        ("0.0.0.0/0", "192.0.2.3", 0),
+        ("2001:db8::/56", "192.0.2.3", 0),
+    ],
+)
+def test_rfc7871_a_subnet_comes_back_with_its_scope(subnet: str, first: str, scope: int) -> None:
+    query = pack_query(subnet=subnet)
+    option = query[len(pack_query(options=b"")) :]
+    found = answer(query)
+    assert read_values(found)[0] == first
+    assert found.endswith(option[:7] + bytes((scope,)) + option[8:])
+
+
+@pytest.mark.parametrize("data", [b"\0\3\0\0", b"\0\1\7\0\1", b"\0\1\x08\0\1\0", b"\0\1\x08\1\1"])
+def test_rfc7871_a_malformed_subnet_is_refused(data: bytes) -> None:
+    found = answer(pack_query(options=b"\0\x08\0%c%b" % (len(data), data)))
+    assert read_head(found)[0] == m.FORMERR
+    assert found[12:] == pack_query(options=b"")[12:]  # RFC 6891 section 7: or EDNS seems unknown
+
+
+def test_former_answers_and_what_strangers_have_left_there_wait_for_no_collector() -> None:
+    answers = make_answers()
+    assert answers.answer(pack_query(), RESOLVER)
+    former = weakref.ref(answers)
+    del answers
+    assert former() is None
+
+
+def test_nodes_of_a_region_take_turns_and_so_do_those_that_fill_up() -> None:
+    answers = make_answers(address_count=1)
+    near = Counter(read_values(answers.answer(pack_query(), b"\x0a\0\0\1"))[0] for _ in range(8))
+    assert near == {"192.0.2.1": 4, "192.0.2.2": 4}
+    answers = make_answers()
+    found = [read_values(answers.answer(pack_query(), RESOLVER)) for _ in range(3)]
+    assert found == [["192.0.2.3", f"192.0.2.{node}"] for node in (1, 2, 4)]
+
+
+def test_a_region_without_a_live_node_gets_others() -> None:
+    assert read_values(answer(pack_query(subnet="10.1.0.0/24"), named=(EU,))) == ["192.0.2.1"]
+
+
+def test_a_node_without_its_group_names_itself_first_and_denies_no_proof() -> None:
+    answers = make_answers(own=EU_TOO, is_current=False)
+    assert {read_values(answers.answer(pack_query(), RESOLVER))[0] for _ in range(4)} == {
+        "192.0.2.2"
+    }
+    query = pack_query(f"_acme-challenge.{ZONE}", m.TXT)
+    assert read_head(answer(query, is_current=False, proofs=()))[0] == m.SERVFAIL
+
+
+def test_what_would_amplify_is_sent_by_tcp_alone() -> None:
+    hosts = tuple(Host(node, "", (f"192.0.2.{node}",)) for node in range(1, 14))
+    answers, query = make_answers(servers=hosts, server_count=13), pack_query(ZONE, m.NS)
+    short = answers.answer(query, RESOLVER)
+    assert short is not None and len(short) == len(query) and short[2] & 2
+    assert len(read_values(answers.answer(query, RESOLVER, is_stream=True))) == 13
+
+
+def test_a_network_is_limited_for_a_second_and_no_other_with_it() -> None:
+    limit = RateLimit(2)
+    assert [limit.count_excess(bytes((9, 9, 9, host)), 1) for host in range(4)] == [0, 0, 1, 2]
+    assert limit.count_excess(bytes((9, 9, 8, 1)), 1) == 0
+    assert limit.count_excess(bytes((9, 9, 9, 1)), 2) == 0
+
+
+def break_queries(count: int) -> list[bytes]:
+    """Good ones, cut, lengthened and with other bytes."""
+    chance = random.Random(1)
+    good = [pack_query(ZONE, kind) for kind in (m.NS, m.SOA, m.TXT)]
+    good += [pack_query(subnet=subnet) for subnet in ("10.1.2.0/23", "2001:db8::/56")]
+    broken = []
+    for _ in range(count):
+        query = bytearray(chance.choice(good) + chance.randbytes(chance.choice((0, 0, 9))))
+        for _ in range(chance.randrange(4)):
+            query[chance.randrange(len(query))] = chance.choice((0, 1, 0xC0, chance.randrange(256)))
+        broken.append(bytes(query[: chance.choice((999, 999, chance.randrange(len(query))))]))
+    return broken
+
+
+def test_no_datagram_is_a_fault_or_gets_more_than_its_due() -> None:
+    answers, statuses = make_answers(), set()
+    for query in break_queries(40_000):
+        found = answers.answer(query, RESOLVER)
+        assert (found is None) == (len(query) < 12 or query[2] >= 0x80)
+        if found is not None:
+            assert len(found) + HEADERS_BYTES <= GAIN_MAX * (len(query) + HEADERS_BYTES)
+            assert found[:2] == query[:2]
+            m.read_records(found)
+            statuses.add(read_head(found)[0])
+    assert statuses == {m.NOERROR, m.FORMERR, m.NOTIMP, m.REFUSED}

@@ -1,0 +1,73 @@
+"""`neurocache ctl explain` beside a real node: a life of one URL, from nothing to a soft purge."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from typing import TYPE_CHECKING, Any
+
+from tests.nodes.node_process import (
+    DEADLINE_S,
+    ServedNode,
+    clean_environment,
+    request,
+    running_origin,
+    served,
+)
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+TOKEN = "a-token-for-purges-only"
+
+
+def run_ctl(node: ServedNode, *words: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "neuro.cli.main", "ctl", *words, "--admin", str(node.admin)]
+    return subprocess.run(
+        command,
+        env=clean_environment(),
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE_S,
+        check=False,
+    )
+
+
+def explain(node: ServedNode, url: str) -> Any:
+    done = run_ctl(node, "explain", url, "-o", "json")
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+def test_the_life_of_a_url_is_told(tmp_path: Path) -> None:
+    token = tmp_path / "token"
+    token.write_text(TOKEN)
+    token.chmod(0o600)
+    words = ("--no-cluster", "--purge-token-file", str(token))
+    with running_origin() as origin, served(tmp_path, "--origin", origin.url, *words) as node:
+        url = f"http://{node.edge}/fresh"
+        assert explain(node, url)["decision"]["reason"] == "uri-miss"
+        request(node.edge, "GET", "/fresh")
+        told = explain(node, url)
+        assert told["decision"]["cache_status"] == "HIT"
+        # https has a stored response of its own, and here nobody has asked for it.
+        assert explain(node, url.replace("http", "https"))["decision"]["reason"] == "uri-miss"
+        assert told["filled_from"] == origin.url
+        names = [line["name"] for line in told["freshness"]["lines"]]
+        assert names[-3:] == ["expires", "ttl", "stale_when_disconnected_until"]
+        done = run_ctl(node, "purge", url, "--soft", "--token-file", str(token))
+        assert done.returncode == 0, done.stderr
+        told = explain(node, url)
+        assert told["purge"]["is_soft_purged"]
+        assert [purge["soft"] for purge in told["purge"]["recent"]] == [True]
+        text = run_ctl(node, "explain", url, "-H", "Accept: */*").stdout
+        assert "soft-purged: stale until it is revalidated" in text
+        assert "RFC 9111 section" in text
+        found = run_ctl(node, "objects", "/fre", "-o", "table")
+        assert found.stdout.split()[-1] == url
+        assert "1 shown of 1" in found.stderr
+        assert run_ctl(node, "objects", "/other", "-o", "json").stdout == "[]\n"
+        wrong = run_ctl(node, "explain", "ftp://x/")
+        assert wrong.returncode == 2
+        assert "http://" in wrong.stderr

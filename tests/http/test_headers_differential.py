@@ -1,0 +1,90 @@
+"""The compiled field lines against their twin in plain Python: the same answers, the same faults."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from neuro.errors import InvalidFieldError
+from neuro.http import headers as native
+from neuro.http.headers import Fields
+from tests.http import reference_headers as pure
+from tests.http.reference_headers import PureFields
+
+NAMES = st.sampled_from([b"A", b"a", b"Cache-Control", b"cache-control", b"X", b"x-y", b"X-Y", b""])
+VALUES = st.lists(
+    st.sampled_from([b'"', b"\\", b",", b" ", b"\t", b"a", b"b=1", b"\xff", b"\0", b"\r", b"\x7f"]),
+    max_size=6,
+).map(b"".join)
+LINES = st.lists(st.tuples(NAMES, VALUES), max_size=6)
+PIECES = st.sampled_from(
+    [b"A", b"b", b":", b": ", b" ", b"\t", b"\r\n", b"\r", b"\n", b"\r\n ", b"v", b"\xe9", b"\0", b"("]
+)  # fmt: skip
+
+
+def outcome(function: Any, *arguments: Any) -> Any:
+    """What a call gives, or the fault with all it says."""
+    try:
+        result = function(*arguments)
+    except InvalidFieldError as error:
+        return type(error), str(error), vars(error)
+    return list(result) if isinstance(result, Fields | PureFields) else result
+
+
+@given(LINES, LINES, NAMES, NAMES, VALUES)
+@example([(b"A", b"1"), (b"a", b"2")], [], b"A", b"a", b"")
+def test_every_method_gives_what_its_twin_gives(
+    lines: list[tuple[bytes, bytes]],
+    more: list[tuple[bytes, bytes]],
+    name: bytes,
+    other: bytes,
+    value: bytes,
+) -> None:
+    ours, twin = Fields(lines), PureFields(lines)
+    assert repr(ours) == repr(twin)
+    assert len(ours) == len(twin)
+    assert (name in ours) == (name in twin)
+    chosen = {name.lower(), other.lower()}
+    for method, *arguments in (
+        *(("to_bytes",), ("names",), ("get", name), ("get_all", name), ("get_single", name)),
+        *(("combined", name), ("list_members", name), ("without", name), ("without", name, other)),
+        *(
+            ("without_set", chosen),
+            ("has_any", chosen),
+            ("only", frozenset(chosen)),
+            ("replace", name, value),
+        ),
+        *(("append", name, value), ("extend", more), ("without",)),
+    ):
+        found, expected = getattr(ours, method)(*arguments), getattr(twin, method)(*arguments)
+        if isinstance(expected, PureFields):
+            assert found.names() == expected.names(), method
+            assert found == Fields(expected), method
+        else:
+            assert found == expected, method
+    assert (ours == Fields(more)) == (twin == PureFields(more))
+    assert hash(ours) == hash(Fields(lines))
+
+
+@given(
+    st.one_of(LINES.map(lambda lines: PureFields(lines).to_bytes()), st.lists(PIECES).map(b"".join))
+)
+@example(b"")
+@example(b"\r\n")
+@example(b"A: 1\r\nb:\r\n")
+def test_a_block_is_read_or_refused_as_its_twin_does(block: bytes) -> None:
+    assert outcome(Fields.from_bytes, block) == outcome(PureFields.from_bytes, block)
+
+
+@given(LINES)
+def test_lines_are_checked_as_their_twin_does(lines: list[tuple[bytes, bytes]]) -> None:
+    assert outcome(Fields.checked, lines) == outcome(PureFields.checked, lines)
+
+
+@given(st.one_of(VALUES, st.binary(max_size=8)))
+def test_values_are_judged_and_split_alike(value: bytes) -> None:
+    assert native.split_list(value) == pure.split_list(value)
+    assert native.is_token(value) == pure.is_token(value)
+    assert native.is_field_value(value) == pure.is_field_value(value)

@@ -1,0 +1,108 @@
+"""Every `neurocache ...` in the documents is a command that the program takes, values included."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shlex
+from typing import TYPE_CHECKING
+
+import pytest
+import typer
+
+from neuro.cli.serve import read_flags
+from neuro.config import OPTIONS
+from tests.cli.parsing import parse_context
+from tests.lint.repository import ROOT, name_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+DOCUMENTS = [
+    ROOT / "README.md",
+    *sorted((ROOT / "docs/getting-started").glob("*.md")),
+    *sorted((ROOT / "docs/guides").rglob("*.md")),
+    *sorted((ROOT / "docs/concepts").glob("*.md")),
+    *sorted((ROOT / "docs/recipes").glob("*.md")),
+    *sorted((ROOT / "docs/reference").glob("*.md")),
+]
+BLOCK = re.compile(r"^```(?:sh|console)\n(.*?)^```", re.MULTILINE | re.DOTALL)
+INLINE = re.compile(r"`((?:\./dist/)?neurocache [^`\n]+)`")
+PROGRAM = re.compile(r"(?:\./dist/)?neurocache")
+BEFORE = re.compile(r"sudo|do|then|[A-Z_]+=.*")
+SHELL = {"&", "&&", "|", "||", ";", "<", ">", "(", ")", "2>", "<<<"}
+
+
+def find_commands(document: Path) -> Iterator[tuple[list[str], bool]]:
+    """The words of each call without what belongs to the shell, and whether it stands in a sentence.
+
+    Those with `...` are no calls.
+    """
+    text = document.read_text()
+    for block in BLOCK.findall(text):
+        pending = ""
+        for line in block.replace("\\\n", "").splitlines():
+            pending += f"{line}\n"
+            with contextlib.suppress(ValueError):  # a quotation goes on in the next line
+                yield from ((words, False) for words in _split(pending))
+                pending = ""
+        assert not pending, pending
+    for call in INLINE.findall(text):
+        yield from ((words, True) for words in _split(call))
+
+
+def _split(line: str) -> list[list[str]]:
+    reader = shlex.shlex(re.sub(r"\$\w+", "1", line), posix=True, punctuation_chars=True)
+    reader.whitespace_split = True
+    calls, words = list[list[str]](), list[str]()
+    for word in [*reader, ";"]:
+        if word not in SHELL:
+            words.append(word)
+            continue
+        while words and BEFORE.fullmatch(words[0]):
+            del words[0]
+        is_ours = len(words) > 1 and PROGRAM.fullmatch(words[0]) is not None
+        if is_ours and not any("..." in known for known in words):
+            calls.append(words[1:])
+        words = []
+    return calls
+
+
+def check(words: list[str]) -> None:
+    """Parse a command as the program does, without running it.
+
+    Raises:
+        typer.TyperException: The arguments are invalid.
+        typer.Exit: The parser has printed the help or an error.
+        UnitError: A value is invalid.
+    """
+    if words[0].startswith("-"):
+        return
+    ctx = parse_context(words)
+    if words[0] == "serve" or ctx.ignore_unknown_options:
+        flags, _, _ = read_flags(words[1:] if words[0] == "serve" else ctx.args)
+        for option in OPTIONS:
+            text = flags.get(option.flag)
+            if text is not None and not re.fullmatch(r"[A-Z_,]+", text):
+                option.kind.parse(text)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
+def test_the_program_takes_every_command(
+    document: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    wrong = []
+    for words, is_named_only in find_commands(document):
+        try:
+            check(words)
+        except typer.Exit:
+            if (said := capsys.readouterr().err).startswith("error:"):
+                wrong.append(f"{' '.join(words)}: {said.splitlines()[0]}")
+        except typer.TyperException as error:
+            if not (is_named_only and error.format_message().startswith("Missing")):
+                wrong.append(f"{' '.join(words)}: {error.format_message()}")
+        except (AssertionError, ValueError) as error:
+            wrong.append(f"{' '.join(words)}: {error}")
+    assert not wrong

@@ -1,0 +1,66 @@
+"""`make test` must keep at least one end-to-end test of every feature, however long it takes."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.lint.repository import ROOT
+
+# Feature: file below tests/, and the start of the test's name after `test_`.
+FEATURES = {
+    "access log": ("server/test_node", "the_access_log_has_a_line"),
+    "ACME": ("tls/test_acme_node", "a_name_is_proven_by_http_or_by_tls"),
+    "admin API": ("server/test_node", "status_has_the_same_figures"),
+    "analytics": ("telemetry/test_site_rollups", "each_node_has_the_sums"),
+    "buffer budget": ("server/test_buffer_budget", "paused_download_survives"),
+    "cache conformance suite": ("conformance/test_http_cache_tests", "every_miss_has_a_reason"),
+    "cache persistence": ("server/test_restart", "hits_go_on_and_removed_objects_stay_away"),
+    "caching proxy": ("server/test_node", "the_second_request_is_a_hit"),
+    "canary rollback": ("rollout/test_canary", "a_broken_site_is_rolled_back"),
+    "cluster join": ("cli/test_join", "the_lines_of_a_machine_that_is_insecure"),
+    "compression": ("rules/test_sites_nginx", "pages_are_compressed_once"),
+    "configuration reload": ("server/test_reload_node", "a_reload_changes_what_is_stored"),
+    "dashboard": ("server/test_node", "the_status_page_is_served"),
+    "disk cache": ("disk/test_node", "objects_that_are_put_go_through_the_disk"),
+    "DNS": ("dns/test_nodes", "a_node_alone_answers_once_it_has_a_zone"),
+    "etcd": ("cluster/test_etcd", "nodes_share_and_purge_through_etcd"),
+    "explain": ("explain/test_explain_command", "the_life_of_a_url_is_told"),
+    "GPT-2 inference": ("prefetch/test_trained_model", "the_model_in_use_is_asked"),
+    "GPT-2 training": ("train/test_training", "a_log_becomes_a_model"),
+    "graceful shutdown": ("server/test_lifecycle", "a_stopping_node_finishes_the_request"),
+    "HTTP/2": ("engine/protocols/test_http2_clients", "curl_sees_every_head"),
+    "HTTP/3": ("engine/protocols/test_http3", "a_miss_with_an_upload_passes_both_ways"),
+    "HTTPS": ("tls/test_node", "https_works_at_once"),
+    "key-value store": ("cluster/test_kill", "what_was_acknowledged_before_a_kill"),
+    "local test cluster": ("testbed/test_local_cluster", "the_checks_pass_on_a_healthy_cluster"),
+    "object API": ("server/test_node", "the_object_api_stores"),
+    "origin failover": ("upstream/test_origins_node", "probes_move_traffic_to_the_backup"),
+    "overload protection": ("overload/test_node", "a_node_that_starts_in_a_wave"),
+    "peer sharing": ("peers/test_sharing", "objects_and_pages_of_one_node_are_had_from_any"),
+    "PPO in a node": ("tuning/test_exploration", "a_node_with_a_budget_learns_on"),
+    "PPO training": ("train/test_ppo", "it_learns_to_walk_a_corridor"),
+    "prefetch": ("prefetch/test_prefetch", "the_next_page_is_there_before_its_visitor"),
+    "purge": ("purge/test_node", "each_kind_of_purge_takes_out"),
+    "Raft simulation": ("sim/test_simulator", "fresh_seeds_pass"),
+    "rate limiting": ("rules/test_sites_nginx", "clients_over_their_rate_wait"),
+    "redirects and CORS": ("rules/test_sites_nginx", "redirects_bypasses_and_cors"),
+    "refresh-ahead": ("prefetch/test_refresh_ahead", "visitors_of_a_popular_page_never_wait"),
+    "request collapsing": ("proxy/test_fills", "two_hundred_clients_cause_one_request"),
+    "signed URLs": ("rules/test_sites_nginx", "films_need_a_signature"),
+    "slices": ("proxy/slices/test_slices_nginx", "a_megabyte_in_the_middle"),
+    "staleness budget": ("stale/test_serve_stale", "nobody_waits_and_the_renewal_says"),
+    "tracing": ("telemetry/test_spans", "a_traced_miss_names_its_origin"),
+    "trusted proxies": ("rules/test_behind_proxy", "a_login_works_behind_tls"),
+    "WebSocket": ("proxy/test_websocket_node", "rules_hold_and_a_reload_keeps"),
+}
+
+
+@pytest.mark.parametrize("feature", FEATURES)
+def test_feature_has_a_test_that_is_not_marked_slow(feature: str) -> None:
+    file, name = FEATURES[feature]
+    source = (ROOT / "tests" / f"{file}.py").read_text()
+    (definition,) = (block for block in source.split("\n\n\n") if f"def test_{name}" in block)
+    assert "mark.slow" not in definition
+    assert not re.search(r"^pytestmark.*mark\.slow", source, re.MULTILINE)

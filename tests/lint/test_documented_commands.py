@@ -1,0 +1,124 @@
+"""Each `neurocache ctl ...` that the documents show in a block, carried out before a running node.
+
+That the program takes them is tests/lint/test_commands_in_documents.py's business; here they work.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import os
+import subprocess
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+
+from neuro.cli.main import main
+from tests.lint.repository import ROOT
+from tests.lint.test_commands_in_documents import DOCUMENTS, find_commands
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+LEFT_OUT = {
+    "ctl log": "follows until it is ended",
+    "ctl stat": "follows until it is ended",
+    "ctl top": "follows, or looks for ten seconds",
+    "ctl members": "needs other machines",
+    "ctl join-token": "needs a cluster with a managed CA; tests/cli/test_join.py runs it",
+    **{
+        f"ctl config {verb}": "needs a configuration for all; tests/rollout carries it out"
+        for verb in ("get", "push", "history", "diff", "rollback")
+    },
+    "ctl model train": "needs old logs",
+    "ctl policy train": "needs old logs",
+    "ctl model show": "needs a trained model",
+    "ctl model activate": "needs a trained model",
+    "ctl model rollback": "needs a trained model",
+    "ctl cas lock/job": "needs the lease that the line before it printed",
+    "ctl wal": "needs a member that is stopped",
+}
+"""By their first words, and why."""
+CLI_REFERENCE = ROOT / "docs/reference/cli.md"
+"""Its examples are only parsed: they need other hosts or files, or run until interrupted."""
+INPUTS = {
+    "ctl purge -": "http://example.org/a\n",
+    "ctl txn -": '{"then": [{"op": "put", "key": "result", "value": "done"}]}',
+}
+SETTINGS = """
+[[site]]
+hosts = ["example.org", "localhost"]
+origins = ["http://127.0.0.1:9000"]
+"""
+SCRIPT = """
+ip link set lo up
+{python} -m neuro.cli.main serve --config neurocache.toml --cache-size 64MiB 2>log &
+for attempt in $(seq 600); do
+    {python} -m neuro.cli.main ctl health >/dev/null 2>&1 && break; sleep 0.2
+done
+{python} -m tests.lint.test_documented_commands
+"""
+
+
+def list_commands() -> list[list[str]]:
+    """Return each command once, in document order, except that the CA is created first."""
+    found = {
+        " ".join(words): words
+        for document in DOCUMENTS
+        if document != CLI_REFERENCE
+        for words, is_named_only in find_commands(document)
+        if words[0] == "ctl" and not is_named_only
+    }
+    left_out = tuple(f"{start} " for start in LEFT_OUT)
+    commands = [words for text, words in found.items() if not f"{text} ".startswith(left_out)]
+    return sorted(commands, key=lambda words: words[1:3] not in (["ca", "init"], ["ca", "issue"]))
+
+
+def carry_out(words: list[str]) -> tuple[int, str]:
+    """The exit code of a command, and what it said of its failure."""
+    sys.stdin = io.TextIOWrapper(io.BytesIO(INPUTS.get(" ".join(words), "").encode()))
+    said = io.StringIO()
+    with (
+        contextlib.redirect_stdout(io.TextIOWrapper(io.BytesIO())),
+        contextlib.redirect_stderr(said),
+    ):
+        try:
+            code = main(words)
+        except SystemExit as ended:
+            code = int(ended.code or 0)
+    return code, said.getvalue()
+
+
+@pytest.mark.slow
+@pytest.mark.needs("ip")
+def test_what_the_documents_show_works(tmp_path: Path) -> None:
+    """In a network of its own, where a node has the ports that the documents name."""
+    if os.geteuid() != 0:
+        pytest.skip("only root can make a network")
+    (tmp_path / "neurocache.toml").write_text(SETTINGS)
+    (tmp_path / "signing.key").write_text("a-secret-for-ctl-sign-url\n")
+    script = SCRIPT.format(python=sys.executable)
+    ran = subprocess.run(
+        ["unshare", "--net", "--pid", "--fork", "--kill-child", "bash", "-c", script],
+        cwd=tmp_path,
+        env={
+            "PATH": os.environ["PATH"],
+            "PYTHONPATH": str(ROOT),
+            "HOME": str(tmp_path),
+            "STATE_DIRECTORY": str(tmp_path / "state"),
+        },
+        capture_output=True,
+        text=True,
+        timeout=100,
+        check=False,
+    )
+    assert ran.returncode == 0, (ran.stderr, (tmp_path / "log").read_text())
+    outcomes = json.loads(ran.stdout)
+    assert len(outcomes) > 20
+    assert not {text: (code, said) for text, (code, said) in outcomes.items() if code}
+
+
+if __name__ == "__main__":
+    print(json.dumps({" ".join(words): carry_out(words) for words in list_commands()}))

@@ -1,0 +1,60 @@
+"""The runner behind `make test`, driven with a small Makefile and a real pytest."""
+
+from __future__ import annotations
+
+import re
+import sys
+from pathlib import Path
+
+import run_tests
+from run_tests import Step
+from tests.lint.repository import ROOT
+
+MAKEFILE = f"""\
+broken:
+\t@exit 1
+working:
+\t@true
+sample:
+\t@{sys.executable} -m pytest -q --junit-xml $(TEST_REPORT)
+"""
+SAMPLE_TESTS = """\
+import pytest
+def test_good(): pass
+def test_bad(): assert False
+def test_namespace(): pytest.skip("needs root")
+"""
+
+
+def test_run_continues_after_a_failure_and_names_failed_and_skipped_tests(tmp_path: Path) -> None:
+    (tmp_path / "Makefile").write_text(MAKEFILE)
+    (tmp_path / "pytest.ini").write_text("[pytest]\naddopts = --disable-plugin-autoload\n")
+    (tmp_path / "test_sample.py").write_text(SAMPLE_TESTS)
+    (tmp_path / "test_torch.py").write_text(
+        "import pytest\npytest.importorskip('x_', reason='no torch')"
+    )
+    steps = [Step(name.title(), (name,)) for name in ("broken", "sample", "working")]
+
+    results = run_tests.run_steps(steps, tmp_path)
+
+    assert [result.has_passed for result in results] == [False, False, True]
+    assert results[1].counts == {"passed": 1, "failed": 1, "skipped": 2}
+    summary = run_tests.format_summary(results).splitlines()
+    assert "Skipped 1: needs root (test_sample)" in summary
+    assert "Skipped 1: no torch (test_torch)" in summary
+    assert "Failed: test_sample::test_bad" in summary
+    assert summary[-1].startswith("FAILED in ")
+
+
+def test_gate_runs_every_step_of_test_all_and_no_test_twice() -> None:
+    targets = re.findall(r"^run_make (test\S*)$", (ROOT / ".ci/run").read_text(), re.MULTILINE)
+    suite_of = dict(
+        re.findall(
+            r"^(\S+):.*\n\t@\$\(RUN_TESTS\) (\w+)", (ROOT / "Makefile").read_text(), re.MULTILINE
+        )
+    )
+
+    def tests_of(target: str) -> list[Step]:
+        return [step for step in run_tests.SUITES[suite_of[target]] if step != run_tests.BUILD]
+
+    assert [step for target in targets for step in tests_of(target)] == tests_of("test-all")

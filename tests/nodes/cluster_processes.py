@@ -1,0 +1,208 @@
+"""Three real `neurocache serve` processes that found a group, on either carrier, with relays.
+
+Owns: certificates, ports, processes, and the relays between them. Every member reaches another
+through the relay in front of it, so that a test can cut who hears what. Waiting is polling with a
+deadline; nothing sleeps for luck.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+from neuro.cluster.client.client import Client
+from neuro.cluster.client.errors import ClientError
+from neuro.cluster.pki import ca
+from neuro.cluster.pki.ca import TlsFiles
+from neuro.testbed.fault_proxy import Relay
+from tests.nodes.failure_report import describe_group, find_ended
+from tests.nodes.node_process import clean_environment
+from tests.ports import reserve_port
+
+NODES = (1, 2, 3)
+DEADLINE_S = 60.0
+"""Three interpreters start within 30 s on two busy cores; one that ends is seen at once."""
+
+
+class Group:
+    """The processes of one group."""
+
+    def __init__(self, directory: Path, transport: str, *, is_tls: bool) -> None:
+        self.directory = directory
+        self._transport = transport
+        self._tls: dict[int, TlsFiles] = {}
+        self.client_tls: TlsFiles | None = None
+        if is_tls:
+            authority = directory / "ca"
+            ca.init_authority(authority)
+            self._tls = {node: ca.issue_node(authority, node) for node in (*NODES, 4)}
+            self.client_tls = ca.issue_client(authority, "test")
+        self.raft_ports = {node: reserve_port() for node in (*NODES, 4)}
+        self.client_ports = {node: reserve_port() for node in (*NODES, 4)}
+        self.relays: dict[int, Relay] = {}
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._killed: set[int] = set()
+
+    async def start(self) -> None:
+        """Starts the relays, then the three members."""
+        for node in (*NODES, 4):
+            target = ("127.0.0.1", self.raft_ports[node])
+            self.relays[node] = Relay(target, is_udp=self._transport == "quic")
+            await self.relays[node].start()
+        for node in NODES:
+            self.spawn(node)
+
+    def spawn(self, node: int, *, is_joining: bool = False, is_alone: bool = False) -> None:
+        """Starts one member, or starts it again; or a node with a group of its own."""
+        directory = self.directory / f"node-{node}"
+        directory.mkdir(exist_ok=True)
+        founders = (node,) if is_alone else (*NODES, node) if is_joining else NODES
+        words = [
+            *("--id", str(node), "--data", str(directory / "data"), "--memory", "8MiB"),
+            *("--threads", "1", "--edge", "127.0.0.1:0", "--admin", "127.0.0.1:0"),
+            *("--log-format", "json", "--raft-transport", self._transport),
+            *("--peers", self.peers_text(founders)),
+            *("--raft-bind", f"127.0.0.1:{self.raft_ports[node]}"),
+            *("--client-bind", f"127.0.0.1:{self.client_ports[node]}"),
+            *("--content-bind", "127.0.0.1:0"),
+        ]
+        if is_joining:
+            words.append("--join")
+        tls = self._tls.get(node)
+        if tls is not None:
+            words += ["--cluster-tls-ca", str(tls.ca), "--cluster-tls-cert", str(tls.certificate)]
+            words += ["--cluster-tls-key", str(tls.key)]
+        with (directory / "log.jsonl").open("ab") as log:
+            self._killed.discard(node)
+            self.processes[node] = subprocess.Popen(
+                [sys.executable, "-m", "neuro.cli.main", "serve", *words],
+                cwd=directory,
+                env=clean_environment(),
+                stdout=subprocess.DEVNULL,
+                stderr=log,
+            )
+
+    def peers_text(self, nodes: tuple[int, ...]) -> str:
+        """For `--peers`; members are told the relays' addresses."""
+        known = sorted(set(nodes))
+        return ",".join(f"{n}={self.relays[n].address}/{self.client_ports[n]}" for n in known)
+
+    def address_of(self, node: int) -> str:
+        """A member's address as the configuration has it."""
+        return f"{self.relays[node].address} {self.endpoint(node)}"
+
+    def endpoint(self, node: int) -> str:
+        """Where clients reach a member."""
+        return f"127.0.0.1:{self.client_ports[node]}"
+
+    def client(self, *nodes: int, timeout_ms: int = 15_000) -> Client:
+        """A client of these members, or of all three."""
+        context = ca.make_client_context(self.client_tls) if self.client_tls else None
+        endpoints = [self.endpoint(node) for node in nodes or NODES]
+        return Client(endpoints, timeout_ms=timeout_ms, tls=context)
+
+    async def status(self, node: int) -> dict[str, Any] | None:
+        """A member's own view; None while it does not answer."""
+        async with self.client(node, timeout_ms=1_000) as client:
+            try:
+                return await client.call("status")
+            except ClientError:
+                return None
+
+    async def wait_for_leader(self, *among: int) -> int:
+        """The member that says of itself that it leads, once there is one.
+
+        Raises:
+            AssertionError: a member has ended by itself, or the deadline has passed.
+        """
+        deadline_s = time.monotonic() + DEADLINE_S
+        while time.monotonic() < deadline_s:
+            for node in among or NODES:
+                status = await self.status(node)
+                if status is not None and status["role"] == "leader":
+                    return node
+            await asyncio.sleep(0.05)
+            self._check_alive()
+        statuses = {node: await self.status(node) for node in self.processes}
+        raise AssertionError(
+            f"no leader within {DEADLINE_S:.0f} s\n"
+            f"{describe_group(self.processes, self._logs(), statuses)}"
+        )
+
+    async def wait_until_equal(self, *nodes: int) -> None:
+        """Returns when the members have applied the same entries; their states must be equal."""
+        async with asyncio.timeout(DEADLINE_S):
+            while True:
+                self._check_alive()
+                found = [await self.status(node) for node in nodes]
+                if all(found) and len({s["applied_index"] for s in found if s}) == 1:
+                    hashes = {s["state_hash"] for s in found if s}
+                    assert len(hashes) == 1, found
+                    return
+                await asyncio.sleep(0.05)
+
+    async def wait_until_caught_up(self, *nodes: int) -> None:
+        """Returns when each has applied what any of them had at the beginning; clients write on."""
+        goal = 0
+        async with asyncio.timeout(DEADLINE_S):
+            for node in nodes:
+                while (status := await self.status(node)) is None:
+                    await asyncio.sleep(0.05)
+                goal = max(goal, status["applied_index"])
+            for node in nodes:
+                while (status := await self.status(node)) is None or status["applied_index"] < goal:
+                    self._check_alive()
+                    await asyncio.sleep(0.05)
+
+    def signal(self, node: int, number: signal.Signals) -> None:
+        """Sends a signal to a member."""
+        self.processes[node].send_signal(number)
+
+    def kill(self, node: int) -> None:
+        """kill -9, and waits for the end."""
+        self._killed.add(node)
+        self.processes[node].kill()
+        self.processes[node].wait()
+
+    def log_of(self, node: int) -> str:
+        """What a member wrote."""
+        return self._logs()[node].read_text()
+
+    def _logs(self) -> dict[int, Path]:
+        return {node: self.directory / f"node-{node}" / "log.jsonl" for node in self.processes}
+
+    def _check_alive(self) -> None:
+        """A new group waits for ever for a founder that has ended: fail at once, with its words."""
+        ended = set(find_ended(self.processes)) - self._killed
+        assert not ended, (
+            f"ended by themselves: {sorted(ended)}\n{describe_group(self.processes, self._logs())}"
+        )
+
+    async def close(self) -> None:
+        """Ends everything by force."""
+        for process in self.processes.values():
+            process.kill()
+            process.wait()
+        for relay in self.relays.values():
+            await relay.close()
+
+
+@contextlib.asynccontextmanager
+async def running_group(
+    directory: Path, transport: str, *, is_tls: bool = True
+) -> AsyncIterator[Group]:
+    """Three members that have a leader."""
+    group = Group(directory, transport, is_tls=is_tls)
+    try:
+        await group.start()
+        await group.wait_for_leader()
+        yield group
+    finally:
+        await group.close()

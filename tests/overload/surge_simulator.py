@@ -1,0 +1,273 @@
+"""People, programs and crawlers before an origin, in a time that passes without waiting.
+
+The line, its queue and the standings are the node's own; sockets and the cache are left out, so
+every request is a miss. `python -m tests.overload.surge_simulator [SECONDS]` prints all waves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+import selectors
+import sys
+from collections import Counter
+from dataclasses import dataclass
+from ipaddress import ip_address
+from typing import Any, Final
+
+from neuro.config.sites.schema import SiteConfig
+from neuro.engine.request_info import RequestFacts
+from neuro.errors import TurnedAway
+from neuro.overload.admission import Claim
+from neuro.overload.admission_registry import Lines
+from neuro.overload.client_history import LATER_S, PROOF, TICKET, prove
+from neuro.prefetch.pattern_collector import RECORD
+from neuro.rules.site_rules import SiteRules
+from neuro.upstream.fair_queue import Party, Shares
+
+CALM_S: Final = 30
+PAGE: Final = ((b"User-Agent", b"Mozilla/5.0"), (b"Accept", b"text/html"))
+PROGRAM: Final = ((b"User-Agent", b"git/2.39"), (b"Accept", b"*/*"))
+
+
+@dataclass(frozen=True)
+class Wave:
+    """Beside people, who want 6 pages a second, and programs, who want one."""
+
+    crawlers_per_s: float = 0
+    addresses: int = 0  # 0: a new one for each request
+    come_back: bool = False
+    look_regular: float = 0.03
+    fields: tuple[tuple[bytes, bytes], ...] = PAGE
+    pages_each: int = 1
+    workers: int = 4  # of 200 ms each
+    slower: float = 1
+    has_dear_pages: bool = False
+    polls_per_s: float = 0  # that wait for 30 s and are no work
+    nodes: int = 1
+
+
+WAVES: Final = {
+    "quiet": Wave(),
+    "quiet, with dear pages": Wave(has_dear_pages=True, workers=8),
+    "60/s, an address each": Wave(60),
+    "100/s, an address each": Wave(100),
+    "100/s, 400 addresses": Wave(100, addresses=400),
+    "100/s, all come back": Wave(100, come_back=True),
+    "100/s, 30 % look regular": Wave(100, look_regular=0.3),
+    "100/s, as programs": Wave(100, fields=PROGRAM),
+    "100/s, as programs, all look regular": Wave(100, fields=PROGRAM, look_regular=1),
+    "100/s, with made-up logins": Wave(100, fields=(*PAGE, (b"Cookie", b"session=1"))),
+    "100/s of one address that collects tickets": Wave(100, addresses=1, come_back=True),
+    "40/s, real browsers, 10 pages each": Wave(4, come_back=True, pages_each=10),
+    "40/s, 1 page in 10 is dear": Wave(40, has_dear_pages=True),
+    "60/s, beside long polls": Wave(60, polls_per_s=3),
+    "60/s, at three nodes": Wave(60, nodes=3),
+    "no crawlers, an origin 3 times slower": Wave(slower=3),
+    "60/s, a large origin 10 times slower": Wave(60, workers=1_000, slower=10),
+}
+
+
+class _Hurry(selectors.SelectSelector):
+    now_s = 0.0
+
+    def select(self, timeout: float | None = None) -> list[Any]:
+        self.now_s += timeout or 0.0
+        return []
+
+
+class HurriedLoop(asyncio.SelectorEventLoop):
+    """Jumps to its next timer; also a `neuro.clock.Clock`."""
+
+    def __init__(self) -> None:
+        self._hurry = _Hurry()
+        super().__init__(self._hurry)
+
+    def time(self) -> float:
+        return self._hurry.now_s
+
+    def monotonic_ms(self) -> int:
+        return int(1_000 * self.time())
+
+    wall_ms = monotonic_ms
+
+    def wall_s(self) -> int:
+        return int(self.time())
+
+
+@dataclass(slots=True, kw_only=True)
+class _Request(RequestFacts):
+    request: int
+    fields: list[tuple[bytes, bytes]]
+
+
+def _hash(key: bytes) -> tuple[int, int]:
+    return int.from_bytes(key[:8]), 0
+
+
+class _Node:
+    def __init__(self, clock: HurriedLoop) -> None:
+        rules = SiteRules(SiteConfig(hosts=("*",)))
+        self.lines = Lines(_hash, clock)
+        self.lines.visitors.tickets.set_keys([b"of the group"])
+        self.lines.install([(rules, ["origin"])])
+        self.site = self.lines.make_site(rules, ["origin"])
+        self.line = self.lines.find("origin")
+        self.shares = Shares(8_192, 8_192, self.line)
+
+
+class World:
+    """One run; `counts` are of what began in the wave."""
+
+    def __init__(self, wave: Wave, loop: HurriedLoop, seed: int) -> None:
+        self.wave, self.loop, self.chance = wave, loop, random.Random(seed)
+        self.nodes = [_Node(loop) for _ in range(wave.nodes)]
+        self.counts: Counter[str] = Counter()
+        self._workers = asyncio.Semaphore(wave.workers)
+        self._numbers = itertools.count(1 << 24)
+
+    def share(self, part: str, whole: str) -> float:
+        return self.counts[part] / max(1, self.counts[whole])
+
+    async def run(self, wave_s: float) -> None:
+        wave, end_s = self.wave, CALM_S + wave_s
+        async with asyncio.TaskGroup() as tasks:
+
+            async def send(visit: Any, per_s: float, from_s: float) -> None:
+                await asyncio.sleep(from_s)
+                while per_s and self.loop.time() < end_s:
+                    tasks.create_task(visit())
+                    await asyncio.sleep(self.chance.expovariate(per_s))
+
+            tasks.create_task(send(self._person, 3, 0))
+            tasks.create_task(send(self._program, 1, 0))
+            tasks.create_task(send(self._poll, wave.polls_per_s, 0))
+            tasks.create_task(send(self._crawler, wave.crawlers_per_s, CALM_S))
+
+    def _arrive(self, *, is_regular: bool, number: int = 0) -> tuple[_Node, str]:
+        node, address = self.chance.choice(self.nodes), ip_address(number or next(self._numbers))
+        if is_regular:
+            record = RECORD.pack(0, b"", _hash(address.packed + bytes(4))[0], 0, 0, 0, 200, 0, 0, 0)
+            node.lines.visitors.note_answers(3 * record, is_quiet=True)
+        return node, str(address)
+
+    async def _person(self) -> None:
+        """Two pages; half of all are regulars, 15 % share 20 addresses, 10 % run no script."""
+        chance, is_regular = self.chance, self.chance.random() < 0.5
+        number = chance.randint(1, 20) if chance.random() < 0.15 else 0
+        node, address = self._arrive(is_regular=is_regular, number=number)
+        cookies: dict[bytes, bytes] = {}
+        has_script = chance.random() >= 0.1
+        for _ in range(2):
+            began_s = self.loop.time()
+            is_served, told = await self._visit(node, address, PAGE, cookies, has_script=has_script)
+            if began_s >= CALM_S:
+                self.counts.update(people=1, served=is_served, told=told > 0, regulars=is_regular)
+                self.counts["soon"] += is_served and self.loop.time() - began_s <= 5
+                self.counts["regulars told"] += is_regular and told > 0
+            await asyncio.sleep(chance.uniform(1, 8))
+
+    async def _program(self) -> None:
+        node, address = self._arrive(is_regular=self.chance.random() < 0.8)
+        is_counted = self.loop.time() >= CALM_S
+        is_served = await self._ask(node, address, b"%d" % next(self._numbers), PROGRAM)
+        self.counts.update({"programs": is_counted, "programs served": is_counted and is_served})
+
+    async def _poll(self) -> None:
+        node, address = self._arrive(is_regular=True)
+        await self._ask(node, address, b"poll", PROGRAM)
+
+    async def _crawler(self) -> None:
+        wave = self.wave
+        number = 100 + self.chance.randrange(wave.addresses) if wave.addresses else 0
+        is_regular = self.chance.random() < wave.look_regular and not number
+        node, address = self._arrive(is_regular=is_regular, number=number)
+        cookies: dict[bytes, bytes] = {}
+        for _ in range(wave.pages_each):
+            if wave.come_back:
+                has_script = wave.pages_each > 1 or wave.addresses == 1
+                visit = self._visit(node, address, PAGE, cookies, has_script=has_script, tries=2)
+                is_served, _ = await visit
+            else:
+                is_served = await self._ask(node, address, b"%d" % next(self._numbers), wave.fields)
+            self.counts.update({"crawlers": 1, "crawlers served": is_served})
+
+    async def _visit(
+        self,
+        node: _Node,
+        address: str,
+        fields: tuple[tuple[bytes, bytes], ...],
+        cookies: dict[bytes, bytes],
+        *,
+        has_script: bool,
+        tries: int = 6,
+    ) -> tuple[bool, int]:
+        """As a browser does; whether it got its page, and how often it was told to come back."""
+        key = b"%d" % next(self._numbers)
+        for told in range(tries):
+            cookie = (b"Cookie", b"; ".join(b"=".join(pair) for pair in cookies.items()))
+            if await self._ask(node, address, key, (*fields, cookie)):
+                return True, told
+            cookies.setdefault(TICKET, node.lines.visitors.tickets.make())
+            if has_script:
+                cookies[PROOF] = prove(cookies[TICKET])
+            await asyncio.sleep(LATER_S)
+        return False, tries
+
+    async def _ask(
+        self, node: _Node, address: str, key: bytes, fields: tuple[tuple[bytes, bytes], ...]
+    ) -> bool:
+        facts = _Request(
+            method=b"GET",
+            target=b"/",
+            authority=b"site",
+            key=key,
+            client_address=address,
+            request=next(self._numbers),
+            fields=list(fields),
+        )
+        claim = Claim(node.site, facts)
+        party = Party(address, is_upload=False, claim=claim)
+        try:
+            if not node.shares.try_take(party):
+                await node.shares.wait(party, 60)
+        except TurnedAway:
+            node.lines.visitors.note_told(address, key)
+            return False
+        await (asyncio.sleep(30) if key == b"poll" else self._work())
+        node.shares.note_head(claim, 200)
+        node.shares.give_back(party)
+        return True
+
+    async def _work(self) -> None:
+        took_s = self.chance.gammavariate(4, 0.05)
+        took_s *= self.wave.slower if self.loop.time() >= CALM_S else 1
+        if self.wave.has_dear_pages:  # 40 times as long, and the same on the whole
+            took_s *= 8.2 if self.chance.random() < 0.1 else 0.205
+        async with self._workers:
+            await asyncio.sleep(took_s)
+
+
+def simulate(wave: Wave, wave_s: float, seed: int = 1) -> World:
+    """What came of a wave after a quiet time."""
+    loop = HurriedLoop()
+    try:
+        world = World(wave, loop, seed)
+        loop.run_until_complete(world.run(wave_s))
+        return world
+    finally:
+        loop.close()
+
+
+if __name__ == "__main__":
+    seconds = float(sys.argv[1]) if len(sys.argv) > 1 else 120
+    print(f"{'':44} in 5 s  at all  saw the page  regulars did  programs  crawlers/s  places")
+    for title, each in WAVES.items():
+        run = simulate(each, seconds)
+        print(
+            f"{title:44} {run.share('soon', 'people'):6.0%} {run.share('served', 'people'):7.0%}"
+            f" {run.share('told', 'people'):13.0%} {run.share('regulars told', 'regulars'):13.0%}"
+            f" {run.share('programs served', 'programs'):9.0%}"
+            f" {run.counts['crawlers served'] / seconds:11.1f} {run.nodes[0].line.strain.places:7}"
+        )

@@ -1,0 +1,132 @@
+"""The line of a whole node: what its operator sees, and what its visitors' browsers do."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from neuro.cluster.secrets.local_store import FileVault
+from neuro.overload.client_history import Tickets
+from neuro.tls.session_tickets import TicketKeys
+from tests.lint.repository import ROOT
+from tests.manual_clock import ManualClock
+from tests.nodes.edge import Client, Edge, Origin, OriginRequest, poll_until
+from tests.nodes.node_process import ServedNode, clean_environment, served
+from tests.overload.overloaded_edge import BROWSER, Crowded
+from tests.web.browser import find_barriers, open_browser, open_page
+
+
+def ctl(node: ServedNode, *words: str) -> str:
+    command = [sys.executable, "-m", "neuro.cli.main", "ctl", *words, "--admin", str(node.admin)]
+    ran = subprocess.run(
+        command, capture_output=True, text=True, env=clean_environment(), check=True
+    )
+    return ran.stdout
+
+
+async def flood(node: ServedNode, stack: contextlib.ExitStack) -> None:
+    """Until somebody has got the page."""
+    for index in range(10_000):
+        client = Client(*await asyncio.open_connection(node.edge.host, node.edge.port))
+        stack.callback(client.close)
+        client.send(b"GET", b"/slow?%d" % index, BROWSER)
+        if index % 20 == 19:
+            await asyncio.sleep(0.3)
+            if node.get_json("/api/v1/overload")[1]["origins"][0]["counts"]["waiting_page"]:
+                return
+
+
+@pytest.mark.needs("chromium")
+async def test_a_node_that_starts_in_a_wave_knows_it_and_tells_its_operator(
+    origin: Origin, tmp_path: Path
+) -> None:
+    worker = asyncio.Lock()
+
+    @origin.on(b"/slow")
+    async def work(request: OriginRequest) -> None:
+        async with worker:
+            await asyncio.sleep(0.1)
+        await request.answer(b"page")
+
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / "quiet").write_text(json.dumps({origin.url: [0.01, 0]}))
+    with served(tmp_path, "--origin", origin.url, "--no-cluster") as node:
+        async with open_browser() as browser:
+            page = await open_page(browser, f"http://{node.admin}/", width=390)
+            with contextlib.ExitStack() as stack:
+                await flood(node, stack)
+            panel = page.get_by_role("region", name="Line before 127.0.0.1")
+            await panel.get_by_text("with the page").wait_for()
+            await page.get_by_text("is overloaded:").wait_for()
+            assert not await find_barriers(page)
+        assert "overloaded since" in (said := ctl(node, "overload"))
+        assert "with the waiting page" in said
+        assert (
+            b'neurocache_origin_overloaded{origin="%b"} 1' % origin.url.encode()
+            in (node.get("/metrics", admin=True)[2])
+        )
+        assert any("origin overloaded" in line["event"] for line in node.log())
+
+
+@pytest.mark.slow
+@pytest.mark.needs("chromium")
+async def test_a_browser_comes_back_by_itself_with_ticket_and_proof(site: Crowded) -> None:
+    async with open_browser() as browser:
+        page = await browser.new_page()
+        await site.fill()  # not before: what the origin holds has a deadline by the real clock
+        url = f"http://127.0.0.1:{site.edge.service.port}/page#part"  # not only to be scrolled to
+        opening = asyncio.create_task(page.goto(url))
+        await poll_until(lambda: site.line.strain.waiting_count == 1)
+        site.clock.pass_s(1)
+        await poll_until(lambda: site.line.counts.waiting_page == 1)
+        site.clock.pass_s(3)
+        await opening
+        await poll_until(lambda: site.line.strain.waiting_count == 1)
+        (claim,) = [each.party.claim for queue in site.line._queues for each in queue._waiters()]
+        assert claim is not None
+        assert claim.rating is not None
+        assert claim.rating.why == "retried and passed the JavaScript check"
+        site.held[0].set()
+        await poll_until(lambda: site.origin.counts[b"/page"] == 1)
+
+
+async def test_nodes_with_one_vault_take_each_others_tickets(tmp_path: Path, edge: Edge) -> None:
+    vault, nodes = FileVault(tmp_path), [Tickets(ManualClock()), Tickets(ManualClock())]
+    keepers = [TicketKeys(vault, edge.service.tls, node.set_keys) for node in nodes]
+    assert nodes[1].find_age_s(nodes[0].make()) is None
+    for keeper in keepers:
+        keeper.start()
+    await poll_until(lambda: nodes[1].find_age_s(nodes[0].make()) == 0)
+    for keeper in keepers:
+        await keeper.close()
+
+
+@pytest.mark.needs("ip")
+def test_a_search_engine_is_known_by_its_name_server(tmp_path: Path) -> None:
+    """In a network of its own, where the machine's resolver asks the test's name server."""
+    if os.geteuid() != 0:
+        pytest.skip("only root can make a network")
+    (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")
+    script = (
+        f"ip link set lo up && mount --bind {tmp_path}/resolv.conf /etc/resolv.conf && "
+        f"{sys.executable} -m tests.overload.name_server {tmp_path}"
+    )
+    command = ["unshare", "--net", "--mount", "sh", "-c", script]
+    ran = subprocess.run(
+        command, cwd=ROOT, capture_output=True, text=True, timeout=200, check=False
+    )
+    assert ran.stdout.splitlines() == [
+        "66.249.66.1 priority class returning (verified search engine bot)",
+        "192.0.2.2 priority class non-browser (new client)",
+        "192.0.2.3 priority class non-browser (new client)",
+        "192.0.2.4 priority class non-browser (new client)",
+        "192.0.2.5 priority class non-browser (new client)",
+        "asked again: 0",
+    ], ran.stderr

@@ -1,0 +1,235 @@
+"""Three real nodes that share what they know: who holds what, what was purged, what is in use."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+import signal
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from neuro.prefetch.predictors.model_card import ModelInvalid, name_model
+from neuro.prefetch.predictors.model_store import ModelFolder
+from tests.nodes.node_process import ServedNode, request, wait_until
+from tests.ports import reserve_port
+from tests.prefetch.predictors.test_model_store import make_model
+from tests.purge.test_node import TOKEN, TaggingOrigin, purge
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+NODES = (1, 2, 3)
+
+
+def found_group(*nodes: int) -> tuple[str, str]:
+    """The words by which these nodes found a group."""
+    ports = {node: (reserve_port(), reserve_port()) for node in nodes}
+    peers = (f"{node}=127.0.0.1:{raft}/{client}" for node, (raft, client) in ports.items())
+    return "--peers", ",".join(peers)
+
+
+class SharingGroup:
+    """Processes by id."""
+
+    def __init__(self, directory: Path, origin: TaggingOrigin, *group: str) -> None:
+        """`group` are the words by which nodes find each other; else they are founders."""
+        token = directory / "purge.token"
+        token.write_text(TOKEN)
+        self.directory = directory
+        self._words = [*(group or found_group(*NODES)), "--origin", origin.url, "--threads", "1"]
+        self._words += ["--purge-token-file", str(token), "--local-writes"]
+        self.nodes: dict[int, ServedNode] = {}
+
+    def spawn(self, node: int) -> ServedNode:
+        directory = self.directory / str(node)
+        directory.mkdir(exist_ok=True)
+        self.nodes[node] = ServedNode(directory, "--id", str(node), *self._words)
+        return self.nodes[node]
+
+    def kill(self, node: int) -> None:
+        process = self.nodes.pop(node).process
+        process.send_signal(signal.SIGKILL)
+        process.wait()
+
+    def get(self, node: int, path: str) -> str:
+        status, _, body = request(
+            self.nodes[node].edge, "GET", path, headers={"Host": "example.org"}
+        )
+        assert status == 200
+        return body.decode()
+
+    def shared(self, node: int) -> dict[str, Any]:
+        _, document = self.nodes[node].get_json("/api/v1/status")
+        found: dict[str, Any] = document["shared"]
+        return found
+
+    def wait_until_listed(self, count: int, *pages: tuple[int, str]) -> None:
+        """Makes pages popular at these nodes, until all know of so many objects."""
+
+        def are_listed() -> bool:
+            for node, path in pages * 3:  # passed on, copied, a hit
+                self.get(node, path)
+            return all(self.shared(node)["entries"] == count for node in self.nodes)
+
+        wait_until(are_listed, f"{count} entries on all")
+
+
+@pytest.fixture
+def origin() -> Iterator[TaggingOrigin]:
+    running = TaggingOrigin()
+    yield running
+    running.close()
+
+
+@pytest.fixture
+def group(origin: TaggingOrigin, tmp_path: Path) -> Iterator[SharingGroup]:
+    made = SharingGroup(tmp_path, origin)
+    try:
+        for node in NODES:  # one after the other: on a busy machine each has its own deadline
+            running = made.spawn(node)
+            wait_until(functools.partial(running.find, "ready"), f"node {node} has started")
+        for node in NODES:
+            made.nodes[node].wait_until_ready()
+        yield made
+    finally:
+        for node in list(made.nodes):
+            made.kill(node)
+
+
+def purge_everywhere(
+    taker: ServedNode, applied: list[int], **document: Any
+) -> tuple[list[int], list[int]]:
+    """Purges until these nodes have done so; who is pending then, and who is down.
+
+    One that is held up for two seconds is told as pending, and a leader may just have been lost.
+    """
+    nodes: dict[str, list[int]] = {}
+
+    def is_applied() -> bool:
+        status, answer = purge(taker, **document)
+        nodes.update(answer["nodes"] if status == HTTPStatus.OK else {})
+        return nodes.get("applied") == applied
+
+    wait_until(is_applied, f"a purge on {applied}")
+    return nodes["pending"], nodes["down"]
+
+
+def ask_about_models(node: ServedNode, path: str, body: bytes) -> dict[str, Any]:
+    """A POST below /api/v1/models; the token for purges is not enough."""
+    own = (node.log_file.parent / "data" / "token").read_text().strip()
+    headers = {"Authorization": f"Bearer {own}"}
+    status, _, answer = request(node.admin, "POST", f"/api/v1/models{path}", body, headers)
+    assert status == HTTPStatus.OK, answer
+    found: dict[str, Any] = json.loads(answer)
+    return found
+
+
+def wait_for_model(group: SharingGroup, name: str, *nodes: int) -> None:
+    """Returns when each of these nodes asks this model, and has the whole of it; empty: none."""
+
+    def uses(node: int) -> bool:
+        folder = ModelFolder(group.directory / str(node) / "data" / "models")
+        with contextlib.suppress(ModelInvalid):
+            return folder.find_active() == name and (not name or bool(folder.read(name)))
+        return False
+
+    for node in nodes:
+        wait_until(functools.partial(uses, node), f"node {node} uses the model `{name[:12]}`")
+
+
+@pytest.mark.slow
+def test_nodes_know_what_others_hold_and_those_that_were_down_learn_what_was_decided(
+    group: SharingGroup, origin: TaggingOrigin
+) -> None:
+    wait_until(lambda: all(len(group.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
+    for node, path in ((1, "/a"), (2, "/a"), (3, "/b"), (2, "/c")):
+        group.get(node, path)
+    group.get(1, "/once")
+    group.wait_until_listed(3, (1, "/a"), (2, "/a"), (3, "/b"), (2, "/c"))
+    group.kill(2)
+    # Another node than the one that has it: ordered by the log, in force on each that lives.
+    pending, down = purge_everywhere(group.nodes[3], [1, 3], tags=["page-a"])
+    assert pending + down == [2]
+    before = origin.asked["/a"]
+    assert group.get(1, "/a") == f"/a {before + 1}"
+    model = make_model("/a")
+    name = name_model(model)
+    ask_about_models(group.nodes[1], "?activate=1", model)
+    wait_for_model(group, name, 1, 3)
+    folder = group.directory / "2" / "data" / "models"
+    folder.mkdir(exist_ok=True)
+    (folder / f"{name}.onnx").write_bytes(model[:-1])  # as a disk leaves it that is full
+    back = group.spawn(2)
+    back.wait_until_ready()
+    assert group.get(2, "/a") == f"/a {before + 1}"  # the newest, and not what it held
+    asked = origin.asked["/c"]
+    group.get(2, "/c")
+    assert origin.asked["/c"] == asked  # what nobody purged is there again
+    wait_until(lambda: all(len(group.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
+    wait_for_model(group, name, 2)
+    group.wait_until_listed(4, (1, "/a"), (3, "/b"), (2, "/c"))  # and the model
+
+    def are_known() -> bool:
+        _, known = group.nodes[3].get_json("/api/v1/models")
+        return (known["error"], known["models"][0]["nodes"]) == ("", ["1", "2", "3"])
+
+    wait_until(are_known, "node 3 knows who has the model")
+    # It names URLs that visitors ask for, so it is not for visitors.
+    assert back.get(f"/cache/.nodes/{name}")[0] == HTTPStatus.NOT_FOUND
+    ask_about_models(group.nodes[3], "/activate", b'{"model": ""}')
+    wait_for_model(group, "", *NODES)
+    assert purge_everywhere(group.nodes[1], [1, 2, 3], all=True) == ([], [])
+    # The model's file is no page, and stays.
+    wait_until(lambda: all(group.shared(n)["entries"] == 1 for n in NODES), "pages withdrawn")
+
+
+@pytest.mark.slow
+def test_without_a_quorum_hits_go_on_and_purges_are_refused(
+    group: SharingGroup, origin: TaggingOrigin
+) -> None:
+    body = group.get(1, "/a")
+    group.kill(2)
+    group.kill(3)
+    status, answer = purge(group.nodes[1], tags=["page-a"])
+    assert (status, answer["code"]) in {(503, "purge_no_quorum"), (503, "purge_uncertain")}
+    assert group.get(1, "/a") == body
+    headers = {"Authorization": f"Bearer {TOKEN}", "Host": "example.org"}
+    status, _, text = request(group.nodes[1].edge, "PURGE", "/a", headers=headers)
+    assert status == 503, text
+    assert group.get(1, "/b") == "/b 1"
+    assert json.dumps(group.shared(1))
+
+
+def test_objects_and_pages_of_one_node_are_had_from_any(
+    group: SharingGroup, origin: TaggingOrigin
+) -> None:
+    wait_until(lambda: all(len(group.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
+    assert {group.get(node, "/page") for node in NODES for _ in range(2)} == {"/page 1"}
+    assert origin.asked["/page"] == 1
+
+    def ask(node: int, method: str, body: bytes = b"") -> tuple[int, bytes]:
+        headers = {"Host": "localhost"}
+        edge = group.nodes[node].edge
+        status, _, answer = request(edge, method, "/cache/thing", body=body, headers=headers)
+        return status, answer
+
+    def reads(node: int, body: bytes) -> bool:
+        return ask(node, "GET") == (200, body)
+
+    assert ask(1, "PUT", b"first")[0] == 201
+    for node in NODES:
+        wait_until(functools.partial(reads, node, b"first"), f"the object from node {node}")
+    assert ask(2, "PUT", b"second")[0] == 204
+    assert ask(1, "GET") != (200, b"first"), "an older object is gone everywhere"
+    for node in NODES:
+        wait_until(functools.partial(reads, node, b"second"), f"it from node {node}")
+    assert ask(3, "DELETE")[0] == 204
+    assert [ask(node, "GET")[0] for node in NODES] == [404, 404, 404]
+    group.kill(1)
+    group.kill(2)
+    assert ask(3, "PUT", b"third")[0] == 503
+    assert ask(3, "GET")[0] == 404

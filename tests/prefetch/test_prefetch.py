@@ -1,0 +1,386 @@
+"""A running edge learns where its visitors go next, and has that before they ask; within limits."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import os
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, cast
+
+import pytest
+
+from neuro.config.sites.schema import KeyConfig, SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.engine.settings import AheadTerms, PredictionSettings
+from neuro.prefetch import predictor_thread as forecast
+from neuro.prefetch.early_hints import HintCounts, SiteHints
+from neuro.prefetch.predictor_thread import HORIZON_S_MIN, Forecast
+from neuro.prefetch.predictors import prefetch_budget
+from neuro.prefetch.predictors.predictor import Candidate
+from tests.prefetch.test_refresh_ahead import OWN
+
+if TYPE_CHECKING:
+    from neuro.prefetch.scheduler import Prediction
+
+AGENT = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
+TTL_S = 1
+GENEROUS = PredictionSettings(AheadTerms(extra_requests=1.0, wasted_bytes=1.0))
+TRAPS = [b"/trap/%d" % number for number in range(200)]
+HORIZON = 32
+"""A small purse, so that some thousand requests show what a million would."""
+VISITORS = 60
+REQUESTS = 40
+BUDGET = 0.1
+GROWTH = prefetch_budget.Budgets().origin_growth
+
+
+async def ask_many(edge: Any, address: str, targets: list[bytes], rounds: int) -> None:
+    """One visitor, one connection, everything at once."""
+    reader, writer = await asyncio.open_connection(
+        "127.0.0.1", edge.service.port, local_addr=(address, 0)
+    )
+    request = b"GET %b HTTP/1.1\r\nHost: site.test\r\n" + AGENT + b"\r\n\r\n"
+    last = request.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n")
+
+    async def read() -> None:
+        while await reader.read(1 << 20):
+            pass
+
+    reading = asyncio.create_task(read())
+    for _ in range(rounds):
+        for target in targets:
+            writer.write(request % target)
+        await writer.drain()
+    writer.write(last % targets[0])
+    await reading
+    writer.close()
+
+
+class Certain:
+    """A predictor that is sure, without the hours of traffic that make the real one so."""
+
+    def __init__(self) -> None:
+        self.last: dict[int, str] = {}
+
+    def observe(self, client: int, url: str, *_: Any) -> None:
+        self.last[client] = url
+
+    def candidates(self, client: int, _: float) -> list[Candidate]:
+        is_start = self.last[client].endswith("/start")
+        return [Candidate("http://site.test/next", 0.98, 4, "rule")] if is_start else []
+
+    def set_horizon(self, _: float) -> None:
+        pass
+
+    def learn(self, _: int) -> bool:
+        return False
+
+    def report(self) -> dict[str, Any]:
+        return {"evaluated": len(self.last), "experts": []}
+
+
+async def test_the_next_page_is_there_before_its_visitor_asks(origin: Any, start_edge: Any) -> None:
+    control = b"Cache-Control: max-age=%d" % TTL_S
+    origin.gives(b"/start", b"start", b"Cache-Control: max-age=600", b"Content-Type: text/html")
+    origin.gives(b"/next", b"next", control, b"Content-Type: text/html")
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        edge.service.prediction.forecast._predictor = Certain()
+        for visitor in (1, 2):
+            await ask_many(edge, f"127.0.1.{visitor}", [b"/start", b"/next"], 1)
+        async with asyncio.timeout(30):
+            while not edge.service.prediction.describe()["next"]["fetched"]:
+                await asyncio.sleep(TTL_S + 0.2)  # nobody has the next page now, nor asks for it
+                await ask_many(edge, "127.0.1.3", [b"/start"], 1)
+                await asyncio.sleep(0.3)
+    own, *_ = [request for request in origin.requests if request.get(OWN[0]) == OWN[1]]
+    assert own.target == b"/next"
+    assert b"gzip" in own.get(b"accept-encoding")
+    assert own.get(b"accept").startswith(b"text/html,")  # as a visitor opens it
+    assert own.get(b"sec-purpose") is None
+
+
+async def test_chances_are_about_the_time_for_which_objects_live(
+    origin: Any, start_edge: Any
+) -> None:
+    origin.gives(b"/short", b"short", b"Cache-Control: max-age=9")
+    origin.gives(b"/long", b"long", b"Cache-Control: max-age=86400")
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        forecast = edge.service.prediction.forecast
+        assert forecast.horizon_s == GENEROUS.horizon_s
+        async with asyncio.timeout(30):
+            while forecast.horizon_s > 10:
+                await ask_many(edge, "127.0.1.1", [b"/short", b"/long"], 20)
+                await asyncio.sleep(0.1)
+
+
+async def test_foreseeing_never_interrupts_the_threads_that_answer_hits(
+    origin: Any, start_edge: Any
+) -> None:
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        thread = edge.service.prediction.forecast._thread
+        assert thread.submit(os.sched_getscheduler, 0).result() == os.SCHED_BATCH
+        assert os.sched_getscheduler(0) == os.SCHED_OTHER  # the event loop: misses wait for it
+
+
+async def test_what_one_client_repeats_is_fetched_for_nobody(origin: Any, start_edge: Any) -> None:
+    invented = [b"/invented/%d" % number for number in range(5)]
+    for target in invented:
+        origin.gives(target, b"x", b"Cache-Control: max-age=%d" % TTL_S)
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        await ask_many(edge, "127.0.6.6", invented, 20_000)
+        await ask_many(edge, "127.0.6.7", invented[:1], 1)
+        await asyncio.sleep(0.6)
+        state = edge.service.prediction.describe()
+    assert state["next"]["fetched"] == 0
+    assert sum(origin.counts.values()) < 200
+
+
+@pytest.mark.slow
+async def test_what_a_page_names_is_fetched_and_hinted_at(origin: Any, start_edge: Any) -> None:
+    html = b"<html><link rel=stylesheet href=/a.css><script src='/b.js'></script><img src=/c.png>"
+    lines = (b"Cache-Control: max-age=%d" % TTL_S, b"Content-Type: text/html")
+    origin.gives(b"/page", html, *lines)
+    for part in (b"/a.css", b"/b.js", b"/c.png"):
+        origin.gives(part, b"part", b"Cache-Control: max-age=600")
+    site = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), early_hints=True)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
+        await edge.get(b"/page", AGENT)
+        async with asyncio.timeout(20):
+            while origin.counts[b"/c.png"] == 0:
+                await asyncio.sleep(0.05)
+        await asyncio.sleep(TTL_S + 0.2)
+        reply = await edge.get(b"/page", AGENT, b"Sec-Fetch-Mode: navigate")
+        part = await edge.get(b"/a.css", AGENT)
+    assert reply.informed == [103]
+    links = [value for name, value in reply.lines if name == b"Link"]
+    assert links == [b"</a.css>; rel=preload; as=style", b"</b.js>; rel=preload; as=script"]
+    assert b"; hit" in part.cache_status
+    assert all(origin.counts[part] == 1 for part in (b"/a.css", b"/b.js", b"/c.png"))
+
+
+async def test_a_browser_is_told_where_several_visitors_went_next(
+    origin: Any, start_edge: Any
+) -> None:
+    lines = (b"Cache-Control: max-age=600", b"Content-Type: text/html")
+    for path in (b"/a", b"/b", b"/alone", b"/own"):
+        origin.gives(path, b"page", *lines)
+    site = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), speculation_rules=True)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
+        for visitor in (1, 2, 3):
+            targets = [b"/a", b"/b", b"/a"] if visitor < 3 else [b"/a", b"/alone", b"/a"]
+            await ask_many(edge, f"127.0.1.{visitor}", targets, 1)
+        page = await edge.get(b"/a", AGENT)
+        assert page.get(b"speculation-rules") == b'"/.neurocache/next/%2Fa"'
+        assert (await edge.get(b"/own?token=1", AGENT)).get(b"speculation-rules") is None
+        async with asyncio.timeout(20):
+            while (rules := await edge.get(b"/.neurocache/next/%2Fa", AGENT)).body == b"{}":
+                await asyncio.sleep(0.05)
+    assert rules.get(b"content-type") == b"application/speculationrules+json"
+    (rule,) = json.loads(rules.body)["prefetch"]
+    assert rule["urls"] == ["/b"], "what one visitor alone has asked for is told to nobody"
+
+
+async def test_a_part_is_fetched_under_the_key_that_its_clients_share(
+    origin: Any, start_edge: Any
+) -> None:
+    origin.gives(
+        *(b"/page", b"<script src='/app.js?v=1'></script>"),
+        *(b"Cache-Control: max-age=600", b"Content-Type: text/html"),
+    )
+    origin.gives(b"/app.js", b"part", b"Cache-Control: max-age=600")
+    site = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), key=KeyConfig(query="none"))
+    async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
+        await edge.get(b"/page", AGENT)
+        async with asyncio.timeout(20):
+            while not edge.service.prediction.describe()["subresources"]["fetched"]:
+                await asyncio.sleep(0.05)
+        part = await edge.get(b"/app.js?v=2", AGENT)
+    assert b"; hit" in part.cache_status
+    assert origin.counts[b"/app.js"] == 1
+
+
+async def test_a_site_that_lives_on_https_is_asked_so(origin: Any, start_edge: Any) -> None:
+    """Its keys begin with http where both schemes share them: a redirect is no answer to us."""
+    site = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), key=KeyConfig(scheme=False))
+    async with start_edge(
+        origin.url, prediction=GENEROUS, rules=site, redirects_to_https=True
+    ) as edge:
+        found = edge.service.prediction._fetcher.find_origin(b"http://site.test/")
+    assert found == origin.url
+
+
+async def test_what_one_person_was_given_is_neither_renewed_nor_fetched(
+    origin: Any, start_edge: Any
+) -> None:
+    settings = PredictionSettings(excluded=("site.test/mine/*",))
+    targets = (b"/open?page=2", b"/open?token=1", b"/open?customer_id=7", b"/mine/1")
+    for path in (b"/open", b"/mine/1"):
+        origin.gives(path, b"x", b"Cache-Control: max-age=600")
+    async with start_edge(origin.url, prediction=settings) as edge:
+        fetcher = edge.service.prediction._fetcher
+        for target in targets:
+            await edge.get(target, AGENT)
+        keys = [b"http://site.test" + target for target in targets]
+        renewed = [fetcher.renew(key, lambda *_: None) for key in keys]
+        fetched = [fetcher.find_origin(key) is not None for key in keys]
+    assert renewed == fetched == [True, False, False, False]
+
+
+async def test_after_a_refused_own_request_one_client_asks_for_all(
+    origin: Any, start_edge: Any, until: Any
+) -> None:
+    refusal = asyncio.Event()
+
+    @origin.on(b"/page")
+    async def answer(request: Any) -> None:
+        if request.get(OWN[0]) is None:
+            await request.answer(b"page", b"Cache-Control: max-age=600")
+        else:
+            await refusal.wait()
+            await request.answer(b"", status=b"403 Forbidden")
+
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        service = edge.service
+        assert service.prediction._fetcher.fetch(b"http://site.test/page", lambda *_: None)
+        await until(lambda: origin.counts[b"/page"] == 1)
+        asking = [asyncio.create_task(edge.get(b"/page", AGENT)) for _ in range(20)]
+        await until(lambda: service._flights._table._waiter_count == len(asking))
+        refusal.set()
+        replies = await asyncio.gather(*asking)
+    assert {reply.body for reply in replies} == {b"page"}
+    assert origin.counts[b"/page"] == 2
+
+
+async def test_a_site_that_was_built_anew_hints_at_its_new_scripts(
+    origin: Any, start_edge: Any
+) -> None:
+    lines = (b"Cache-Control: max-age=%d" % TTL_S, b"Content-Type: text/html")
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        pages = edge.service.prediction.forecast.pages
+        hinted = b""
+        async with asyncio.timeout(30):
+            for script in (b"/old.js", b"/new.js"):
+                origin.gives(script, b"part", b"Cache-Control: max-age=600")
+                origin.gives(b"/page", b"<script src=%b></script>" % script, *lines)
+                while script not in hinted:
+                    await edge.get(b"/page", AGENT)
+                    await asyncio.sleep(0.3)
+                    hinted = " ".join(pages.find_parts("http://site.test/page")).encode()
+    assert b"/old.js" not in hinted
+
+
+async def test_what_is_forgotten_is_forgotten_for_both_schemes(
+    origin: Any, start_edge: Any
+) -> None:
+    origin.gives(b"/private/a", b"a", b"Cache-Control: max-age=600")
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        prediction = edge.service.prediction
+        async with asyncio.timeout(30):
+            while not prediction.forecast.pages._by_url:
+                await edge.get(b"/private/a", AGENT)
+                await asyncio.sleep(0.1)
+        clients = [await prediction.forget_client(a) for a in ("127.0.0.9", "127.0.0.1")]
+        found = await prediction.forget_urls("https://site.test/private/")
+        assert not prediction.forecast.pages._by_url
+    assert found == {"forgotten": 1}
+    assert clients == [{"forgotten": 0}, {"forgotten": 1}], "a client by his address, no other"
+
+
+# -- Whatever clients do, and however wrong the predictor is: an origin is asked within the budget.
+
+
+class Fooled:
+    """A predictor that many clients together have taught nonsense: sure, and always wrong."""
+
+    def __init__(self) -> None:
+        self.traps = itertools.cycle(TRAPS)
+
+    def observe(self, *_: Any) -> None:
+        pass
+
+    def candidates(self, *_: Any) -> list[Candidate]:
+        return [
+            Candidate("http://site.test" + next(self.traps).decode(), 0.95, 4, "rule")
+            for _ in range(10)
+        ]
+
+    def set_horizon(self, _: float) -> None:
+        pass
+
+    def learn(self, _: int) -> None:
+        pass
+
+    def report(self) -> dict[str, Any]:
+        return {"evaluated": 0, "experts": []}
+
+
+@pytest.mark.slow
+async def test_who_fools_the_predictor_spends_no_more_than_the_budget(
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(prefetch_budget, "HORIZON", HORIZON)
+    monkeypatch.setattr(forecast, "VISITS_MAX", 4_096)  # so that each of few visitors is looked at
+    origin.gives(b"/door", b"door", b"Cache-Control: max-age=600")
+    for trap in TRAPS:
+        origin.gives(trap, b"trap", b"Cache-Control: max-age=1")
+    terms = AheadTerms(extra_requests=BUDGET, wasted_bytes=1.0, requests_per_s_max=10_000)
+    async with start_edge(origin.url, prediction=PredictionSettings(terms)) as edge:
+        edge.service.prediction.forecast._predictor = Fooled()
+        asked = own = 0
+        async with asyncio.timeout(120):
+            while not own:  # on a busy machine the traps may be over before they are looked at
+                for visitor in (1, 2):  # what one alone has asked for is fetched for nobody
+                    await ask_many(edge, f"127.0.1.{visitor}", TRAPS, 1)
+                for visitor in range(VISITORS):
+                    await ask_many(edge, f"127.0.2.{visitor + 1}", [b"/door"], REQUESTS)
+                    await asyncio.sleep(0.1)
+                asked += 2 * len(TRAPS) + VISITORS * REQUESTS
+                own = sum(request.get(OWN[0]) == OWN[1] for request in origin.requests)
+        state = edge.service.prediction.describe()
+    own = sum(request.get(OWN[0]) == OWN[1] for request in origin.requests)
+    missed = len(origin.requests) - own
+    at_once = (1 + prefetch_budget.AT_RISK_MAX) * HORIZON
+    assert 0 < own <= min(BUDGET * (asked + at_once), GROWTH * (missed + at_once))
+    assert state["next"]["used"] == 0
+
+
+# -- What browsers are told to load is what the site has, however its URLs are written.
+
+
+def test_a_path_that_begins_with_two_slashes_names_no_other_host() -> None:
+    """Anybody can ask a site for `//evil.test/a`, and many sites answer with their start page."""
+    parts = ("http://site.test//evil.test/a.js", "http://site.test/\\evil.test/a.css")
+    forecast = SimpleNamespace(pages=SimpleNamespace(find_parts=lambda _: parts))
+    prediction = cast("Prediction", SimpleNamespace(forecast=forecast, hints=HintCounts()))
+    site = SiteConfig(hosts=("*",), origins=(OriginEntry("http://unused"),), early_hints=True)
+    links = SiteHints(prediction, site).find_links(b"http://site.test/")
+    assert links is not None
+    assert links.get_all(b"link") == [
+        b"</.//evil.test/a.js>; rel=preload; as=script",
+        b"</./\\evil.test/a.css>; rel=preload; as=style",
+    ]
+
+
+# -- How far ahead chances look follows what a site's objects live, both ways.
+
+
+def follow(site: Any, lifetime_s: float, visits: int) -> float:
+    for _ in range(visits):
+        Forecast._follow_lifetime(site, lifetime_s)
+    return float(site.horizon_s)
+
+
+def test_a_site_is_followed_to_short_lives_and_back_to_long_ones() -> None:
+    site = SimpleNamespace(horizon_s=300.0, _horizon_s_max=300.0)
+    assert follow(site, 1, visits=100) == HORIZON_S_MIN
+    assert follow(site, 365 * 86_400, visits=20_000) > 60
+
+
+def test_what_lives_for_a_year_does_not_outvote_what_is_missed() -> None:
+    site = SimpleNamespace(horizon_s=300.0, _horizon_s_max=300.0)
+    for _ in range(1_000):
+        follow(site, 365 * 86_400, visits=19)
+        follow(site, 30, visits=1)
+    assert 20 < site.horizon_s < 40

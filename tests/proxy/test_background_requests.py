@@ -1,0 +1,367 @@
+"""As whom the node asks an origin when it asks for everybody: no machine of its own, no visitor."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+from collections.abc import Iterator
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from neuro.config.sites.rules import AccessConfig
+from neuro.config.sites.schema import KeyConfig, SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
+from tests.nodes.node_process import read_nginx_log
+from tests.nodes.peer_cluster import run_group
+from tests.prefetch.test_prefetch import AGENT, GENEROUS
+from tests.programs import find_program
+from tests.proxy.test_nginx import Nginx, wait_for
+
+STAFF, STRANGER = "127.0.0.1", "127.0.0.50"
+FRESH = b"Cache-Control: max-age=600"
+STALE = (b"Cache-Control: max-age=5, stale-while-revalidate=600", b"Age: 9")
+KEY = b"http://site.test/a"
+
+# As the documentation of nginx has it behind a proxy, and a directory for this machine alone.
+BEHIND_A_PROXY = """
+daemon off; master_process off; worker_processes 1; pid {folder}/pid; error_log {folder}/error.log;
+events {{ worker_connections 256; }}
+http {{
+  client_body_temp_path {folder}/body; proxy_temp_path {folder}/p;
+  fastcgi_temp_path {folder}/f; uwsgi_temp_path {folder}/u; scgi_temp_path {folder}/s;
+  set_real_ip_from 127.0.0.1; real_ip_header X-Forwarded-For;
+  map $remote_addr $view {{ 127.0.0.1 "staff"; default "public"; }}
+  log_format asked '$remote_addr "$request" $status'; access_log {folder}/access.log asked;
+  server {{
+    listen 127.0.0.1:{port};
+    location = /page {{
+      default_type text/html; add_header Cache-Control max-age=600;
+      return 200 '<p>a comment with a picture: <img src="/intern/report.txt">';
+    }}
+    location /intern/ {{ allow 127.0.0.1; deny all; alias {folder}/www/fresh/; }}
+    location /fresh {{ add_header Cache-Control max-age=600; return 200 $view; }}
+    location /stale {{
+      add_header Cache-Control "max-age=0, stale-while-revalidate=600"; return 200 $view;
+    }}
+  }}
+}}
+"""
+
+
+@pytest.fixture
+def nginx(tmp_path: Path) -> Iterator[Nginx]:
+    server, program = Nginx(tmp_path), find_program("nginx")
+    assert program is not None
+    (tmp_path / "www/fresh/report.txt").write_text("secret")
+    (tmp_path / "conf").write_text(BEHIND_A_PROXY.format(folder=tmp_path, port=server.port))
+    command = [program, "-e", tmp_path / "error.log", "-c", tmp_path / "conf", "-p", tmp_path]
+    process = subprocess.Popen([str(word) for word in command], stderr=subprocess.DEVNULL)
+    try:
+        yield server
+    finally:
+        process.terminate()
+        process.wait(10)
+
+
+async def ask_as(edge: Any, address: str, target: bytes, *lines: bytes) -> Any:
+    """The reply to a client with this address."""
+    client = await edge.connect(local_addr=(address, 0))
+    try:
+        client.send(b"GET", target, lines)
+        return await client.read()
+    finally:
+        client.close()
+
+
+async def renew(edge: Any, key: bytes) -> Any:
+    """What came of a renewal ahead of time."""
+    ended: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+    fetcher = edge.service.prediction._fetcher
+    assert fetcher.renew(key, lambda _own, result: ended.set_result(result))
+    return await asyncio.wait_for(ended, 30)
+
+
+async def settle(edge: Any, until: Any) -> None:
+    await until(lambda: edge.service.stats()["background_tasks"] == 0)
+
+
+@pytest.mark.needs("nginx")
+async def test_nobody_reads_what_a_page_names_and_only_this_machine_may_read(
+    start_edge: Any, nginx: Nginx, until: Any
+) -> None:
+    await wait_for(nginx.port)
+    async with start_edge(nginx.url, prediction=GENEROUS) as edge:
+        parts = edge.service.prediction._parts
+        assert b"/intern/" in (await ask_as(edge, STRANGER, b"/page", AGENT)).body
+        await until(lambda: parts.failed + parts.fetched > 0)
+        stolen = await ask_as(edge, STRANGER, b"/intern/report.txt", AGENT)
+    assert (stolen.status, b"secret" in stolen.body) == (403, False)
+    log = read_nginx_log(nginx.folder / "access.log", nginx.port)
+    assert not any(line.startswith(f"{STAFF} ") for line in log)
+
+
+@pytest.mark.needs("nginx")
+async def test_a_page_is_renewed_as_strangers_see_it(start_edge: Any, nginx: Nginx) -> None:
+    await wait_for(nginx.port)
+    async with start_edge(nginx.url, prediction=GENEROUS) as edge:
+        assert (await ask_as(edge, STRANGER, b"/fresh")).body == b"public"
+        await renew(edge, b"http://site.test/fresh")
+        assert (await ask_as(edge, STRANGER, b"/fresh")).body == b"public"
+
+
+@pytest.mark.needs("nginx")
+async def test_who_finds_a_page_stale_does_not_say_what_all_others_get(
+    start_edge: Any, nginx: Nginx, until: Any
+) -> None:
+    await wait_for(nginx.port)
+    async with start_edge(nginx.url) as edge:
+        assert (await ask_as(edge, STRANGER, b"/stale")).body == b"public"
+        assert (await ask_as(edge, STAFF, b"/stale")).body == b"public"
+        await settle(edge, until)
+        assert (await ask_as(edge, STRANGER, b"/stale")).body == b"public"
+
+
+async def test_a_refresh_in_the_background_tells_nothing_of_who_found_it_stale(
+    start_edge: Any, origin: Any, until: Any
+) -> None:
+    origin.gives(b"/a", b"page", *STALE)
+    wanted = (b"User-Agent: Firefox", b"Accept-Language: de")
+    told = (
+        *(b"Cookie: session=1", b"Referer: https://intern.test/", b"From: a@staff.test"),
+        *(b"CF-IPCountry: DE", b"Traceparent: 00-1-2-01", b"DNT: 1"),
+    )
+    async with start_edge(origin.url, trusted_proxies=("127.0.0.1",)) as edge:
+        await edge.get(b"/a")
+        await edge.get(b"/a", b"X-Forwarded-For: 10.0.0.1", *wanted, *told)
+        await until(lambda: origin.counts[b"/a"] == 2)
+    asked = origin.requests[-1]
+    for line in told:
+        assert asked.get(line.partition(b":")[0]) is None
+    for line in wanted:
+        name, _, value = line.partition(b": ")
+        assert asked.get(name) == value
+    address = ip_address(asked.get(b"x-forwarded-for").decode())
+    assert address.is_global, "frameworks count all others as their own network"
+
+
+async def test_an_origin_that_knows_clients_by_another_field_finds_a_stranger_in_it(
+    start_edge: Any, origin: Any, until: Any
+) -> None:
+    """Where proxies stand before the node; nginx takes X-Real-IP as well, others' fields too."""
+    origin.gives(b"/a", b"page", FRESH)
+    origin.gives(b"/b", b"page", *STALE)
+    async with start_edge(origin.url, prediction=GENEROUS, trusted_proxies=("127.0.0.1",)) as edge:
+        await edge.get(b"/a", b"X-Real-IP: 10.0.0.1")
+        await renew(edge, KEY)
+        await edge.get(b"/b", b"X-Real-IP: 10.0.0.1")
+        await edge.get(b"/b")  # somebody on this machine, past the proxy
+        await until(lambda: origin.counts[b"/b"] == 2)
+    first, ahead, _, behind = origin.requests
+    assert first.get(b"x-real-ip") == b"127.0.0.1"
+    for request in (ahead, behind):
+        for name in (b"x-real-ip", b"cf-connecting-ip", b"true-client-ip"):
+            assert request.get(name) == request.get(b"x-forwarded-for")
+
+
+async def test_what_selects_a_response_selects_its_refresh_too(
+    start_edge: Any, origin: Any, until: Any
+) -> None:
+    @origin.on(b"/a")
+    async def answer(request: Any) -> None:
+        await request.answer(request.get(b"cookie") or b"", *STALE, b"Vary: Cookie")
+
+    async with start_edge(origin.url) as edge:
+        for count in (1, 2):
+            assert (await edge.get(b"/a", b"Cookie: plan=gold")).body == b"plan=gold"
+            await until(lambda count=count: origin.counts[b"/a"] == count)
+            await settle(edge, until)
+        assert (await edge.get(b"/a", b"Cookie: plan=gold")).body == b"plan=gold"
+
+
+async def test_of_many_cookies_a_refresh_has_those_that_are_in_the_key(
+    start_edge: Any, origin: Any, until: Any
+) -> None:
+    origin.gives(b"/a", b"page", *STALE)
+    rules = SiteConfig(
+        hosts=("*",), origins=(OriginEntry(origin.url),), key=KeyConfig(cookies=("Lang",))
+    )
+    async with start_edge(origin.url, rules=rules) as edge:
+        for _ in range(2):
+            await edge.get(b"/a", b"Cookie: session=1; Lang=de; x=y")
+        await until(lambda: origin.counts[b"/a"] == 2)
+    assert origin.requests[-1].get(b"cookie") == b"Lang=de"
+
+
+@pytest.mark.parametrize("key", [KeyConfig(cookies=("Lang",)), KeyConfig(device=True)])
+async def test_what_only_a_visitor_can_say_is_not_renewed_without_one(
+    start_edge: Any, origin: Any, key: KeyConfig
+) -> None:
+    origin.gives(b"/a", b"page", FRESH)
+    rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), key=key)
+    async with start_edge(origin.url, rules=rules, prediction=GENEROUS) as edge:
+        await edge.get(b"/a", b"Cookie: Lang=de", b"User-Agent: iPhone")
+        keys = [stored.key for stored in edge.service._store.scan()]
+        (variant,) = set(keys) - {KEY}
+        assert not edge.service.prediction._fetcher.renew(variant, lambda *_: None)
+
+
+@pytest.mark.parametrize(
+    ("status", "lines"),
+    [
+        (b"404 Not Found", (FRESH,)),
+        (b"403 Forbidden", (FRESH,)),
+        (b"302 Found", (FRESH, b"Location: /login")),
+        (b"200 OK", (b"Cache-Control: private, max-age=600",)),
+        (b"200 OK", (FRESH, b"Set-Cookie: session=1")),
+    ],
+)
+@pytest.mark.parametrize("first", [(FRESH,), STALE])
+async def test_what_strangers_get_instead_is_no_renewal_for_visitors(
+    start_edge: Any,
+    origin: Any,
+    until: Any,
+    first: tuple[bytes, ...],
+    status: bytes,
+    lines: tuple[bytes, ...],
+) -> None:
+    """A site that knows its visitors by a cookie, and calls the page one for all."""
+
+    @origin.on(b"/a")
+    async def answer(request: Any) -> None:
+        if request.get(b"cookie"):
+            await request.answer(b"page", *first)
+        else:
+            await request.answer(b"who are you?", *lines, status=status)
+
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        await edge.get(b"/a", b"Cookie: a=b")
+        if first == (FRESH,):
+            await renew(edge, KEY)
+        for _ in range(3):
+            reply = await edge.get(b"/a", b"Cookie: a=b")
+            assert (reply.status, reply.body) == (200, b"page")
+            await settle(edge, until)
+    if first == (FRESH,):
+        assert origin.counts[b"/a"] == 2, "it stays until it expires"
+
+
+async def test_what_strangers_get_instead_is_no_renewal_for_another_nodes_visitors_either(
+    start_edge: Any, origin: Any, until: Any
+) -> None:
+    @origin.on(b"/a")
+    async def answer(request: Any) -> None:
+        if request.get(b"x-forwarded-for") == b"127.0.0.1":
+            await request.answer(b"page", *STALE)
+        else:
+            await request.answer(b"who are you?", FRESH, status=b"404 Not Found")
+
+    async with run_group(start_edge, origin.url, count=2) as group:
+        owner, other = group.ranked(b"/a")
+        for _ in range(2):
+            await other.edge.get(b"/a")
+        owner.edge.slab.delete(KEY)
+        for _ in range(4):
+            reply = await other.edge.get(b"/a")
+            assert (reply.status, reply.body) == (200, b"page")
+            for member in group.members.values():
+                await settle(member.edge, until)
+
+
+async def test_a_page_that_is_gone_is_gone_for_the_next_visitor_but_one(
+    start_edge: Any, origin: Any, until: Any
+) -> None:
+    origin.gives(b"/a", b"page", *STALE)
+    async with start_edge(origin.url) as edge:
+        await edge.get(b"/a")
+        origin.gives(b"/a", b"gone", status=b"404 Not Found")
+        assert (await edge.get(b"/a")).status == 200
+        await settle(edge, until)
+        assert (await edge.get(b"/a")).status == 404
+
+
+async def test_an_origin_that_fails_leaves_a_stale_page_as_it_was(
+    start_edge: Any, origin: Any, until: Any
+) -> None:
+    origin.gives(b"/a", b"page", *STALE)
+    async with start_edge(origin.url) as edge:
+        await edge.get(b"/a")
+        origin.gives(b"/a", b"busy", status=b"503 Busy")
+        for _ in range(3):
+            assert (await edge.get(b"/a")).body == b"page"
+            await settle(edge, until)
+
+
+async def test_a_node_that_asks_for_another_ones_refresh_names_neither(
+    start_edge: Any, origin: Any, until: Any
+) -> None:
+    origin.gives(b"/a", b"page", *STALE)
+    async with run_group(start_edge, origin.url, count=2) as group:
+        _, other = group.ranked(b"/a")
+        for _ in range(2):  # of what is asked for once it keeps no copy
+            await other.edge.get(b"/a")
+        for _ in range(3):
+            assert b"; hit" in (await other.edge.get(b"/a")).cache_status
+            for member in group.members.values():
+                await settle(member.edge, until)
+    first, *later = [request.get(b"x-forwarded-for") for request in origin.requests]
+    assert first == b"127.0.0.1"
+    assert later
+    assert b"127.0.0.1" not in later
+
+
+async def test_where_strangers_may_not_ask_nothing_is_fetched_ahead(
+    start_edge: Any, origin: Any
+) -> None:
+    access = AccessConfig(allow=(ip_network("127.0.0.0/8"),))
+    rules = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), access=access)
+    async with start_edge(origin.url, rules=rules, prediction=GENEROUS) as edge:
+        assert edge.service.prediction._fetcher.find_origin(KEY) is None
+
+
+@pytest.mark.parametrize(
+    ("status", "line"),
+    [
+        (b"403 Forbidden", b"Cache-Control: no-store"),
+        (b"404 Not Found", FRESH),
+        (b"200 OK", b"Cache-Control: private"),
+    ],
+)
+async def test_what_visitors_were_refused_is_not_fetched_ahead(
+    start_edge: Any, origin: Any, status: bytes, line: bytes
+) -> None:
+    origin.gives(b"/a", b"no", line, status=status)
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        fetcher = edge.service.prediction._fetcher
+        assert fetcher.is_missing(KEY)
+        await edge.get(b"/a")
+        edge.slab.delete(KEY)
+        edge.service._flights.forget_uncacheable(KEY)  # that lasts for two minutes
+        assert not fetcher.is_missing(KEY)
+
+
+@pytest.mark.parametrize(
+    "url", [b"localhost/cache/a", b"site.test/.neurocache/next/a", b"site.test/x/../a"]
+)
+async def test_what_the_node_answers_by_itself_is_asked_of_no_origin(
+    start_edge: Any, origin: Any, url: bytes
+) -> None:
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        assert edge.service.prediction._fetcher.find_origin(b"http://" + url) is None
+
+
+async def test_a_page_that_no_client_has_yet_leads_to_nothing_new(
+    start_edge: Any, origin: Any
+) -> None:
+    origin.gives(b"/a", b"<img src=/b.png>", FRESH, b"Content-Type: text/html")
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        pages = edge.service.prediction.forecast.pages
+        await edge.get(b"/a")  # by a program: no visitor
+        stored = edge.slab.acquire(KEY)
+        pages.read(stored.handle, is_given=False)
+        assert pages.take_new_parts() == []
+        pages.read(stored.handle)
+        assert pages.take_new_parts() == ["http://site.test/b.png"]
+        stored.release()

@@ -1,0 +1,139 @@
+"""Requests that clients take back: what goes on all the same counts as theirs."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from typing import Any
+
+import pytest
+
+from neuro.config.sites.rules import LimitsConfig
+from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.peers.selection import SharingRules
+from tests.nodes.peer_cluster import run_group
+
+SIZE = 1 << 20
+SLICE = 65_536
+FRESH = b"Cache-Control: max-age=600"
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A body without readers is not given up while a slow machine looks at it."""
+    monkeypatch.setattr("neuro.proxy.fetch.UNREAD_IDLE_S_MAX", 30.0)
+
+
+def site(in_flight_max: int, counts: str = "all") -> SiteConfig:
+    limits = LimitsConfig(client_in_flight_max=in_flight_max, applies_to=counts)
+    return SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), limits=limits)
+
+
+async def ask_and_leave(edge: Any, target: bytes, *lines: bytes) -> None:
+    """Asks, and goes with the head of the answer."""
+    client = await edge.connect()
+    client.send(b"GET", target, lines)
+    await client.read_head()
+    client.close()
+
+
+class Slow:
+    """A file whose answer does not end before `go_on`."""
+
+    def __init__(self, origin: Any, *, begins: bool = True) -> None:
+        self.go_on = asyncio.Event()
+        self.begins = begins
+        origin.on(b"/slow")(self.answer)
+        origin.gives(b"/other", b"y", FRESH)
+
+    async def answer(self, request: Any) -> None:
+        head = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n%s\r\n\r\n" % (SIZE, FRESH)
+        answer = head + bytes(SIZE)
+        begun = len(head) + 1_000 if self.begins else 0
+        await request.send(answer[:begun])
+        await self.go_on.wait()
+        await request.send(answer[begun:])
+
+
+@pytest.mark.parametrize("begins", [False, True], ids=["no-head-yet", "body-on-its-way"])
+async def test_a_request_that_is_taken_back_counts_until_its_fetch_is_over(
+    start_edge: Any, origin: Any, until: Any, begins: bool
+) -> None:
+    """Else a client keeps an origin busy with as many as it likes, one after another."""
+    slow = Slow(origin, begins=begins)
+    async with start_edge(origin.url, rules=site(2)) as edge:
+        for count in (1, 2):
+            client = await edge.connect()
+            client.send(b"GET", b"/slow?%d" % count)
+            await until(lambda count=count: len(origin.requests) == count)
+            if begins:
+                await client.read_head()
+            client.close()
+        await until(lambda: edge.service.stats()["requests_in_flight"] == 0)
+        assert (await edge.get(b"/other")).status == 429
+        slow.go_on.set()
+        await until(lambda: edge.slab.stats()["objects_live"] == 2)
+        assert (await edge.get(b"/other")).status == 200
+        assert b"hit" in (await edge.get(b"/slow?1")).cache_status
+
+
+async def test_so_does_what_another_node_fetches(start_edge: Any, origin: Any, until: Any) -> None:
+    slow = Slow(origin)
+    start = functools.partial(start_edge, rules=site(1))
+    async with run_group(start, origin.url, rules=SharingRules(copy_after=1)) as group:
+        other = group.ranked(b"/slow")[1].edge
+        await ask_and_leave(other, b"/slow")
+        await until(lambda: other.service.stats()["requests_in_flight"] == 0)
+        assert (await other.get(b"/other")).status == 429
+        slow.go_on.set()
+        await until(lambda: other.slab.stats()["objects_live"] == 1)
+        assert (await other.get(b"/other")).status == 200
+
+
+@pytest.mark.parametrize("counts", ["all", "misses"])
+async def test_so_does_a_slice(start_edge: Any, origin: Any, until: Any, counts: str) -> None:
+    go_on = asyncio.Event()
+
+    @origin.on(b"/film")
+    async def answer(request: Any) -> None:
+        first = int((request.get(b"range") or b"bytes=0-").partition(b"=")[2].partition(b"-")[0])
+        lines = (FRESH, b'ETag: "1"', b"Content-Range: bytes %d-%d/%d")
+        head = b"\r\n".join(lines) % (first, first + SLICE - 1, 40 * SLICE)
+        status = b"HTTP/1.1 206 Partial Content\r\n"
+        await request.send(status + head + b"\r\nContent-Length: %d\r\n\r\n" % SLICE)
+        await request.send(bytes(10))
+        if first:
+            await go_on.wait()
+        await request.send(bytes(SLICE - 10))
+
+    origin.gives(b"/other", b"y", FRESH)
+    async with start_edge(origin.url, rules=site(1, counts), slice_bytes=SLICE) as edge:
+        assert (await edge.get(b"/film", b"Range: bytes=0-9")).status == 206
+        await ask_and_leave(edge, b"/film", b"Range: bytes=%d-%d" % (SLICE, SLICE + 9))
+        await until(lambda: edge.service.stats()["requests_in_flight"] == 0)
+        assert (await edge.get(b"/other")).status == 429
+        go_on.set()
+        await until(lambda: edge.slab.stats()["objects_filling"] == 0)
+        assert (await edge.get(b"/other")).status == 200
+
+
+async def test_what_cannot_be_stored_is_given_up_with_its_client(
+    start_edge: Any, origin: Any, until: Any
+) -> None:
+    has_ended = asyncio.Event()
+
+    @origin.on(b"/form")
+    async def answer(request: Any) -> None:
+        await request.reader.read()
+        has_ended.set()
+
+    origin.gives(b"/other", b"y", FRESH)
+    async with start_edge(origin.url, rules=site(1)) as edge:
+        client = await edge.connect()
+        client.send(b"POST", b"/form")
+        await until(lambda: origin.counts[b"/form"] == 1)
+        client.close()
+        async with asyncio.timeout(30):
+            await has_ended.wait()
+        assert (await edge.get(b"/other")).status == 200

@@ -1,0 +1,155 @@
+"""A machine that comes back alone, or was removed: nothing that was purged is there again."""
+
+from __future__ import annotations
+
+import functools
+import json
+from http import HTTPStatus
+from typing import TYPE_CHECKING
+
+import pytest
+
+from neuro.cli.main import main
+from tests.nodes.etcd_server import EtcdServer
+from tests.nodes.node_process import ServedNode, request, wait_until
+from tests.peers.test_sharing import SharingGroup, found_group, purge_everywhere
+from tests.purge.test_node import TaggingOrigin
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+pytestmark = pytest.mark.slow
+
+__all__ = ["origin"]
+
+
+@pytest.fixture
+def origin() -> Iterator[TaggingOrigin]:
+    running = TaggingOrigin()
+    yield running
+    running.close()
+
+
+def start(group: SharingGroup, *nodes: int) -> None:
+    """Starts them one after the other: on a busy machine each has its own deadline."""
+    for node in nodes:
+        wait_until(functools.partial(group.spawn(node).find, "ready"), f"node {node} has started")
+
+
+def serves_without(node: ServedNode, fault: str) -> None:
+    """Returns when the node is ready; `/readyz` must name what is missing."""
+    node.wait_until_ready()
+    _, readiness = node.get_json("/readyz")
+    assert readiness == {"ready": True, "reasons": [], "warnings": [fault]}
+
+
+def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_away(
+    origin: TaggingOrigin, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    group = SharingGroup(tmp_path, origin, *found_group(1, 2, 3))
+    try:
+        start(group, 1, 2, 3)
+        for node in (1, 2, 3):
+            group.nodes[node].wait_until_ready()
+        wait_until(lambda: len(group.shared(2)["nodes"]) == 3, "all nodes")
+        held = {group.get(2, path) for path in ("/a", "/b", "/c") for _ in "12"}
+        assert held == {"/a 1", "/b 1", "/c 1"}
+        group.kill(2)
+        purge_everywhere(group.nodes[1], [1, 3], tags=["page-a"])
+        group.kill(1)
+        group.kill(3)
+        start(group, 2)
+        serves_without(group.nodes[2], "store_no_leader")
+        main(["doctor", "--json", "--admin", str(group.nodes[2].admin)])
+        node = next(row for row in json.loads(capsys.readouterr().out) if row["subject"] == "node")
+        assert (node["level"], "start the members" in node["fix"]) == ("warn", True), node
+        assert group.shared(2)["purge_catchup"]
+        assert group.get(2, "/a") == "/a 2"
+        assert group.get(2, "/b") == "/b 2", "it may have been purged: nobody here knows"
+        start(group, 1)
+        wait_until(lambda: not group.shared(2)["purge_catchup"], "the purges are known")
+        assert group.nodes[2].get_json("/readyz") == (200, {"ready": True, "reasons": []})
+        assert group.get(2, "/b") == "/b 2"
+        assert group.get(2, "/c") == "/c 1", "what nobody purged is there again"
+    finally:
+        for node in list(group.nodes):
+            group.kill(node)
+
+
+def test_a_rescued_member_serves_nothing_that_only_lost_ones_may_have_heard_purged(
+    origin: TaggingOrigin, tmp_path: Path
+) -> None:
+    group = SharingGroup(tmp_path, origin, "--cluster-name", "rescued")
+    words = ["cluster", "force-new", str(tmp_path / "1" / "data" / "raft"), "--yes"]
+    try:
+        group.spawn(1).wait_until_ready()
+        assert {group.get(1, "/a") for _ in "12"} == {"/a 1"}
+        group.kill(1)
+        main(["ctl", *words, "--cluster-id", "other"])
+        main(["ctl", *words, "--cluster-id", "rescued"])
+        group.spawn(1).wait_until_ready()
+        assert group.get(1, "/a") == "/a 2"
+    finally:
+        for node in list(group.nodes):
+            group.kill(node)
+
+
+@pytest.mark.needs("etcd", "etcdctl")
+def test_a_node_starts_and_serves_while_etcd_is_down(origin: TaggingOrigin, tmp_path: Path) -> None:
+    server = EtcdServer(tmp_path / "etcd")
+    words = ("--control-plane", server.url, "--client-bind", "127.0.0.1:0")
+    group = SharingGroup(tmp_path, origin, *words)
+    try:
+        start(group, 1)
+        serves_without(group.nodes[1], "etcd_unreachable")
+        assert group.get(1, "/a") == "/a 1"
+        server.start()
+        wait_until(lambda: not group.shared(1)["purge_catchup"], "the purges are known")
+        assert group.get(1, "/a") == "/a 1"
+    finally:
+        for node in list(group.nodes):
+            group.kill(node)
+        server.kill()
+
+
+# -- A member that was removed: nobody waits for it any more, and it says that it is out.
+
+
+def remove(group: SharingGroup, node: int, *, by: int) -> None:
+    token = (group.directory / str(by) / "data" / "token").read_text().strip()
+    order = json.dumps({"node": node}).encode()
+    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+    path = "/api/v1/members/remove"
+
+    def is_done() -> bool:
+        return request(group.nodes[by].admin, "POST", path, order, headers)[0] == HTTPStatus.OK
+
+    wait_until(is_done, f"node {node} is removed")
+
+
+def test_purges_name_no_removed_member_and_one_that_runs_sends_its_clients_away(
+    origin: TaggingOrigin, tmp_path: Path
+) -> None:
+    group = SharingGroup(tmp_path, origin, *found_group(1, 2, 3))
+    try:
+        start(group, 1, 2, 3)
+        for node in (1, 2, 3):
+            group.nodes[node].wait_until_ready()
+        wait_until(lambda: len(group.shared(1)["nodes"]) == 3, "all nodes")
+        group.kill(3)
+        assert purge_everywhere(group.nodes[1], [1, 2], all=True) != ([], [])
+        remove(group, 3, by=1)
+        assert purge_everywhere(group.nodes[1], [1, 2], all=True) == ([], [])
+        remove(group, 2, by=1)
+        assert purge_everywhere(group.nodes[1], [1], all=True) == ([], [])
+        left = group.nodes[2]
+        wait_until(lambda: left.get_json("/readyz")[0] != HTTPStatus.OK, "node 2 is unready")
+        assert left.get_json("/readyz")[1]["reasons"] == ["store_removed"]
+        wait_until(lambda: len(group.shared(1)["nodes"]) == 1, "node 2 is not asked for objects")
+        before = group.get(2, "/a")
+        assert purge_everywhere(group.nodes[1], [1], all=True) == ([], [])
+        wait_until(lambda: group.get(2, "/a") != before, "node 2 keeps nothing that may be purged")
+    finally:
+        for node in list(group.nodes):
+            group.kill(node)

@@ -1,0 +1,153 @@
+"""Real nodes with one configuration for all, in front of an origin that has only some paths."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections import Counter
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import TYPE_CHECKING, Any
+
+from neuro.cli.admin_client import ask
+from neuro.cli.main import main
+from tests.nodes.node_process import DEADLINE_S, ServedNode, request, wait_until
+from tests.ports import reserve_ports
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+HOST = "www.site.test"
+STATUSES = {"/wrong": 404, "/crash": 500}
+"""By the start of the path."""
+
+
+class PathOrigin(ThreadingHTTPServer):
+    """Answers with the path that it was asked for, good for an hour; see also `STATUSES`."""
+
+    daemon_threads = True
+
+    def __init__(self) -> None:
+        self.asked = asked = Counter[str]()
+
+        class Handler(BaseHTTPRequestHandler):
+            protocol_version = "HTTP/1.1"
+            wbufsize = -1
+
+            def do_GET(self) -> None:
+                asked[self.path] += 1
+                self.send_response(STATUSES.get(self.path[:6], 200))
+                self.send_header("Content-Length", str(len(self.path)))
+                self.send_header("Cache-Control", "max-age=3600")
+                self.end_headers()
+                self.wfile.write(self.path.encode())
+
+            def log_message(self, *_: object) -> None:
+                """Silent."""
+
+        super().__init__(("127.0.0.1", 0), Handler)
+        threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
+
+    def handle_error(self, *_: object) -> None:
+        """Nodes are killed."""
+
+    def site(self, more: str = "", host: str = HOST) -> str:
+        """Its `[[site]]`."""
+        url = f"http://127.0.0.1:{self.server_address[1]}"
+        return f'[[site]]\nhosts = ["{host}"]\norigins = ["{url}"]\n{more}'
+
+
+@contextlib.contextmanager
+def running_origin() -> Iterator[PathOrigin]:
+    """One for a test."""
+    with PathOrigin() as origin:
+        try:
+            yield origin
+        finally:
+            origin.shutdown()
+
+
+class RevisionGroup:
+    """Node 1 brings the first revision; the others have nothing but their own file."""
+
+    def __init__(self, directory: Path, origin: PathOrigin, count: int, *words: str) -> None:
+        self.directory = directory
+        self.origin = origin
+        self.nodes: dict[int, ServedNode] = {}
+        self._ports = {node: reserve_ports(2) for node in range(1, count + 1)}
+        self._words = words
+
+    def spawn(self, node: int, own: str = "", *words: str) -> ServedNode:
+        """Starts one, or starts it again; `own` is written behind `[cluster]` in its file."""
+        place = self.directory / str(node)
+        place.mkdir(exist_ok=True)
+        (place / "neurocache.toml").write_text(f"[cluster]\nshared_config = true\n{own}")
+        peers = ",".join(f"{n}=127.0.0.1:{raft}/{door}" for n, (raft, door) in self._ports.items())
+        words += ("--id", str(node), "--threads", "1")
+        self.nodes[node] = ServedNode(place, *words, *(self._words or ("--peers", peers)))
+        return self.nodes[node]
+
+    def start(self, first: str) -> None:
+        """Returns when all are there, and run the first revision."""
+        (self.directory / "first.toml").write_text(first)
+        for node in self._ports:
+            self.spawn(node, 'initial_config = "../first.toml"\n' if node == 1 else "")
+        for running in self.nodes.values():
+            running.wait_until_ready()
+        self.wait_for(1)
+
+    def wait_for(self, number: int) -> None:
+        """Until each living node knows that each runs this revision."""
+        wanted = [(node, number) for node in sorted(self.nodes)]
+        for node in self.nodes:
+            wait_until(
+                lambda: [(n["node"], n["revision"]) for n in self.history(node)["nodes"]] == wanted,  # noqa: B023
+                f"revision {number} on all",
+            )
+
+    def find_door(self, node: int) -> str:
+        """Where it hears clients of the store."""
+        return f"127.0.0.1:{self._ports[node][1]}"
+
+    def kill(self, node: int) -> None:
+        """kill -9."""
+        process = self.nodes.pop(node).process
+        process.kill()
+        process.wait()
+
+    def ask(self, node: int, path: str, body: bytes | None = None) -> dict[str, Any]:
+        """Its admin port, below `/api/v1/config/`."""
+        address, timeout_ms = self.nodes[node].admin, int(DEADLINE_S * 1_000)
+        return ask(address, f"/api/v1/config/{path}", timeout_ms=timeout_ms, body=body, token=None)
+
+    def history(self, node: int) -> dict[str, Any]:
+        """As that node knows it."""
+        return self.ask(node, "history")
+
+    def ctl(self, node: int, *words: str) -> int:
+        """`neurocache ctl config ...` at a node."""
+        admin = str(self.nodes[node].admin)
+        return main(["ctl", "config", *words, "--admin", admin, "--timeout", "60s"])
+
+    def push(self, node: int, text: str, *words: str) -> int:
+        """`ctl config push`."""
+        file = self.directory / "site.toml"
+        file.write_text(text)
+        return self.ctl(node, "push", str(file), *words)
+
+    def get(self, node: int, path: str, host: str = HOST) -> tuple[int, str]:
+        """Status and page."""
+        status, _, body = request(self.nodes[node].edge, "GET", path, headers={"Host": host})
+        return status, body.decode()
+
+
+@contextlib.contextmanager
+def revision_group(directory: Path, count: int, *words: str) -> Iterator[RevisionGroup]:
+    """One that is not started yet; all of it ends afterwards."""
+    with running_origin() as origin:
+        group = RevisionGroup(directory, origin, count, *words)
+        try:
+            yield group
+        finally:
+            for node in list(group.nodes):
+                group.kill(node)

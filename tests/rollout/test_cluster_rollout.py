@@ -1,0 +1,215 @@
+"""One configuration for three real nodes: pushed, tasted, taken back, and kept without a majority."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import shutil
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING
+
+import pytest
+
+from neuro.cli import exit_codes
+from neuro.errors import AdminRefused
+from neuro.units import parse_address
+from tests.certificate_files import write
+from tests.nodes.etcd_server import EtcdServer
+from tests.nodes.node_process import wait_until
+from tests.nodes.pebble import PROGRAMS, running_pebble
+from tests.ports import reserve_port
+from tests.rollout.cluster_fixture import HOST, RevisionGroup, revision_group
+from tests.tls.test_acme_node import wait_for_certificate
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+pytestmark = pytest.mark.slow
+
+PAGES = [f"/{half}{number}" for number in range(10) for half in "pq"]
+BREAKS_HALF = '[[site.rewrite]]\npath = "/q*"\nto = "/wrong"\n'
+PACE_S = 0.02
+Capture = pytest.CaptureFixture[str]
+
+
+@contextlib.contextmanager
+def visitors(group: RevisionGroup) -> Iterator[set[int]]:
+    """Up to 50 requests a second at each node; the nodes that have given a wrong page."""
+    wrong: set[int] = set()
+    is_over = threading.Event()
+
+    def visit(node: int) -> None:
+        for path in itertools.cycle(PAGES):
+            if is_over.wait(PACE_S):
+                return
+            if group.get(node, path) != (200, path):
+                wrong.add(node)
+
+    with ThreadPoolExecutor() as pool:
+        visits = pool.map(visit, list(group.nodes))
+        try:
+            yield wrong
+        finally:
+            is_over.set()
+        list(visits)
+
+
+def find_wrong(group: RevisionGroup) -> list[tuple[int, str]]:
+    pairs = itertools.product(group.nodes, PAGES)
+    return [(node, path) for node, path in pairs if group.get(node, path) != (200, path)]
+
+
+def order(group: RevisionGroup, node: int, text: str, **more: object) -> int:
+    return int(group.ask(node, "push", json.dumps({"text": text, **more}).encode())["number"])
+
+
+def test_three_nodes_run_one_configuration(tmp_path: Path, capsys: Capture) -> None:
+    with revision_group(tmp_path, 3) as group:
+        group.start(group.origin.site())
+        assert not find_wrong(group) + find_wrong(group) + find_wrong(group)
+        push_with_a_file(group, capsys)
+        push_what_breaks_half_the_pages(group, capsys)
+        push_twice_at_once(group)
+        go_back_by_hand(group, capsys)
+        kill_the_taster(group)
+        lose_the_majority(group, capsys)
+
+
+def push_with_a_file(group: RevisionGroup, capsys: Capture) -> None:
+    (group.directory / "gone.html").write_text("so sorry")
+    rules = '[[site.bypass]]\npath = ["/q*"]\n'
+    rules += '[[site.error_page]]\nstatus = [404]\nfile = "gone.html"\nreplace_origin = true\n'
+    assert group.push(2, group.origin.site(rules), "--canary", "1s") == exit_codes.OK
+    said = capsys.readouterr().out
+    assert "+[[site.bypass]]" in said and "+file gone.html" in said
+    assert f" hits would bypass the cache, for example {HOST}/q" in said
+    assert "runs it as a canary for 1s" in said or "requests failed on node" in said
+    assert "revision 2 is active on 3 of 3 nodes" in said
+    assert {group.get(node, "/wrong-page") for node in group.nodes} == {(404, "so sorry")}
+    assert group.origin.asked["/wrong-page"] == 1, "they share, though each has the page elsewhere"
+
+    assert group.push(3, "[edge]\nthreads = 2\n") == exit_codes.USAGE
+    assert "site.toml:2: edge.threads: not allowed in the cluster" in capsys.readouterr().err
+    assert group.push(3, group.origin.site(), "--canary", "0s") == exit_codes.OK
+
+
+def push_what_breaks_half_the_pages(group: RevisionGroup, capsys: Capture) -> None:
+    """All of them are in every cache, and would be for an hour."""
+    with visitors(group) as wrong:
+        code = group.push(1, group.origin.site(BREAKS_HALF), "--canary", "60s")
+        group.wait_for(3)
+    said = capsys.readouterr()
+    assert code == exit_codes.FAILED
+    assert "hits would request a different path from the origin" in said.out
+    assert "revision 4 was aborted; revision 3 stays active" in said.err
+    (taster,) = wrong
+    assert f"requests failed on node {taster}, 0 of" in said.err
+    assert not find_wrong(group)
+
+
+def push_twice_at_once(group: RevisionGroup) -> None:
+    def push(node: int) -> int | str:
+        text = group.origin.site(f'[[site.rewrite]]\npath = "/p*"\nto = "/of-{node}"\n')
+        try:
+            return order(group, node, text, base=3, canary_s=0)
+        except AdminRefused as error:
+            return error.message
+
+    with ThreadPoolExecutor() as pool:
+        answers = dict(zip((2, 3), pool.map(push, (2, 3)), strict=True))
+    (winner,) = (node for node, answer in answers.items() if answer == 5)
+    refusal = str(answers[5 - winner])
+    assert "revision 5 was pushed first" in refusal and f'+to = "/of-{winner}"' in refusal
+    group.wait_for(5)
+    assert {group.get(node, "/p-new") for node in group.nodes} == {(200, f"/of-{winner}")}
+
+
+def go_back_by_hand(group: RevisionGroup, capsys: Capture) -> None:
+    assert group.ctl(1, "rollback") == exit_codes.OK
+    assert "revision 6 is active on 3 of 3 nodes" in capsys.readouterr().out
+    assert {group.get(node, "/p-new") for node in group.nodes} == {(200, "/p-new")}
+    assert group.ctl(2, "diff", "3", "4") == group.ctl(2, "history") == exit_codes.OK
+    said = capsys.readouterr().out
+    assert '+to = "/wrong"' in said and "6\tactive\t1,2,3\t" in said and "4\taborted" in said
+    assert group.ctl(3, "get") == exit_codes.OK
+    assert capsys.readouterr().out == group.origin.site()
+
+
+def kill_the_taster(group: RevisionGroup) -> None:
+    """With a wrong page in its cache that no status gives away."""
+    assert not find_wrong(group)
+    rule = '[[site.rewrite]]\npath = "/q*"\nto = "/other"\n'
+    number = order(group, 1, group.origin.site(rule), canary_s=3_600)
+    wait_until(lambda: group.history(1)["canary_node"], "a taster")
+    taster = group.history(1)["canary_node"]
+    wait_until(lambda: group.get(taster, "/q0") == (200, "/other"), "the new rule")
+    # A reload of its own file leaves it what it tastes.
+    assert not group.ask(taster, "reload", b"")["changes"]
+    assert {node for node, _ in find_wrong(group)} == {taster}
+    group.kill(taster)
+    group.spawn(taster).wait_until_ready()
+    assert not find_wrong(group)
+    group.wait_for(6)
+    wait_until(lambda: not group.history(1)["next"], "the end of the roll-out")
+    row = group.history(1)["revisions"][0]
+    assert (row["number"], row["state"]) == (number, "aborted")
+
+
+def lose_the_majority(group: RevisionGroup, capsys: Capture) -> None:
+    for node in (1, 2, 3):
+        group.kill(node)
+    last = group.spawn(3)
+    wait_until(lambda: last.find("ready"), "the last node")
+    line = last.find("ready") or {}
+    assert line["sites"] == [HOST]
+    last.edge, last.admin = parse_address(line["edge"]), parse_address(line["admin"])
+    assert not find_wrong(group)
+    assert group.push(3, group.origin.site(BREAKS_HALF)) == exit_codes.FAILED
+    assert "the cluster has no quorum: nothing was changed" in capsys.readouterr().err
+
+
+@pytest.mark.needs("etcd", *PROGRAMS)
+def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
+    tmp_path: Path, capsys: Capture
+) -> None:
+    etcd, port, name = EtcdServer(tmp_path / "etcd"), reserve_port(), "a.example.org"
+    words = ("--control-plane", etcd.url)
+    with (
+        running_pebble(tmp_path / "pebble", http_port=port, tls_port=port) as pebble,
+        revision_group(tmp_path, 2, *words) as group,
+        contextlib.ExitStack() as stack,
+    ):
+        etcd.start()
+        stack.callback(etcd.kill)
+        root = write(tmp_path / "root.pem", pebble.read_root())
+        shutil.copy(pebble.ca_file, tmp_path / "acme.pem")
+        https = f'[https]\ncertificates = "acme"\nnames = ["{name}"]\nacme_ca_file = "acme.pem"\n'
+        https += f'acme_directory = "{pebble.directory_url}"\n'
+        (tmp_path / "first.toml").write_text(https + group.origin.site())
+        # The authority asks the node that has nothing but its own file.
+        second = group.spawn(2, '[cache]\nnegative_ttl = "1s"\n', "--edge", f"127.0.0.1:{port}")
+        second.wait_until_ready()
+        group.spawn(1, 'initial_config = "../first.toml"\n').wait_until_ready()
+        group.wait_for(1)
+        (tmp_path / "acme.pem").unlink()
+        for running in group.nodes.values():
+            wait_for_certificate(running, name, root)
+        assert group.get(2, "/a") == (200, "/a")
+
+        text = f'[cache]\nnegative_ttl = "2s"\n{https}{group.origin.site()}'
+        assert group.push(1, text) == exit_codes.FAILED
+        both = "node 2: revision 2:2: cache.negative_ttl: also set in neurocache.toml:4"
+        assert both in capsys.readouterr().err
+
+        # A group that has lost its log gets back what its nodes ran.
+        etcd.kill()
+        shutil.rmtree(tmp_path / "etcd")
+        etcd.start()
+        group.kill(1)
+        group.kill(2)
+        group.spawn(2).wait_until_ready()
+        group.wait_for(1)
+        assert group.ask(2, "revision")["files"] == ["acme.pem"]

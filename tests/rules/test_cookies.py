@@ -1,0 +1,461 @@
+"""Who may have signed in gets his own page, unless its origin has said that all may share it."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from neuro.config.sites.rules import BypassRule, HeaderEdit, TtlRule
+from neuro.config.sites.schema import KeyConfig, SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
+from tests.nodes.peer_cluster import run_group
+
+HTML = b"Content-Type: text/html; charset=utf-8"
+DATED = b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT"
+STATED = b"Cache-Control: max-age=600"
+BOB, ALICE = b"Cookie: session=bob", b"Cookie: session=alice"
+VISITOR = b"Cookie: _ga=GA1.1.7; _pk_id.1.2=x; CookieConsent={stamp:%27a=%27}"
+
+
+def greets(origin: Any, path: bytes, *lines: bytes) -> None:
+    """A page that depends on a cookie and does not say so."""
+
+    @origin.on(path)
+    async def answer(request: Any) -> None:
+        cookie = request.get(b"cookie") or b""
+        _, _, name = cookie.partition(b"session=")
+        await request.answer(b"hello " + (name or b"stranger"), *lines)
+
+
+def ruled(mode: str = "default", **key: Any) -> SiteConfig:
+    return SiteConfig(
+        hosts=("site.test",),
+        origins=(OriginEntry("http://unused"),),
+        ttl=(TtlRule(ttl_ms=300_000, mode=mode),),
+        key=KeyConfig(**key),
+    )
+
+
+WITHOUT_A_WORD = [
+    pytest.param({}, (HTML, DATED), id="a guess"),
+    pytest.param({"default_ttl_s": 300}, (HTML,), id="a default"),
+    pytest.param({"default_ttl_s": 300}, (), id="a default, no type"),
+    pytest.param({"default_ttl_s": 300}, (b"Content-Type: application/json",), id="an account"),
+    pytest.param({"default_ttl_s": 300}, (b"Content-Type: application/pdf",), id="an invoice"),
+    pytest.param({"rules": ruled()}, (HTML,), id="a rule"),
+    pytest.param({"rules": ruled("override")}, (HTML, b"Cache-Control: no-cache"), id="override"),
+]
+
+
+@pytest.mark.parametrize(("options", "lines"), WITHOUT_A_WORD)
+async def test_a_lifetime_that_no_origin_stated_is_for_strangers(
+    start_edge: Any, origin: Any, options: dict[str, Any], lines: tuple[bytes, ...]
+) -> None:
+    greets(origin, b"/", *lines)
+    async with start_edge(origin.url, **options) as edge:
+        for _ in range(2):
+            assert (await edge.get(b"/", BOB)).body == b"hello bob"
+            assert (await edge.get(b"/", ALICE)).body == b"hello alice"
+            assert (await edge.get(b"/")).body == b"hello stranger"
+            assert (await edge.get(b"/", VISITOR)).body == b"hello stranger"
+            mixed = await edge.get(b"/", b"Cookie: _ga=1; session=carol")
+            assert mixed.body == b"hello carol"
+            assert b"detail=cookie-without-freshness" in mixed.cache_status
+        assert b"hit" in (await edge.get(b"/", VISITOR)).cache_status
+        assert origin.counts[b"/"] == 7
+
+
+@pytest.mark.parametrize(
+    ("options", "control"),
+    [
+        ({}, b"must-revalidate"),
+        ({"default_ttl_s": 300}, b"must-revalidate"),
+        ({"rules": ruled()}, b"must-revalidate"),
+        ({"rules": ruled("override")}, b"no-cache, must-revalidate"),
+        ({"rules": ruled("override")}, b"public, max-age=0, must-revalidate"),
+        ({"rules": ruled("override")}, b"s-maxage=0"),
+    ],
+)
+async def test_what_took_credentials_is_kept_for_no_longer_than_its_origin_says(
+    start_edge: Any, origin: Any, options: dict[str, Any], control: bytes
+) -> None:
+    @origin.on(b"/")
+    async def answer(request: Any) -> None:
+        if request.get(b"authorization") is None:
+            await request.answer(b"who?", status=b"401 Unauthorized")
+        else:
+            await request.answer(b"account of bob", HTML, DATED, b"Cache-Control: " + control)
+
+    async with start_edge(origin.url, **options) as edge:
+        assert (await edge.get(b"/", b"Authorization: Basic Ym9iOng=")).body == b"account of bob"
+        assert (await edge.get(b"/")).status == 401
+
+
+OURS = b"Cookie: neurocache_ab12cd34=secret"
+
+
+async def test_nobody_is_sent_the_cookie_of_the_dashboard_beside_him(
+    start_edge: Any, origin: Any
+) -> None:
+    """Browsers send it to every port of a host. It makes nobody a person, and no page another."""
+    greets(origin, b"/", HTML)
+    greets(origin, b"/own", HTML, b"Vary: Cookie", b"Cache-Control: max-age=60")
+    async with start_edge(origin.url, default_ttl_s=300) as edge:
+        for path in (b"/", b"/own"):
+            assert b"stored" in (await edge.get(path, OURS)).cache_status
+            assert b"; hit" in (await edge.get(path)).cache_status
+            assert b"; hit" in (await edge.get(path, OURS)).cache_status
+            assert (await edge.get(path, OURS + b"; session=bob")).body == b"hello bob"
+        await edge.ask(b"POST", b"/", b"Cookie: a=b; neurocache_1=secret; session=al", body=b"x")
+        await edge.get(b"/", OURS, b"Connection: Upgrade", b"Upgrade: websocket")
+    assert origin.requests[-2].get(b"cookie") == b"a=b; session=al"
+    assert not any(b"secret" in value for request in origin.requests for _, value in request.lines)
+    assert [request.get(b"cookie") for request in origin.requests].count(b"session=bob") == 2
+
+
+async def test_a_visitor_with_cookies_of_scripts_leaves_a_copy_for_all(
+    edge: Any, origin: Any
+) -> None:
+    greets(origin, b"/", HTML, DATED)
+    assert b"stored" in (await edge.get(b"/", VISITOR)).cache_status
+    assert b"hit" in (await edge.get(b"/")).cache_status
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        (HTML, STATED),
+        (HTML, b"Expires: Thu, 01 Jan 2099 00:00:00 GMT"),
+        (HTML, b"CDN-Cache-Control: max-age=600"),
+        (HTML, b"Surrogate-Control: max-age=600"),
+        (b"Content-Type: text/css",),
+        (b"Content-Type: application/javascript; charset=utf-8",),
+        (b"Content-Type: Image/PNG",),
+        (b"Content-Type: font/woff2",),
+    ],
+)
+async def test_what_its_origin_calls_fresh_and_static_files_stay_shared(
+    start_edge: Any, origin: Any, lines: tuple[bytes, ...]
+) -> None:
+    greets(origin, b"/a", *lines)
+    async with start_edge(origin.url, default_ttl_s=300) as edge:
+        assert (await edge.get(b"/a", BOB)).body == b"hello bob"
+        again = await edge.get(b"/a", ALICE)
+        assert again.body == b"hello bob"
+        assert b"hit" in again.cache_status
+        assert edge.service.stats()["hits_native"] == 1
+
+
+@pytest.mark.parametrize(
+    "rules",
+    [
+        ruled("force"),
+        ruled(ignored_cookies=("sess*",)),
+        ruled(ignored_cookies=("*",)),
+    ],
+)
+async def test_the_operator_may_say_that_no_page_depends_on_a_cookie(
+    start_edge: Any, origin: Any, rules: SiteConfig
+) -> None:
+    greets(origin, b"/", HTML)
+    async with start_edge(origin.url, rules=rules) as edge:
+        await edge.get(b"/")
+        assert (await edge.get(b"/", BOB)).body == b"hello stranger"
+
+
+async def test_a_site_whose_server_sees_no_cookies_has_hits_for_who_sends_them(
+    start_edge: Any, origin: Any
+) -> None:
+    greets(origin, b"/", HTML)
+    rules = replace(ruled(), request_headers=(HeaderEdit(remove=("Cookie",)),))
+    async with start_edge(origin.url, rules=rules) as edge:
+        for name in (BOB, ALICE, BOB):
+            assert (await edge.get(b"/", name)).body == b"hello stranger"
+        assert edge.service.stats()["hits_native"] == 2
+
+
+@pytest.mark.parametrize(("mode", "lines"), [("force", (HTML,)), ("cap", (HTML, STATED))])
+async def test_other_nodes_know_what_is_for_all(
+    start_edge: Any, origin: Any, mode: str, lines: tuple[bytes, ...]
+) -> None:
+    greets(origin, b"/", *lines)
+    start = functools.partial(start_edge, rules=ruled(mode))
+    async with run_group(start, origin.url, count=2) as group:
+        owner, other = group.ranked(b"/")
+        await owner.edge.get(b"/")
+        for _ in range(3):
+            assert (await other.edge.get(b"/", BOB)).body == b"hello stranger"
+        assert origin.counts[b"/"] == 1
+
+
+async def test_another_nodes_copy_for_strangers_is_not_for_who_has_signed_in(
+    start_edge: Any, origin: Any
+) -> None:
+    greets(origin, b"/", HTML)
+    async with run_group(start_edge, origin.url, count=2, default_ttl_s=300) as group:
+        owner, other = group.ranked(b"/")
+        await owner.edge.get(b"/")
+        for _ in range(3):
+            assert (await other.edge.get(b"/")).body == b"hello stranger"
+            assert (await other.edge.get(b"/", BOB)).body == b"hello bob"
+            assert (await owner.edge.get(b"/", ALICE)).body == b"hello alice"
+
+
+@pytest.mark.parametrize("counting", ["currency", "currency*"])
+async def test_a_cookie_in_the_key_says_nothing_of_the_others(
+    start_edge: Any, origin: Any, counting: str
+) -> None:
+    """A shop with prices in two currencies still has customers who sign in."""
+    greets(origin, b"/", HTML)
+    async with start_edge(origin.url, rules=ruled(cookies=(counting,))) as edge:
+        for name in (b"bob", b"alice"):
+            reply = await edge.get(b"/", b"Cookie: currency=eur; session=" + name)
+            assert reply.body == b"hello " + name
+        replies = [await edge.get(b"/", b"Cookie: currency=eur") for _ in range(2)]
+        assert {reply.body for reply in replies} == {b"hello stranger"}
+        assert b"; hit" in replies[1].cache_status
+
+
+async def test_a_cookie_in_the_key_does_not_undo_an_origins_vary_for_who_has_signed_in(
+    start_edge: Any, origin: Any
+) -> None:
+    greets(origin, b"/", HTML, STATED, b"Vary: Cookie")
+    async with start_edge(origin.url, rules=ruled(cookies=("currency",))) as edge:
+        for name in (b"alice", b"bob"):
+            reply = await edge.get(b"/", b"Cookie: currency=eur; session=" + name)
+            assert reply.body == b"hello " + name
+        replies = [await edge.get(b"/", VISITOR + b"; currency=eur") for _ in range(2)]
+        assert {reply.body for reply in replies} == {b"hello stranger"}
+        assert b"; hit" in replies[1].cache_status
+
+
+@pytest.mark.parametrize("word", [b"private", b"no-store"])
+async def test_a_field_that_an_edit_takes_away_still_forbids_to_store(
+    start_edge: Any, origin: Any, word: bytes
+) -> None:
+    greets(origin, b"/", HTML, DATED, b"Cache-Control: " + word)
+    edit = HeaderEdit(remove=("Cache-Control",))
+    rules = SiteConfig(
+        hosts=("site.test",), origins=(OriginEntry("http://unused"),), response_headers=(edit,)
+    )
+    async with start_edge(origin.url, rules=rules) as edge:
+        for _ in range(2):
+            reply = await edge.get(b"/")
+            assert b"; hit" not in reply.cache_status
+            assert reply.get(b"cache-control") == word
+
+
+async def test_a_cap_leaves_the_origins_word_that_all_may_share(
+    start_edge: Any, origin: Any
+) -> None:
+    greets(origin, b"/", HTML, b"Cache-Control: max-age=6000")
+    async with start_edge(origin.url, rules=ruled("cap")) as edge:
+        await edge.get(b"/")
+        assert b"hit" in (await edge.get(b"/", BOB)).cache_status
+
+
+async def test_a_page_chosen_by_cookie_stays_for_strangers_whoever_signs_in(
+    start_edge: Any, origin: Any
+) -> None:
+    """As Django has it: only what looks at the session says that it depends on the cookie."""
+    greets(origin, b"/", HTML, b"Vary: Cookie")
+    async with start_edge(origin.url, default_ttl_s=300) as edge:
+        await edge.get(b"/")
+        for number in range(20):  # more than there are places for one URL
+            reply = await edge.get(b"/", b"Cookie: session=%d" % number)
+            assert reply.body == b"hello %d" % number
+        assert b"; hit" in (await edge.get(b"/")).cache_status
+
+
+@pytest.mark.parametrize("word", [b"max-age=0", b"no-cache"])
+async def test_a_page_that_must_be_asked_about_is_nobody_elses_when_the_origin_is_gone(
+    edge: Any, origin: Any, word: bytes
+) -> None:
+    greets(origin, b"/", HTML, DATED, b"Cache-Control: " + word)
+    assert (await edge.get(b"/", BOB)).body == b"hello bob"
+    await origin.stop()
+    assert (await edge.get(b"/")).status in (502, 504)
+    assert (await edge.get(b"/", ALICE)).status in (502, 504)
+
+
+async def test_what_pages_are_made_of_is_kept_although_all_visitors_have_a_session(
+    edge: Any, origin: Any
+) -> None:
+    origin.gives(b"/a.css", b"a{}", b"Content-Type: text/css", DATED)
+    origin.gives(b"/me.png", b"bob", b"Content-Type: image/png", DATED)
+    for path, count in ((b"/a.css", 1), (b"/me.png", 2)):
+        for name in (BOB, ALICE):
+            await edge.get(path, name)
+        assert origin.counts[path] == count
+
+
+async def test_a_lifetime_that_the_operator_writes_into_responses_is_his_word(
+    start_edge: Any, origin: Any
+) -> None:
+    """Browsers shall keep pages for a minute: that makes nobody's page everybody's."""
+    edit = HeaderEdit(set=(("Cache-Control", "max-age=60"),))
+    rules = SiteConfig(
+        hosts=("site.test",), origins=(OriginEntry("http://unused"),), response_headers=(edit,)
+    )
+    greets(origin, b"/own", HTML, b"Cache-Control: private")
+    greets(origin, b"/page", HTML)
+    greets(origin, b"/a.css", b"Content-Type: text/css")
+    async with start_edge(origin.url, rules=rules) as edge:
+        for path, hits in ((b"/own", 0), (b"/page", 1), (b"/a.css", 2)):
+            replies = [await edge.get(path, *who) for who in ((BOB,), (), (ALICE,), ())]
+            expected = ([b"private"] * 4, [None, b"max-age=60"] * 2, [b"max-age=60"] * 4)[hits]
+            assert [reply.get(b"cache-control") for reply in replies] == expected
+            if hits < 2:
+                names = [reply.body.removeprefix(b"hello ") for reply in replies]
+                assert names == [b"bob", b"stranger", b"alice", b"stranger"]
+            assert (b"; hit" in replies[-1].cache_status) == bool(hits)
+
+
+async def test_a_head_of_one_person_changes_nothing_that_others_get(edge: Any, origin: Any) -> None:
+    @origin.on(b"/")
+    async def answer(request: Any) -> None:
+        if request.get(b"cookie") is None:
+            await request.answer(b"all", HTML, DATED)
+        else:
+            length = request.get(b"x-requested-with") or b"all"
+            await request.answer(length, HTML, DATED, b"X-User: bob", b"Link: </bob>; rel=next")
+
+    await edge.get(b"/")
+    for lines in ((), (), (b"X-Requested-With: longer",)):
+        await edge.get(b"/", BOB)
+        assert (await edge.ask(b"HEAD", b"/", BOB, *lines)).get(b"x-user") == b"bob"
+        reply = await edge.get(b"/")
+        assert (reply.body, reply.get(b"x-user"), reply.get(b"link")) == (b"all", None, None)
+        assert b"; hit" in reply.cache_status
+
+
+@pytest.mark.parametrize("word", [b"private", b"no-store"])
+async def test_what_is_said_to_one_person_takes_nothing_from_others(
+    start_edge: Any, origin: Any, word: bytes
+) -> None:
+    @origin.on(b"/")
+    async def answer(request: Any) -> None:
+        is_bob = request.get(b"cookie") is not None
+        lines = [HTML, *([b"Cache-Control: " + word] if is_bob else [])]
+        await request.answer(b"bob" if is_bob else b"all", *lines)
+
+    async with start_edge(origin.url, default_ttl_s=300) as edge:
+        await edge.get(b"/")
+        assert (await edge.get(b"/", BOB)).body == b"bob"
+        assert b"hit" in (await edge.get(b"/")).cache_status
+
+
+async def test_his_browsers_conditions_reach_the_origin_and_ours_do_not(
+    start_edge: Any, origin: Any
+) -> None:
+    """A sloppy origin compares the tag of a template, not of the page it makes for him."""
+
+    @origin.on(b"/")
+    async def answer(request: Any) -> None:
+        if request.get(b"if-none-match") is not None:
+            await request.answer(b"", b'ETag: "1"', status=b"304 Not Modified")
+        else:
+            await request.answer(request.get(b"cookie") or b"all", HTML, b'ETag: "1"')
+
+    async with start_edge(origin.url, default_ttl_s=300) as edge:
+        await edge.get(b"/")
+        assert (await edge.get(b"/", BOB)).body == b"session=bob"
+        assert (await edge.get(b"/", BOB, b'If-None-Match: "1"')).status == 304
+
+
+async def test_nobody_joins_the_page_of_somebody_else_while_it_arrives(
+    start_edge: Any, origin: Any
+) -> None:
+    release = asyncio.Event()
+
+    @origin.on(b"/")
+    async def answer(request: Any) -> None:
+        if request.get(b"cookie") is None:
+            await request.send(b"HTTP/1.1 200 OK\r\n" + HTML + b"\r\nContent-Length: 8\r\n\r\nstra")
+            await release.wait()
+            await request.send(b"nger")
+        else:
+            await request.answer(b"bob's", HTML)
+
+    async with start_edge(origin.url, default_ttl_s=300) as edge:
+        clients = [await edge.connect() for _ in range(2)]
+        replies = []
+        for client, lines in zip(clients, ([], [VISITOR]), strict=True):
+            client.send(b"GET", b"/", lines)
+            replies.append(await client.read_head())
+        assert (await edge.get(b"/", BOB)).body == b"bob's"
+        release.set()
+        for client, reply in zip(clients, replies, strict=True):
+            await client.read_body(reply)
+            assert reply.body == b"stranger"
+            client.close()
+        assert origin.counts[b"/"] == 2
+
+
+async def test_people_wait_for_one_answer_where_all_may_share_it_and_for_none_where_not(
+    start_edge: Any, origin: Any, until: Any
+) -> None:
+    release = asyncio.Event()
+
+    def holds(path: bytes, *lines: bytes) -> None:
+        @origin.on(path)
+        async def answer(request: Any) -> None:
+            await release.wait()
+            await request.answer(request.get(b"cookie") or b"", HTML, *lines)
+
+    holds(b"/shared", STATED)
+    holds(b"/own")
+    async with start_edge(origin.url, default_ttl_s=300) as edge:
+        names = [b"Cookie: session=%d" % number for number in range(20)]
+        asked = [asyncio.create_task(edge.get(b"/shared", name)) for name in names]
+        asked += [asyncio.create_task(edge.get(b"/own", name)) for name in names]
+        await until(lambda: edge.begun_count == 40)
+        release.set()
+        replies = [await task for task in asked]
+        assert len({reply.body for reply in replies[:20]}) == origin.counts[b"/shared"] == 1
+        assert [b"Cookie: " + reply.body for reply in replies[20:]] == names
+
+
+async def test_who_has_signed_in_renews_a_stale_page_for_all_as_a_stranger(
+    edge: Any, origin: Any, until: Any
+) -> None:
+    """A lifetime that ends while its origin stops to state one leaves the stranger's page."""
+    lines = [HTML, b"Cache-Control: max-age=5, stale-while-revalidate=600", b"Age: 9"]
+
+    @origin.on(b"/")
+    async def answer(request: Any) -> None:
+        await request.answer(request.get(b"cookie") or b"stranger", *lines)
+
+    await edge.get(b"/")
+    lines[1:] = [DATED]
+    assert (await edge.get(b"/", BOB)).body == b"stranger"
+    await until(lambda: origin.counts[b"/"] == 2)
+    assert origin.requests[-1].get(b"cookie") is None
+    assert (await edge.get(b"/")).body == b"stranger"
+    assert (await edge.get(b"/", BOB)).body == b"session=bob"
+
+
+async def test_who_may_have_signed_in_can_pass_the_cache_whatever_his_cookie_is_called(
+    start_edge: Any, origin: Any
+) -> None:
+    """Next.js lets all share a page that its middleware guards; a picture is shared by any rule."""
+    greets(origin, b"/members", HTML, STATED)
+    greets(origin, b"/avatar", b"Content-Type: image/png")
+    greets(origin, b"/static/..%2fmembers", HTML, STATED)
+    greets(origin, b"/static/a.css", b"Content-Type: text/css")
+    rule = BypassRule(signed_in=True, except_path=("/static/*",))
+    async with start_edge(origin.url, rules=replace(ruled(), bypass=(rule,))) as edge:
+        for path in (b"/members", b"/avatar", b"/static/..%2fmembers"):
+            assert (await edge.get(path, BOB)).body == b"hello bob"
+            assert (await edge.get(path, VISITOR)).body == b"hello stranger"
+            assert b"; hit" in (await edge.get(path, VISITOR)).cache_status
+            assert (await edge.get(path, VISITOR + b"; session=al")).body == b"hello al"
+        assert (
+            edge.service.stats()["hits_native"] == 3
+        )  # cookies of analytics cost no hit its speed
+        await edge.get(b"/static/a.css", BOB)
+        assert b"; hit" in (await edge.get(b"/static/a.css", ALICE)).cache_status

@@ -1,0 +1,97 @@
+"""What a rule says of stale answers holds whoever gives the lifetime."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from neuro.config.sites.rules import TtlRule
+from tests.explain.test_explain import explain
+from tests.rules.test_site_rules import site
+
+HOUR_MS = 3_600_000
+OLD = b"Age: 100"
+"""So that a response is stale when it arrives."""
+DOWN = b"503 Service Unavailable"
+
+
+def rule(mode: str = "cap", **grace: Any) -> Any:
+    return site(ttl=(TtlRule(ttl_ms=60_000, mode=mode, **grace),))
+
+
+@pytest.mark.parametrize("mode", ["default", "cap", "override"])
+@pytest.mark.parametrize(
+    ("control", "status"),
+    [
+        (b"max-age=10", 200),
+        (b"s-maxage=10", 200),
+        (b"max-age=0", 200),
+        (b"max-age=10, must-revalidate", 503),
+        (b"private, max-age=10", 503),
+    ],
+)
+async def test_a_stale_answer_stands_in_unless_the_origin_forbids_it(
+    start_edge: Any, origin: Any, mode: str, control: bytes, status: int
+) -> None:
+    origin.gives(b"/a", b"page", b"Cache-Control: " + control, OLD)
+    async with start_edge(origin.url, rules=rule(mode, stale_if_error_ms=HOUR_MS)) as edge:
+        await edge.get(b"/a")
+        origin.gives(b"/a", b"", status=DOWN)
+        reply = await edge.get(b"/a")
+    assert (reply.status, origin.counts[b"/a"]) == (status, 2)
+    assert reply.get(b"neurocache-grace") is None
+
+
+async def test_nobody_waits_for_a_page_with_s_maxage_also_after_it_was_confirmed(
+    start_edge: Any, origin: Any, until: Any
+) -> None:
+    lines = (b"Cache-Control: s-maxage=10", b'ETag: "1"', OLD)
+    origin.gives(b"/a", b"page", *lines)
+    async with start_edge(origin.url, rules=rule(stale_while_revalidate_ms=HOUR_MS)) as edge:
+        await edge.get(b"/a")
+        origin.gives(b"/a", b"", *lines, status=b"304 Not Modified")
+        assert b"stale-while-revalidate" in (await edge.get(b"/a")).cache_status
+        await until(lambda: "FRESHENED" in str(explain(edge, b"/a")["events"]))
+        assert b"stale-while-revalidate" in (await edge.get(b"/a")).cache_status
+        assert explain(edge, b"/a")["site"]["rules"] == [
+            "ttl cap /* (only its stale windows apply)"
+        ]
+
+
+async def test_a_renewal_that_meets_a_dead_application_is_not_called_refused(
+    start_edge: Any, origin: Any, until: Any
+) -> None:
+    origin.gives(b"/a", b"page", b"Cache-Control: max-age=10", OLD)
+    async with start_edge(origin.url, rules=rule(stale_while_revalidate_ms=HOUR_MS)) as edge:
+        await edge.get(b"/a")
+        origin.gives(b"/a", b"", status=DOWN)
+        assert (await edge.get(b"/a")).body == b"page"
+        await until(lambda: "FAILED" in str(explain(edge, b"/a")["events"]))
+        assert "origin_error" in str(explain(edge, b"/a")["events"])
+
+
+async def test_a_rule_takes_grace_away_too(start_edge: Any, origin: Any) -> None:
+    origin.gives(b"/a", b"page", b"Cache-Control: max-age=10, stale-while-revalidate=999", OLD)
+    async with start_edge(origin.url, rules=rule(stale_while_revalidate_ms=0)) as edge:
+        await edge.get(b"/a")
+        assert b"; hit" not in (await edge.get(b"/a")).cache_status
+
+
+@pytest.mark.parametrize("person", [b"Cookie: session=1", b"Authorization: Basic YTpi"])
+async def test_what_a_person_got_for_no_time_reaches_nobody_else(
+    start_edge: Any, origin: Any, person: bytes
+) -> None:
+    lines = (b"Cache-Control: public, max-age=0", b"Content-Type: image/png")
+    async with start_edge(origin.url, rules=rule(stale_while_revalidate_ms=HOUR_MS)) as edge:
+        origin.gives(b"/me", b"his", *lines, b'ETag: "his"')
+        await edge.get(b"/me", person)
+        origin.gives(b"/me", b"anybody's", *lines)
+        assert (await edge.get(b"/me")).body == b"anybody's"
+
+
+async def test_an_origin_cannot_speak_for_the_operator(edge: Any, origin: Any) -> None:
+    grace = b"NeuroCache-Grace: stale-while-revalidate=999"
+    origin.gives(b"/a", b"page", b"Cache-Control: s-maxage=10", grace, OLD)
+    await edge.get(b"/a")
+    assert b"; hit" not in (await edge.get(b"/a")).cache_status

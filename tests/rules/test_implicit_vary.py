@@ -1,0 +1,306 @@
+"""Origins that answer by how they are asked and say no Vary: nobody gets what another way of asking got."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from neuro.cache import variant_key
+from neuro.config.sites.schema import KeyConfig, SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.proxy.explain_request import parse_question
+from tests.nodes.peer_cluster import run_group
+from tests.prefetch.test_prefetch import GENEROUS
+from tests.proxy.test_background_requests import renew
+
+SCRIPT = (b"Accept: application/json", b"X-Requested-With: XMLHttpRequest")
+PAGE = b"Accept: text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,*/*;q=0.8"
+FRESH = b"Cache-Control: max-age=600"
+
+APART = [
+    (b"X-Requested-With: XMLHttpRequest",),
+    (
+        b"X-Requested-With: XMLHttpRequest",
+        b"Accept: application/json, text/javascript, */*; q=0.01",
+    ),
+    (b"Accept: application/json",),
+    (b"Accept: application/json, text/plain, */*",),
+    (b"Accept: application/vnd.api+json",),
+    (b"Accept: text/vnd.turbo-stream.html, text/html, application/xhtml+xml",),
+    (b"Accept: application/xml, application/rdf+xml",),
+    (b"Accept: text/markdown, text/html;q=0.9",),
+    (b"Accept: text/html;q=0.1, application/xml",),
+    (b"Accept: text/html;q=0, image/png",),
+    (b"Sec-Purpose: prefetch;prerender", PAGE),
+    (b"Purpose: prefetch",),
+    (b"X-Moz: prefetch",),
+]
+"""Ways of asking whose answers are kept, each for those who ask so."""
+DISGUISED = [
+    (b"Accept: text/html;q=0.1, */*",),
+    (b"Accept: image/png, text/html",),
+    (b"Accept: */*;q=0.1, image/png",),
+    (b"Accept: image/png, *",),
+    (b"Accept: image/application/json, */*",),
+    (b"Accept: text/css;as=application/json, */*",),
+]
+"""Almost what browsers send, and applications give data or a picture for it."""
+ALIKE = [
+    (),
+    (PAGE,),
+    (b"Accept: */*",),
+    (b"Accept: text/css,*/*;q=0.1",),
+    (b"Accept: image/avif,image/webp,image/apng,image/svg+xml,image/*,*/*;q=0.8",),
+    (b"Accept: text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2",),
+    (b"X-Requested-With: com.example.browser", PAGE),
+]
+"""How browsers, their web views and tools ask for what a URL stands for."""
+READERS = [
+    b"Accept: application/rss+xml, application/rdf+xml;q=0.8, application/atom+xml;q=0.6, */*;q=0.1",
+    b"Accept: application/atom+xml, application/rss+xml, text/html;q=0.7, unknown/unknown, */*",
+    b"Accept: application/atom+xml,application/rdf+xml,application/x-netcdf, text/xml;q=0.2,*/*",
+    b"Accept: application/xml,application/atom+xml,application/feed+json,text/html,*/*;q=0.9",
+]
+"""What feed readers send, each its own."""
+KEYED = SiteConfig(
+    hosts=("site.test",),
+    origins=(OriginEntry("http://unused"),),
+    key=KeyConfig(headers=("X-Currency",)),
+)
+"""Each request to it goes to Python."""
+OF_FRAMEWORKS = [
+    b"HX-Request: true",
+    b"Turbo-Frame: cart",
+    b"X-Inertia: true",
+    b"X-PJAX: true",
+    b"RSC: 1",
+    b"Next-Router-Prefetch: 1",
+    b"Next-Router-State-Tree: x",
+    b"X-Up-Target: .main",
+    b"X-Livewire: true",
+]
+"""Their answers are for whoever asked, where the origin says no Vary."""
+
+
+def answers_by_request(origin: Any, path: bytes = b"/", *more: bytes) -> None:
+    """An origin that answers with how it was asked, and says no Vary."""
+
+    @origin.on(path)
+    async def answer(request: Any) -> None:
+        await request.answer(describe(request.lines), b"Content-Type: text/html", FRESH, *more)
+
+
+def describe(lines: Any) -> bytes:
+    names = (b"accept", b"x-requested-with", b"sec-purpose", b"purpose", b"x-moz")
+    return b"|".join(value for name, value in lines if name.lower() in names) or b"page"
+
+
+def expected(lines: tuple[bytes, ...]) -> bytes:
+    return describe([tuple(line.split(b": ", 1)) for line in lines])
+
+
+@pytest.mark.parametrize("lines", [*APART, *DISGUISED], ids=lambda lines: lines[0].decode())
+async def test_another_way_of_asking_has_a_copy_of_its_own(
+    edge: Any, origin: Any, lines: tuple[bytes, ...]
+) -> None:
+    answers_by_request(origin)
+    ahead = b"page" if b"prefetch" in lines[0] else None
+    for _ in range(3):
+        assert (await edge.get(b"/", *lines)).body in (expected(lines), ahead)
+        assert (await edge.get(b"/")).body == b"page"
+    assert origin.counts[b"/"] == 2
+    assert edge.service.stats()["hits_native"] == 4
+
+
+async def test_no_way_of_asking_shapes_the_answer_to_another(edge: Any, origin: Any) -> None:
+    answers_by_request(origin)
+    for _ in range(2):
+        for lines in APART:
+            assert (await edge.get(b"/", *lines)).body == expected(lines)
+    assert (await edge.get(b"/")).body == b"page"
+    assert origin.counts[b"/"] == len(APART) + 1
+
+
+@pytest.mark.parametrize("rules", [None, KEYED], ids=["natively", "by Python"])
+async def test_a_prefetch_may_have_what_its_visitor_would_get(
+    start_edge: Any, origin: Any, rules: SiteConfig | None
+) -> None:
+    answers_by_request(origin)
+    ahead = (b"Sec-Purpose: prefetch", PAGE)
+    async with start_edge(origin.url, rules=rules) as edge:
+        await edge.get(b"/")
+        assert (await edge.get(b"/", *ahead)).body == b"page"
+        assert (await edge.get(b"/", *ahead, SCRIPT[1])).body == expected((*ahead, SCRIPT[1]))
+        assert origin.counts[b"/"] == 2
+
+
+async def test_browsers_and_tools_share_one_copy(edge: Any, origin: Any) -> None:
+    answers_by_request(origin)
+    assert {(await edge.get(b"/", *lines)).body for lines in ALIKE} == {b"page"}
+    assert origin.counts[b"/"] == 1
+
+
+async def test_an_app_cannot_put_its_part_of_a_page_into_the_cache(edge: Any, origin: Any) -> None:
+    @origin.on(b"/")
+    async def answer(request: Any) -> None:
+        is_part = request.get(b"x-requested-with") is not None
+        lines = (FRESH, b"Content-Location: /") if request.method == b"POST" else (FRESH,)
+        await request.answer(b"part" if is_part else b"page", *lines)
+
+    app = b"X-Requested-With: a.b"
+    assert (await edge.get(b"/", app)).body == b"page"
+    assert (await edge.ask(b"POST", b"/", app, body=b"x")).body == b"part"
+    assert (await edge.get(b"/")).body == b"page"
+
+
+async def test_a_site_that_knows_apps_by_name_still_can(start_edge: Any, origin: Any) -> None:
+    answers_by_request(origin)
+    key = KeyConfig(headers=("X-Requested-With",))
+    rules = SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), key=key)
+    async with start_edge(origin.url, rules=rules) as edge:
+        for app in (b"com.example.a", b"com.example.b") * 2:
+            assert (await edge.get(b"/", b"X-Requested-With: " + app)).body == app
+        assert origin.counts[b"/"] == 2
+
+
+async def test_feed_readers_share_one_copy(edge: Any, origin: Any) -> None:
+    answers_by_request(origin)
+    answers = {(await edge.get(b"/", line)).body for line in READERS}
+    assert len(answers) == origin.counts[b"/"] == 1
+    assert answers.pop().startswith(b"application/rss+xml,application/atom+xml,")
+    assert edge.service.stats()["hits_native"] == len(READERS) - 1
+    assert (await edge.get(b"/")).body == b"page"
+    only = (await edge.get(b"/", b"Accept: application/rss+xml")).body
+    assert only.startswith(b"application/rss+xml,")
+    assert b"*/*" not in only
+
+
+async def test_made_up_ways_of_asking_push_out_neither_the_page_nor_its_data(
+    edge: Any, origin: Any
+) -> None:
+    answers_by_request(origin)
+    await edge.get(b"/")
+    await edge.get(b"/", *SCRIPT)
+    for number in range(40):
+        await edge.get(b"/", b"Accept: application/x%d" % number)
+    asked = origin.counts[b"/"]
+    assert (await edge.get(b"/")).body == b"page"
+    assert (await edge.get(b"/", *SCRIPT)).body == expected(SCRIPT)
+    assert origin.counts[b"/"] == asked == 42
+
+
+@pytest.mark.parametrize("line", OF_FRAMEWORKS, ids=bytes.decode)
+async def test_a_part_of_a_page_is_not_taken_for_the_page(
+    edge: Any, origin: Any, line: bytes
+) -> None:
+    name = line.partition(b":")[0]
+
+    @origin.on(b"/")
+    async def answer(request: Any) -> None:
+        await request.answer(b"part" if request.get(name) else b"page", FRESH)
+
+    assert (await edge.get(b"/", line)).body == b"part"
+    assert (await edge.get(b"/")).body == b"page"
+    assert b"; hit" in (await edge.get(b"/")).cache_status
+
+
+async def test_whoever_changes_a_page_means_all_answers_of_its_url(edge: Any, origin: Any) -> None:
+    answers_by_request(origin)
+
+    async def ask_all() -> int:
+        for lines in (APART[-1], SCRIPT, ()):
+            await edge.get(b"/", *lines)
+        return int(origin.counts[b"/"])
+
+    assert await ask_all() == await ask_all() == 3
+    await edge.ask(b"POST", b"/", body=b"x")
+    assert await ask_all() == 3 + 1 + 3
+
+
+async def test_the_answer_to_a_scripts_post_is_not_taken_for_the_page(
+    edge: Any, origin: Any
+) -> None:
+    answers_by_request(origin, b"/", b"Content-Location: /")
+    await edge.ask(b"POST", b"/", *SCRIPT, body=b"x")
+    assert (await edge.get(b"/")).body == b"page"
+
+
+async def test_a_stale_answer_is_renewed_by_the_question_that_it_answers(
+    edge: Any, origin: Any, until: Any
+) -> None:
+    @origin.on(b"/")
+    async def answer(request: Any) -> None:
+        stale = b"Cache-Control: max-age=0, stale-while-revalidate=600"
+        await request.answer(describe(request.lines), stale)
+
+    await edge.get(b"/", *SCRIPT)
+    assert (await edge.get(b"/", *SCRIPT)).body == expected(SCRIPT)
+    await until(lambda: origin.counts[b"/"] == 2)
+    assert describe(origin.requests[-1].lines) == expected(SCRIPT)
+
+
+async def test_an_answer_is_renewed_ahead_by_the_question_that_it_answers(
+    start_edge: Any, origin: Any
+) -> None:
+    answers_by_request(origin)
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        await edge.get(b"/", *SCRIPT)
+        found = edge.service._shelf.acquire(b"http://site.test/#", None)
+        found.release()
+        meta = found.stored.meta
+        key = variant_key(found.stored.key, meta.nonce, meta.variants[0])
+        assert key is not None
+        await renew(edge, key)
+        assert origin.counts[b"/"] == 2
+        assert describe(origin.requests[-1].lines) == expected(SCRIPT)
+        assert (await edge.get(b"/", *SCRIPT)).body == expected(SCRIPT)
+
+
+async def test_nodes_give_each_other_the_answer_that_was_asked_for(
+    start_edge: Any, origin: Any
+) -> None:
+    answers_by_request(origin)
+    async with run_group(start_edge, origin.url, count=2) as group:
+        for node in group.ranked(b"/") * 2:
+            assert (await node.edge.get(b"/", *SCRIPT)).body == expected(SCRIPT)
+            assert (await node.edge.get(b"/")).body == b"page"
+        assert origin.counts[b"/"] == 2
+
+
+async def test_nodes_give_each_other_the_answer_to_a_prefetch(start_edge: Any, origin: Any) -> None:
+    answers_by_request(origin)
+    ahead = (b"Sec-Purpose: prefetch", PAGE)
+    async with run_group(start_edge, origin.url, count=2) as group:
+        key = b"http://site.test/#"
+        owner, other = sorted(
+            group.members.values(), key=lambda node: not node.sources.is_owner(key)
+        )
+        await owner.edge.get(b"/")  # which its own clients get for a prefetch
+        for _ in range(2):
+            assert (await other.edge.get(b"/", *ahead)).body == expected(ahead)
+        assert other.sources.stats.wrong == 0
+        assert origin.counts[b"/"] == 2
+
+
+async def test_a_site_whose_answers_are_all_alike_keeps_one(start_edge: Any, origin: Any) -> None:
+    answers_by_request(origin)
+    key = KeyConfig(ignored_headers=("accept", "Content-Type", "X-Requested-With", "Sec-*"))
+    rules = SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), key=key)
+    async with start_edge(origin.url, rules=rules) as edge:
+        assert {(await edge.get(b"/", *lines)).body for lines in [(), *APART]} == {b"page"}
+
+
+async def test_explain_names_the_way_of_asking(edge: Any, origin: Any) -> None:
+    answers_by_request(origin)
+    fields = [line.decode().split(": ", 1) for line in SCRIPT]
+    question = parse_question({"url": "http://site.test/", "headers": fields})
+    await edge.get(b"/")
+    assert edge.service.explainer.explain(question)["decision"]["cache_status"] == "MISS"
+    await edge.get(b"/", *SCRIPT)
+    told = edge.service.explainer.explain(question)
+    assert told["decision"]["cache_status"] == "HIT"
+    assert told["key"]["has_implicit_vary"]
+    assert {"name": "accept", "value": "application/json", "because": "implicit Vary"} in (
+        told["key"]["selected_by"]
+    )

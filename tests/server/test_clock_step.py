@@ -1,0 +1,69 @@
+"""A wall clock that somebody sets while the node runs: what is stored ages by the second all the same."""
+
+from __future__ import annotations
+
+import shutil
+import struct
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.nodes.node_process import request, running_origin, served
+
+DAY_S = 86_400
+
+
+@pytest.fixture
+def clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The file that sets the clocks of nodes that are started from here on."""
+    library = tmp_path / "clock.so"
+    source = Path(__file__).with_name("stepped_clock.c")
+    compiler = shutil.which("cc")
+    words = [compiler] if compiler else [sys.executable, "-m", "ziglang", "cc"]
+    subprocess.run([*words, "-shared", "-fPIC", "-o", str(library), str(source)], check=True)
+    control = tmp_path / "clock"
+    control.write_bytes(bytes(16))
+    monkeypatch.setenv("STEPPED_CLOCK", str(control))
+    monkeypatch.setenv("LD_PRELOAD", str(library))
+    return control
+
+
+def step(control: Path, *, wall_s: int, passed_s: int = 0) -> None:
+    with control.open("r+b", buffering=0) as file:
+        file.write(struct.pack("<qq", wall_s, passed_s))
+
+
+@pytest.mark.slow
+def test_ages_and_lifetimes_survive_a_wall_clock_that_steps(tmp_path: Path, clock: Path) -> None:
+    with running_origin() as origin:
+        words = ("--origin", origin.url, "--no-cluster")
+        with served(tmp_path, *words) as node:
+
+            def age(path: str) -> int:
+                status, fields, _ = request(node.edge, "GET", path, headers={"Host": "site.test"})
+                assert (status, "age" in fields) == (200, True), fields
+                return int(fields["age"])
+
+            assert age("/a") == 0
+            for wall_s in (DAY_S, -DAY_S, 40 * 365 * DAY_S, 0):
+                step(clock, wall_s=wall_s)
+                assert 0 <= age("/a") < 50
+                assert origin.request_count == 1
+            step(clock, wall_s=-DAY_S, passed_s=50)
+            assert 50 <= age("/a") < 60
+            assert origin.request_count == 1
+            # It has a minute, whatever the date is.
+            step(clock, wall_s=-DAY_S, passed_s=61)
+            assert age("/a") < 50
+            assert origin.request_count == 2
+            step(clock, wall_s=-61, passed_s=61)  # as the origin's
+            assert age("/b") < 50
+            step(clock, wall_s=DAY_S, passed_s=61)
+            age("/b")
+            node.process.terminate()
+            node.wait()
+        with served(tmp_path, *words) as node:
+            assert age("/b") < 50
+            assert origin.request_count == 3

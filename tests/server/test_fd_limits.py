@@ -1,0 +1,55 @@
+"""A node that may open few files, as in many containers, and clients that take what they can get."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import subprocess
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+
+from neuro.units import Address, parse_address
+from tests.nodes.node_process import clean_environment, running_origin, served
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+OPEN_FILES = 256
+
+
+def connect_idly(stack: contextlib.ExitStack, address: Address) -> None:
+    """As many clients as there are files, who say nothing."""
+    for _ in range(OPEN_FILES):
+        client = socket.socket()
+        stack.callback(client.close)
+        client.settimeout(5)
+        client.connect((address.host, address.port))
+
+
+@pytest.mark.slow
+def test_idle_clients_of_every_port_leave_files_for_all_others(tmp_path: Path) -> None:
+    with (
+        running_origin() as origin,
+        served(tmp_path, "--origin", origin.url, open_files=OPEN_FILES) as node,
+        contextlib.ExitStack() as stack,
+    ):
+        assert node.get("/fresh")[0] == 200
+        warning = node.find("open file limit too low, connection limits reduced")
+        assert warning is not None
+        assert (warning["open_files"], warning["connections_max"]) == (256, 128)
+        ready = node.find("ready")
+        assert ready is not None
+        store = parse_address(ready["client"])
+        for address in (node.edge, node.admin, store):
+            connect_idly(stack, address)
+            assert node.get("/fresh")[0] == 200
+            assert node.get(f"/new{address.port}")[0] == 200
+            assert node.get("/readyz", admin=True)[0] == 200
+        command = [sys.executable, "-m", "neuro.cli.main", "ctl", "put", "k", "v"]
+        command += ["--endpoints", str(store)]
+        result = subprocess.run(
+            command, capture_output=True, text=True, env=clean_environment(), check=False
+        )
+        assert result.returncode == 0, result.stderr

@@ -1,0 +1,138 @@
+"""A client of the site of `disk_site`, which compares every byte as it arrives.
+
+Owns: the ways to ask (HTTP/1.1 and HTTP/2, slowly, leaving, purges) and the judging. Never: when to
+ask, or whether a kill excuses a broken connection.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import random
+import time
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final
+
+from neuro.units import Address
+from tests.engine.engine_driver import HOST
+from tests.engine.protocols.http2_client import Http2Client
+from tests.nodes.node_process import DEADLINE_S, request
+from tests.soak.cache_node import PURGE_TOKEN
+from tests.soak.disk_site import FILM, KIB, KINDS, MIB, File, Site
+
+BROKEN: Final = (OSError, http.client.HTTPException, AssertionError)
+"""How a connection ends before its time; the client of HTTP/2 asserts."""
+_PIECE_BYTES: Final = 256 * KIB
+_RANGE_BYTES_MAX: Final = 3 * MIB
+_HTTP2_BYTES_MAX: Final = 2 * MIB  # that client copies a body with each frame
+_SLOW_PAUSE_S: Final = 0.1
+
+
+class Wrong(Exception):
+    """An answer that nothing excuses."""
+
+
+class Visitor:
+    def __init__(self, site: Site, edge: Address, seed: int) -> None:
+        self._site, self._edge = site, edge
+        self._chance = random.Random(seed)
+        self._connection = http.client.HTTPConnection(edge.host, edge.port, timeout=DEADLINE_S)
+        self.counts: Counter[str] = Counter()
+        self.unpurged: File | None = None
+        """It has changed, and no purge of it has been answered."""
+
+    def close(self) -> None:
+        """The next request opens a new connection."""
+        self._connection.close()
+
+    def visit(self) -> None:
+        """One request of any kind."""
+        chance = self._chance
+        (kind,) = chance.choices(KINDS, [kind.share_of_requests for kind in KINDS])
+        file, luck = self._site.choose(kind, chance), chance.random()
+        if self.unpurged or luck < 0.02:
+            self._purge(self.unpurged or file)
+            return
+        first, length = 0, file.length
+        if kind is FILM:
+            first = chance.randrange(file.length)
+            length = chance.randint(1, min(_RANGE_BYTES_MAX, file.length - first))
+        way = "slowly" if luck < 0.05 else "leaving" if luck < 0.1 else "HTTP/1.1"
+        way = "HTTP/2" if luck > 0.75 and length <= _HTTP2_BYTES_MAX else way
+        with file.lock:
+            if kind is FILM and file.is_changing:
+                return
+            file.reader_count += 1
+        try:
+            self.read(file, first, length, way)
+        finally:
+            with file.lock:
+                file.reader_count -= 1
+
+    def read(self, file: File, first: int, length: int, way: str = "HTTP/1.1") -> None:
+        """All of it has to be of one version, which was not purged when it was asked for."""
+        version_min, asked_count, at = file.version_min, file.asked_count, first
+        told = f"{file.path}, {length} bytes from {first}, {way}"
+        fields = {"range": f"bytes={first}-{first + length - 1}"} if file.kind is FILM else {}
+        ask = self._ask_http2 if way == "HTTP/2" else self._ask
+        leaves_at = first + self._chance.randrange(length) if way == "leaving" else None
+        places = None
+        try:
+            for piece in ask(file.path, fields):
+                places = file.places[version_min:] if places is None else places
+                places = [one for one in places if self._site.pool.startswith(piece, one + at)]
+                if not places or at + len(piece) > first + length:
+                    raise Wrong(self._explain(file, piece, at, version_min))
+                at += len(piece)
+                if leaves_at is not None and at > leaves_at:
+                    self.close()
+                    break
+                if way == "slowly":
+                    time.sleep(_SLOW_PAUSE_S)
+            else:
+                assert at == first + length, f"it ended after {at - first} bytes"
+        except (Wrong, *BROKEN) as error:
+            error.add_note(told)
+            raise
+        is_hit = file.asked_count == asked_count
+        self.counts.update({"requests": 1, "bytes": at - first, "hits": int(is_hit), way: 1})
+
+    def _explain(self, file: File, piece: bytes, at: int, version_min: int) -> str:
+        found = [self._site.pool.find(end) for end in (piece[:32], piece[-32:])]
+        return (
+            f"wrong bytes among {len(piece)} from {at}: their ends lie at {found} of the pool; "
+            f"versions begin at {file.places}, and {version_min} of them are purged"
+        )
+
+    def _ask(self, path: str, fields: dict[str, str]) -> Iterator[bytes]:
+        self._connection.request("GET", path, headers={"Host": HOST, **fields})
+        with self._connection.getresponse() as answer:
+            if answer.status != (206 if fields else 200):
+                raise Wrong(f"status {answer.status}: {answer.getheaders()}")
+            while piece := answer.read(_PIECE_BYTES):
+                yield piece
+
+    def _ask_http2(self, path: str, fields: dict[str, str]) -> Iterator[bytes]:
+        with contextlib.closing(Http2Client(self._edge.port)) as client:
+            answer = client.fetch(path, *fields.items())
+        if answer.status != (206 if fields else 200) or answer.reset is not None:
+            raise Wrong(f"status {answer.status}, reset {answer.reset}: {answer.heads}")
+        yield answer.body
+
+    def _purge(self, file: File) -> None:
+        """A film changes only while nobody reads it: a node rightly cuts what would mix versions."""
+        if self.unpurged is None:
+            with file.lock:
+                if file.is_changing or (file.kind is FILM and file.reader_count):
+                    return
+                file.is_changing = True
+            self._site.change(file)
+            self.unpurged = file
+        fields = {"Host": HOST, "Authorization": f"Bearer {PURGE_TOKEN}"}
+        status, _, body = request(self._edge, "PURGE", file.path, headers=fields)
+        if status != 200:
+            raise Wrong(f"the purge of {file.path} is answered with {status}: {body!r}")
+        file.version_min = len(file.places) - 1
+        self.unpurged, file.is_changing = None, False
+        self.counts["purges"] += 1

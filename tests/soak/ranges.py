@@ -1,0 +1,382 @@
+"""`python -m tests.soak.ranges`: large and small files asked for in parts, in every order.
+
+Each visit is a file of its own behind one server, behind two that one address hides, or behind two
+origins, which may call the same bytes by other tags. It is asked for as a whole, in ranges of every
+form, by several clients at once, by some who leave; in between it is purged or deployed anew. Each
+answer must be the bytes that were asked for, of one version of the file. The same number is the same
+visit again.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import logging
+import random
+import sys
+import time
+import zlib
+from collections import deque
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+import uvloop
+
+from neuro.config.sites.rules import CompressionConfig
+from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.engine.settings import EdgeLimits, OriginMember, OriginSettings, OriginsSettings
+from neuro.http.content.ranges import Unsatisfiable, parse_ranges
+from tests.nodes.edge import CALM, Edge, Origin, run_edge
+from tests.soak.range_files import OBJECT_BYTES_MAX, SLICE_BYTES, Copy, File, pack
+
+if TYPE_CHECKING:
+    from tests.nodes.edge import Reply
+
+VISIT_S_MAX: Final = 60.0
+TOLD_MAX: Final = 20
+"""Last words of the nodes, for people who read of a failure."""
+FILES_MAX: Final = 1_000
+"""That stay behind the node when their visit is over: it may still renew what it has."""
+BROKEN: Final = "it broke off"
+
+
+@dataclass(frozen=True)
+class Setup:
+    """A kind of node, and what is behind it."""
+
+    name: str
+    server_count: int = 1
+    origin_count: int = 1  # fewer than servers: one address stands for all of them, in turn
+    compresses: bool = False
+    has_room: bool = True
+    has_slices: bool = True
+
+
+SETUPS: Final = (
+    Setup("one server"),
+    Setup("two servers behind one address", server_count=2),
+    Setup("two origins", server_count=2, origin_count=2),
+    Setup("a node that compresses", compresses=True),
+    Setup("a node without room", server_count=2, has_room=False),
+    Setup("a node without slices", server_count=2, has_slices=False),
+)
+
+
+class World:
+    """A running one."""
+
+    def __init__(self, setup: Setup, edge: Edge, origins: list[Origin]) -> None:
+        self.setup = setup
+        self.edge = edge
+        self._origins = origins
+
+    def place(self, number: int) -> File:
+        """Puts the file of this number behind the node."""
+        file = File.draw(number, self.setup.server_count)
+
+        def serve(origin: int) -> Any:
+            async def answer(request: Any) -> None:
+                turn = file.answer_count % self.setup.server_count
+                await file.answer(request, origin if len(self._origins) > 1 else turn)
+
+            return answer
+
+        for index, origin in enumerate(self._origins):
+            origin.requests.clear()  # in a long run there are too many to keep
+            origin.counts.clear()
+            origin.paths[file.path] = serve(index)
+            if len(origin.paths) > FILES_MAX:
+                del origin.paths[next(iter(origin.paths))]
+        return file
+
+
+@contextlib.asynccontextmanager
+async def build(setup: Setup) -> AsyncIterator[World]:
+    """A node of this kind, and its origins."""
+    async with contextlib.AsyncExitStack() as stack:
+        origins = [Origin() for _ in range(setup.origin_count)]
+        for origin in origins:
+            await origin.start()
+            stack.push_async_callback(origin.stop)
+        members = [OriginMember(OriginSettings(origin.url, timeouts=CALM)) for origin in origins]
+        options: dict[str, Any] = {"origins": OriginsSettings(tuple(members))}
+        if setup.compresses:
+            options["rules"] = SiteConfig(
+                hosts=("*",),
+                origins=(OriginEntry(origins[0].url),),
+                compression=CompressionConfig(encodings=("gzip",)),
+            )
+        if not setup.has_room:
+            options |= {"arena_bytes": 8 << 20, "limits": EdgeLimits(fills_max=2)}
+        edge = await stack.enter_async_context(
+            run_edge(
+                origins[0].url,
+                slice_bytes=SLICE_BYTES if setup.has_slices else 0,
+                object_bytes_max=OBJECT_BYTES_MAX,
+                **options,
+            )
+        )
+        yield World(setup, edge, origins)
+
+
+# ------------------------------------------------------------------------------- one visit
+
+
+def draw_ask(file: File, chance: random.Random) -> Ask:
+    """A request that some client makes."""
+    version = chance.choice(file.versions)
+    total = file.lengths[version]
+    first, last = sorted((chance.randrange(total + 2), chance.randrange(total + 2)))
+    few = chance.choice((1, 700, SLICE_BYTES, 3 * SLICE_BYTES))
+    ranges = {
+        "all by range": b"0-",
+        "first bytes": b"0-%d" % (few - 1),
+        "last bytes": b"-%d" % few,
+        "from a place on": b"%d-" % first,
+        "a part": b"%d-%d" % (first, last),
+        "several parts": b"0-9,%d-%d,-10" % (first, last),
+        "outside": b"%d-" % (2 * max(file.lengths)),
+    }
+    kind = chance.choice((*ranges, *["all"] * 4, "head", "head of a range", "what it holds"))
+    lines = [b"Accept-Encoding: gzip"] if chance.random() < 0.3 else []
+    tag = file.etag(Copy(version, 0), is_packed=bool(lines and file.coding))
+    if kind in ranges:
+        lines.append(b"Range: bytes=" + ranges[kind])
+        if chance.random() < 0.2:
+            lines.append(b"If-Range: " + chance.choice((tag or b'"0"', b'"old"')))
+    elif kind == "head of a range":
+        lines.append(b"Range: bytes=0-9")
+    elif kind == "what it holds" and tag is not None:
+        lines.append(b"If-None-Match: " + tag)
+    if kind.startswith("head"):
+        return Ask(kind, tuple(lines), b"HEAD")
+    reads = chance.randrange(1, 2 * SLICE_BYTES) if chance.random() < 0.1 else None
+    return Ask(kind, tuple(lines), reads=reads)
+
+
+async def visit(world: World, number: int, told: list[str]) -> None:
+    """Everything that happens to one file; `told` is the story so far.
+
+    Raises:
+        AssertionError: an answer was not what it must be.
+    """
+    chance = random.Random(number + 1)
+    file = world.place(number)
+    servers = range(world.setup.server_count)
+    told.append(f"{world.setup.name}: {file}")
+    for _ in range(chance.randrange(2, 9)):
+        event = chance.random()
+        if event < 0.08:
+            told.append("purged")
+            await world.edge.ask(b"POST", file.path)
+            file.forget()
+        elif event < 0.16:
+            for server in (chance.choice(servers),) if chance.random() < 0.5 else servers:
+                file.deploy(server)
+            told.append(f"deployed: {file.versions}")
+        else:
+            count = chance.randrange(2, 6) if event < 0.35 else 1
+            asks = [draw_ask(file, chance) for _ in range(count)]
+            told.append(" and at once ".join(map(str, asks)))
+            await asyncio.gather(*(ask_and_judge(world, file, ask) for ask in asks))
+
+
+async def ask_and_judge(world: World, file: File, ask: Ask) -> None:
+    """One request, and what is wrong with its answer."""
+    client = await world.edge.connect()
+    try:
+        client.send(ask.method, file.path, ask.lines)
+        if ask.reads is not None:
+            await client.reader.read(ask.reads)
+            return
+        reply = await client.read(ask.method)
+    except (asyncio.IncompleteReadError, ConnectionError) as error:
+        raise AssertionError(f"{ask}: no answer, {error!r}") from None
+    finally:
+        client.close()
+    fault = find_fault(file, ask, reply, is_packed_here=world.setup.compresses)
+    if fault == BROKEN and not world.setup.has_room:
+        # Without room for what several read at once only one of them gets the rest of an answer;
+        # who has begun with a version that no server has any more cannot get it elsewhere.
+        is_gone = not any(is_named(file, copy, reply) for copy in file.copies())
+        fault = None if is_gone or file.validator == "fickle" else fault
+    assert fault is None, f"{ask}: {fault}: {reply.status}, {len(reply.body)}, {reply.lines}"
+
+
+# ------------------------------------------------------------------------------- many visits
+
+
+def parse(words: list[str] | None = None) -> argparse.Namespace:
+    """The options."""
+    parser = argparse.ArgumentParser(prog="python -m tests.soak.ranges", description=__doc__)
+    parser.add_argument("--minutes", type=float, default=10.0, help="how long (default: 10)")
+    parser.add_argument("--seed", type=int, default=0, help="number of the first visit (0: any)")
+    parser.add_argument("--count", type=int, help="of visits, if they end before the time is up")
+    return parser.parse_args(words)
+
+
+class LastWords(logging.Handler):
+    """What the nodes have logged of late."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.lines: deque[str] = deque(maxlen=TOLD_MAX)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.lines.append(f"node: {record.getMessage()} {getattr(record, 'reason', '')}".rstrip())
+
+
+async def soak(options: argparse.Namespace) -> int:
+    """1 when an answer was wrong."""
+    first = options.seed or random.SystemRandom().randrange(1, 1 << 31)
+    ends_s = time.monotonic() + 60 * options.minutes
+    number = first
+    words, log = LastWords(), logging.getLogger("neuro.edge")
+    log.addHandler(words)
+    log.setLevel(logging.INFO)
+    async with contextlib.AsyncExitStack() as stack:
+        worlds = [await stack.enter_async_context(build(setup)) for setup in SETUPS]
+        while number - first != options.count and time.monotonic() < ends_s:
+            told: list[str] = []
+            try:
+                async with asyncio.timeout(VISIT_S_MAX):
+                    await visit(worlds[number % len(worlds)], number, told)
+            except (AssertionError, TimeoutError) as error:
+                print("\n".join((*told, *words.lines, f"FAILED: {error!r}")))
+                print(f"the same again: python -m tests.soak.ranges --seed {number} --count 1")
+                return 1
+            number += 1
+    print(f"PASSED: {number - first} files, every answer right to the byte")
+    return 0
+
+
+def main(words: list[str] | None = None) -> int:
+    """Runs; exit code 1 when an answer was wrong."""
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        return runner.run(soak(parse(words)))
+
+
+# -- What is right: whether an answer is what was asked for, of one version of a file, byte by byte.
+# They say what RFC 9110 allows, and more: no answer may break off, and who asks for a part of what
+# has a length gets that part and not all.
+
+
+@dataclass(frozen=True)
+class Ask:
+    """One request; `kind` is for people."""
+
+    kind: str
+    lines: tuple[bytes, ...] = ()
+    method: bytes = b"GET"
+    reads: int | None = None  # leaves after so many bytes of the body
+
+    def get(self, name: bytes) -> bytes | None:
+        """A field's value."""
+        found = (line.partition(b": ") for line in self.lines)
+        return next((value for key, _, value in found if key.lower() == name), None)
+
+
+def find_fault(file: File, ask: Ask, reply: Reply, *, is_packed_here: bool) -> str | None:
+    """What is wrong with an answer; None: nothing.
+
+    Args:
+        is_packed_here: the node may compress what the servers send plain.
+    """
+    if not reply.is_whole:
+        return None if has_outgrown(reply) else BROKEN
+    if reply.status not in (200, 206, 304, 416):
+        return "an error"
+    if reply.status == 304:
+        is_right = name_of(ask.get(b"if-none-match")) == name_of(reply.get(b"etag")) != b""
+        return None if is_right else "not modified, for somebody who has another"
+    is_packed = reply.get(b"content-encoding") is not None
+    if is_packed and ask.get(b"accept-encoding") is None:
+        return "compressed for somebody who cannot read it"
+    copies = [copy for copy in file.served if is_named(file, copy, reply)]
+    if is_packed and is_packed_here and not file.coding:
+        return find_packed_fault(file, copies, ask, reply)
+    fault: str | None = "a version that nobody has"
+    for copy in copies:
+        body = file.content(copy)
+        fault = find_body_fault(file, ask, reply, pack(body) if is_packed else body)
+        if fault is None:
+            return None
+    return fault
+
+
+def has_outgrown(reply: Reply) -> bool:
+    """Whether this is who joined a body without a length, which then was too large for the slab.
+
+    Source: docs/development/internals/caching.md.
+    """
+    is_joined = b"fwd-status" not in reply.cache_status
+    is_chunked = reply.get(b"transfer-encoding") is not None
+    return is_chunked and is_joined and len(reply.body) >= OBJECT_BYTES_MAX
+
+
+def is_named(file: File, copy: Copy, reply: Reply) -> bool:
+    """Whether the validators of an answer are those of a copy."""
+    if reply.status == 416:
+        return True
+    is_packed = reply.get(b"content-encoding") is not None and bool(file.coding)
+    is_same = name_of(reply.get(b"etag")) == name_of(file.etag(copy, is_packed=is_packed))
+    return is_same and reply.get(b"last-modified") == file.modified(copy)
+
+
+def name_of(etag: bytes | None) -> bytes:
+    """What a tag says of the version: not that it is weak, nor what a fickle server adds."""
+    return (etag or b"").removeprefix(b"W/").partition(b".")[0].removesuffix(b'"')
+
+
+def find_packed_fault(file: File, copies: list[Copy], ask: Ask, reply: Reply) -> str | None:
+    """Of what the node has compressed nobody knows a part, but the whole can be read."""
+    if ask.method == b"HEAD":
+        return None
+    if reply.status == 206:
+        return None if ask.get(b"range") else "a part for the whole"
+    if reply.status == 200 and zlib.decompress(reply.body, 31) not in map(file.content, copies):
+        return "wrong bytes"
+    return None
+
+
+def find_body_fault(file: File, ask: Ask, reply: Reply, right: bytes) -> str | None:
+    """Whether an answer is what was asked for of these bytes."""
+    total = len(right)
+    if ask.method == b"HEAD":
+        told = reply.get(b"content-length")
+        is_unknown = told is None and reply.get(b"content-encoding") is not None
+        is_right = reply.status == 200 and (told == b"%d" % total or is_unknown)
+        return None if is_right else "not the head of the whole"
+    value = ask.get(b"range")
+    spans = None if value is None else parse_ranges(value, total)
+    if reply.status == 200:
+        if reply.body != right:
+            return "wrong bytes"
+        return None if spans is None or may_be_whole(file, ask, reply) else "all for a part"
+    if spans is None:
+        return "a part for the whole"
+    if reply.status == 416:
+        return None if isinstance(spans, Unsatisfiable) else "not satisfiable"
+    if isinstance(spans, Unsatisfiable):
+        return "a part of nothing"
+    if len(spans) > 1:
+        is_there = all(right[span.offset : span.end] in reply.body for span in spans)
+        return None if is_there else "wrong parts"
+    if reply.get(b"content-range") != spans[0].content_range(total):
+        return "another part"
+    return None if reply.body == right[spans[0].offset : spans[0].end] else "wrong bytes"
+
+
+def may_be_whole(file: File, ask: Ask, reply: Reply) -> bool:
+    """Whether somebody who asked for a part may get all: where a server did not do better, or the
+    client's condition does not hold."""
+    is_plain = reply.get(b"content-encoding") is None
+    is_one = b"," not in (ask.get(b"range") or b"")
+    return not (all(file.answers_ranges) and is_plain and is_one and not ask.get(b"if-range"))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,300 @@
+"""By a budget of outdated answers a client gets an expired copy at once, and never beyond it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import time
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from neuro.cache.purge_rule import Kind, Purge, Selector
+from neuro.cli.ctl.policy import describe
+from neuro.config.sites.rules import StaleRule, TtlRule
+from neuro.engine.settings import AheadTerms, PredictionSettings
+from neuro.http.dates import format_date
+from neuro.tuning.core.controller import Policy, Said
+from tests.explain.test_explain import explain
+from tests.nodes.edge import Edge, Origin, OriginRequest, run_edge
+from tests.nodes.peer_cluster import run_group
+from tests.rules.test_site_rules import site
+from tests.waiting import DEADLINE_S, wait_for
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+LENT = b"detail=stale-by-budget"
+ONE_IN = 10
+UNCOUNTED_MAX = 20
+"""The first answer may come from another node, and stands for some others where many are."""
+RENEWALS = 40
+"""Without a change: then the risk of one answer is small enough for any budget here."""
+
+
+class Page:
+    """Expired when it arrives; its origin answers when `gate` is open."""
+
+    def __init__(
+        self,
+        origin: Origin,
+        path: bytes,
+        control: bytes = b"max-age=10",
+        *,
+        has_tag: bool = True,
+        media_type: bytes = b"text/html",
+        is_old: bool = True,
+    ) -> None:
+        self.text = b"first"
+        self.status = b"200 OK"
+        self.gate = asyncio.Event()
+        self.gate.set()
+        self._has_tag = has_tag
+        self._lines = [b"Cache-Control: %b, stale-if-error=999" % control]
+        self._lines += [b"Age: 100"] * is_old
+        self._lines.append(b"Content-Type: " + media_type)
+        origin.on(path)(self._answer)
+
+    async def _answer(self, request: OriginRequest) -> None:
+        await self.gate.wait()
+        tag = b'"%b"' % self.text
+        date = b"Date: " + format_date(int(time.time()))
+        lines = [date, *self._lines, *([b"ETag: " + tag] if self._has_tag else [])]
+        if request.get(b"if-none-match") == tag and self.status == b"200 OK":
+            await request.answer(b"", *lines, status=b"304 Not Modified")
+        else:
+            await request.answer(self.text, *lines, status=self.status)
+
+
+def count(edge: Edge, account: str = "active") -> dict[str, int]:
+    found: dict[str, int] = edge.service.lending.describe()[account]
+    return found
+
+
+async def settle(edge: Edge) -> None:
+    await wait_for(lambda: not edge.service.stats()["background_tasks"])
+
+
+async def is_lent(edge: Edge, path: bytes, *lines: bytes) -> bool:
+    reply = await edge.get(path, *lines)
+    await settle(edge)
+    return LENT in reply.cache_status
+
+
+async def fill_purse(edge: Edge, origin: Origin, requests: int, account: str = "active") -> None:
+    origin.gives(b"/fresh", b"fresh", b"Cache-Control: max-age=999")
+    client = await edge.connect()
+    for _ in range(requests + UNCOUNTED_MAX):
+        client.send(b"GET", b"/fresh")
+        await client.read()
+    client.close()
+    await wait_for(lambda: count(edge, account)["requests"] >= requests)
+
+
+@contextlib.asynccontextmanager
+async def trusting(origin: Origin, **options: Any) -> AsyncIterator[Edge]:
+    """An edge with a full purse, whose site has never changed."""
+    Page(origin, b"/steady")
+    async with run_edge(origin.url, **{"outdated_one_in": ONE_IN, **options}) as edge:
+        await fill_purse(edge, origin, 10 * ONE_IN)
+        for _ in range(RENEWALS):
+            await is_lent(edge, b"/steady")
+        assert await is_lent(edge, b"/steady")
+        yield edge
+
+
+@pytest.mark.parametrize("has_tag", [True, False])
+async def test_nobody_waits_and_the_renewal_says_who_got_an_outdated_answer(
+    origin: Origin, has_tag: bool
+) -> None:
+    page = Page(origin, b"/a", has_tag=has_tag)
+    async with trusting(origin) as edge:
+        await edge.get(b"/a")
+        before = count(edge)
+        assert explain(edge, b"/a")["decision"]["reason"] == "stale-by-budget"
+        assert await is_lent(edge, b"/a")
+        assert count(edge)["confirmed"] == before["confirmed"] + 1
+        assert count(edge)["requests"] >= 10 * ONE_IN + count(edge)["served_stale"] - 1
+        page.text = b"other"
+        page.gate.clear()
+        replies = [await edge.get(b"/a") for _ in range(3)]
+        assert [reply.body for reply in replies] == [b"first"] * 3
+        assert all(int(reply.get(b"age") or 0) >= 100 for reply in replies)
+        assert b"; ttl=-" in replies[0].cache_status
+        page.gate.set()
+        await wait_for(lambda: count(edge)["outdated"] == 3)
+        assert origin.counts[b"/a"] == 3
+        assert (await edge.get(b"/a")).body == b"other"
+
+
+async def test_a_crowd_gets_no_more_than_the_purse_holds(origin: Origin) -> None:
+    page = Page(origin, b"/a")
+    async with trusting(origin) as edge:
+        await edge.get(b"/a")
+        page.text = b"other"
+        page.gate.clear()
+        spared = count(edge)["served_stale"]
+        crowd = [asyncio.create_task(edge.get(b"/a")) for _ in range(60)]
+        await wait_for(
+            lambda: count(edge)["served_stale"] - spared + edge.begun_count >= len(crowd)
+        )
+        await wait_for(lambda: explain(edge, b"/a")["fetch"]["waiting"])
+        page.gate.set()
+        old = [reply.body for reply in await asyncio.gather(*crowd)].count(b"first")
+        await settle(edge)
+        assert 0 < old == count(edge)["outdated"] <= count(edge)["requests"] / ONE_IN
+
+
+async def test_what_the_origin_or_the_client_forbids_is_never_lent(origin: Origin) -> None:
+    forced = TtlRule(path=("/forced*",), ttl_ms=10_000, mode="force")
+    ttl = (forced, TtlRule(path=("/graced",), ttl_ms=10_000, stale_if_error_ms=10_000))
+    stale = (StaleRule(path=("/cart/*",), outdated_max=0),)
+    kept_out = {
+        b"/must": b"max-age=10, must-revalidate",
+        b"/proxy": b"max-age=10, proxy-revalidate",
+        b"/no-cache": b"max-age=10, no-cache",
+        b"/shared": b"s-maxage=10",
+        b"/no-time": b"max-age=0",
+        b"/forced-private": b"private",
+        b"/forced-no-cache": b"no-cache",
+        b"/cart/1": b"max-age=10",
+        b"/x/..%2fcart/1": b"max-age=10",
+        b"/CART/1": b"max-age=10",
+    }
+    async with trusting(origin, rules=site(ttl=ttl, stale=stale)) as edge:
+        for path, control in {**kept_out, b"/graced": b"s-maxage=10"}.items():
+            Page(origin, path, control)
+            await edge.get(path)
+            assert await is_lent(edge, path) == (path not in kept_out), path
+        for line in (b"Cookie: session=1", b"Cache-Control: max-age=0", b"Pragma: no-cache"):
+            assert not await is_lent(edge, b"/steady", line), line
+        Page(origin, b"/public", b"public, max-age=10")
+        await edge.get(b"/public")
+        assert not await is_lent(edge, b"/public", b"Authorization: Basic YTpi")
+        assert await is_lent(edge, b"/steady", b"Cookie: _ga=1")
+
+
+async def test_a_rule_gives_a_budget_to_its_paths_alone(origin: Origin) -> None:
+    rules = site(stale=(StaleRule(path=("/steady", "/fresh"), outdated_max=ONE_IN),))
+    Page(origin, b"/other")
+    async with trusting(origin, rules=rules, outdated_one_in=0) as edge:
+        assert [await is_lent(edge, b"/other") for _ in range(3)] == [False] * 3
+
+
+@pytest.mark.parametrize("status", [b"404 Not Found", b"503 Service Unavailable"])
+async def test_after_a_renewal_that_came_to_nothing_the_next_client_asks(
+    origin: Origin, status: bytes
+) -> None:
+    page = Page(origin, b"/a")
+    async with trusting(origin) as edge:
+        await edge.get(b"/a")
+        page.status = status
+        confirmed = count(edge)["confirmed"]
+        assert [await is_lent(edge, b"/a") for _ in range(2)] == [True, False]
+        assert count(edge)["confirmed"] == confirmed
+        assert count(edge)["outdated"] == status.startswith(b"404")
+
+
+async def test_what_the_node_has_found_gone_by_itself_is_not_lent(origin: Origin) -> None:
+    page = Page(origin, b"/a")
+    async with trusting(origin) as edge:
+        for _ in range(RENEWALS):
+            await is_lent(edge, b"/a")
+        page.status = b"410 Gone"
+        assert edge.service.make_own_fetcher(()).fetch(b"http://site.test/a", lambda *_: None)
+        await settle(edge)
+        for _ in range(RENEWALS):
+            await is_lent(edge, b"/steady")
+        assert (await edge.get(b"/a")).status == 410
+
+
+def test_a_rule_without_paths_is_refused() -> None:
+    assert [key for key, _ in StaleRule(path=(), outdated_max=ONE_IN).find_faults()] == ["path"]
+
+
+@pytest.mark.parametrize("how", ["post", "purge"])
+async def test_an_edit_ends_trust_in_other_pages_until_some_are_confirmed(
+    origin: Origin, how: str
+) -> None:
+    Page(origin, b"/image", media_type=b"image/png")
+    origin.gives(b"/comment", b"thanks")
+    async with trusting(origin) as edge:
+        await edge.get(b"/image")
+        if how == "post":
+            await edge.ask(b"POST", b"/comment", body=b"hello")
+        else:
+            selector = Selector(Kind.URL, b"http://site.test/edited")
+            edge.service._shelf.note_purge(Purge(0, 0, False, "", (selector,)))
+        assert await is_lent(edge, b"/image")
+        assert [await is_lent(edge, b"/steady") for _ in range(4)] == [False] * 3 + [True]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("has_tag", "check_every"), [(True, 1), (False, 1), (False, 0)])
+async def test_without_a_budget_all_wait_and_the_operator_is_told_what_one_would_bring(
+    origin: Origin, has_tag: bool, check_every: int
+) -> None:
+    Page(origin, b"/a", b"max-age=1", has_tag=has_tag, is_old=False)
+    prediction = PredictionSettings(AheadTerms(refresh_threshold=math.inf), foresees=False)
+    async with run_edge(origin.url, prediction=prediction, check_every=check_every) as edge:
+        await fill_purse(edge, origin, 3_000, "projected")
+        async with asyncio.timeout(DEADLINE_S):
+            while count(edge, "projected")["served_stale"] < 50:
+                await wait_for(lambda: explain(edge, b"/a?99")["decision"]["reason"] != "fresh")
+                for number in range(100):
+                    assert LENT not in (await edge.get(b"/a?%d" % number)).cache_status
+        assert count(edge, "projected")["outdated"] == count(edge)["served_stale"] == 0
+        assert (edge.count("fetched_alone") > 150) == bool(check_every), "who has asked"
+        state = Policy(Said(), 0).describe() | {"stale": edge.service.lending.describe()}
+    text = "\n".join(describe(state))
+    assert "site default: with a budget of 1/1000, " in text
+    assert '\n    [policy]\n    outdated_max = "1/1000"\n' in text
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("patient_peers")
+@pytest.mark.usefixtures("patient_peers")
+async def test_in_a_group_what_another_node_renews_is_confirmed_too(origin: Origin) -> None:
+    Page(origin, b"/a", b"max-age=2", is_old=False)
+    async with run_group(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
+        edge = group[1].edge
+        await fill_purse(edge, origin, 10 * ONE_IN)
+        async with asyncio.timeout(DEADLINE_S):
+            while count(edge)["served_stale"] < 30:
+                await wait_for(lambda: explain(edge, b"/a?29")["decision"]["reason"] != "fresh")
+                for number in 2 * [*range(30)]:
+                    await is_lent(edge, b"/a?%d" % number)
+        assert count(edge)["confirmed"] == count(edge)["served_stale"]
+        assert count(group[2].edge)["served_stale"] == 0, "a node that asks gets nothing stale"
+
+
+@pytest.mark.usefixtures("patient_peers")
+async def test_what_another_node_has_given_stale_is_not_lent(origin: Origin) -> None:
+    """It may have been purged softly, of which a copy has no mark."""
+    Page(origin, b"/steady")
+    page = Page(origin, b"/a", b"max-age=10, stale-while-revalidate=999")
+    async with run_group(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
+        owner, edge = group[1].edge, group[2].edge
+        steady, path = find_own(edge, b"/steady"), find_own(owner, b"/a")
+        await fill_purse(edge, origin, 10 * ONE_IN)
+        for _ in range(RENEWALS):
+            await is_lent(edge, steady)
+        assert await is_lent(edge, steady)
+        await owner.get(path)
+        page.gate.clear()
+        for _ in range(RENEWALS):
+            await is_lent(edge, path)
+        copy = edge.service._shelf.acquire(b"http://site.test" + path, None)
+        assert copy is not None
+        copy.end_grace()
+        copy.release()
+        was_lent = await is_lent(edge, path)
+        page.gate.set()
+        assert not was_lent
+
+
+def find_own(edge: Edge, path: bytes) -> bytes:
+    peers, targets = edge.service.peers, (path + b"?%d" % number for number in range(99))
+    assert peers is not None
+    return next(each for each in targets if peers.sources.is_owner(b"http://site.test" + each))

@@ -1,0 +1,140 @@
+"""Certificates from Let's Encrypt's own test server, for real nodes."""
+
+from __future__ import annotations
+
+import base64
+import signal
+import socket
+import ssl
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+
+from neuro.units import Address
+from tests.certificate_files import write
+from tests.nodes.node_process import DEADLINE_S, ServedNode, served, wait_until
+from tests.nodes.pebble import PROGRAMS, Pebble, running_pebble
+from tests.ports import reserve_port, reserve_ports
+from tests.tls.test_node import get
+
+pytestmark = pytest.mark.needs(*PROGRAMS)
+ASKED = "certificate requested"
+
+
+def write_config(directory: Path, pebble: Pebble, source: str, *names: str, more: str = "") -> Path:
+    text = f"""
+[https]
+certificates = "{source}"
+names = {list(names)}
+email = "me@example.org"
+acme_directory = "{pebble.directory_url}"
+acme_ca_file = "{pebble.ca_file}"
+{more}
+"""
+    return write(directory / "neurocache.toml", text.encode())
+
+
+def wait_for_certificate(node: ServedNode, name: str, root: Path) -> None:
+    """Returns when clients that trust the server's root get one for the name."""
+
+    def has_it() -> bool:
+        certificates = node.get_json("/api/v1/status")[1]["https"]["certificates"]
+        return any(each["names"] == [name] for each in certificates)
+
+    wait_until(has_it, f"a certificate for {name}")
+    assert get(node.edge, name, root, "/")[0] == 421  # no site: only the handshake matters
+
+
+def read_asked(node: ServedNode) -> list[tuple[str, str]]:
+    lines = [line for line in node.log() if line["event"] == ASKED]
+    return [(line["host"], line["method"]) for line in lines]
+
+
+def resumes(first: Address, second: Address, name: str, root: Path) -> bool:
+    """Whether the second node takes a client's session with the first one up again."""
+    context = ssl.create_default_context(cafile=str(root))
+    # Its tickets come with the handshake, those of 1.3 some time after it.
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    session, is_reused = None, None
+    for edge in (first, second):
+        with (
+            socket.create_connection(edge, DEADLINE_S) as plain,
+            context.wrap_socket(plain, server_hostname=name, session=session) as tls,
+        ):
+            session, is_reused = tls.session, tls.session_reused
+    return bool(is_reused)
+
+
+def test_a_name_is_proven_by_http_or_by_tls_and_its_certificate_kept(tmp_path: Path) -> None:
+    port, nobody = reserve_ports(2)
+    words = ["--edge", f"127.0.0.1:{port}", "--config", "neurocache.toml"]
+    # This authority wants to know its customers.
+    key = base64.urlsafe_b64encode(b"a secret of 32 bytes, or of more").rstrip(b"=")
+    write(tmp_path / "account.eab", b"customer-7 " + key + b"\n")
+    with running_pebble(
+        tmp_path / "pebble",
+        http_port=nobody,
+        tls_port=port,
+        account_keys={"customer-7": key.decode()},
+    ) as pebble:
+        root = write(tmp_path / "root.pem", pebble.read_root())
+        binding = f'acme_eab_file = "{tmp_path}/account.eab"'
+        write_config(tmp_path, pebble, "acme", "a.example.org", more=binding)
+        with served(tmp_path, *words) as node:
+            wait_for_certificate(node, "a.example.org", root)
+            assert read_asked(node) == [
+                ("a.example.org", "http-01"),
+                ("a.example.org", "tls-alpn-01"),
+            ]
+        # After a restart nobody is asked again.
+        with served(tmp_path, *words) as node:
+            wait_for_certificate(node, "a.example.org", root)
+            assert not read_asked(node)
+    (file,) = (tmp_path / "data" / "https" / "vault" / "certificate").rglob("a.example.org")
+    assert file.stat().st_mode & 0o777 == 0o600
+    assert len(x509.load_pem_x509_certificates(file.read_bytes())) == 2
+
+
+@pytest.mark.slow
+def test_an_authority_of_ones_own_is_asked_for_a_private_name(tmp_path: Path) -> None:
+    port = reserve_port()
+    with running_pebble(tmp_path / "pebble", http_port=port, tls_port=port) as pebble:
+        root = write(tmp_path / "root.pem", pebble.read_root())
+        write_config(tmp_path, pebble, "acme", "app.internal")
+        with served(tmp_path, "--edge", f"127.0.0.1:{port}", "--no-cluster") as node:
+            wait_for_certificate(node, "app.internal", root)
+
+
+@pytest.mark.slow
+def test_in_a_group_one_node_asks_another_gives_the_proof_and_all_serve(tmp_path: Path) -> None:
+    port, *raft = reserve_ports(3)
+    peers = ",".join(f"{node}=127.0.0.1:{each}" for node, each in enumerate(raft, 1))
+    clients = [reserve_port() for _ in raft]
+    nodes: list[ServedNode] = []
+    with running_pebble(tmp_path / "pebble", http_port=port, tls_port=port) as pebble:
+        root = write(tmp_path / "root.pem", pebble.read_root())
+        # The server finds node 2 alone, and only node 1 wants a certificate.
+        for node, source in ((1, "acme"), (2, "auto")):
+            directory = tmp_path / str(node)
+            write_config(directory, pebble, source, "a.example.org")
+            edge = f"127.0.0.1:{port if node == 2 else 0}"
+            words = ["--id", str(node), "--peers", peers, "--config", "neurocache.toml"]
+            words += ["--client-bind", f"127.0.0.1:{clients[node - 1]}", "--edge", edge]
+            nodes.append(ServedNode(directory, *words))
+        try:
+            for each in nodes:
+                each.wait_until_ready()
+            wait_for_certificate(nodes[0], "a.example.org", root)
+            assert read_asked(nodes[0]) == [("a.example.org", "http-01")]
+            write_config(tmp_path / "2", pebble, "acme", "a.example.org")
+            nodes[1].signal(signal.SIGHUP)
+            wait_for_certificate(nodes[1], "a.example.org", root)
+            assert not read_asked(nodes[1])
+            one, other = nodes[0].edge, nodes[1].edge
+            # Each has keys of its own until the group has had a leader for some seconds.
+            wait_until(lambda: resumes(one, other, "a.example.org", root), "common ticket keys")
+        finally:
+            for each in nodes:
+                each.process.kill()
+                each.process.wait()

@@ -1,0 +1,77 @@
+"""Fixtures of the edge tests: an origin that says exactly the bytes it is told to say."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+
+import pytest_asyncio
+
+from tests.upstream.upstream_fixtures import run_engine
+
+Script = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+
+
+class ScriptedOrigin:
+    """A raw TCP server; each connection runs the next script, the last one for ever."""
+
+    def __init__(self) -> None:
+        self.scripts: list[Script] = []
+        self.heads: list[bytes] = []
+        self.connection_count = 0
+        self.port = 0
+        self._server: asyncio.Server | None = None
+
+    @property
+    def url(self) -> str:
+        return f"http://127.0.0.1:{self.port}"
+
+    async def start(self) -> None:
+        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+        self.port = self._server.sockets[0].getsockname()[1]
+
+    async def stop(self) -> None:
+        assert self._server is not None
+        self._server.close()
+
+    def says(self, *answers: bytes, close: bool = False) -> None:
+        """Adds a connection that answers its n-th request with the n-th bytes."""
+
+        async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            for answer in answers:
+                await self.read_head(reader)
+                writer.write(answer)
+                await writer.drain()
+            if not close:
+                await reader.read()
+
+        self.scripts.append(script)
+
+    async def read_head(self, reader: asyncio.StreamReader) -> bytes:
+        head = await reader.readuntil(b"\r\n\r\n")
+        self.heads.append(head)
+        return head
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        script = self.scripts[min(self.connection_count, len(self.scripts) - 1)]
+        self.connection_count += 1
+        try:
+            await script(reader, writer)
+        except (asyncio.IncompleteReadError, ConnectionError):
+            pass
+        finally:
+            writer.close()
+
+
+@pytest_asyncio.fixture
+async def engine() -> AsyncIterator[None]:
+    with run_engine():
+        yield
+
+
+@pytest_asyncio.fixture
+async def origin(engine: None) -> AsyncIterator[ScriptedOrigin]:
+    server = ScriptedOrigin()
+    await server.start()
+    yield server
+    await server.stop()

@@ -1,0 +1,147 @@
+"""Where a response ends: what a lenient reader takes, what none does, and h11 as a second opinion.
+
+That it reads the same wherever its bytes are split is tested in zig/src/upstream/response_reader.zig.
+"""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import h11
+import pytest
+
+from neuro.errors import UpstreamError, UpstreamProtocolError
+from neuro.upstream.request import UpstreamRequest
+from tests.upstream.upstream_fixtures import OK, fetch, get, make_pool, pieces
+
+OVERLONG = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabcdef"
+UNKNOWN = b"HTTP/1.1 200 OK\r\nA: 1\r\nTransfer-Encoding: odd\r\nB: 2\r\n\r\nabc"
+ANSWERS = (
+    OK,
+    b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2;a=b\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n",
+    b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 1\r\n\r\nx",
+    b"HTTP/1.0 200 OK\r\nContent-Length: 1\r\n\r\nx",
+    b"HTTP/1.1 200 OK\r\n\r\nuntil close",
+    b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 204 N\r\n\r\n",
+)
+either = pytest.mark.parametrize("is_lenient", [False, True])
+
+
+async def test_head_answer_has_no_body_whatever_it_announces(origin: Any) -> None:
+    origin.says(b"HTTP/1.1 200 OK\r\nContent-Length: 500\r\n\r\n", OK)
+    pool = make_pool(origin)
+    response = await pool.fetch(UpstreamRequest(b"HEAD", b"/", [(b"Host", b"o")]))
+    assert (response.head.content_length, await response.read()) == (500, b"")
+    assert await fetch(pool) == (200, b"hello", True)
+    assert origin.connection_count == 1
+
+
+@pytest.mark.parametrize("body", [b"four", b"2"])
+async def test_request_body_must_keep_its_announced_length(origin: Any, body: bytes) -> None:
+    origin.says(b"")
+    lines = [(b"Host", b"o"), (b"Content-Length", b"3")]
+    with pytest.raises(UpstreamProtocolError):
+        await fetch(make_pool(origin), UpstreamRequest(b"POST", b"/", lines, pieces(body)))
+
+
+@pytest.mark.parametrize(
+    ("method", "target", "line"),
+    [
+        (b"G T", b"/", (b"X", b"y")),
+        (b"GET", b"/a b", (b"X", b"y")),
+        (b"GET", b"/\r\nX: y", (b"X", b"y")),
+        (b"GET", b"/", (b"A\r\nB", b"y")),
+        (b"GET", b"/", (b"", b"y")),
+        (b"GET", b"/", (b"X", b"y\r\nZ: z")),
+        (b"GET", b"/", (b"X", b"\n")),
+    ],
+)
+def test_a_written_request_has_exactly_its_own_lines(
+    method: bytes, target: bytes, line: tuple[bytes, bytes]
+) -> None:
+    with pytest.raises(UpstreamProtocolError):
+        UpstreamRequest(method, target, [(b"Host", b"o"), line]).write_head()
+
+
+def read_by_h11(answer: bytes) -> tuple[int, bytes] | None:
+    connection = h11.Connection(h11.CLIENT)
+    connection.send(h11.Request(method=b"GET", target=b"/", headers=[(b"Host", b"o")]))
+    connection.send(h11.EndOfMessage())
+    connection.receive_data(answer)
+    connection.receive_data(b"")
+    status, body = 0, b""
+    try:
+        while not isinstance(event := connection.next_event(), h11.EndOfMessage):
+            status = getattr(event, "status_code", status)
+            body += getattr(event, "data", b"")
+    except h11.RemoteProtocolError:
+        return None
+    return status, body
+
+
+async def test_mutated_answers_are_refused_or_read_as_h11_reads_them(origin: Any) -> None:
+    dice, pool, agreed = random.Random(9110), make_pool(origin, idle_connections_max=0), 0
+    alphabet = b"\r\n :;0123456789abcdefHTTP/.\x00\xff"
+    for _ in range(600):
+        answer = bytearray(dice.choice(ANSWERS))
+        at, byte = dice.randrange(len(answer)), bytes([dice.choice(alphabet)])
+        answer[at : at + dice.randrange(2)] = byte * dice.randrange(2)
+        origin.scripts.clear()
+        origin.says(bytes(answer), close=True)
+        try:
+            status, body, _ = await fetch(pool)
+        except UpstreamError:
+            continue
+        if (expected := read_by_h11(bytes(answer))) is not None:  # it knows no other coding
+            assert (status, body) == expected, answer
+            agreed += 1
+    assert agreed > 200
+
+
+@either
+async def test_bytes_beyond_the_length_are_dropped_with_the_connection(
+    origin: Any, is_lenient: bool
+) -> None:
+    origin.says(OVERLONG)
+    pool = make_pool(origin, tolerates_loose_framing=is_lenient)
+    for _ in range(2):
+        assert await fetch(pool) == (200, b"abc", is_lenient)
+    assert origin.connection_count == 2
+
+
+@either
+async def test_9112_6_3_an_unknown_coding_is_read_to_the_end_of_the_connection(
+    origin: Any, is_lenient: bool
+) -> None:
+    origin.says(UNKNOWN + b"\r\nTransfer-Encoding: chunked\r\n", close=True)
+    pool = make_pool(origin, tolerates_loose_framing=is_lenient)
+    assert [name for name, _ in (await pool.fetch(get())).head.fields] == [b"A", b"B"]
+    assert await fetch(pool) == (200, b"abc\r\nTransfer-Encoding: chunked\r\n", True)
+
+
+@pytest.mark.parametrize("name", [b"gzip", b"x-gzip", b"deflate", b"odd, GZIP", b"chunked, odd"])
+async def test_a_coding_that_would_have_to_be_undone_is_refused(origin: Any, name: bytes) -> None:
+    origin.says(UNKNOWN.replace(b"odd", name), close=True)
+    with pytest.raises(UpstreamProtocolError):
+        await fetch(make_pool(origin, tolerates_loose_framing=False))
+
+
+@either
+@pytest.mark.parametrize(
+    "lines",
+    [
+        b"Transfer-Encoding: chunked\r\nContent-Length: 3",
+        b"Transfer-Encoding: odd\r\nContent-Length: 3",
+        b"Content-Length: 3\r\nContent-Length: 4",
+        b"Content-Length: -3",
+        b"A : 1",
+        b"A\x00: 1",
+    ],
+)
+async def test_other_faults_are_refused_all_the_same(
+    origin: Any, lines: bytes, is_lenient: bool
+) -> None:
+    origin.says(b"HTTP/1.1 200 OK\r\n" + lines + b"\r\n\r\nabc", close=True)
+    with pytest.raises(UpstreamProtocolError):
+        await fetch(make_pool(origin, tolerates_loose_framing=is_lenient))

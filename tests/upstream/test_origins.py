@@ -1,0 +1,248 @@
+"""Several origins as one: failover, tiers, breakers, budget, probes; over real sockets."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+from neuro.engine.settings import (
+    HealthSettings,
+    OriginMember,
+    OriginSettings,
+    OriginsSettings,
+    UpstreamTimeouts,
+)
+from neuro.errors import (
+    UpstreamClosed,
+    UpstreamConnectError,
+    UpstreamOpen,
+    UpstreamTimeout,
+)
+from neuro.upstream.origin_set import Origins
+from neuro.upstream.request import UpstreamRequest
+from tests.manual_clock import ManualClock
+from tests.upstream.conftest import ScriptedOrigin
+from tests.upstream.upstream_fixtures import CALM, OK, get, open_pool
+
+pytestmark = pytest.mark.usefixtures("engine")
+NOBODY = "http://127.0.0.1:1"
+
+
+def say(text: bytes, status: bytes = b"200 OK") -> bytes:
+    return b"HTTP/1.1 %s\r\nContent-Length: %d\r\n\r\n%s" % (status, len(text), text)
+
+
+@pytest_asyncio.fixture
+async def second() -> Any:
+    server = ScriptedOrigin()
+    await server.start()
+    yield server
+    await server.stop()
+
+
+def make(*urls: str, clock: ManualClock | None = None, **options: Any) -> Origins:
+    members = options.pop("members", None) or tuple(
+        OriginMember(OriginSettings(url, timeouts=CALM)) for url in urls
+    )
+    pools = [open_pool(member.origin) for member in members]
+    return Origins(OriginsSettings(members, **options), pools, clock=clock or ManualClock())
+
+
+async def ask(origins: Origins, request: UpstreamRequest | None = None) -> tuple[int, bytes]:
+    response = await origins.fetch(request or get())
+    body = b""
+    while data := await response.read():
+        body += data
+    return response.head.status, body
+
+
+async def test_refused_connection_is_retried_then_told() -> None:
+    origins = make(NOBODY)
+    with pytest.raises(UpstreamConnectError):
+        await ask(origins)
+    assert origins.members[0].pool.read_stats()["retries"] == 2
+
+
+async def test_retries_are_bounded(origin: Any) -> None:
+    async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await origin.read_head(reader)
+
+    origin.scripts.append(script)
+    with pytest.raises(UpstreamClosed):
+        await ask(make(origin.url, retries_max=2))
+    assert origin.connection_count == 3
+
+
+async def test_a_dead_origin_is_hidden_and_then_left_out(origin: Any) -> None:
+    origin.says(*[OK] * 10)
+    origins = make(NOBODY, origin.url, breaker_failures=2, breaker_open_ms=1_000)
+    dead, alive = (member.pool.stats for member in origins.members)
+    for _ in range(8):
+        assert await ask(origins) == (200, b"hello")
+    assert dead.errors == {"upstream_unreachable": 2}
+    assert (dead.breaker_opens, alive.failovers) == (1, 2)
+    assert [state for _, state, _ in origins.states()] == ["open", "up"]
+
+
+async def test_each_origin_gets_its_own_host_unless_the_site_keeps_it(
+    origin: Any, second: Any
+) -> None:
+    origin.says(OK)
+    second.says(OK)
+    members = (
+        OriginMember(OriginSettings(origin.url, host_field="own.test", timeouts=CALM)),
+        OriginMember(OriginSettings(second.url, timeouts=CALM), keeps_host=True),
+    )
+    origins = make(members=members)
+    for _ in range(2):
+        await ask(origins)
+    assert b"Host: own.test\r\n" in origin.heads[0]
+    assert b"Host: o\r\n" in second.heads[0]
+
+
+async def test_a_backup_is_asked_only_while_no_other_can_be(origin: Any, second: Any) -> None:
+    origin.says(*[say(b"first")] * 4)
+    second.says(*[say(b"backup")] * 4)
+    members = (
+        OriginMember(OriginSettings(origin.url, timeouts=CALM), tier=1),
+        OriginMember(OriginSettings(second.url, timeouts=CALM), weight=100, tier=2),
+    )
+    origins = make(members=members)
+    assert [await ask(origins) for _ in range(3)] == [(200, b"first")] * 3
+    origins.members[0].probes.is_up = False
+    assert await ask(origins) == (200, b"backup")
+
+
+async def test_an_avoided_origin_is_asked_only_where_no_other_answers(
+    origin: Any, second: Any
+) -> None:
+    origin.says(*[OK] * 4)
+    second.says(*[say(b"second")] * 4)
+    origins = make(origin.url, second.url)
+    assert origins.urls == {origin.url, second.url}
+    for avoided, body in ((origin.url, b"second"), (second.url, b"hello")) * 2:
+        request = get()
+        request.avoids = frozenset((avoided,))
+        assert await ask(origins, request) == (200, body)
+    dead = make(NOBODY, second.url)
+    request = get()
+    request.avoids = frozenset((second.url,))
+    assert await ask(dead, request) == (200, b"second")
+
+
+async def test_where_probes_call_everybody_down_they_are_not_believed(origin: Any) -> None:
+    origin.says(OK)
+    origins = make(origin.url)
+    origins.members[0].probes.is_up = False
+    assert await ask(origins) == (200, b"hello")
+
+
+async def test_configured_statuses_are_failures_and_the_last_answer_stands(
+    origin: Any, second: Any
+) -> None:
+    origin.says(*[say(b"busy", b"503 Busy")] * 5)
+    second.says(say(b"fine"), say(b"busy too", b"503 Busy"))
+    origins = make(origin.url, second.url, retry_statuses=((502, 504),), retries_max=1)
+    assert await ask(origins) == (200, b"fine")
+    status, _ = await ask(origins)
+    assert status == 503
+
+
+async def test_a_post_is_sent_once_whatever_the_answer(origin: Any, second: Any) -> None:
+    origin.says(say(b"busy", b"503 Busy"))
+    origins = make(origin.url, second.url, retry_statuses=((503, 503),))
+    assert await ask(origins, UpstreamRequest(b"POST", b"/", [(b"Host", b"o")])) == (503, b"busy")
+    assert second.connection_count == 0
+
+
+async def test_a_shield_that_saw_a_loop_gives_way_to_the_origin(origin: Any, second: Any) -> None:
+    origin.says(*[say(b"loop", b"508 Loop Detected")] * 2)
+    second.says(say(b"origin"))
+    members = (
+        OriginMember(OriginSettings(origin.url, timeouts=CALM), is_shield=True, keeps_host=True),
+        OriginMember(
+            OriginSettings(second.url, timeouts=replace(CALM, first_byte_ms=1_000)), tier=1
+        ),
+    )
+    origins = make(members=members, retries_max=0)
+    assert await ask(origins) == (200, b"origin")
+    posted = UpstreamRequest(b"POST", b"/", [(b"Host", b"o")], has_passed_nodes=True)
+    second.says(say(b"posted"))
+    with pytest.raises(UpstreamTimeout):  # its one connection says nothing more: it was asked
+        await ask(origins, posted)
+    assert len(origin.heads) == 1
+
+
+async def test_open_breakers_fail_fast_and_recover_by_one_trial(origin: Any) -> None:
+    clock = ManualClock()
+    origin.says(say(b"x", b"500 Oops"), OK)
+    origins = make(
+        origin.url,
+        clock=clock,
+        breaker_failures=1,
+        breaker_open_ms=500,
+        retry_statuses=((500, 500),),
+        retries_max=0,
+    )
+    assert await ask(origins) == (500, b"x")
+    with pytest.raises(UpstreamOpen):
+        await ask(origins)
+    assert len(origin.heads) == 1
+    clock.advance_ms(500)
+    assert await ask(origins) == (200, b"hello")
+    assert [state for _, state, _ in origins.states()] == ["up"]
+
+
+async def test_retries_end_with_the_budget() -> None:
+    origins = make(NOBODY, retries_max=10, retry_budget_percent=10)
+    for _ in range(3):
+        with pytest.raises(UpstreamConnectError):
+            await ask(origins)
+    stats = origins.members[0].pool.stats
+    assert stats.retries == 10
+    assert stats.retries_refused >= 2
+
+
+async def test_probes_take_an_origin_out_and_bring_it_back(origin: Any, second: Any) -> None:
+    origin.says(*[say(b"", b"500 Sick")] * 2, *[say(b"")] * 50, *[OK] * 5)
+    second.says(*[say(b"")] * 200)
+    health = HealthSettings(b"/up", interval_ms=20, failures=2, successes=3)
+    origins = make(origin.url, second.url, health=health)
+    tasks: list[Any] = []
+
+    def spawn(work: Any) -> Any:
+        tasks.append(asyncio.get_running_loop().create_task(work))
+        return tasks[-1]
+
+    origins.start_probes(spawn)
+    async with asyncio.timeout(30):
+        while origins.states()[0][1] == "up":
+            await asyncio.sleep(0.001)
+        while origins.states()[0][1] == "down":
+            await asyncio.sleep(0.001)
+    origins.stop_probes()
+    await asyncio.wait(tasks)
+    assert origin.heads[0].startswith(b"GET /up HTTP/1.1\r\n")
+    stats = origins.members[0].pool.stats
+    assert stats.probe_failures == 2
+    assert stats.probes >= 5
+
+
+async def test_the_whole_exchange_has_a_deadline_of_its_own(origin: Any) -> None:
+    async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await origin.read_head(reader)
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n")
+        while True:
+            writer.write(b"x")
+            await asyncio.sleep(0.05)
+
+    origin.scripts.append(script)
+    timeouts = UpstreamTimeouts(2_000, 2_000, 2_000, 5_000, total_ms=300)
+    origins = make(members=(OriginMember(OriginSettings(origin.url, timeouts=timeouts)),))
+    with pytest.raises(UpstreamTimeout) as caught:
+        await ask(origins)
+    assert caught.value.phase == "total"
