@@ -31,10 +31,10 @@ export PYTHONDONTWRITEBYTECODE :=
 .PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-parts soak-clients soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
 
 program: freeze ## build the single binary dist/neurocache (default target)
-	@$(PYTHON) packaging/one_file.py
+	@$(PYTHON) packaging/single_binary.py
 
 full: freeze test-torch ## build dist/neurocache-full, which adds torch and onnxruntime to train and run models
-	@$(PYTHON) packaging/one_file.py --full
+	@$(PYTHON) packaging/single_binary.py --full
 
 deb: freeze ## build dist/neurocache_VERSION_ARCH.deb with the binary, systemd unit and configuration
 	@$(PYTHON) packaging/debian/build.py
@@ -134,7 +134,7 @@ bench: tools ## run the pytest-benchmark suites; bench-macro compares with other
 	@$(PYTHON) -m pytest bench --benchmark-enable --benchmark-only $(PYTEST_ARGS)
 
 bench-macro: tools ## compare cache hits with nginx, Varnish, Traffic Server and an epoll baseline (15 minutes)
-	@$(PYTHON) -m bench.macro.run --require-all --check $(BENCH_ARGS)
+	@$(PYTHON) -m bench.hits.run --require-all --check $(BENCH_ARGS)
 
 bench-misses: tools ## compare cache misses with nginx, HAProxy, Varnish and Traffic Server (5 minutes)
 	@$(PYTHON) -m bench.misses.run --require-all $(BENCH_ARGS)
@@ -143,10 +143,10 @@ bench-disk: tools ## compare a disk cache larger than memory with nginx, Varnish
 	@$(PYTHON) -m bench.disk --require-all --check $(BENCH_ARGS)
 
 bench-overload: tools ## measure overload protection while crawlers flood a slow origin (8 minutes)
-	@$(PYTHON) -m bench.line.run --check $(BENCH_ARGS)
+	@$(PYTHON) -m bench.overload.run --check $(BENCH_ARGS)
 
 bench-control: freeze ## compare the KV store with etcd, 3 processes each (15 minutes)
-	@$(PYTHON) -m bench.control.run --program build/out/freeze/neurocache/neurocache --require-all --check $(BENCH_ARGS)
+	@$(PYTHON) -m bench.kv_store.run --program build/out/freeze/neurocache/neurocache --require-all --check $(BENCH_ARGS)
 
 sim: tools ## simulate the KV store with injected faults; SIM_ARGS="--seed 7 --trace" replays one seed
 	@$(PYTHON) -m tests.sim $(or $(SIM_ARGS),--count 200)

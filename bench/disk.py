@@ -1,7 +1,7 @@
 """Caches that are larger than their memory: python -m bench.disk [--tiny] [--write], as root.
 
 Owns the load of random hits that come from the disk, what a small hit waits beside them, and the
-disk's own pace. The servers are those of bench.macro, one at a time, each in a control group of its
+disk's own pace. The servers are those of bench.hits, one at a time, each in a control group of its
 own and on any core. The origin counts its requests, so a server that misses does not pass.
 """
 
@@ -28,10 +28,10 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from bench.figures import PAGES
-from bench.macro.load import count_nginx, count_wrong, fetch, run_wrk
-from bench.macro.run import Verdict, choose_servers, say
-from bench.macro.servers import CEILING, OURS, SERVERS, Nginx, Server
+from bench.hits.load import count_nginx, count_wrong, fetch, run_wrk
+from bench.hits.run import Verdict, choose_servers, say
+from bench.hits.servers import CEILING, OURS, SERVERS, Nginx, Server
+from bench.results import PAGES
 from tests.disk.cgroup import limit_memory, why_no_groups
 from tests.disk.kernel import count_major_faults
 

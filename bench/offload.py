@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
-from bench.figures import PAGES
+from bench.results import PAGES
 from neuro.testbed.cluster import running_cluster
 from neuro.testbed.http_client import ask_origin
 from neuro.testbed.load.generator import run_load

@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from bench.figures import PAGES
+from bench.results import PAGES
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.messages import TAGGED
 from neuro.cache.purge_rule import Selector, parse_selector

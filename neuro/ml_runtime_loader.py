@@ -24,7 +24,7 @@ UNPACK_WORD: Final = "unpack-learning"
 FOLDER_NAME: Final = "learning"
 """Beside a program that was installed as a folder."""
 PLACES: Final = ("packages", "library", "library/lib-dynload")
-"""What packaging/learning_part.py puts there: packages, and the standard library they load."""
+"""What packaging/ml_bundle.py puts there: packages, and the standard library they load."""
 
 
 def find_learning_folder() -> Path | None:

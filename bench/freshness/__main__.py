@@ -14,8 +14,8 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from bench.figures import PAGES, keep_figures
-from bench.freshness import logs, report, visitors
+from bench.freshness import client_models, report, traces
+from bench.results import PAGES, keep_figures
 from neuro.stale.budget import ADVISED_ONE_IN
 from neuro.train.policy.annotated_trace import HORIZONS_S, foresee
 from neuro.train.policy.evaluation import play, practise, sum_costs
@@ -39,7 +39,7 @@ PPO: Final = read_adviser(path_of("ppo").read_bytes())
 
 
 def measure_site(
-    name: str, traffic: Traffic, changed: logs.Changed, advisers: Sequence[Adviser]
+    name: str, traffic: Traffic, changed: traces.Changed, advisers: Sequence[Adviser]
 ) -> dict[str, Any]:
     """A whole log with its own changes; shares of the requests of its last third, in per cent."""
     changes = [tuple(changed.get(thing.url.partition("#")[0], ())) for thing in traffic.things]
@@ -139,17 +139,17 @@ def main(arguments: list[str] | None = None) -> int:
         "--write", action="store_true", help="write the results to docs/benchmarks/"
     )
     options = parser.parse_args(arguments)
-    sites = {"blog": logs.make_blog() if options.traces else logs.make_blog(2, 500)}
+    sites = {"blog": traces.make_blog() if options.traces else traces.make_blog(2, 500)}
     for name in ("epa", "nasa") if options.traces else ():
-        sites[name] = logs.load(name, options.traces), logs.find_changes(name, options.traces)
-    drawn_from = list(logs.COUNTS) if options.traces else ["blog"]
+        sites[name] = traces.load(name, options.traces), traces.find_changes(name, options.traces)
+    drawn_from = list(traces.COUNTS) if options.traces else ["blog"]
     drawn_from = drawn_from if options.count else []
-    treatments, advisers = visitors.find_treatments(), load_advisers()
+    treatments, advisers = client_models.find_treatments(), load_advisers()
     traffic = {}
     for name in dict.fromkeys([*sites, *drawn_from]):
-        visits = sites[name][0] if name in sites else logs.load(name, options.traces)
+        visits = sites[name][0] if name in sites else traces.load(name, options.traces)
         horizons_s = HORIZONS_S if name in drawn_from else (LIFETIME_S,)
-        traffic[name] = foresee(visitors.treat(visits, treatments), horizons_s)
+        traffic[name] = foresee(client_models.treat(visits, treatments), horizons_s)
     figures = {
         "sites": [
             measure_site(name, traffic[name][LIFETIME_S], changed, advisers)

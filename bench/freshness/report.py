@@ -13,7 +13,7 @@ from neuro.tuning.core.switchback import find_bounds
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
-    from bench.freshness.visitors import Treatment
+    from bench.freshness.client_models import Treatment
 
 MISSED: Final = "**missed**"
 HITS_MIN: Final = {"epa": 75, "nasa": 80, "blog": 70}

@@ -1,4 +1,4 @@
-"""A node that holds metadata in `bench.metadata.fleet`: a member of the group, without edge.
+"""A node that holds metadata in `bench.metadata.cluster`: a member of the group, without edge.
 
     python -m bench.metadata.member NODE DATA PEERS VOTERS
 
@@ -19,7 +19,7 @@ from typing import Any
 
 import uvloop
 
-from bench.metadata.fleet import EXPIRES_AT, SIZE_BYTES, key_of
+from bench.metadata.cluster import EXPIRES_AT, SIZE_BYTES, key_of
 from neuro.clock import SystemClock
 from neuro.cluster.control_plane.control_plane import GroupPlane
 from neuro.cluster.control_plane.raft_log import RaftLog

@@ -21,8 +21,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from bench.figures import PAGES
-from bench.metadata.fleet import EXPIRES_AT, SIZE_BYTES, FleetFigures, key_of, measure_fleet
+from bench.metadata.cluster import EXPIRES_AT, SIZE_BYTES, FleetFigures, key_of, measure_fleet
+from bench.results import PAGES
 from neuro.cluster.kv import Op as KeyOp
 from neuro.cluster.kv import make_payload
 from neuro.cluster.member.replicated_state import ReplicatedState

@@ -14,20 +14,20 @@ import signal
 import sys
 from typing import TYPE_CHECKING, Final
 
-from bench.figures import PAGES
-from bench.macro.run import choose_servers, running, say
-from bench.misses import beside, kinds, soak
+from bench.hits.run import choose_servers, running, say
+from bench.misses import interference, miss_types, soak
 from bench.misses.servers import BODY_BYTES, SERVERS, FastOrigin, Node, start
+from bench.results import PAGES
 
 if TYPE_CHECKING:
-    from bench.macro.servers import Server
+    from bench.hits.servers import Server
 
 _HEAD: Final = f"""\
 # Cache misses
 
 CPU time and throughput for requests that go to the origin. Each server runs on one core; the
 load generator and the origin (nginx) share another. Bodies have {BODY_BYTES:,} bytes, and each
-URL is requested once, over {kinds.CONNECTIONS} connections or streams. Values are medians of
+URL is requested once, over {miss_types.CONNECTIONS} connections or streams. Values are medians of
 {{rounds}} runs of {{seconds}} s.
 
 The site has no rules. Some rules move requests to the much slower Python path; see
@@ -44,7 +44,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m bench.misses.run", description=__doc__)
     parser.add_argument("--scenario", choices=tuple(SCENARIOS), default="kinds")
     parser.add_argument("--servers", nargs="+", choices=tuple(SERVERS), default=list(SERVERS))
-    parser.add_argument("--columns", nargs="+", choices=tuple(kinds.COLUMNS))
+    parser.add_argument("--columns", nargs="+", choices=tuple(miss_types.COLUMNS))
     parser.add_argument("--rounds", "--repeats", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=2, help="duration of one run")
     parser.add_argument("--threads", type=int, help="engine threads (default: 1; soak: 4)")
@@ -89,20 +89,20 @@ def compare_kinds(
         servers.append(server)
     start(stack, *servers)
     runs = []
-    for name in options.columns or kinds.COLUMNS:
-        runs += kinds.compare(options, origin, servers, kinds.COLUMNS[name])
-    tables = kinds.to_markdown(runs)
+    for name in options.columns or miss_types.COLUMNS:
+        runs += miss_types.compare(options, origin, servers, miss_types.COLUMNS[name])
+    tables = miss_types.to_markdown(runs)
     print(tables)
     if options.write:
         (PAGES / "misses.md").write_text(_HEAD.format_map(vars(options)) + tables)
     faults = [f"{run.server}, {run.column}: {text}" for run in runs for text in run.find_faults()]
-    return faults, kinds.find_dearer(runs)
+    return faults, miss_types.find_dearer(runs)
 
 
 SCENARIOS: Final = {
     "kinds": compare_kinds,
-    "flood": beside.flood,
-    "waiting": beside.waiting,
+    "flood": interference.flood,
+    "waiting": interference.waiting,
     "soak": soak.soak,
 }
 

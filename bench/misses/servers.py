@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from bench.macro import servers
-from bench.macro.load import read_text
-from bench.macro.servers import MEMORY_BYTES, Server
+from bench.hits import servers
+from bench.hits.load import read_text
+from bench.hits.servers import MEMORY_BYTES, Server
 from tests.certificates import make_certificate
 from tests.ports import reserve_port
 

@@ -16,8 +16,8 @@ from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from bench.macro.run import say
-from bench.misses.liar import Label, Liar
+from bench.hits.run import say
+from bench.misses.faulty_origin import Label, Liar
 from bench.misses.servers import Node, start
 from tests.engine.engine_driver import Client
 from tests.engine.protocols.http2_client import Http2Client
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     import argparse
     from collections.abc import Callable
 
-    from bench.macro.servers import Server
+    from bench.hits.servers import Server
 
 C = TypeVar("C", bound=Client)
 CLIENTS: Final = 8

@@ -74,7 +74,7 @@ traffic.
 _HARM = """## Worst case for the prefetch policy
 
 Cost per request if the learned policy or the predictor is deliberately wrong
-(`python -m bench.policy.harm --traces DIR --write`). A client wait costs 1, and an origin
+(`python -m bench.policy.misprediction_cost --traces DIR --write`). A client wait costs 1, and an origin
 request costs 0.25. The TTL is 5 minutes, and the cache holds 10% of the total bytes.
 
 - **bad policy**: a learned policy that never allows a prefetch. Like any learned policy, it is
@@ -196,7 +196,7 @@ def _speed(result: dict[str, Any]) -> Iterator[str]:
 
 
 def render_harm(harm: dict[str, Any]) -> Iterator[str]:
-    """What harm.py has found."""
+    """What misprediction_cost.py has found."""
     yield (
         "| log | requests | off | baseline | bad policy | bad policy, no delay "
         "| rejected after | bad predictor |"

@@ -15,9 +15,9 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any
 
-from bench.figures import PAGES, keep_figures, read_figures
-from bench.policy import peers, report, traces
+from bench.policy import libcachesim_baseline, report, traces
 from bench.policy.bounds import Intervals
+from bench.results import PAGES, keep_figures, read_figures
 from neuro._core.slab import Simulator
 
 SHARES = (0.001, 0.01, 0.1)
@@ -45,7 +45,7 @@ def measure(trace: traces.Trace, *, with_peers: bool, kept: Peers | None = None)
     alone = {name: simulate(trace, [policy], capacities) for name, policy in OWN.items()}
     adaptive, adaptive_seconds = simulate(trace, ["adaptive"], capacities)
     intervals = Intervals(trace)
-    peer_file = peers.TraceFile(trace) if with_peers and kept is None else None
+    peer_file = libcachesim_baseline.TraceFile(trace) if with_peers and kept is None else None
     cells = []
     for at, (share, capacity) in enumerate(zip(SHARES, capacities, strict=True)):
         bound = intervals.bounds(capacity)
@@ -96,18 +96,21 @@ def simulate(
 
 
 def peer_ratios(
-    file: peers.TraceFile | None, capacity: int
+    file: libcachesim_baseline.TraceFile | None, capacity: int
 ) -> dict[str, tuple[float, float] | None]:
     """libcachesim's figures; None for a policy that took too long or cannot run at this size."""
     if file is None:
         return {}
-    return {policy: peers.ratios(file.path, policy, capacity) for policy in peers.TWELVE}
+    return {
+        policy: libcachesim_baseline.ratios(file.path, policy, capacity)
+        for policy in libcachesim_baseline.TWELVE
+    }
 
 
 def _version() -> str:
     """Of libcachesim; empty when it is not installed."""
     try:
-        return peers.version()
+        return libcachesim_baseline.version()
     except metadata.PackageNotFoundError:
         print("libcachesim is not installed: its columns are left out", file=sys.stderr)
         return ""

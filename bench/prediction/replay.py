@@ -2,7 +2,7 @@
 
 Run: `python -m bench.prediction.replay ACCESS_LOG [--ttl SECONDS] [--speed N] [--json FILE]`. Owns
 the comparison. Both caches have room for everything: the simulator's evictions are measured by
-caches.py, a node's by its own tests. A node plays the log in compressed time, so this takes as long
+parameter_grid.py, a node's by its own tests. A node plays the log in compressed time, so this takes as long
 as the log does, divided by the speed.
 """
 
@@ -15,14 +15,14 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from bench.prediction import caches, traces
+from bench.prediction import parameter_grid, traces
 from neuro.testbed.replay import LATE_S_MAX, ReplayOptions, plan_replay, replay, to_document
 
 POINTS_MAX = 2.0
 """Further apart, one of the two is wrong."""
 COMPARED = tuple(
     method
-    for method in caches.METHODS
+    for method in parameter_grid.METHODS
     if method.name == "none" or (method.name == "ours" and method.budget == 0.10)
 )
 
@@ -30,7 +30,7 @@ COMPARED = tuple(
 def compare(log: Path, options: ReplayOptions) -> dict[str, Any]:
     """Hit ratios of both, without prediction and with it, in percent."""
     lifetimes_s = (round(options.ttl_s),)
-    simulated = caches.measure(traces.load_log(log), lifetimes_s, (1.0,), COMPARED)
+    simulated = parameter_grid.measure(traces.load_log(log), lifetimes_s, (1.0,), COMPARED)
     print("simulated; now two nodes", file=sys.stderr, flush=True)
     with tempfile.TemporaryDirectory() as directory:
         sides, late_s = replay(plan_replay(log, options), options, Path(directory))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from bench.prediction.caches import WASTE_MAX
+from bench.prediction.parameter_grid import WASTE_MAX
 
 Row = dict[str, Any]
 

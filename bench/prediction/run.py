@@ -1,7 +1,7 @@
 """How well requests are foreseen, and what that is worth to a cache.
 
 Run: `python -m bench.prediction.run --traces DIR [--log ACCESS_LOG] [--json FILE] [--write]`. Owns
-the order of the measurements. Never: their protocols (next_request.py, caches.py) or the page's
+the order of the measurements. Never: their protocols (next_request.py, parameter_grid.py) or the page's
 words (report.py). `--traces` names the folder with the public logs; `--log` takes any access log
 that `ctl model train` takes. Without either it measures a site that it makes up, which proves that
 it runs.
@@ -15,10 +15,10 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from bench.figures import PAGES, keep_figures, read_figures
-from bench.prediction import caches, next_request, report, traces
+from bench.prediction import next_request, parameter_grid, report, traces
+from bench.results import PAGES, keep_figures, read_figures
 
-SHORT = {"shares": (0.1,), "compared": caches.SHORT_METHODS}
+SHORT = {"shares": (0.1,), "compared": parameter_grid.SHORT_METHODS}
 """A sixth of the work: one cache size and one budget."""
 MADE_UP = SHORT | {"lifetimes_s": (300,)}
 
@@ -30,7 +30,7 @@ def measure(trace: traces.Trace, parts: str, **grid: Any) -> dict[str, Any]:
     if parts != "cache":
         result["next"] = next_request.measure(trace)
     if parts != "next" and trace.has_clock:
-        result["cache"] = caches.measure(trace, **grid)
+        result["cache"] = parameter_grid.measure(trace, **grid)
     return result
 
 

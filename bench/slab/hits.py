@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bench.figures import PAGES
 from bench.policy import traces
+from bench.results import PAGES
 from neuro._core.slab import Simulator, Slab
 from neuro.errors import ObjectTooLarge, SlabFull
 

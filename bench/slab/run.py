@@ -18,7 +18,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from bench.figures import PAGES, keep_figures, read_figures
+from bench.results import PAGES, keep_figures, read_figures
 from bench.slab.sizes import load_mix
 
 ROOT = Path(__file__).resolve().parents[2]

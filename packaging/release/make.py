@@ -20,7 +20,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "build"))
 
-from contents import describe  # noqa: E402
+from sbom import describe  # noqa: E402
 
 import neuro  # noqa: E402
 

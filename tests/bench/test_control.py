@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from bench.control.measure import Run
-from bench.control.run import count_quiet, judge, keep_quiet, summarize, to_markdown, write
-from bench.control.stores import VALUE, make_call, make_frame
+from bench.kv_store.measure import Run
+from bench.kv_store.run import count_quiet, judge, keep_quiet, summarize, to_markdown, write
+from bench.kv_store.stores import VALUE, make_call, make_frame
 from neuro.framing import FrameDecoder
 from tests.lint.repository import ROOT
 
@@ -115,7 +115,15 @@ def test_calls_are_whole_http2_frames(op: str) -> None:
 def test_tiny_comparison_gets_only_right_answers_and_leaves_nothing_behind(tmp_path: Path) -> None:
     stores = ["etcd", "neurocache"]
     done = subprocess.run(
-        [sys.executable, "-m", "bench.control.run", "--tiny", "--require-all", "--stores", *stores],
+        [
+            sys.executable,
+            "-m",
+            "bench.kv_store.run",
+            "--tiny",
+            "--require-all",
+            "--stores",
+            *stores,
+        ],
         cwd=ROOT,
         capture_output=True,
         text=True,

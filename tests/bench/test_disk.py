@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from bench import disk
-from bench.macro.servers import Nginx
+from bench.hits.servers import Nginx
 from tests.disk.cgroup import why_no_groups
 from tests.lint.repository import ROOT
 

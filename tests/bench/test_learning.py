@@ -12,8 +12,8 @@ pytest.importorskip("torch", reason="the extra `train` is not installed")
 pytest.importorskip("gymnasium")
 
 from bench.freshness import __main__ as freshness
-from bench.freshness import live, visitors
-from bench.learning import classic
+from bench.freshness import client_models, live
+from bench.learning import classic_control
 from neuro.train.policy.annotated_trace import foresee
 from neuro.train.policy.synthetic_sites import draw_visits
 
@@ -21,13 +21,13 @@ pytestmark = pytest.mark.slow
 
 
 def test_known_problems_are_played(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(classic, "JUDGED_EPISODES", 1)
+    monkeypatch.setattr(classic_control, "JUDGED_EPISODES", 1)
     words = ["--only", "CartPole-v1", "--steps", "1024", "--seeds", "1", "--without-peer"]
-    assert classic.main([*words, "--json", str(tmp_path / "out.json")]) == 0
+    assert classic_control.main([*words, "--json", str(tmp_path / "out.json")]) == 0
     (row,) = json.loads((tmp_path / "out.json").read_text())
     assert row["latest"] > 5
     assert not row["is_learned"]
-    assert classic.main([*words, "--check"]) == 1
+    assert classic_control.main([*words, "--check"]) == 1
 
 
 def test_budgets_and_advisers_are_compared(
@@ -51,10 +51,10 @@ def test_real_nodes_are_played_a_changing_site(
 
 
 def test_a_node_that_keeps_visitors_apart_shows_in_the_traffic() -> None:
-    kinds = visitors.find_treatments()
-    apart = {kind: visitors.Treatment(copy, False) for copy, kind in enumerate(kinds)}
+    kinds = client_models.find_treatments()
+    apart = {kind: client_models.Treatment(copy, False) for copy, kind in enumerate(kinds)}
     visits = draw_visits(10_000, 300)
-    right, wrong = (foresee(visitors.treat(visits, each))[60] for each in (kinds, apart))
+    right, wrong = (foresee(client_models.treat(visits, each))[60] for each in (kinds, apart))
     assert len(right.things) == len({visit.url for visit in visits}) < len(wrong.things)
     assert any(each.offers for each in right.requests)
     assert not any(each.offers for each in wrong.requests)

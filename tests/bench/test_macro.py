@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from bench.macro.load import HEAD_BYTES_MAX, Load, count_wrong
-from bench.macro.measure import Disturbance, Run, cpu_time_us
-from bench.macro.run import judge, judge_disturbance, summarize, to_markdown
+from bench.hits.load import HEAD_BYTES_MAX, Load, count_wrong
+from bench.hits.measure import Disturbance, Run, cpu_time_us
+from bench.hits.run import judge, judge_disturbance, summarize, to_markdown
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
@@ -99,7 +99,7 @@ def test_cpu_time_counts_children() -> None:
 @pytest.mark.needs("wrk", "taskset", "nginx", "varnishd", "traffic_server")
 def test_tiny_comparison_serves_only_hits_and_leaves_nothing_behind(tmp_path: Path) -> None:
     with subprocess.Popen(
-        [sys.executable, "-m", "bench.macro.run", "--tiny", "--scenario=hits", "--require-all"],
+        [sys.executable, "-m", "bench.hits.run", "--tiny", "--scenario=hits", "--require-all"],
         cwd=ROOT,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from bench.macro.load import Load
-from bench.misses import kinds
-from bench.misses.liar import Label
+from bench.hits.load import Load
+from bench.misses import miss_types
+from bench.misses.faulty_origin import Label
 from bench.misses.soak import Asked, WrongAnswerError
 from tests.lint.repository import ROOT
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 needs_load = pytest.mark.needs("wrk", "h2load", "taskset", "nginx")
 LOAD = Load(1_000, 1_000_000, 1_200_000, 0, 1, 1)
-RIGHT = kinds.Run("neurocache", "304", LOAD, 30_000, 1_010, 32, 0, 0)
+RIGHT = miss_types.Run("neurocache", "304", LOAD, 30_000, 1_010, 32, 0, 0)
 ASKED = Asked("r1", page=7, language="de", purges=2)
 LABEL = Label(page=7, purges=2, status=200, only_for="r1", language="de", filler_bytes=100)
 SCENARIOS = {
@@ -118,17 +118,17 @@ def test_the_soak_finds_a_wrong_answer(body: bytes, fault: str) -> None:
         {"asked": 2_000},
         {"connections": 500},
         {"unvalidated": 500},
-        {"unstored": kinds.SAMPLE},
+        {"unstored": miss_types.SAMPLE},
         {"load": replace(LOAD, errors=1)},
         {"load": replace(LOAD, bytes=500_000)},
     ],
 )
 def test_a_run_that_is_not_what_its_column_says_is_marked(change: dict[str, Any]) -> None:
-    assert "wrong" not in kinds.to_markdown([RIGHT])
-    assert "| 30.0 (wrong) |" in kinds.to_markdown([replace(RIGHT, **change)])
+    assert "wrong" not in miss_types.to_markdown([RIGHT])
+    assert "| 30.0 (wrong) |" in miss_types.to_markdown([replace(RIGHT, **change)])
 
 
 @pytest.mark.parametrize(("nginx_us", "is_missed"), [(30_001, False), (30_000, True)])
 def test_the_bar_is_less_than_nginx(nginx_us: int, is_missed: bool) -> None:
     runs = [RIGHT, replace(RIGHT, server="nginx", cpu_us=nginx_us)]
-    assert bool(kinds.find_dearer(runs)) is is_missed
+    assert bool(miss_types.find_dearer(runs)) is is_missed

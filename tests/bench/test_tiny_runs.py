@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from bench import growth, peer
-from bench.macro import protocols, watched
+from bench import cluster_scaling, peer_fetch
+from bench.hits import monitoring_overhead, protocols
 from bench.offload import Trace, compare, render
-from bench.policy import harm
+from bench.policy import misprediction_cost
 from bench.policy.report import render_harm
 from bench.prediction import report, run, traces
 from bench.stampede import run_crowd
@@ -51,23 +51,23 @@ def test_the_bench_of_offload_runs(tmp_path: Path) -> None:
 
 
 def test_the_bench_of_growth_runs_and_misses_leave_nothing_in_the_log() -> None:
-    real = growth.measure(3, 0.2)
+    real = cluster_scaling.measure(3, 0.2)
     assert real.entries == 0
-    large = growth.simulate(10, 1_000_000, real.command_us, popular=500)
-    assert 0 < large.entries <= 1_000_000 * growth.find_large_share() + 10 * 500
-    assert "| 10 nodes, simulated |" in growth.render(real, large)
+    large = cluster_scaling.simulate(10, 1_000_000, real.command_us, popular=500)
+    assert 0 < large.entries <= 1_000_000 * cluster_scaling.find_large_share() + 10 * 500
+    assert "| 10 nodes, simulated |" in cluster_scaling.render(real, large)
 
 
 def test_the_bench_of_peers_runs() -> None:
-    rows = peer.measure(((1_024, 12), (65_536, 12)))
+    rows = peer_fetch.measure(((1_024, 12), (65_536, 12)))
     assert [row.hits for row in rows] == [12, 12]
     assert [row.peers for row in rows] == [24, 24]
     assert all(row.peer_ms[0] > row.hit_ms[0] for row in rows)
-    assert "| 64 KiB |" in peer.render(rows)
+    assert "| 64 KiB |" in peer_fetch.render(rows)
 
 
 def test_a_terrible_adviser_costs_nothing_at_first_and_a_lying_predictor_little() -> None:
-    found = harm.measure_harm(traces.generated(visits=120))
+    found = misprediction_cost.measure_harm(traces.generated(visits=120))
     costs = found["costs"]
     assert costs["saboteur"] == costs["rule"] < costs["off"]
     assert costs["liar"] < 1.03 * costs["off"]
@@ -145,5 +145,5 @@ def test_a_crowd_on_a_cold_url_is_one_request_and_an_uncacheable_one_never_queue
 
 @pytest.mark.needs("h2load", "taskset")
 def test_a_node_is_measured_with_and_without_watchers(capsys: pytest.CaptureFixture[str]) -> None:
-    watched.main(["--rounds", "1", "--seconds", "0.5"])
+    monitoring_overhead.main(["--rounds", "1", "--seconds", "0.5"])
     assert "| CPU ms per second |" in capsys.readouterr().out

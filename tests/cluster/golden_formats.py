@@ -32,7 +32,7 @@ from neuro.purge.log import LocalPurgeLog, LoggedPurge
 from neuro.raft import Code, Configuration, Entry, EntryKind, HardState, SnapshotMeta
 from neuro.raft import messages as kinds
 
-FILE: Final = Path(__file__).with_name("former_bytes.json")
+FILE: Final = Path(__file__).with_name("golden_formats.json")
 MEMBERS: Final = Configuration(voters=(1, 2, 3), addresses=((1, "a:1 a:2"),), group="g")
 META: Final = SnapshotMeta(8, 2, MEMBERS)
 MEMBER: Final = frames.Member("cluster", 1, 4)

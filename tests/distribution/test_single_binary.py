@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import launcher
-import one_file
 import pytest
+import single_binary
 
 pytestmark = pytest.mark.slow
 
@@ -42,7 +42,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def program(folder: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     file = tmp_path_factory.mktemp("one") / "neurocache"
-    one_file.pack(folder, file, one_file.build_launcher())
+    single_binary.pack(folder, file, single_binary.build_launcher())
     return file
 
 
@@ -83,7 +83,7 @@ def test_it_becomes_the_program_with_all_files_in_place(
 def test_equal_folders_make_equal_files(program: Path, folder: Path, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     shutil.copytree(folder, copy, symlinks=True, copy_function=shutil.copy)
-    one_file.pack(copy, tmp_path / "neurocache", one_file.build_launcher())
+    single_binary.pack(copy, tmp_path / "neurocache", single_binary.build_launcher())
     assert (tmp_path / "neurocache").read_bytes() == program.read_bytes()
 
 
@@ -126,7 +126,7 @@ def test_builds_live_side_by_side_and_old_ones_go(
             other = tmp_path / f"folder{number}"
             shutil.copytree(folder, other, symlinks=True)
             (other / "_internal" / "number").write_text(str(number))
-            one_file.pack(other, tmp_path / f"file{number}", one_file.build_launcher())
+            single_binary.pack(other, tmp_path / f"file{number}", single_binary.build_launcher())
             assert run(tmp_path / f"file{number}", cache)[0] == 7
             (new,) = {path.name for path in builds(cache)} - set(names)
             names.append(new)
@@ -185,8 +185,8 @@ def test_a_damaged_file_says_so(program: Path, tmp_path: Path, fault: str) -> No
     if fault == "cut":
         del content[-1_000:]
     elif fault == "flipped":
-        archive_bytes, _, _ = one_file.TRAILER.unpack(content[-one_file.TRAILER.size :])
-        content[-one_file.TRAILER.size - archive_bytes // 2] ^= 1
+        archive_bytes, _, _ = single_binary.TRAILER.unpack(content[-single_binary.TRAILER.size :])
+        content[-single_binary.TRAILER.size - archive_bytes // 2] ^= 1
     else:
         content[-16:] = bytes(16)
     file = tmp_path / "neurocache"
@@ -299,9 +299,9 @@ def test_the_part_that_learns_is_unpacked_when_it_is_asked_for(
     (packages / "packages" / "torch.py").write_text("answer = 42")
     part = tmp_path / "part"
     with part.open("w+b") as file:
-        one_file.write_part(packages, file, one_file.LEARNING)
+        single_binary.write_part(packages, file, single_binary.LEARNING)
     full = tmp_path / "neurocache"
-    one_file.pack(folder, full, one_file.build_launcher(), part)
+    single_binary.pack(folder, full, single_binary.build_launcher(), part)
     cache = tmp_path / "cache"
     assert run(full, cache)[0] == 7
     assert not (cache / "learning").exists()

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from bench.line.run import measure, render
+from bench.overload.run import measure, render
 from tests.overload.surge_simulator import WAVES, simulate
 
 

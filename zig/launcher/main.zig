@@ -1,7 +1,7 @@
 //! The one file that people download: finds its program in the cache folder, unpacks it there at the
 //! first start, and becomes it. One process id, signals as they are.
 //!
-//! Owns: the file's end, where the build writes what follows. packaging/one_file.py is the writer.
+//! Owns: the file's end, where the build writes what follows. packaging/single_binary.py is the writer.
 //! Each part is an archive and a trailer, the program's last: `launcher [learning] program`.
 
 const std = @import("std");

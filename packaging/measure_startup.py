@@ -3,7 +3,7 @@
 Owns the measurement: medians on loopback, in a data and a cache folder of its own, beside a bare
 start of Python in the same minute, which tells how busy the machine was. Judges nothing.
 
-    python packaging/measure.py dist/neurocache
+    python packaging/measure_startup.py dist/neurocache
 """
 
 from __future__ import annotations
@@ -100,6 +100,6 @@ def measure(program: str) -> dict[str, str]:
 
 if __name__ == "__main__":
     if len(sys.argv) != 2:
-        sys.exit("usage: measure.py PROGRAM")
+        sys.exit("usage: measure_startup.py PROGRAM")
     for name, figure in measure(str(Path(sys.argv[1]).resolve())).items():
         print(f"| {name} | {figure} |")

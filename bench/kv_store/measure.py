@@ -18,10 +18,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bench.macro.measure import cpu_time_us
+from bench.hits.measure import cpu_time_us
 
 if TYPE_CHECKING:
-    from bench.control.stores import Store
+    from bench.kv_store.stores import Store
 
 HERE = Path(__file__).resolve().parent
 KEY_COUNT = 1_000

@@ -13,9 +13,9 @@ import time
 from dataclasses import dataclass
 from typing import Final
 
-from bench.figures import PAGES
-from bench.line.clients import try_clients
-from bench.line.scene import BROWSER, CACHED, PATIENCE_S, Scene, open_scene
+from bench.overload.clients import try_clients
+from bench.overload.scenario import BROWSER, CACHED, PATIENCE_S, Scene, open_scene
+from bench.results import PAGES
 
 PEOPLE_PER_S: Final = 5
 BAR_PER_S: Final = 60

@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bench.macro.load import Answer, Misses, count_origin, count_wrong, fetch, run_wrk
+from bench.hits.load import Answer, Misses, count_origin, count_wrong, fetch, run_wrk
 
 if TYPE_CHECKING:
-    from bench.macro.servers import Server
+    from bench.hits.servers import Server
 
 WARM_TIMEOUT_S = 20.0
 

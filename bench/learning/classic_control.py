@@ -1,6 +1,6 @@
 """Is PPO right? Two control problems that everybody knows, beside stable-baselines3.
 
-Run: `python -m bench.learning.classic [--check]`, about 10 minutes on one core. Owns: the problems,
+Run: `python -m bench.learning.classic_control [--check]`, about 10 minutes on one core. Owns: the problems,
 their settings and what is asked of the result. Both learn with the same settings, seeds and number
 of steps; what counts is the end of training: a policy that was good and fell back has failed.
 """
@@ -132,7 +132,7 @@ def judge(name: str, choose: Callable[[Any], int]) -> float:
 
 def main(arguments: list[str] | None = None) -> int:
     """Entry point; exit code 1 with `--check` and a problem that was not learned."""
-    parser = argparse.ArgumentParser(prog="bench.learning.classic", description=__doc__)
+    parser = argparse.ArgumentParser(prog="bench.learning.classic_control", description=__doc__)
     parser.add_argument("--only", choices=[problem.name for problem in PROBLEMS])
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--steps", type=int, help="number of training steps")

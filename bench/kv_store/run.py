@@ -1,4 +1,4 @@
-"""The store beside etcd in one command: python -m bench.control.run [--tiny] [--write].
+"""The store beside etcd in one command: python -m bench.kv_store.run [--tiny] [--write].
 
 Owns the order of runs and where results go. All groups of a run live at the same time and take
 turns, in reversed order every second round, so that a noisy minute hits all alike. Load and servers
@@ -21,9 +21,9 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING
 
-from bench.control.measure import Run, compile_load, measure
-from bench.control.stores import STORES, NeuroCache, Store
-from bench.figures import KEPT, PAGES, keep_figures, read_figures
+from bench.kv_store.measure import Run, compile_load, measure
+from bench.kv_store.stores import STORES, NeuroCache, Store
+from bench.results import KEPT, PAGES, keep_figures, read_figures
 from tests.nodes.program import SOURCES
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ a busy host, and that is not what is compared."""
 def parse(arguments: list[str] | None) -> argparse.Namespace:
     """Command line; `--tiny` is what the test suite runs."""
     parser = argparse.ArgumentParser(
-        prog="python -m bench.control.run", description="Compare the store with etcd"
+        prog="python -m bench.kv_store.run", description="Compare the store with etcd"
     )
     parser.add_argument("--stores", nargs="+", choices=tuple(STORES), default=list(STORES))
     parser.add_argument("--ops", nargs="+", choices=OPS, default=list(OPS))

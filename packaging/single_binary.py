@@ -3,7 +3,7 @@
 Owns: the launcher's compilation, the archive and the trailer that zig/launcher/main.zig reads.
 Never: what goes into the program, that is neurocache.spec.
 
-`python packaging/one_file.py FOLDER FILE` packs any folder that holds a program `neurocache`;
+`python packaging/single_binary.py FOLDER FILE` packs any folder that holds a program `neurocache`;
 `--full` adds torch, onnxruntime and numpy to what `make freeze` made.
 """
 
@@ -24,7 +24,7 @@ import zstandard
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "build"))
 
-import learning_part  # noqa: E402
+import ml_bundle  # noqa: E402
 
 import zig_archive  # noqa: E402  (build/ is not a package)
 
@@ -124,10 +124,10 @@ def write_part(folder: Path, out: BinaryIO, kind: bytes) -> None:
 def pack_learning() -> Path:
     """The part that learns, made anew only when its packages have changed: it takes a minute."""
     part, stamp = WORK / "learning.part", WORK / "learning.stamp"
-    state = learning_part.identify()
+    state = ml_bundle.identify()
     if not (part.exists() and stamp.exists() and stamp.read_text() == state):
         print("single binary: adding torch, onnxruntime and numpy (several minutes)", flush=True)
-        folder = learning_part.collect()
+        folder = ml_bundle.collect()
         with part.open("w+b") as out:
             write_part(folder, out, LEARNING)
         stamp.write_text(state)

@@ -14,10 +14,10 @@ from dataclasses import dataclass, field
 from statistics import median
 from typing import TYPE_CHECKING, Final
 
-from bench.macro.load import Load, count_nginx, count_wrong, fetch, run_wrk
-from bench.macro.measure import cpu_time_us
-from bench.macro.run import say
-from bench.macro.servers import OURS
+from bench.hits.load import Load, count_nginx, count_wrong, fetch, run_wrk
+from bench.hits.measure import cpu_time_us
+from bench.hits.run import say
+from bench.hits.servers import OURS
 from bench.misses.servers import (
     BODY_BYTES,
     POST_BYTES,
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     import argparse
     from collections.abc import Callable
 
-    from bench.macro.servers import Server
+    from bench.hits.servers import Server
 
 CONNECTIONS: Final = 32
 FEW: Final = 150

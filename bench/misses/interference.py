@@ -17,9 +17,9 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from bench.macro.load import fetch
-from bench.macro.servers import START_TIMEOUT_S, Origin
-from bench.misses import kinds
+from bench.hits.load import fetch
+from bench.hits.servers import START_TIMEOUT_S, Origin
+from bench.misses import miss_types
 from bench.misses.servers import BODY_BYTES, NeuroCache, Node, start
 from neuro.fd_limits import ORIGIN_PART
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     import argparse
     from collections.abc import Awaitable, Iterable
 
-    from bench.macro.servers import Server
+    from bench.hits.servers import Server
 
 T = TypeVar("T")
 PROBE_CONNECTIONS: Final = 4
@@ -130,16 +130,25 @@ def flood(
     hit, probe_s = "/new/hit", 0.1 if options.tiny else options.seconds
     faults, missed = [], []
     for name in options.columns or ("page", "new"):
-        column, alone, beside, runs = kinds.COLUMNS[name], [], [], []
-        kinds.ask(node, column, kinds.make_path(column), kinds.COUNTED_S, kinds.FEW, origin.core)
+        column, alone, beside, runs = miss_types.COLUMNS[name], [], [], []
+        miss_types.ask(
+            node,
+            column,
+            miss_types.make_path(column),
+            miss_types.COUNTED_S,
+            miss_types.FEW,
+            origin.core,
+        )
         before = count_troubles(node)
         for _ in range(options.rounds):
             fetch(node.port, hit)
             alone += probe(node, hit, probe_s)
-            path = kinds.make_path(column)
-            length = (kinds.COUNTED_S, kinds.FEW) if options.tiny else (options.seconds, 0)
+            path = miss_types.make_path(column)
+            length = (
+                (miss_types.COUNTED_S, miss_types.FEW) if options.tiny else (options.seconds, 0)
+            )
             with ThreadPoolExecutor() as pool:
-                misses = pool.submit(kinds.measure, node, origin, column, path, *length)
+                misses = pool.submit(miss_types.measure, node, origin, column, path, *length)
                 beside += probe(node, hit, probe_s)
             runs.append(misses.result())
         term, late = count_troubles(node)

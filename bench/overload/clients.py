@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from itertools import groupby, product
 from typing import TYPE_CHECKING, Final
 
-from bench.line.scene import BROWSER, SCRIPT, Scene, open_scene
+from bench.overload.scenario import BROWSER, SCRIPT, Scene, open_scene
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -224,7 +224,7 @@ class TlsMembers(NeuroCache):
     def command(self, node: int, directory: Path) -> list[str]:
         """The bare member."""
         return [
-            *(sys.executable, "-m", "bench.control.member", str(node), str(directory / "data")),
+            *(sys.executable, "-m", "bench.kv_store.member", str(node), str(directory / "data")),
             *(self.peers_text(), self.carrier, str(self.folder / "ca")),
         ]
 

@@ -13,8 +13,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from bench.prediction.cells import Bill, Cell, Method, Offer
 from bench.prediction.next_request import TEST_FROM, client_hash
+from bench.prediction.simulated_cache import Bill, Cell, Method, Offer
 from bench.prediction.traces import Trace
 from neuro.prefetch.predictors.predictor import CLIENTS_MIN, Predictor
 

@@ -1,6 +1,6 @@
 """What it costs to be advised badly, and what a node spends on being advised at all.
 
-Run: `python -m bench.policy.harm --traces DIR [--write]`. Owns the liars and the bill: public logs
+Run: `python -m bench.policy.misprediction_cost --traces DIR [--write]`. Owns the liars and the bill: public logs
 are played through the simulated cache of bench.prediction, with the policy of a node in charge.
 Never: the cache, the price or the policy. `--write` adds the figures to docs/benchmarks/policy.md.
 
@@ -21,11 +21,11 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from bench.figures import PAGES, keep_figures, read_figures
 from bench.policy import report
 from bench.prediction import traces
-from bench.prediction.cells import Cell, Method, Offer
 from bench.prediction.next_request import client_hash
+from bench.prediction.simulated_cache import Cell, Method, Offer
+from bench.results import PAGES, keep_figures, read_figures
 from neuro.config import load_config
 from neuro.prefetch.predictors.predictor import Predictor
 from neuro.prefetch.predictors.prefetch_budget import Budgets
@@ -210,7 +210,7 @@ async def measure_turn() -> float:
 
 def main(arguments: list[str] | None = None) -> int:
     """Entry point."""
-    parser = argparse.ArgumentParser(prog="bench.policy.harm", description=__doc__)
+    parser = argparse.ArgumentParser(prog="bench.policy.misprediction_cost", description=__doc__)
     parser.add_argument("--traces", type=Path, help="directory with the public traces")
     parser.add_argument("--write", action="store_true", help="write docs/benchmarks/policy.md")
     options = parser.parse_args(arguments)

@@ -1,6 +1,6 @@
 """A member of the store alone: no edge, no status page, its clients in clear, its peers as told.
 
-    python -m bench.control.member NODE DATA PEERS TRANSPORT CA_DIRECTORY
+    python -m bench.kv_store.member NODE DATA PEERS TRANSPORT CA_DIRECTORY
 
 Owns the composition that `neurocache serve` does not offer: certificates between members but none
 between member and client, so that one load generator can drive both carriers. Never measures.

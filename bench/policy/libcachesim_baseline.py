@@ -51,7 +51,7 @@ class TraceFile:
 def ratios(path: str, policy: str, capacity: int, **options: Any) -> tuple[float, float] | None:
     """Object and byte hit ratio of one of `TWELVE`; None when it took too long or failed."""
     request = json.dumps({"path": path, "policy": policy, "capacity": capacity, "options": options})
-    command = [sys.executable, "-m", "bench.policy.peers", request]
+    command = [sys.executable, "-m", "bench.policy.libcachesim_baseline", request]
     try:
         done = subprocess.run(
             command, capture_output=True, timeout=_SECONDS_MAX, check=True, text=True
