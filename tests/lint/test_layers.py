@@ -20,9 +20,15 @@ NEURO = ROOT / "neuro"
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 PLACES = {
-    "neuro._core": {"native.py", "wire"},
+    "neuro._core": {"native.py", "framing.py"},
     "onnxruntime": {"prefetch/predictors/onnx_inference.py"},
-    "prometheus_client": {"telemetry", "admin"},
+    "prometheus_client": {
+        "admin",
+        "overload/metrics.py",
+        "prefetch/metrics.py",
+        "telemetry",
+        "tls/metrics.py",
+    },
     "rich": {"cli"},
     "starlette": {"admin"},
     "torch": {"train"},
