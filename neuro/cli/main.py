@@ -7,6 +7,7 @@ and health checks, and must not pay for importing the server.
 from __future__ import annotations
 
 import gc
+import importlib
 import os
 import sys
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
@@ -125,6 +126,23 @@ def print_completion(shell: Literal["bash", "zsh", "fish"]) -> None:
     """Deprecated: use `neurocache --show-completion`."""
     warn_deprecated("completion", "--show-completion")
     print(render_completion(shell))
+
+
+@app.command(
+    "train-job",
+    hidden=True,
+    context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
+)
+def run_train_job(
+    job: Literal["gpt", "online", "policy"],
+    args: Annotated[list[str] | None, typer.Argument()] = None,
+) -> None:
+    """Run a training job in this process, passing the remaining arguments to it.
+
+    Nodes, `ctl model train` and `ctl policy train` start their training processes this way.
+    """
+    module = importlib.import_module(f"neuro.train.{job}.job")  # May load PyTorch.
+    raise typer.Exit(int(module.main(args or [])))
 
 
 def render_completion(shell: str) -> str:

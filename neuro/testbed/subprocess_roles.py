@@ -1,4 +1,4 @@
-"""The helper processes of clusters, loads and trainings: what `neurocache test role NAME` runs.
+"""The helper processes of clusters and loads: what `neurocache test role NAME` runs.
 
 Owns the list. They are this program again, so that a frozen one needs nothing beside it.
 """
@@ -6,7 +6,6 @@ Owns the list. They are this program again, so that a frozen one needs nothing b
 from __future__ import annotations
 
 import asyncio
-import importlib
 import signal
 import sys
 from pathlib import Path
@@ -50,9 +49,6 @@ def run_role(words: Sequence[str]) -> int:
         from neuro.testbed.load.worker import run_blank  # noqa: PLC0415
 
         return run_blank(sys.stdin.buffer, sys.stdout)
-    if name == "trainer":
-        job = importlib.import_module(f"neuro.train.{rest[0]}.job")  # may load torch
-        return int(job.main(rest[1:]))
     raise ValueError(name)
 
 

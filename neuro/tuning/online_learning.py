@@ -41,9 +41,9 @@ NAME: Final = "learned"
 UPDATE_S_MAX: Final = 600.0
 """It needs less than a second of a core, and waits for whoever else wants that."""
 COMMAND: Final = (
-    (sys.executable, "test", "role", "trainer", "online")
+    (sys.executable, "train-job", "online")
     if getattr(sys, "frozen", False)
-    else (sys.executable, "-P", "-m", "neuro.train.online.job")
+    else (sys.executable, "-P", "-m", "neuro.cli.main", "train-job", "online")
 )
 _REASON_BYTES_MAX: Final = 300
 

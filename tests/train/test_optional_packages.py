@@ -39,7 +39,7 @@ def test_commands_and_jobs_load_without_optional_packages() -> None:
 @pytest.mark.parametrize("job", [("gpt", "--models", "models"), ("policy",)])
 def test_training_without_torch_reports_the_missing_package(job: tuple[str, ...]) -> None:
     program = "from neuro.cli.main import main; sys.exit(main())"
-    done = run_without_packages(program, "test", "role", "trainer", *job, "access.log")
+    done = run_without_packages(program, "train-job", *job, "access.log")
     assert (done.returncode, done.stderr) == (1, "")
     error = "cannot train: the package torch is missing"
     assert json.loads(done.stdout) == {"error": error, "code": "missing"}

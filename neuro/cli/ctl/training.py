@@ -101,8 +101,8 @@ def _run_job(job: str, args: Sequence[str], steps: Mapping[str, str], nice: int)
     import subprocess  # noqa: PLC0415 (keeps the start of `ctl` fast)
 
     is_frozen = getattr(sys, "frozen", False)
-    entry = ["test", "role", "trainer", job] if is_frozen else ["-m", f"neuro.train.{job}.job"]
-    command = [sys.executable, *entry, *args]
+    entry = [] if is_frozen else ["-m", "neuro.cli.main"]
+    command = [sys.executable, *entry, "train-job", job, *args]
     last: dict[str, Any] = {}
     with (
         subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child,  # noqa: S603
