@@ -22,7 +22,9 @@ from neuro.prefetch.metrics import pattern_metrics, prediction_metrics
 from neuro.telemetry.cluster_metrics import peer_metrics, store_metrics
 from neuro.telemetry.loop_lag import BUCKETS_S, LoopLag
 from neuro.telemetry.metric_families import counter, gauge, histogram, labelled, power_buckets
+from neuro.telemetry.node_schema import Cache, Edge, Origin, SizeClass, Slab
 from neuro.telemetry.site_metrics import OTHER
+from neuro.telemetry.stat_fields import export_labeled_stats, export_stats
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -51,23 +53,9 @@ LOOKUP_OUTCOMES = (*HIT_OUTCOMES, "miss", "revalidated", "collapsed")
 
 # (key in the stats, metric, help); a counter's metric gets `_total`.
 _ENGINE_COUNTERS = (
-    ("connections_accepted", "connections_accepted", "Client connections accepted"),
-    (
-        "connections_refused",
-        "connections_refused",
-        "Client connections rejected because the connection limit was reached",
-    ),
     ("buffer_drops", "buffer_drops", "Client connections closed to stay within the buffer budget"),
-    ("requests", "http_requests", "Valid HTTP requests received"),
-    ("hits_native", "native_hits", "Cache hits served on the fast path, without Python"),
     ("hits_not_modified", "native_hits_not_modified", "Fast-path cache hits with status 304"),
     ("hits_partial", "native_hits_partial", "Fast-path cache hits with status 206"),
-    ("handed_over", "slow_path_requests", "Requests handled on the slow path (Python)"),
-    (
-        "shed",
-        "requests_shed",
-        "Requests rejected with 503 because a resource limit of the node was reached",
-    ),
     (
         "turned_away",
         "overload_shed",
@@ -79,8 +67,6 @@ _ENGINE_COUNTERS = (
         "tunnels_dropped",
         "WebSocket connections closed at the limit to admit clients that had fewer",
     ),
-    ("bytes_received", "received_bytes", "Bytes received from clients"),
-    ("bytes_sent", "sent_bytes", "Bytes sent to clients"),
     (
         "fetched_alone",
         "native_misses",
@@ -147,7 +133,6 @@ _SLAB_COUNTERS = (
     ("reclaimed_bytes", "cache_reclaimed_bytes", "Bytes of cache memory reclaimed by the kernel"),
 )
 _UPSTREAM_COUNTERS = (
-    ("requests", "origin_requests", "Requests sent to the origin"),
     ("retries", "origin_retries", "Origin requests retried after a failure"),
     (
         "retries_refused",
@@ -294,6 +279,7 @@ class _NodeCollector(Collector):
 
 def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     """Families of the edge engine."""
+    yield from export_stats(Edge, stats)
     for key, name, text in _ENGINE_COUNTERS:
         yield counter(name, text, stats[key])
     yield labelled(
@@ -336,7 +322,6 @@ def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
 
 
 def _engine_gauges(stats: Mapping[str, Any]) -> Iterator[Metric]:
-    yield gauge("connections_open", "Open client connections", stats["connections_open"])
     yield gauge("buffer_bytes", "Memory in use for connection buffers", stats["buffer_bytes"])
     yield gauge(
         "buffer_max_bytes", "Memory budget for connection buffers", stats["buffer_bytes_max"]
@@ -345,12 +330,6 @@ def _engine_gauges(stats: Mapping[str, Any]) -> Iterator[Metric]:
         "buffer_pressure",
         "1 while the node is reducing connection buffers to stay within the budget",
         stats["buffer_pressure"],
-    )
-    yield gauge("tunnels_open", "Open WebSocket connections", stats["tunnels_open"])
-    yield gauge(
-        "requests_in_flight",
-        "Requests currently waiting for a response on the slow path",
-        stats["requests_in_flight"],
     )
     yield gauge(
         "fast_path_suspensions",
@@ -385,6 +364,8 @@ def _engine_histograms(stats: Mapping[str, Any]) -> Iterator[Metric]:
 
 def slab_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     """Families of the slab, those of each size class labelled by its slot size."""
+    yield from export_stats(Cache, stats)
+    yield from export_stats(Slab, stats)
     for key, name, text in _SLAB_COUNTERS:
         yield counter(name, text, stats[key])
     yield labelled(
@@ -393,7 +374,6 @@ def slab_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         "result",
         (("started", stats["fills"]), ("aborted", stats["fills_aborted"])),
     )
-    yield gauge("cache_bytes", "Body bytes of cached objects", stats["body_bytes_live"])
     objects = GaugeMetricFamily(
         "neurocache_cache_objects",
         "Objects by state: `live`, `filling`, or `retired` (removed but not yet freed)",
@@ -407,45 +387,16 @@ def slab_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         "Space of corrupt objects that is not reused until the next restart",
         stats["bytes_withheld"],
     )
-    yield gauge("slab_arena_bytes", "Size of the cache file", stats["arena_bytes"])
-    yield gauge(
-        "cache_memory_max_bytes",
-        "Limit on the part of the cache that is held in memory",
-        stats["memory_bytes_max"],
-    )
-    yield gauge(
-        "cache_memory_bytes", "Bytes of the cache currently in memory", stats["memory_bytes"]
-    )
-    yield gauge(
-        "cache_head_bytes",
-        "Cache memory that is never paged out: headers and small bodies",
-        stats["head_bytes"],
-    )
     read_s = stats["disk_read_us"] / 1_000_000
     yield counter("cache_disk_read_seconds", "Time spent reading the cache from disk", read_s)
-    yield gauge("slab_pages", "Slab pages of 1 MiB each", stats["pages_total"])
-    yield gauge("slab_pages_free", "Slab pages not assigned to a size class", stats["pages_free"])
     yield gauge("slab_index_slots", "Capacity of the cache index, in slots", stats["index_slots"])
     yield gauge("slab_index_used", "Slots in use in the cache index", stats["index_used"])
     yield from _size_class_metrics(stats["size_classes"])
 
 
 def _size_class_metrics(classes: Sequence[Mapping[str, Any]]) -> Iterator[Metric]:
-    gauges = (
-        ("page_count", "size_class_pages", "Slab pages assigned to the size class"),
-        ("slots_total", "size_class_slots", "Slots in the size class"),
-        ("slots_live", "size_class_slots_live", "Slots of the size class that hold a live object"),
-        (
-            "bytes_requested",
-            "size_class_requested_bytes",
-            "Bytes that the live objects of the size class need",
-        ),
-    )
-    for key, name, text in gauges:
-        family = GaugeMetricFamily(f"neurocache_{name}", text, labels=["slot_bytes"])
-        for row in classes:
-            family.add_metric([str(row["slot_bytes"])], row[key])
-        yield family
+    rows = {str(row["slot_bytes"]): row for row in classes}
+    yield from export_labeled_stats(SizeClass, "slot_bytes", rows)
     waste = GaugeMetricFamily(
         "neurocache_slab_waste_bytes",
         "Slab fragmentation: `internal` is unused space in occupied slots, `external` "
@@ -458,12 +409,6 @@ def _size_class_metrics(classes: Sequence[Mapping[str, Any]]) -> Iterator[Metric
         ["external"], sum(row["slots_total"] * row["slot_bytes"] for row in classes) - live
     )
     yield waste
-    yield labelled(
-        "evictions",
-        "Objects evicted to free space, by size class",
-        "slot_bytes",
-        ((str(row["slot_bytes"]), row["evictions"]) for row in classes),
-    )
 
 
 def upstream_metrics(origins: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
@@ -476,6 +421,7 @@ def upstream_metrics(origins: Mapping[str, Mapping[str, Any]]) -> Iterator[Metri
             **dict(rows[:ORIGINS_MAX]),
             OTHER: _add_origins([s for _, s in rows[ORIGINS_MAX:]]),
         }
+    yield from export_labeled_stats(Origin, "origin", origins)
     for key, name, text in _UPSTREAM_COUNTERS:
         yield labelled(name, text, "origin", ((o, stats[key]) for o, stats in origins.items()))
     errors = CounterMetricFamily(

@@ -194,7 +194,8 @@ def make_schema(form: Any, known: dict[str, Schema]) -> Schema:
         return {"$ref": PLACE + form.__name__}
     origin, parts = get_origin(form), get_args(form)
     if origin is Annotated:
-        return {**make_schema(parts[0], known), "description": parts[1]}
+        description = {"description": parts[1]} if isinstance(parts[1], str) else {}
+        return make_schema(parts[0], known) | description
     if origin is NotRequired:
         return make_schema(parts[0], known)
     if origin in (Union, types.UnionType):

@@ -16,6 +16,8 @@ from neuro.purge.request import parse_document
 from neuro.server.reports.alerts import find_attention
 from neuro.server.reports.stats_sampler import OBJECTS_HOST
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES, OUTCOMES, NodeMetrics
+from neuro.telemetry.node_schema import Cache, Edge, Origin, SizeClass, Slab
+from neuro.telemetry.stat_fields import copy_stats
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -42,30 +44,6 @@ SCHEMA_VERSION = 2
 ATTENTION_MINUTES = 3
 """What is judged as of late."""
 _US_PER_S = 1_000_000
-_EDGE_KEYS = (
-    "connections_open",
-    "connections_accepted",
-    "connections_refused",
-    "tunnels_open",
-    "requests",
-    "requests_in_flight",
-    "hits_native",
-    "shed",
-    "bytes_received",
-    "bytes_sent",
-)
-_SLAB_KEYS = (
-    *("arena_bytes", "memory_bytes_max", "memory_bytes", "head_bytes"),
-    *("pages_total", "pages_free"),
-)
-_SIZE_CLASS_KEYS = (
-    "slot_bytes",
-    "page_count",
-    "slots_total",
-    "slots_live",
-    "bytes_requested",
-    "evictions",
-)
 
 
 class NodeStatus:
@@ -384,11 +362,7 @@ class NodeStatus:
             "ready": not reasons,
             "reasons": list(reasons),
             "failures": self.describe_failures(),
-            "edge": {
-                "address": self.edge_address,
-                **{key: engine[key] for key in _EDGE_KEYS},
-                "slow_path": engine["handed_over"],
-            },
+            "edge": {"address": self.edge_address, **copy_stats(Edge, engine)},
             "https": self.describe_https(),
             "dns": self.describe_dns(),
             "site_count": len(self._reloader.loaded.config.sites),
@@ -396,11 +370,11 @@ class NodeStatus:
             "admin": {"address": self.admin_address},
             "cache": describe_cache(engine, slab),
             "slab": {
-                **{key: slab[key] for key in _SLAB_KEYS},
+                **copy_stats(Slab, slab),
                 **({} if self._room is None else self._room.describe()),
                 "policy": slab.get("policy", {}),
                 "size_classes": [
-                    {key: row[key] for key in _SIZE_CLASS_KEYS}
+                    {"slot_bytes": row["slot_bytes"], **copy_stats(SizeClass, row)}
                     for row in slab["size_classes"]
                     if row["page_count"]
                 ],
@@ -421,7 +395,7 @@ class NodeStatus:
             "health": self._watch.health.judge(origin, stats),
             "state": stats["state"],
             "weight": stats["weight"],
-            "requests": stats["requests"],
+            **copy_stats(Origin, stats),
             "errors": sum(stats["errors"].values()),
             "errors_5xx": stats["status_class"][5],
             "connections_open": stats["connections_open"],
@@ -444,7 +418,7 @@ def describe_cache(engine: Mapping[str, Any], slab: Mapping[str, Any]) -> dict[s
     lookups = sum(outcomes[name] for name in LOOKUP_OUTCOMES)
     return {
         "objects": slab["objects_live"],
-        "bytes": slab["body_bytes_live"],
+        **copy_stats(Cache, slab),
         "evictions": slab["evictions"],
         "hits": hits,
         "lookups": lookups,

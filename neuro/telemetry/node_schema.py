@@ -1,0 +1,155 @@
+"""Statistics of the edge engine, the cache and the origins in `GET /api/v1/status`.
+
+The JSON fields, their OpenAPI schema and their Prometheus metrics are derived from these classes;
+see `neuro.telemetry.stat_fields`. Class docstrings appear in the admin API reference.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal, TypedDict
+
+from neuro.telemetry.stat_fields import Counter, Gauge
+
+
+class Edge(TypedDict):
+    """Client connections and requests since the node started."""
+
+    address: Annotated[str, "Address that clients connect to"]
+    connections_open: Annotated[int, Gauge("connections_open", "Open client connections")]
+    connections_accepted: Annotated[
+        int, Counter("connections_accepted", "Client connections accepted")
+    ]
+    connections_refused: Annotated[
+        int,
+        Counter(
+            "connections_refused",
+            "Client connections rejected because the connection limit was reached",
+        ),
+    ]
+    tunnels_open: Annotated[int, "Open WebSocket connections", Gauge("tunnels_open")]
+    requests: Annotated[
+        int, "Valid requests", Counter("http_requests", "Valid HTTP requests received")
+    ]
+    requests_in_flight: Annotated[
+        int,
+        "Requests currently on the slow path",
+        Gauge("requests_in_flight", "Requests currently waiting for a response on the slow path"),
+    ]
+    hits_native: Annotated[
+        int,
+        "Cache hits served on the fast path, including 206 and 304 responses",
+        Counter("native_hits", "Cache hits served on the fast path, without Python"),
+    ]
+    slow_path: Annotated[
+        int,
+        "Requests handled on the slow path (Python)",
+        Counter("slow_path_requests", key="handed_over"),
+    ]
+    shed: Annotated[
+        int,
+        "Requests rejected with 503 because a resource limit of the node was reached",
+        Counter("requests_shed"),
+    ]
+    bytes_received: Annotated[int, Counter("received_bytes", "Bytes received from clients")]
+    bytes_sent: Annotated[int, Counter("sent_bytes", "Bytes sent to clients")]
+
+
+class Cache(TypedDict):
+    """Cache contents and hit ratio."""
+
+    objects: int
+    bytes: Annotated[
+        int,
+        "Body bytes of the cached objects",
+        Gauge("cache_bytes", "Body bytes of cached objects", key="body_bytes_live"),
+    ]
+    evictions: Annotated[int, "Objects evicted to free space"]
+    hits: Annotated[int, "Lookups served from the cache without waiting for an origin"]
+    lookups: Annotated[
+        int, "Completed responses to requests that could have been served from the cache"
+    ]
+    hit_ratio: Annotated[float | None, "Hits divided by lookups; null before the first lookup"]
+    outcomes: Annotated[dict[str, int], "Completed responses by cache status"]
+
+
+class SizeClass(TypedDict):
+    """A slab size class: objects of similar size that share slab pages."""
+
+    slot_bytes: int
+    page_count: Annotated[int, Gauge("size_class_pages", "Slab pages assigned to the size class")]
+    slots_total: Annotated[int, Gauge("size_class_slots", "Slots in the size class")]
+    slots_live: Annotated[
+        int, Gauge("size_class_slots_live", "Slots of the size class that hold a live object")
+    ]
+    bytes_requested: Annotated[
+        int,
+        "Bytes that its objects need, excluding the unused remainder of each slot",
+        Gauge("size_class_requested_bytes", "Bytes that the live objects of the size class need"),
+    ]
+    evictions: Annotated[int, Counter("evictions", "Objects evicted to free space, by size class")]
+
+
+class Restoring(TypedDict):
+    """Objects of the previous run that the recovery scan has found so far."""
+
+    objects: int
+    bytes: int
+
+
+class Warning(TypedDict):  # noqa: A001 - the name of the type in the OpenAPI document
+    """A warning about memory or disk."""
+
+    code: Annotated[str, "Code as in the `warnings` of `/readyz`"]
+    text: str
+    fix: str
+
+
+class Slab(TypedDict):
+    """The cache storage: a file that is partly or completely held in memory."""
+
+    arena_bytes: Annotated[int, "Size of the cache file", Gauge("slab_arena_bytes")]
+    memory_bytes_max: Annotated[
+        int,
+        "Limit on the part that is held in memory",
+        Gauge("cache_memory_max_bytes", "Limit on the part of the cache that is held in memory"),
+    ]
+    memory_bytes: Annotated[
+        int,
+        "Bytes currently in memory",
+        Gauge("cache_memory_bytes", "Bytes of the cache currently in memory"),
+    ]
+    head_bytes: Annotated[
+        int,
+        "Part of `memory_bytes` that always stays in memory: headers and small bodies",
+        Gauge("cache_head_bytes", "Cache memory that is never paged out: headers and small bodies"),
+    ]
+    disk_read_mean_s: Annotated[
+        float | None,
+        "Mean duration of a disk read in the last minute; null if there were too few reads",
+    ]
+    restoring: Annotated[Restoring | None, "Null once the recovery scan has finished"]
+    warnings: list[Warning]
+    pages_total: Annotated[int, "Slab pages of 1 MiB each", Gauge("slab_pages")]
+    pages_free: Annotated[int, Gauge("slab_pages_free", "Slab pages not assigned to a size class")]
+    policy: Annotated[dict[str, Any], "Eviction policy and its current parameters"]
+    size_classes: Annotated[list[SizeClass], "Size classes that own at least one page"]
+
+
+class Origin(TypedDict):
+    """State and counters of one origin."""
+
+    url: str
+    health: Annotated[
+        Literal["ok", "degraded", "failing", "idle"],
+        "Based on the requests of the last 30 s: `ok`, `degraded` (some failed), `failing` "
+        "(all failed) or `idle` (none). Connection errors and 5xx responses count as "
+        "failures",
+    ]
+    state: Annotated[str, "`up`, or the reason why the origin receives no requests"]
+    weight: int
+    requests: Annotated[int, Counter("origin_requests", "Requests sent to the origin")]
+    errors: Annotated[int, "Connection errors"]
+    errors_5xx: int
+    connections_open: int
+    connections_idle: int
+    first_byte_mean_s: float | None
