@@ -10,7 +10,6 @@ from neuro.storage.head import ObjectHead, RenderedHead
 from neuro.storage.objects import ObjectStore, StoredObject
 from neuro.storage.purge_journal import PurgeJournal, PurgeRecord
 from neuro.storage.restore_status import Attachment
-from neuro.storage.stats import SizeClassStats, SlabStats
 
 __all__ = [
     "Attachment",
@@ -19,7 +18,5 @@ __all__ = [
     "PurgeJournal",
     "PurgeRecord",
     "RenderedHead",
-    "SizeClassStats",
-    "SlabStats",
     "StoredObject",
 ]

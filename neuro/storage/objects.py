@@ -11,14 +11,13 @@ import functools
 import secrets
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from neuro.http.headers import Fields
 from neuro.storage.async_io import Begin, Transfers
 from neuro.storage.atomic_files import check_room
 from neuro.storage.head import ObjectHead
 from neuro.storage.restore_status import Attachment, claim_arena
-from neuro.storage.stats import SlabStats
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -238,9 +237,9 @@ class ObjectStore:
             with StoredObject(pinned) as stored:
                 yield stored
 
-    def stats(self) -> SlabStats:
-        """The counters now."""
-        return SlabStats.from_mapping(self.slab.stats())
+    def stats(self) -> dict[str, Any]:
+        """Return the current slab counters. They are not read as one atomic snapshot."""
+        return self.slab.stats()
 
     def close(self) -> None:
         """Closes the slab. Idempotent.

@@ -49,7 +49,7 @@ def test_malformed_line_leaves_no_fill_behind(store: ObjectStore) -> None:
     head = ObjectHead(status=200, fields=((b"X", b"a\r\n"),), born=1, expires=2)
     with pytest.raises(InvalidFieldError):
         store.begin(b"k", head, 1)
-    assert store.stats().objects_filling == 0
+    assert store.stats()["objects_filling"] == 0
 
 
 def test_scan_gives_every_object_and_keeps_none(store: ObjectStore) -> None:
@@ -59,14 +59,14 @@ def test_scan_gives_every_object_and_keeps_none(store: ObjectStore) -> None:
 
 
 def test_stats_count_objects_and_waste(store: ObjectStore) -> None:
-    assert not any(row.bytes_requested for row in store.stats().size_classes)
+    assert not any(row["bytes_requested"] for row in store.stats()["size_classes"])
     put(store, b"k", b"x" * 1000)
     stats = store.stats()
-    assert (stats.objects_live, stats.body_bytes_live, stats.fills) == (1, 1000, 1)
-    (row,) = [row for row in stats.size_classes if row.slots_live]
-    assert 0 < row.slot_bytes - row.bytes_requested < 0.6 * row.slot_bytes
+    assert (stats["objects_live"], stats["body_bytes_live"], stats["fills"]) == (1, 1000, 1)
+    (row,) = [row for row in stats["size_classes"] if row["slots_live"]]
+    assert 0 < row["slot_bytes"] - row["bytes_requested"] < 0.6 * row["slot_bytes"]
     assert store.delete(b"k") is True
-    assert store.stats().objects_live == 0
+    assert store.stats()["objects_live"] == 0
 
 
 def test_close_refuses_while_an_object_is_held() -> None:

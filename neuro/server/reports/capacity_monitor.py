@@ -49,7 +49,7 @@ class RoomWatch:
         self._folder, self._store = node.data_dir, store
         self._samples: deque[Mapping[str, Any]] = deque(maxlen=STEPS + 1)
         self._task: asyncio.Task[None] | None = None
-        size, memory = node.cache_size_bytes, store.stats().memory_bytes_max
+        size, memory = node.cache_size_bytes, store.stats()["memory_bytes_max"]
         self._lasting = [*judge_sizes(node.data_dir, size, node.memory_bytes, memory)]
         self.sizes = describe_sizes(size, memory)
         self.troubles: list[Trouble] = []
