@@ -7,8 +7,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
+
+from neuro.telemetry.kv_schema import (
+    Member,
+    Store,
+    StoreCounts,
+    StoreDisk,
+    StoreQueues,
+    StoreSnapshot,
+)
+from neuro.telemetry.metric_families import gauge, histogram, power_buckets
+from neuro.telemetry.stat_fields import export_labeled_stats, export_stats
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -19,65 +30,6 @@ ROLES = ("follower", "pre_candidate", "candidate", "leader")
 ALARMS = ("nospace", "corrupt")
 _US_PER_S = 1_000_000
 
-# (path in the document, metric, help)
-_GAUGES = (
-    (("term",), "term", "Current Raft term"),
-    (("leader",), "leader", "Node ID of the Raft leader; 0 if none is known"),
-    (("last_index",), "last_index", "Index of the last entry in the Raft log"),
-    (("commit_index",), "commit_index", "Raft commit index"),
-    (("applied_index",), "applied_index", "Index of the last entry applied to the state machine"),
-    (("first_index",), "first_index", "Index of the first entry that has not been compacted"),
-    (("revision",), "revision", "Current revision of the KV store"),
-    (("keys",), "keys", "Keys in the KV store"),
-    (("bytes",), "bytes", "Accounted size of the keys and values in the KV store"),
-    (("leases",), "leases", "Active leases in the KV store"),
-    (("sessions",), "sessions", "Client sessions of the KV store"),
-    (("snapshot", "index"), "snapshot_index", "Log index of the latest snapshot"),
-    (("snapshot", "bytes"), "snapshot_bytes", "Size of the latest snapshot"),
-    (("disk", "free_bytes"), "disk_free_bytes", "Free space on the disk of the write-ahead log"),
-    (("disk", "wal_bytes"), "wal_bytes", "Size of the write-ahead log"),
-    (("disk", "segments"), "wal_segments", "Segment files of the write-ahead log"),
-    (("queues", "commands"), "commands_pending", "KV commands waiting for their result"),
-    (
-        ("queues", "command_bytes"),
-        "commands_pending_bytes",
-        "Size of the KV commands waiting for their result",
-    ),
-    (("queues", "uncommitted"), "entries_uncommitted", "Log entries that are not committed yet"),
-    (
-        ("queues", "unapplied"),
-        "entries_unapplied",
-        "Committed log entries that are not applied yet",
-    ),
-    (("queues", "clients"), "client_connections", "Open connections to the KV client port"),
-)
-_COUNTERS = (
-    ("commands", "commands", "KV commands received from clients of this member"),
-    ("reads", "reads", "Linearizable reads requested from this member"),
-    ("leader_changes", "leader_changes", "Leader changes seen by this member"),
-    ("restores", "restores", "Snapshots installed from the leader"),
-    ("messages_sent", "messages_sent", "Raft messages sent to peers"),
-    (
-        "messages_lost",
-        "messages_lost",
-        "Raft messages dropped because a peer's queue was full or its connection failed",
-    ),
-    ("channels_refused", "channels_rejected", "Raft connections from peers that were rejected"),
-)
-_PEER_GAUGES = (
-    (
-        "lag",
-        "peer_lag_entries",
-        "Log entries that the peer is missing; reported by the leader only",
-    ),
-    (
-        "silent_s",
-        "peer_silent_seconds",
-        "Time since the last message from the peer; reported by the leader only",
-    ),
-    ("queue_messages", "peer_queue_messages", "Raft messages queued for the peer"),
-    ("queue_bytes", "peer_queue_bytes", "Bytes queued for the peer"),
-)
 _ETCD_GAUGES: Final = (
     ("following", "1 while the node's etcd watch is receiving updates"),
     ("revision", "Last etcd revision that the node has applied"),
@@ -108,21 +60,16 @@ def store_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         stats["role"],
         ROLES,
     )
-    yield _gauge("ready", "1 if this member is serving KV clients", stats["ready"])
     has_ended = "store_ended" in stats["reasons"]
-    yield _gauge("ended", "1 if the Raft member has failed and the node needs a restart", has_ended)
-    yield _gauge("votes", "1 if this member may vote in elections", stats["votes"])
-    for path, name, text in _GAUGES:
-        value: Any = stats
-        for key in path:
-            value = value[key]
-        yield _gauge(name, text, value)
-    if stats["snapshot"]["age_s"] is not None:
-        age_s = stats["snapshot"]["age_s"]
-        yield _gauge("snapshot_age_seconds", "Time since the latest snapshot was taken", age_s)
+    yield gauge(
+        "store_ended", "1 if the Raft member has failed and the node needs a restart", has_ended
+    )
     counts = stats["counts"]
-    for key, name, text in _COUNTERS:
-        yield CounterMetricFamily(f"neurocache_store_{name}", text, value=counts[key])
+    yield from export_stats(Store, stats)
+    yield from export_stats(StoreSnapshot, stats["snapshot"])
+    yield from export_stats(StoreDisk, stats["disk"])
+    yield from export_stats(StoreQueues, stats["queues"])
+    yield from export_stats(StoreCounts, counts)
     transfers = CounterMetricFamily(
         "neurocache_store_snapshot_transfers", "Snapshots sent to peers", labels=["result"]
     )
@@ -130,12 +77,14 @@ def store_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         transfers.add_metric([result], counts[f"snapshots_{result}"])
     yield transfers
     yield _alarms(stats)
-    yield from _peers(stats)
-    yield _syncs(stats)
-
-
-def _gauge(name: str, text: str, value: float) -> GaugeMetricFamily:
-    return GaugeMetricFamily(f"neurocache_store_{name}", text, value=float(value))
+    peers = {str(row["node"]): row for row in stats["members"] if row["node"] != stats["node"]}
+    yield from export_labeled_stats(Member, "peer", peers)
+    yield histogram(
+        "store_sync_duration_seconds",
+        "Duration of an fsync of the write-ahead log",
+        [((), *power_buckets(stats["sync_us_counts"]), stats["sync_us_sum"] / _US_PER_S)],
+        labels=(),
+    )
 
 
 def _state(name: str, text: str, current: str, known: tuple[str, ...]) -> GaugeMetricFamily:
@@ -155,31 +104,6 @@ def _alarms(stats: Mapping[str, Any]) -> GaugeMetricFamily:
         for kind in ALARMS:
             is_raised = (member["node"], kind) in raised
             family.add_metric([str(member["node"]), kind], float(is_raised))
-    return family
-
-
-def _peers(stats: Mapping[str, Any]) -> Iterator[Metric]:
-    for key, name, text in _PEER_GAUGES:
-        family = GaugeMetricFamily(f"neurocache_store_{name}", text, labels=["peer"])
-        for member in stats["members"]:
-            if member["node"] != stats["node"] and member[key] is not None:
-                family.add_metric([str(member["node"])], member[key])
-        yield family
-
-
-def _syncs(stats: Mapping[str, Any]) -> HistogramMetricFamily:
-    counts = stats["sync_us_counts"]
-    running, buckets = 0, []
-    for index, count in enumerate(counts):
-        running += count
-        bound = str(2**index / _US_PER_S) if index < len(counts) - 1 else "+Inf"
-        buckets.append((bound, float(running)))
-    family = HistogramMetricFamily(
-        "neurocache_store_sync_duration_seconds",
-        "Duration of an fsync of the write-ahead log",
-        labels=(),
-    )
-    family.add_metric((), buckets, stats["sync_us_sum"] / _US_PER_S)
     return family
 
 

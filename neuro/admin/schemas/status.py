@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
+from neuro.telemetry.kv_schema import Store
 from neuro.telemetry.node_schema import Cache, Edge, Origin, Slab
 
 Certificate = TypedDict(
@@ -102,121 +103,6 @@ class Status(TypedDict):
     revision: NotRequired[
         Annotated[RevisionStatus | None, "Null if the node uses a local configuration"]
     ]
-
-
-# -- The member of the replicated store in this node, and what nodes share.
-
-
-class Member(TypedDict):
-    """A Raft member as seen by this node. Only the leader knows the replication progress of other
-    members."""
-
-    node: int
-    kind: Literal["voter", "learner", "witness"]
-    leader: bool
-    raft_address: str
-    client_address: str
-    version: Annotated[int, "Highest protocol version that the member supports; 0 if not reported"]
-    progress: str | None
-    match_index: int | None
-    lag: Annotated[int | None, "Log entries behind the leader"]
-    silent_s: Annotated[float | None, "Time since the last message from the member"]
-    link: str | None
-    queue_messages: int
-    queue_bytes: int
-
-
-class Alarm(TypedDict):
-    """An alarm raised by a member: `nospace` or `corrupt`."""
-
-    node: int
-    kind: str
-
-
-class StoreSnapshot(TypedDict):
-    """The latest snapshot."""
-
-    index: int
-    bytes: int
-    age_s: float | None
-
-
-class StoreDisk(TypedDict):
-    """Disk usage and fsync latency of the write-ahead log."""
-
-    free_bytes: int
-    wal_bytes: int
-    segments: int
-    syncs: int
-    sync_p50_s: float
-    sync_p99_s: float
-
-
-class StoreQueues(TypedDict):
-    """Pending work of the KV store."""
-
-    commands: int
-    command_bytes: int
-    uncommitted: int
-    unapplied: int
-    clients: Annotated[int, "Open client connections"]
-
-
-class StoreCounts(TypedDict):
-    """KV store counters since the node started."""
-
-    commands: int
-    reads: int
-    leader_changes: int
-    restores: int
-    messages_sent: int
-    messages_lost: int
-    channels_refused: int
-    snapshots_delivered: int
-    snapshots_failed: int
-
-
-class TermChange(TypedDict):
-    """A leader change."""
-
-    at: Annotated[float, "Unix time"]
-    term: int
-    leader: Annotated[int, "Node ID; 0 if there was no leader"]
-
-
-class Store(TypedDict):
-    """The state of this node's member of the KV store."""
-
-    cluster_id: str
-    node: int
-    incarnation: int
-    ready: bool
-    reasons: list[str]
-    version: Annotated[
-        int, "Protocol version that the cluster uses; rises once all members support a newer one"
-    ]
-    role: str
-    votes: bool
-    term: int
-    leader: Annotated[int, "Node ID; 0 if no leader is known"]
-    leader_address: str
-    first_index: int
-    last_index: int
-    commit_index: int
-    applied_index: int
-    state_hash: str
-    revision: int
-    keys: int
-    bytes: int
-    leases: int
-    sessions: int
-    alarms: list[Alarm]
-    snapshot: StoreSnapshot
-    disk: StoreDisk
-    queues: StoreQueues
-    counts: StoreCounts
-    terms: Annotated[list[TermChange], "Up to 100 leader changes seen by this member"]
-    members: list[Member]
 
 
 class ControlPlane(TypedDict):
