@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from starlette.responses import JSONResponse, Response
 
 from neuro.admin.api.operation import Call, Operation
-from neuro.admin.schemas.overload import Overload
+from neuro.overload.schema import Overload
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -6,36 +6,20 @@ Owns names and help texts. Labels are origins of the configuration, and fixed wo
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
+from neuro.overload.schema import OriginOverload
 from neuro.telemetry.metrics import ORIGINS_MAX
 from neuro.telemetry.site_metrics import OTHER
+from neuro.telemetry.stat_fields import export_labeled_stats
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from prometheus_client.metrics_core import Metric
-
-_GAUGES: Final = (
-    (
-        "concurrency_limit",
-        "concurrency_limit",
-        "Concurrency limit of the origin; 0 while no limit is enforced",
-    ),
-    (
-        "queued_requests",
-        "waiting",
-        "Requests waiting for a concurrency slot or a connection to the origin",
-    ),
-    (
-        "baseline_latency_seconds",
-        "baseline_latency_s",
-        "Origin's time to first byte under normal load; 0 until measured",
-    ),
-)
 
 
 class LineCollector(Collector):
@@ -64,11 +48,9 @@ class LineCollector(Collector):
             for word, count in origin["counts"].items():
                 counts.add_metric([origin["url"], word], count)
         yield from (suffers, counts)
-        for name, key, text in _GAUGES:
-            family = GaugeMetricFamily(f"neurocache_origin_{name}", text, labels=["origin"])
-            for origin in origins:
-                family.add_metric([origin["url"]], origin[key] or 0)
-            yield family
+        # A value that is null in the JSON document is exported as 0.
+        rows = {row["url"]: {key: value or 0 for key, value in row.items()} for row in origins}
+        yield from export_labeled_stats(OriginOverload, "origin", rows)
 
 
 def _add_lines(origins: Sequence[Mapping[str, Any]]) -> dict[str, Any]:

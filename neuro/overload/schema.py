@@ -1,8 +1,14 @@
-"""The lines before origins that have more to do than they can."""
+"""Overload protection statistics: the response of `GET /api/v1/overload`.
+
+The OpenAPI schema and the per-origin gauges are derived from these classes; see
+`neuro.telemetry.stat_fields`. Class docstrings appear in the admin API reference.
+"""
 
 from __future__ import annotations
 
 from typing import Annotated, Literal, TypedDict
+
+from neuro.telemetry.stat_fields import Gauge
 
 
 class OverloadCounts(TypedDict):
@@ -33,15 +39,32 @@ class OriginOverload(TypedDict):
     overloaded_for_s: Annotated[float | None, "Null if the origin is not overloaded"]
     is_active: Annotated[bool, "Whether the concurrency limit is being enforced"]
     baseline_latency_s: Annotated[
-        float | None, "Time to first byte under normal load; null until measured"
+        float | None,
+        "Time to first byte under normal load; null until measured",
+        Gauge(
+            "origin_baseline_latency_seconds",
+            "Origin's time to first byte under normal load; 0 until measured",
+        ),
     ]
     latency_s: Annotated[float | None, "Recent time to first byte"]
     responses_per_s: float
     concurrency_limit: Annotated[
-        int | None, "Maximum concurrent requests to the origin; null while no limit is enforced"
+        int | None,
+        "Maximum concurrent requests to the origin; null while no limit is enforced",
+        Gauge(
+            "origin_concurrency_limit",
+            "Concurrency limit of the origin; 0 while no limit is enforced",
+        ),
     ]
     in_flight: int
-    waiting: Annotated[int, "Requests in the queue"]
+    waiting: Annotated[
+        int,
+        "Requests in the queue",
+        Gauge(
+            "origin_queued_requests",
+            "Requests waiting for a concurrency slot or a connection to the origin",
+        ),
+    ]
     counts: OverloadCounts
 
 
