@@ -415,14 +415,8 @@ def _read_text(
 
 def _accept(gathering: _Gathering, option: Option, value: Any, source: str, locate: Locate) -> None:
     """Checks the range, makes paths absolute, and lets the value win over weaker sources."""
-    low, high = option.minimum, option.maximum
-    if (low is not None and value < low) or (high is not None and value > high):
-        gathering.fault(
-            option,
-            source,
-            f"`{option.format(value)}` is out of range: expected {option.format(low)} to "
-            f"{option.format(high)}",
-        )
+    if (error_text := option.check_range(value)) is not None:
+        gathering.fault(option, source, error_text)
         return
     if option.kind.is_path:
         value = _make_absolute(value, locate)

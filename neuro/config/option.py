@@ -1,19 +1,22 @@
-"""What one option is: the record that flags, environment, file, checks and reference page share.
+"""Declaration of configuration options, for node sections and site tables alike.
 
-Owns the record, and the field function that puts it into a dataclass. Knows no particular option,
-but for the names of the few that people need.
+A section or table is a frozen dataclass whose fields are declared with `option`. The parsers, the
+command-line flags, the environment variables and the reference page are all derived from these
+declarations. Options of site tables can be set only in a file.
 """
 
 from __future__ import annotations
 
 import dataclasses
+import functools
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 if TYPE_CHECKING:
     from neuro.config.value_types import Kind
 
+T = TypeVar("T")
 Values = Mapping[str, Any]
 """Values by path; what derived defaults may look at."""
 COMMON: Final = {
@@ -39,27 +42,38 @@ COMMON: Final = {
 COMMON_PATHS: Final = tuple(path for paths in COMMON.values() for path in paths)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Option:
-    """One thing that can be set. Its range is in the value's unit: count, bytes, milliseconds."""
+    """Name, type, default, range and documentation of one configuration key."""
 
-    section: str
+    section: str = ""
+    """Name of the node section, such as `edge`. Empty for a key of a site table."""
     key: str
-    attribute: str
+    """Name in the file. Defaults to the attribute name without the suffix `_ms`."""
+    attribute: str = ""
+    """Name of the dataclass field that holds the value."""
     kind: Kind
     help: str
     reason: str
+    """Rationale for the default, shown on the reference page."""
     default: Any
     default_text: str
-    flag: str
+    """Description of the default, if the value alone does not explain it."""
+    is_required: bool
+    """Whether a site table must contain the key."""
     minimum: int | None
+    """Inclusive lower bound, in the unit of the value: a count, bytes or milliseconds."""
     maximum: int | None
     derive: Callable[[Values], Any] | None
+    """Function that computes the default of a node option from earlier options."""
+    flag: str
+    """Command-line flag of a node option. Defaults to `--SECTION-KEY`."""
     variable: str
+    """Name of the environment variable, if it differs from the one derived from the flag."""
 
     @property
     def path(self) -> str:
-        """The name in the file, `section.key`."""
+        """Dotted name of a node option: `section.key`."""
         return f"{self.section}.{self.key}"
 
     @property
@@ -70,8 +84,16 @@ class Option:
         )
 
     def format(self, value: Any) -> str:
-        """The value as an operator writes it; `none` where nothing is set."""
+        """Return `value` in configuration syntax, or `none` if it is None."""
         return "none" if value is None else self.kind.format(value)
+
+    def check_range(self, value: Any) -> str | None:
+        """Return an error message if `value` is outside the allowed range, otherwise None."""
+        low, high = self.minimum, self.maximum
+        if (low is not None and value < low) or (high is not None and value > high):
+            expected = f"expected {self.kind.format(low)} to {self.kind.format(high)}"
+            return f"`{self.format(value)}` is out of range: {expected}"
+        return None
 
 
 def option(
@@ -82,24 +104,69 @@ def option(
     default: Any = None,
     default_text: str = "",
     key: str = "",
+    is_required: bool = False,
     flag: str = "",
     minimum: int | None = None,
     maximum: int | None = None,
     derive: Callable[[Values], Any] | None = None,
     variable: str = "",
 ) -> Any:
-    """A dataclass field that carries its option."""
-    facts = {
-        "kind": kind,
-        "help": text,
-        "reason": reason,
-        "default": default,
-        "default_text": default_text,
-        "key": key,
-        "flag": flag,
-        "minimum": minimum,
-        "maximum": maximum,
-        "derive": derive,
-        "variable": variable,
-    }
-    return dataclasses.field(metadata={"option": facts})
+    """Declare a dataclass field as a configuration option with the help text `text`.
+
+    The other arguments are described in `Option`. `default` is also the default of the field,
+    except that a field with `derive` has none.
+    """
+    declared = Option(
+        key=key,
+        kind=kind,
+        help=text,
+        reason=reason,
+        default=default,
+        default_text=default_text,
+        is_required=is_required,
+        minimum=minimum,
+        maximum=maximum,
+        derive=derive,
+        flag=flag,
+        variable=variable,
+    )
+    if derive is not None:
+        return dataclasses.field(metadata={"option": declared})
+    return dataclasses.field(default=default, metadata={"option": declared})
+
+
+def table(table_type: type[Any]) -> Any:
+    """Declare a dataclass field as a nested TOML table."""
+    return dataclasses.field(default=table_type(), metadata={"table": table_type})
+
+
+def tables(table_type: type[Any]) -> Any:
+    """Declare a dataclass field as a nested array of TOML tables, stored as a tuple."""
+    return dataclasses.field(default=(), metadata={"tables": table_type})
+
+
+def _cache_by_type(function: Callable[[type[Any]], T]) -> Callable[[type[Any]], T]:
+    """Memoize a schema lookup, which is repeated for every table of thousands of sites."""
+    return cast("Callable[[type[Any]], T]", functools.cache(function))
+
+
+@_cache_by_type
+def keys_of(table_type: type[Any]) -> Mapping[str, Option]:
+    """Return the options of a section or table, indexed by their key in the file."""
+    options = {}
+    for item in dataclasses.fields(table_type):
+        if (declared := item.metadata.get("option")) is not None:
+            key = declared.key or item.name.removesuffix("_ms")
+            options[key] = dataclasses.replace(declared, key=key, attribute=item.name)
+    return options
+
+
+@_cache_by_type
+def subtables_of(table_type: type[Any]) -> Mapping[str, tuple[type[Any], bool]]:
+    """Return the nested tables of a table as `{name: (dataclass, is_array)}`."""
+    found = {}
+    for item in dataclasses.fields(table_type):
+        for kind in ("table", "tables"):
+            if kind in item.metadata:
+                found[item.name] = (item.metadata[kind], kind == "tables")
+    return found

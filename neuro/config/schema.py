@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from neuro.config.option import Option, option
+from neuro.config.option import keys_of, option
 from neuro.config.sections.cache import CacheConfig
 from neuro.config.sections.cluster import ClusterConfig, EtcdConfig, SharingConfig
 from neuro.config.sections.dns import DnsConfig, ZoneConfig
@@ -411,18 +411,11 @@ SECTIONS: dict[str, type[Any]] = {
 }
 
 
-def _collect_options() -> tuple[Option, ...]:
-    options = []
-    for section, section_type in SECTIONS.items():
-        for item in dataclasses.fields(section_type):
-            facts = dict(item.metadata["option"])
-            key = facts.pop("key") or item.name.removesuffix("_ms")
-            flag = facts.pop("flag") or f"--{section}-{key}".replace("_", "-")
-            options.append(
-                Option(section=section, key=key, attribute=item.name, flag=flag, **facts)
-            )
-    return tuple(options)
-
-
-OPTIONS = _collect_options()
+OPTIONS = tuple(
+    dataclasses.replace(
+        declared, section=section, flag=declared.flag or f"--{section}-{key}".replace("_", "-")
+    )
+    for section, section_type in SECTIONS.items()
+    for key, declared in keys_of(section_type).items()
+)
 """Every option, in the order of the reference page. Derived defaults use earlier options only."""

@@ -6,109 +6,20 @@ such a dataclass while it collects every fault. Knows no particular table.
 
 from __future__ import annotations
 
-import dataclasses
 import difflib
-import functools
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol
 
 from neuro.config.aliases import RENAMED_KEYS, Diagnostics, resolve_aliases
+from neuro.config.option import Option, keys_of, subtables_of
 from neuro.config.sites.site_value_types import ArrayKind
-from neuro.config.value_types import Kind, toml_name
+from neuro.config.value_types import toml_name
 from neuro.errors import UnitError
 
-T = TypeVar("T")
 TABLES_MAX = 1_000
 Locate = Callable[[Path], Path]
 """From a path as it is written to the file that is meant."""
-
-
-@dataclasses.dataclass(frozen=True, slots=True)
-class Key:
-    """One key of a table: its name in the file, the attribute it sets, and its kind."""
-
-    name: str
-    attribute: str
-    kind: Kind
-    help: str
-    default: Any
-    default_text: str
-    is_required: bool
-    minimum: int | None
-    maximum: int | None
-
-    @property
-    def shown_default(self) -> str:
-        """The default as the reference page says it."""
-        if self.is_required:
-            return "required"
-        if self.default_text:
-            return self.default_text
-        return "`none`" if self.default in (None, (), "") else f"`{self.kind.format(self.default)}`"
-
-
-def setting(
-    kind: Kind,
-    text: str,
-    *,
-    default: Any = None,
-    default_text: str = "",
-    key: str = "",
-    is_required: bool = False,
-    minimum: int | None = None,
-    maximum: int | None = None,
-) -> Any:
-    """A dataclass field that a key of the file sets."""
-    facts = {
-        "kind": kind,
-        "help": text,
-        "default": default,
-        "default_text": default_text,
-        "name": key,
-        "is_required": is_required,
-        "minimum": minimum,
-        "maximum": maximum,
-    }
-    return dataclasses.field(default=default, metadata={"key": facts})
-
-
-def table(table_type: type[Any]) -> Any:
-    """A dataclass field that a table inside this one sets."""
-    return dataclasses.field(default=table_type(), metadata={"table": table_type})
-
-
-def tables(table_type: type[Any]) -> Any:
-    """A dataclass field that an array of tables inside this one sets; a tuple."""
-    return dataclasses.field(default=(), metadata={"tables": table_type})
-
-
-def _remember(find: Callable[[type[Any]], T]) -> Callable[[type[Any]], T]:
-    """It is asked for each table of thousands of sites."""
-    return cast("Callable[[type[Any]], T]", functools.cache(find))
-
-
-@_remember
-def keys_of(table_type: type[Any]) -> Mapping[str, Key]:
-    """The keys of a table by their name in the file."""
-    keys = {}
-    for item in dataclasses.fields(table_type):
-        facts = item.metadata.get("key")
-        if facts is not None:
-            name = facts["name"] or item.name.removesuffix("_ms")
-            keys[name] = Key(attribute=item.name, **{**facts, "name": name})
-    return keys
-
-
-@_remember
-def subtables_of(table_type: type[Any]) -> Mapping[str, tuple[type[Any], bool]]:
-    """The tables inside a table: name, type, and whether it is an array of them."""
-    found = {}
-    for item in dataclasses.fields(table_type):
-        for kind in ("table", "tables"):
-            if kind in item.metadata:
-                found[item.name] = (item.metadata[kind], kind == "tables")
-    return found
 
 
 class Where(Protocol):
@@ -174,8 +85,8 @@ class TableReader:
                 hint = f"; did you mean `{near[0]}`?" if near else ""
                 self.faults.append(f"{self._where(*at)}: unknown key `{_dotted(at)}`{hint}")
         for key in keys.values():
-            if key.is_required and prefix + key.name not in settings:
-                self.fault((*path, key.name), "required key is missing", at=path)
+            if key.is_required and prefix + key.key not in settings:
+                self.fault((*path, key.key), "required key is missing", at=path)
         if len(self.faults) > count:
             return None
         made = table_type(**values)
@@ -187,16 +98,14 @@ class TableReader:
         """Notes a fault of the key at `path`."""
         self.faults.append(f"{self._where(*(at or path))}: {_dotted(path)}: {reason}")
 
-    def _read_key(self, key: Key, item: object, values: dict[str, Any], *path: str) -> None:
+    def _read_key(self, key: Option, item: object, values: dict[str, Any], *path: str) -> None:
         try:
             value = key.kind.parse_toml(item)
         except UnitError as error:
             self.fault(path, error.message)
             return
-        low, high = key.minimum, key.maximum
-        if (low is not None and value < low) or (high is not None and value > high):
-            limits = f"expected {key.kind.format(low)} to {key.kind.format(high)}"
-            self.fault(path, f"`{key.kind.format(value)}` is out of range: {limits}")
+        if (error_text := key.check_range(value)) is not None:
+            self.fault(path, error_text)
             return
         if isinstance(key.kind, ArrayKind) and len(set(value)) != len(value):
             self.fault(path, "the list has a duplicate item; remove it")

@@ -11,8 +11,9 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from neuro.config import load_config
+from neuro.config.option import keys_of, subtables_of
 from neuro.config.sites.schema import SiteConfig
-from neuro.config.toml_table import TableReader, keys_of, subtables_of
+from neuro.config.toml_table import TableReader
 from neuro.errors import ConfigError
 from neuro.native import Engine
 from neuro.rules import signed_urls as rules_signed

@@ -11,10 +11,10 @@ import pytest
 from neuro.config import OPTIONS, load_config
 from neuro.config.aliases import RENAMED_KEYS
 from neuro.config.diff import LINES_MAX, tell_difference
+from neuro.config.option import keys_of, subtables_of
 from neuro.config.revision import FILE_KEYS, Revision, complete_files, gather_files, is_shared
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import parse_text, read_sites
-from neuro.config.toml_table import keys_of, subtables_of
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ def find_faults(directory: Path, own: str, text: str) -> tuple[str, ...]:
 
 def test_every_key_that_names_a_file_has_it_taken_along() -> None:
     def walk(table: type[Any], path: str) -> Iterator[str]:
-        yield from (f"{path}.{key.name}" for key in keys_of(table).values() if key.kind.is_path)
+        yield from (f"{path}.{key.key}" for key in keys_of(table).values() if key.kind.is_path)
         for name, (inner, _) in subtables_of(table).items():
             yield from walk(inner, f"{path}.{name}")
 

@@ -3,7 +3,7 @@
 Owns the schema of `[site.overload]` and `[[site.client]]`. Never looks at a request.
 """
 
-# ruff: noqa: RUF009 (setting() makes a dataclass field, and is called once for each on purpose)
+# ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
 
 import stat
@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from neuro.config.option import option
 from neuro.config.secret import read_secret
 from neuro.config.sites.patterns import AGENT_PATTERN, COOKIE_PATTERN, PATH_PATTERN
 from neuro.config.sites.site_value_types import NETWORK, RATE, Network, Rate, array
-from neuro.config.toml_table import setting
 from neuro.config.value_types import choice
 from neuro.errors import ConfigError
 
@@ -35,19 +35,19 @@ class OverloadConfig:
     are prioritized.
     """
 
-    mode: str = setting(
+    mode: str = option(
         choice("auto", "dry-run", "off"),
         "`auto` enables overload protection. `dry-run` measures the load and counts the requests "
         "that would be shed, but admits all of them. `off` disables it",
         default="auto",
     )
-    priority_paths: tuple[str, ...] = setting(
+    priority_paths: tuple[str, ...] = option(
         _PATHS,
         "Paths that are prioritized in the queue and never get the waiting page, for example "
         "`/checkout*`",
         default=(),
     )
-    session_cookies: tuple[str, ...] = setting(
+    session_cookies: tuple[str, ...] = option(
         array(COOKIE_PATTERN, plural="cookies"),
         "Cookies of logged-in users. Requests with one of them are prioritized and never get the "
         "waiting page. `*` matches any characters",
@@ -64,28 +64,28 @@ class ClientRule:
     for `/robots.txt`. Note that any client can forge its `User-Agent`.
     """
 
-    user_agents: tuple[str, ...] = setting(
+    user_agents: tuple[str, ...] = option(
         array(AGENT_PATTERN, plural="strings"),
         "Match requests whose `User-Agent` contains one of these strings, ignoring case. `*` "
         "matches any characters",
         default=(),
     )
-    networks: tuple[Network, ...] = setting(
+    networks: tuple[Network, ...] = option(
         array(NETWORK, plural="networks"),
         "Match requests from one of these IP addresses or networks",
         default=(),
     )
-    path: tuple[str, ...] = setting(_PATHS, "Paths that the rule applies to", default=("/*",))
-    action: str = setting(
+    path: tuple[str, ...] = option(_PATHS, "Paths that the rule applies to", default=("/*",))
+    action: str = option(
         choice("deny", "throttle", "allow"),
         "`deny` responds with 403. `throttle` responds with 429 above `rate`. `allow` exempts the "
         "client from the rules that follow",
         default="deny",
     )
-    rate: Rate | None = setting(
+    rate: Rate | None = option(
         RATE, "Rate limit for `throttle`, shared by all clients that match the rule"
     )
-    applies_to: str = setting(
+    applies_to: str = option(
         choice("all", "misses"),
         "Whether the rule applies to `all` requests or only to cache `misses`. With `all`, every "
         "request for the rule's paths takes the slow path, including hits",

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from neuro.config.option import option
 from neuro.config.sites.site_value_types import STATUS, TARGET, StatusRange, array
-from neuro.config.toml_table import setting
 from neuro.config.value_types import DURATION, HOST_FIELD, INTEGER, choice
 
 _HOUR_MS = 3_600_000
@@ -24,7 +24,7 @@ class BalanceConfig:
     Origins that fail their health check or have an open circuit breaker are skipped.
     """
 
-    method: str = setting(
+    method: str = option(
         choice("round-robin", "least-connections", "consistent-hash"),
         "`round-robin` uses the origins in rotation. `least-connections` selects the origin with "
         "the fewest in-flight requests. `consistent-hash` always sends a URL to the same origin. "
@@ -37,28 +37,28 @@ class BalanceConfig:
 class TimeoutsConfig:
     """Timeouts for requests to the origins of a site."""
 
-    connect_ms: int | None = setting(
+    connect_ms: int | None = option(
         DURATION,
         "Time limit for connecting to an origin, including the TLS handshake",
         default_text=_INHERITED,
         minimum=10,
         maximum=_HOUR_MS,
     )
-    first_byte_ms: int | None = setting(
+    first_byte_ms: int | None = option(
         DURATION,
         "Time limit from the end of the request to the origin's response headers",
         default_text=_INHERITED,
         minimum=10,
         maximum=_HOUR_MS,
     )
-    between_bytes_ms: int | None = setting(
+    between_bytes_ms: int | None = option(
         DURATION,
         "Maximum time without receiving any data of a response body",
         default_text=_INHERITED,
         minimum=10,
         maximum=_HOUR_MS,
     )
-    total_ms: int | None = setting(
+    total_ms: int | None = option(
         DURATION,
         "Time limit from the start of the request to the last byte of the response. If unset, "
         "there is no limit",
@@ -75,14 +75,14 @@ class RetryConfig:
     the connection attempt failed.
     """
 
-    attempts_max: int = setting(
+    attempts_max: int = option(
         INTEGER,
         "Maximum number of retries after the first attempt; 0 disables retries",
         default=2,
         minimum=0,
         maximum=10,
     )
-    statuses: tuple[StatusRange, ...] = setting(
+    statuses: tuple[StatusRange, ...] = option(
         _STATUSES,
         "Response statuses that also count as failures, for example 502 or `5xx`",
         default=(),
@@ -102,25 +102,25 @@ class HealthConfig:
     If all origins are unhealthy, the results are ignored and all origins are used.
     """
 
-    path: str | None = setting(
+    path: str | None = option(
         TARGET,
         "Path that the health check requests with `GET`. If unset, health checks are disabled",
     )
-    host: str | None = setting(
+    host: str | None = option(
         HOST_FIELD,
         "`Host` header of health checks. If unset, it is the same as for other origin requests",
     )
-    interval_ms: int = setting(
+    interval_ms: int = option(
         DURATION, "Time between two health checks", default=5_000, minimum=100, maximum=_HOUR_MS
     )
-    timeout_ms: int = setting(
+    timeout_ms: int = option(
         DURATION,
         "Time limit for the complete health check response",
         default=2_000,
         minimum=10,
         maximum=60_000,
     )
-    statuses: tuple[StatusRange, ...] = setting(
+    statuses: tuple[StatusRange, ...] = option(
         _STATUSES,
         "Response statuses that count as healthy",
         default=(StatusRange(200, 299), StatusRange(300, 399)),
@@ -151,14 +151,14 @@ class BreakerConfig:
     One trial request then decides whether the breaker closes.
     """
 
-    failures: int | None = setting(
+    failures: int | None = option(
         INTEGER,
         "Number of consecutive failures that open the circuit breaker; 0 disables it",
         default_text="5 if the site has several origins, otherwise 0",
         minimum=0,
         maximum=10_000,
     )
-    open_ms: int = setting(
+    open_ms: int = option(
         DURATION,
         "How long the circuit breaker stays open. Each failed trial doubles the time, up to 8 "
         "times this value",

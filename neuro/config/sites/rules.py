@@ -5,7 +5,7 @@ the edge compiles. Never matches a request and never opens a socket; files that 
 here once, so that a missing one is a fault of the configuration and not of a request.
 """
 
-# ruff: noqa: RUF009 (setting() makes a dataclass field, and is called once for each on purpose)
+# ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
 
 import stat
@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from neuro.config.option import option, tables
 from neuro.config.secret import read_secret
 from neuro.config.sites.client_rules import find_password_fault
 from neuro.config.sites.patterns import (
@@ -38,7 +39,6 @@ from neuro.config.sites.site_value_types import (
     array,
     mapping,
 )
-from neuro.config.toml_table import setting, tables
 from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, ONE_IN, PATH, choice
 from neuro.errors import ConfigError
 
@@ -66,37 +66,37 @@ class TtlRule:
     `proxy-revalidate`, or with a `no-cache` that the rule does not override.
     """
 
-    path: tuple[str, ...] = setting(_PATHS, "Paths that the rule applies to", default=("/*",))
-    status: tuple[StatusRange, ...] = setting(
+    path: tuple[str, ...] = option(_PATHS, "Paths that the rule applies to", default=("/*",))
+    status: tuple[StatusRange, ...] = option(
         array(STATUS, plural="statuses"),
         "Response statuses that the rule applies to. If empty: 200, 203, 204, 206, 300, 301 and "
         "308; the TTL of a 404, 405, 410, 414 or 501 is then only shortened",
         default=(),
     )
-    ttl_ms: int = setting(
+    ttl_ms: int = option(
         DURATION, "TTL, in whole seconds", is_required=True, default=0, minimum=0, maximum=YEAR_MS
     )
-    mode: str = setting(
+    mode: str = option(
         choice("default", "cap", "override", "force"),
         "How `ttl` is combined with the origin's TTL: as a fallback (`default`), an upper limit "
         "(`cap`) or a replacement (`override`, `force`)",
         default="default",
     )
-    stale_while_revalidate_ms: int | None = setting(
+    stale_while_revalidate_ms: int | None = option(
         DURATION,
         "How long after expiry a stale response is served while it is revalidated in the "
         "background. If unset, the origin's `stale-while-revalidate` applies",
         minimum=0,
         maximum=YEAR_MS,
     )
-    stale_if_error_ms: int | None = setting(
+    stale_if_error_ms: int | None = option(
         DURATION,
         "How long after expiry a stale response is served if the origin fails. If unset, the "
         "origin's `stale-if-error` applies",
         minimum=0,
         maximum=YEAR_MS,
     )
-    check_content_type: bool = setting(
+    check_content_type: bool = option(
         BOOLEAN,
         "Skip the rule if the response's `Content-Type` does not match the file extension of the "
         "path, such as HTML at `/account/x.css`. This protects against web cache deception",
@@ -118,8 +118,8 @@ class StaleRule:
     The first rule whose path matches applies. Each rule has a separate budget.
     """
 
-    path: tuple[str, ...] = setting(_PATHS, "Paths that the rule applies to", default=("/*",))
-    outdated_max: int = setting(
+    path: tuple[str, ...] = option(_PATHS, "Paths that the rule applies to", default=("/*",))
+    outdated_max: int = option(
         ONE_IN,
         "Maximum fraction of the responses for these paths that may be outdated, for example "
         "`1/1000`",
@@ -140,22 +140,20 @@ class BypassRule:
     A rule matches if all of its conditions match.
     """
 
-    path: tuple[str, ...] = setting(_PATHS, "Paths that the rule applies to", default=("/*",))
-    except_path: tuple[str, ...] = setting(
-        _PATHS, "Paths that are excluded from `path`", default=()
-    )
-    signed_in: bool = setting(
+    path: tuple[str, ...] = option(_PATHS, "Paths that the rule applies to", default=("/*",))
+    except_path: tuple[str, ...] = option(_PATHS, "Paths that are excluded from `path`", default=())
+    signed_in: bool = option(
         BOOLEAN,
         "Match requests with a session cookie: any cookie that is not on the built-in ignore list "
         "or listed in `[site.key]`",
         default=False,
     )
-    cookies: tuple[str, ...] = setting(
+    cookies: tuple[str, ...] = option(
         array(COOKIE_PATTERN, plural="cookies"),
         "Match requests with one of these cookies. `*` matches any characters",
         default=(),
     )
-    headers: tuple[str, ...] = setting(
+    headers: tuple[str, ...] = option(
         _FIELDS, "Match requests with one of these headers. `*` matches any characters", default=()
     )
 
@@ -167,8 +165,8 @@ class RewriteRule:
     The first matching rule applies. The cache key still uses the client's path.
     """
 
-    path: str = setting(PATH_PATTERN, "Path pattern to match", default="", is_required=True)
-    to: str = setting(
+    path: str = option(PATH_PATTERN, "Path pattern to match", default="", is_required=True)
+    to: str = option(
         TARGET,
         "New path. `$1` to `$9` are replaced by what each `*` matched. The query string is "
         "preserved",
@@ -197,15 +195,15 @@ class RedirectRule:
     The first matching rule applies.
     """
 
-    path: str = setting(PATH_PATTERN, "Path pattern to match", default="", is_required=True)
-    to: str = setting(
+    path: str = option(PATH_PATTERN, "Path pattern to match", default="", is_required=True)
+    to: str = option(
         TARGET,
         "Target path or URL. `$1` to `$9` are replaced by what each `*` matched. The query string "
         "is preserved",
         default="",
         is_required=True,
     )
-    status: int = setting(INTEGER, "Redirect status: 301, 302, 303, 307 or 308", default=308)
+    status: int = option(INTEGER, "Redirect status: 301, 302, 303, 307 or 308", default=308)
 
     def find_faults(self) -> Iterator[Fault]:
         """A redirect has a status that redirects."""
@@ -236,11 +234,11 @@ class HeaderEdit:
     and HEAD, a change to a caching header applies only if it does not extend caching.
     """
 
-    path: tuple[str, ...] = setting(_PATHS, "Paths that the rule applies to", default=("/*",))
-    remove: tuple[str, ...] = setting(
+    path: tuple[str, ...] = option(_PATHS, "Paths that the rule applies to", default=("/*",))
+    remove: tuple[str, ...] = option(
         _FIELDS, "Headers to remove; `*` matches any characters", default=()
     )
-    set: tuple[tuple[str, str], ...] = setting(
+    set: tuple[tuple[str, str], ...] = option(
         mapping(EXACT_HEADER, CONSTANT_VALUE, plural="headers"),
         "Headers to set, replacing those of the same name. Values are constants: no variables",
         default=(),
@@ -270,13 +268,13 @@ class CompressionConfig:
     Each encoding is cached as a separate variant.
     """
 
-    encodings: tuple[str, ...] = setting(
+    encodings: tuple[str, ...] = option(
         array(choice("zstd", "br", "gzip"), plural="encodings"),
         "Content encodings to use (`zstd`, `br`, `gzip`), in order of preference. If empty, "
         "compression is disabled",
         default=(),
     )
-    types: tuple[str, ...] = setting(
+    types: tuple[str, ...] = option(
         array(MEDIA_TYPE, plural="media types"),
         "Media types to compress",
         default=(
@@ -286,7 +284,7 @@ class CompressionConfig:
             *("image/svg+xml", "font/ttf", "font/otf"),
         ),
     )
-    bytes_min: int = setting(
+    bytes_min: int = option(
         INTEGER,
         "Minimum body size to compress, in bytes. It applies only if the length is known in "
         "advance",
@@ -300,8 +298,8 @@ class CompressionConfig:
 class SigningKey:
     """A key for signed URLs. List several keys to rotate them without downtime."""
 
-    id: str = setting(NAME, "Key ID, which appears in the signed URL", default="", is_required=True)
-    file: Path = setting(
+    id: str = option(NAME, "Key ID, which appears in the signed URL", default="", is_required=True)
+    file: Path = option(
         PATH,
         "File with the secret, 16 to 4096 characters. It must not be world-readable",
         default=Path(),
@@ -329,7 +327,7 @@ class SigningKey:
 class SignedConfig:
     """Signed URLs, which require an unexpired signature; see `neurocache ctl sign-url`."""
 
-    paths: tuple[str, ...] = setting(_PATHS, "Paths that require a signature", default=())
+    paths: tuple[str, ...] = option(_PATHS, "Paths that require a signature", default=())
     key: tuple[SigningKey, ...] = tables(SigningKey)
 
     def find_faults(self) -> Iterator[Fault]:
@@ -348,30 +346,30 @@ class SignedConfig:
 class LimitsConfig:
     """Rate limiting. Requests above a limit get a 429 with `Retry-After`."""
 
-    client_rate: Rate | None = setting(
+    client_rate: Rate | None = option(
         RATE,
         "Rate limit per client, for example `10/s`. A client is one IPv4 address or one IPv6 /64. "
         "An IPv6 /56 is also limited to 4 times this rate in total, and a /48 to 16 times. If "
         "unset, there is no limit",
     )
-    client_burst: int = setting(
+    client_burst: int = option(
         INTEGER,
         "Number of requests that one client may send in a burst before `client_rate` applies",
         default=20,
         minimum=1,
         maximum=1_000_000,
     )
-    client_in_flight_max: int | None = setting(
+    client_in_flight_max: int | None = option(
         INTEGER,
         "Maximum number of concurrent requests per client. A cancelled request counts until the "
         "origin has finished it. If unset, there is no limit",
         minimum=1,
         maximum=1_000_000,
     )
-    site_rate: Rate | None = setting(
+    site_rate: Rate | None = option(
         RATE, "Rate limit for all clients of the site together. If unset, there is no limit"
     )
-    site_burst: int = setting(
+    site_burst: int = option(
         INTEGER,
         "Number of requests that all clients together may send in a burst before `site_rate` "
         "applies",
@@ -379,13 +377,13 @@ class LimitsConfig:
         minimum=1,
         maximum=10_000_000,
     )
-    applies_to: str = setting(
+    applies_to: str = option(
         choice("all", "misses"),
         "Whether the limits apply to `all` requests or only to cache `misses`. With `all`, every "
         "request for the site takes the slow path, including hits",
         default="all",
     )
-    exempt: tuple[Network, ...] = setting(
+    exempt: tuple[Network, ...] = option(
         array(NETWORK, plural="networks"),
         "IP addresses and networks that are exempt from these limits",
         default=(),
@@ -396,34 +394,34 @@ class LimitsConfig:
 class CorsConfig:
     """CORS: the node responds to preflight requests and adds CORS headers to responses."""
 
-    origins: tuple[str, ...] = setting(
+    origins: tuple[str, ...] = option(
         array(CORS_ORIGIN, plural="web origins"),
         "Web origins that may read responses; `*` allows all. If empty, the node does not add "
         "CORS headers",
         default=(),
     )
-    methods: tuple[str, ...] = setting(
+    methods: tuple[str, ...] = option(
         _CORS_NAMES,
         "Methods allowed in a preflight response; `*` allows all",
         default=("GET", "HEAD", "POST"),
     )
-    headers: tuple[str, ...] = setting(
+    headers: tuple[str, ...] = option(
         _CORS_NAMES,
         "Request headers allowed in a preflight response. `*` matches any characters",
         default=(),
     )
-    expose: tuple[str, ...] = setting(
+    expose: tuple[str, ...] = option(
         _CORS_NAMES,
         "Response headers that scripts may read (`Access-Control-Expose-Headers`). A lone `*` "
         "exposes all, but only without `credentials`",
         default=(),
     )
-    credentials: bool = setting(
+    credentials: bool = option(
         BOOLEAN,
         "Allow cross-origin requests with cookies (`Access-Control-Allow-Credentials`)",
         default=False,
     )
-    max_age_ms: int = setting(
+    max_age_ms: int = option(
         DURATION,
         "How long browsers may cache a preflight response (`Access-Control-Max-Age`)",
         default=600_000,
@@ -446,19 +444,19 @@ class CorsConfig:
 class ErrorPage:
     """Custom error pages, which replace the node's built-in error responses."""
 
-    status: tuple[StatusRange, ...] = setting(
+    status: tuple[StatusRange, ...] = option(
         array(STATUS, plural="statuses"),
         "Statuses that the page is served for (4xx and 5xx)",
         default=(),
         is_required=True,
     )
-    file: Path = setting(
+    file: Path = option(
         PATH,
         "File with the page, up to 1 MiB. Its extension determines the `Content-Type`",
         default=Path(),
         is_required=True,
     )
-    replace_origin: bool | None = setting(
+    replace_origin: bool | None = option(
         BOOLEAN,
         "Also replace the origin's own error response with this status",
         default_text="`true` for 502 and 504, which a proxy returns when its application is down; "
@@ -484,15 +482,15 @@ class AccessConfig:
     Clients from a network that is not allowed get a 403. `deny` takes precedence over `allow`.
     """
 
-    allow: tuple[Network, ...] = setting(
+    allow: tuple[Network, ...] = option(
         array(NETWORK, plural="networks"),
         "IP addresses and networks that are allowed. If empty, all are allowed",
         default=(),
     )
-    deny: tuple[Network, ...] = setting(
+    deny: tuple[Network, ...] = option(
         array(NETWORK, plural="networks"), "IP addresses and networks that are blocked", default=()
     )
-    password_file: Path | None = setting(
+    password_file: Path | None = option(
         PATH,
         "File with one line `NAME:PASSWORD` that enables basic auth, for example for a staging "
         "site. Requests without these credentials get a 401. The `Authorization` header is not "

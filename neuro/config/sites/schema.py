@@ -4,13 +4,14 @@ Owns the schema of `[[site]]`. The objects are frozen and complete: neuro.edge c
 asks nobody else. Never reads a request.
 """
 
-# ruff: noqa: RUF009 (setting() makes a dataclass field, and is called once for each on purpose)
+# ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from neuro.config.option import option, table, tables
 from neuro.config.sites.client_rules import ClientRule, OverloadConfig
 from neuro.config.sites.origins import (
     BalanceConfig,
@@ -44,7 +45,6 @@ from neuro.config.sites.rules import (
     TtlRule,
 )
 from neuro.config.sites.site_value_types import HOST_PATTERN, ORIGIN, OriginEntry, array
-from neuro.config.toml_table import setting, table, tables
 from neuro.config.value_types import (
     BOOLEAN,
     DURATION,
@@ -89,44 +89,44 @@ class KeyConfig:
     sorted. One key therefore always corresponds to one origin request.
     """
 
-    scheme: bool = setting(
+    scheme: bool = option(
         BOOLEAN,
         "Cache HTTP and HTTPS responses separately. This is required if the application redirects "
         "between the two, or writes its own absolute URL into pages",
         default=True,
     )
-    query: str = setting(
+    query: str = option(
         choice("all", "none"),
         "Whether the query string is part of the cache key (`all`) or ignored (`none`)",
         default="all",
     )
-    query_allow: tuple[str, ...] = setting(
+    query_allow: tuple[str, ...] = option(
         array(PARAMETER_PATTERN, plural="query parameters"),
         "The only query parameters that are kept in the cache key. A trailing `*` matches a "
         "prefix. If empty, all are kept",
         default=(),
     )
-    query_deny: tuple[str, ...] = setting(
+    query_deny: tuple[str, ...] = option(
         array(PARAMETER_PATTERN, plural="query parameters"),
         "Query parameters that are removed from the cache key. A trailing `*` matches a prefix",
         default=(),
     )
-    query_sort: bool = setting(
+    query_sort: bool = option(
         BOOLEAN,
         "Sort query parameters by name, so that their order does not affect the cache key",
         default=False,
     )
-    ignore_tracking_parameters: bool = setting(
+    ignore_tracking_parameters: bool = option(
         BOOLEAN,
         "Remove tracking parameters such as `utm_*`, `gclid` and `fbclid` from the cache key",
         default=False,
     )
-    headers: tuple[str, ...] = setting(
+    headers: tuple[str, ...] = option(
         array(EXACT_HEADER, plural="header names"),
         "Request headers to add to the cache key, by exact name",
         default=(),
     )
-    ignored_headers: tuple[str, ...] = setting(
+    ignored_headers: tuple[str, ...] = option(
         array(ALLOWED_HEADER_PATTERN, plural="header names"),
         "Request headers that do not affect the response, in addition to the built-in list. `*` "
         "matches any characters. The response to a request with any other unkeyed header is not "
@@ -135,19 +135,19 @@ class KeyConfig:
         "headers are listed here",
         default=(),
     )
-    cookies: tuple[str, ...] = setting(
+    cookies: tuple[str, ...] = option(
         array(COOKIE_PATTERN, plural="cookies"),
         "Cookies whose values are added to the cache key. `*` matches any characters",
         default=(),
     )
-    ignored_cookies: tuple[str, ...] = setting(
+    ignored_cookies: tuple[str, ...] = option(
         array(ALLOWED_COOKIE_PATTERN, plural="cookies"),
         "Cookies that do not affect the response, in addition to the built-in list. `*` matches "
         "any characters. Any other cookie counts as a session cookie: such a request is not "
         "served a page that is cacheable only through a heuristic, a default TTL or a TTL rule",
         default=(),
     )
-    device: bool = setting(
+    device: bool = option(
         BOOLEAN,
         "Add the device class (`mobile`, `tablet` or `desktop`) to the cache key, and send it to "
         "the origin in `X-Device-Class`",
@@ -184,7 +184,7 @@ class KeyConfig:
 class SiteCacheConfig:
     """Cache settings of one site. Most of them override `[cache]`."""
 
-    default_ttl_ms: int | None = setting(
+    default_ttl_ms: int | None = option(
         DURATION,
         "TTL for responses without an explicit TTL from the origin, in whole seconds; 0 disables "
         "it",
@@ -192,7 +192,7 @@ class SiteCacheConfig:
         minimum=0,
         maximum=YEAR_MS,
     )
-    negative_ttl_ms: int | None = setting(
+    negative_ttl_ms: int | None = option(
         DURATION,
         "Negative caching: TTL for 404, 410 and other cacheable errors without an explicit TTL, "
         "in whole seconds; 0 disables it",
@@ -200,12 +200,12 @@ class SiteCacheConfig:
         minimum=0,
         maximum=DAY_MS,
     )
-    profile: str | None = setting(
+    profile: str | None = option(
         choice("strict", "permissive"),
         "Strictness of the cacheability checks; see `cache.profile`",
         default_text=_INHERITED,
     )
-    object_bytes_max: int | None = setting(
+    object_bytes_max: int | None = option(
         SIZE,
         "Maximum size of a body that is cached as one object; it cannot exceed "
         "`cache.object_bytes_max`. Larger responses are cached in slices if the origin supports "
@@ -213,7 +213,7 @@ class SiteCacheConfig:
         default_text=_INHERITED,
         minimum=1,
     )
-    slice_bytes: int = setting(
+    slice_bytes: int = option(
         SIZE,
         "Slice size for responses that exceed `object_bytes_max` or are first requested with a "
         "range request. Each slice is one origin request, and a seek in a video fetches two. The "
@@ -222,20 +222,20 @@ class SiteCacheConfig:
         minimum=0,
         maximum=64 << 20,
     )
-    check_content_type: bool | None = setting(
+    check_content_type: bool | None = option(
         BOOLEAN,
         "Protect against web cache deception: do not cache a response whose `Content-Type` does "
         "not match the file extension of its path",
         default_text=_INHERITED,
     )
-    set_cookie: str | None = setting(
+    set_cookie: str | None = option(
         choice("no-store", "strip", "store"),
         "Handling of responses with `Set-Cookie`. `no-store` does not cache them. `strip` removes "
         "the header and caches the response; a response that is not shared keeps its cookie. "
         "`store` caches the header and sends it to every client",
         default_text="`no-store`, or `store` with the `permissive` profile",
     )
-    stale_when_disconnected_ms: int | None = setting(
+    stale_when_disconnected_ms: int | None = option(
         DURATION,
         "How long after expiry a stale response is served while the origin is unreachable, in "
         "whole seconds. It does not apply if the response forbids serving stale",
@@ -243,7 +243,7 @@ class SiteCacheConfig:
         minimum=0,
         maximum=YEAR_MS,
     )
-    variants_max: int = setting(
+    variants_max: int = option(
         INTEGER,
         "Maximum number of cached variants (`Vary`) per URL. The limit is lower if the header "
         "values that select them exceed 48 KiB in total",
@@ -274,14 +274,14 @@ class SiteConfig:
     A request's host is matched exactly first, then against the longest wildcard, then against `*`.
     """
 
-    hosts: tuple[str, ...] = setting(
+    hosts: tuple[str, ...] = option(
         array(HOST_PATTERN, plural="hosts"),
         "Host names of the site: `example.org`, `*.example.org` for all its subdomains, or `*` "
         "for every host that no other site matches",
         default=(),
         is_required=True,
     )
-    origins: tuple[OriginEntry, ...] = setting(
+    origins: tuple[OriginEntry, ...] = option(
         array(ORIGIN, plural="origins"),
         "Origin (upstream) servers, each a URL or `{ url = ..., weight = ..., backup = ... }`. "
         "Requests are distributed by `weight`; 0 disables an origin. A `backup` origin is used "
@@ -289,50 +289,50 @@ class SiteConfig:
         default=(),
         is_required=True,
     )
-    shield: tuple[OriginEntry, ...] = setting(
+    shield: tuple[OriginEntry, ...] = option(
         array(ORIGIN, plural="nodes"),
         "Origin shield: other NeuroCache nodes that receive misses instead of the origins, with "
         "the client's `Host` header. If no shield is available, the origins are used",
         default=(),
     )
-    name: str = setting(
+    name: str = option(
         NAME, "Site name in logs and metrics", default="", default_text="the first host"
     )
-    origin_host: str | None = setting(HOST_FIELD, "Fixed `Host` header for origin requests")
-    pass_host: bool | None = setting(
+    origin_host: str | None = option(HOST_FIELD, "Fixed `Host` header for origin requests")
+    pass_host: bool | None = option(
         BOOLEAN,
         "Forward the client's `Host` header to the origins. If `false`, the host of the origin's "
         "URL is sent",
         default_text="`false` for an origin with a public host name such as `example.org`, "
         "otherwise `true`",
     )
-    tls_ca_file: Path | None = setting(
+    tls_ca_file: Path | None = option(
         PATH,
         "CA certificates for verifying HTTPS origins. If unset, the system trust store is used",
     )
-    tls_server_name: str | None = setting(
+    tls_server_name: str | None = option(
         SERVER_NAME,
         "Server name (SNI) sent to HTTPS origins and verified against their certificates",
         default_text="the host of the origin's URL, or `origin_host` if that host is an IP address",
     )
-    x_cache: bool = setting(
+    x_cache: bool = option(
         BOOLEAN,
         "Add an `X-Cache` header (`HIT`, `MISS`, ...) to every response, in addition to "
         "`Cache-Status`",
         default=False,
     )
-    prediction: bool = setting(
+    prediction: bool = option(
         BOOLEAN,
         "Allow refresh-ahead and prefetch for this site; see `[prediction]`",
         default=True,
     )
-    early_hints: bool = setting(
+    early_hints: bool = option(
         BOOLEAN,
         "Announce the stylesheets and scripts that a page loaded last time, in a `103 Early "
         "Hints` response and in the page's `Link` headers. Requires prediction",
         default=False,
     )
-    speculation_rules: bool = setting(
+    speculation_rules: bool = option(
         BOOLEAN,
         "Send `Speculation-Rules`, so that browsers prefetch the most likely next page when the "
         "user hovers over its link. Requires prediction",

@@ -16,9 +16,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from neuro.config.aliases import RENAMED_KEYS
+from neuro.config.option import Option, keys_of, subtables_of
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig, find_site_conflicts
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.config.toml_table import Locate, TableReader, Where, keys_of, subtables_of
+from neuro.config.toml_table import Locate, TableReader, Where
 
 if TYPE_CHECKING:
     from neuro.config.value_types import Kind
@@ -193,8 +194,7 @@ def _describe(table: Any, path: str) -> Iterator[tuple[str, str]]:
     for key in keys_of(type(table)).values():
         value = getattr(table, key.attribute)
         if value != key.default:
-            text = "none" if value is None else key.kind.format(value)
-            yield f"{path}.{key.name}", text
+            yield f"{path}.{key.key}", key.format(value)
     for name, (_, is_array) in subtables_of(type(table)).items():
         value = getattr(table, name)
         if is_array:
@@ -211,10 +211,17 @@ def render_tables(table_type: type[Any], path: str, *, is_array: bool) -> Iterat
     rows = ["| Key | Description | Type | Default |", "|---|---|---|---|"]
     for key in keys_of(table_type).values():
         takes = describe_values(key.kind, key.minimum, key.maximum)
-        rows.append(f"| `{key.name}` | {key.help} | {takes} | {key.shown_default} |")
+        rows.append(f"| `{key.key}` | {key.help} | {takes} | {_describe_default(key)} |")
     yield "\n".join(rows) + "\n"
     for name, (inner, inner_is_array) in subtables_of(table_type).items():
         yield from render_tables(inner, f"{path}.{name}", is_array=inner_is_array)
+
+
+def _describe_default(option: Option) -> str:
+    if option.is_required:
+        return "required"
+    value = None if option.default in ((), "") else option.default
+    return option.default_text or f"`{option.format(value)}`"
 
 
 def describe_values(kind: Kind, minimum: Any, maximum: Any) -> str:
