@@ -1,5 +1,13 @@
-"""What the documents of the JSON API look like, for people, programs and the dashboard.
+"""Schemas of the admin API's JSON requests and responses, as `TypedDict` classes.
 
-Owns their forms and what members mean. Never makes one: whoever knows the facts does. Ids of nodes
-in paths of the store are numbers, times in texts RFC 3339, durations seconds.
+The OpenAPI document, the API reference and the dashboard's TypeScript types are generated from
+these classes, so their names and docstrings are visible to users. A string in `Annotated` describes
+a field. Run `python build/admin_api.py` after a change.
+
+The modules follow the endpoints: `status`, `stats`, `objects`, `explain`, `prediction` and
+`policy`. Schemas that also declare Prometheus metrics are in `neuro.telemetry.node_schema`,
+`neuro.telemetry.kv_schema` and `neuro.overload.schema`.
+
+Unless a field says otherwise, durations are in seconds and timestamp strings are in RFC 3339
+format. Node IDs in the KV store's schemas are integers.
 """

@@ -1,4 +1,4 @@
-"""A question about one URL, and what is known about it."""
+"""Schemas of the explain endpoint, which reports how a request for a URL would be handled."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Objects that are stored: how they are found, where they lie, how they are purged."""
+"""Schemas for searching cached objects, inspecting slab pages and purging."""
 
 from __future__ import annotations
 

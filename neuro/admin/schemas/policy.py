@@ -1,4 +1,4 @@
-"""What a node decides for itself, what an operator has set, and what came of it."""
+"""Schemas of the tuning endpoints: knobs, rewards, learned policies and staleness budgets."""
 
 from __future__ import annotations
 

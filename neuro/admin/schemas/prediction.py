@@ -1,4 +1,4 @@
-"""What was fetched before anybody asked, and what was learned for it."""
+"""Schemas for prefetch results, predicted next requests and recorded access patterns."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Figures over time, what is asked for most, and settings."""
+"""Schemas for readiness, the dashboard's live stream, traffic statistics and configuration."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The status document: one node, what it holds, and whom it asks."""
+"""Schema of `GET /api/v1/status`, which reports the current state of one node."""
 
 from __future__ import annotations
 
