@@ -354,14 +354,6 @@ cdef class FrameDecoder(_Limits):
         self._chunk = chunk
         self._at = 0
 
-    def skip(self, Py_ssize_t size_bytes):
-        """Count whole frames that the caller has read itself; only where no frame is pending."""
-        if self._fault is not None:
-            raise self._again()
-        if self.pending_bytes:
-            raise ValueError("a frame is pending")
-        self._base += size_bytes
-
     def finish(self):
         """Say that the stream ended.
 

@@ -61,22 +61,9 @@ if TYPE_CHECKING:
         Load,
         bucket_of,
     )
-    from neuro._core.machine import (
-        PutRequest,
-        PutResults,
-        admit_puts,
-        apply_put,
-        apply_puts,
-        collect_payloads,
-        link_state,
-        make_put,
-        split_puts,
-        tell_puts,
-    )
     from neuro._core.metadata_table import ENTRY_BYTES, HOLDINGS_ADDRESS, MetadataTable
     from neuro._core.predict import EXPERTS, INPUT_COUNT, WEIGHT_COUNT, VisitModel, run_weights
     from neuro._core.raft_entries import encode_entries, pack_entries, read_entries
-    from neuro._core.rows import GroupRows, KeyRows, read_groups, read_keys
     from neuro._core.slab import (
         ANY_COOKIE,
         AUTHORIZED_OK,
@@ -116,10 +103,8 @@ _UNLINKED_MODULES = (
     "neuro._core.headers",
     "neuro._core.frame",
     "neuro._core.load_generator",
-    "neuro._core.machine",
     "neuro._core.metadata_table",
     "neuro._core.predict",
-    "neuro._core.rows",
 )
 """Plain Cython without the native library: a client of a node need not load a slab for it."""
 _MODULE_OF_NAME = {
@@ -143,13 +128,8 @@ _MODULE_OF_NAME = {
         "FrameDecoder FrameEncoder"
     ),
     "neuro._core.load_generator": "FAILURE_NAMES HISTOGRAM_BUCKETS HISTOGRAM_SUB_BITS Blank Load bucket_of",
-    "neuro._core.machine": (
-        "PutRequest PutResults admit_puts apply_put apply_puts collect_payloads link_state "
-        "make_put split_puts tell_puts"
-    ),
     "neuro._core.metadata_table": "ENTRY_BYTES HOLDINGS_ADDRESS MetadataTable",
     "neuro._core.predict": "EXPERTS INPUT_COUNT WEIGHT_COUNT VisitModel run_weights",
-    "neuro._core.rows": "GroupRows KeyRows read_groups read_keys",
 }
 _MODULES = {name: module for module, names in _MODULE_OF_NAME.items() for name in names.split()}
 # Event is a union that exists for type checkers only.

@@ -49,7 +49,7 @@ async def main(node: int, data: Path, peers_text: str, carrier: str, authority: 
     )
     founders = Configuration(voters=tuple(addresses), addresses=tuple(addresses.items()))
     founding = Founding(CLUSTER, node, founders, KeyValueMachine().snapshot)
-    machine = KeyValueMachine(is_native=True)
+    machine = KeyValueMachine()
     others = {peer: address for peer, address in addresses.items() if peer != node}
     driver = await Driver.start(RealDisk(data), founding, machine, transport, seeds=others)
     api = ClientApi(driver, machine)

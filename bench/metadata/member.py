@@ -53,7 +53,7 @@ async def start(node: int, data: Path, peers_text: str, voters: int) -> tuple[Dr
         learners=tuple(ids[voters:]),
         addresses=tuple(sorted(addresses.items())),
     )
-    state = ReplicatedState(is_native=True)
+    state = ReplicatedState()
     transport = make_transport(
         TransportSettings(Member(CLUSTER, node, 1), own.raft, is_insecure=True)
     )

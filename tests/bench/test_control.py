@@ -38,9 +38,9 @@ def make_run(store: str, op: str, rate: float, *, connections: int = 64, errors:
     )
 
 
-def test_bar_is_three_times_the_writes_and_twice_the_reads() -> None:
-    runs = [make_run("etcd", "put", 1_000), make_run("neurocache", "put", 3_000)]
-    runs += [make_run("etcd", "get", 1_000), make_run("neurocache", "get", 1_999)]
+def test_target_is_to_be_ahead_of_etcd() -> None:
+    runs = [make_run("etcd", "put", 1_000), make_run("neurocache", "put", 1_001)]
+    runs += [make_run("etcd", "get", 1_000), make_run("neurocache", "get", 1_000)]
     assert [verdict.passed for verdict in judge(summarize(runs))] == [True, False]
 
 

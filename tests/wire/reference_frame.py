@@ -80,14 +80,6 @@ class PureFrameDecoder(Limits):
             raise self.fault
         self._pending += bytes(data)
 
-    def skip(self, size_bytes: int) -> None:
-        """Count whole frames that the caller has read itself; only where no frame is pending."""
-        if self.fault is not None:
-            raise self.fault
-        if self._pending:
-            raise ValueError("a frame is pending")
-        self._base += size_bytes
-
     def finish(self) -> None:
         """Say that the stream ended; a cut frame is a fault."""
         if self.fault is not None:

@@ -18,8 +18,7 @@ from neuro.cluster.api.request_limits import REQUEST_BYTES_MAX
 from neuro.cluster.api.response_writer import AnswerHost, Answers
 from neuro.cluster.client.errors import InvalidRequest
 from neuro.errors import FrameError, NeuroCacheError
-from neuro.framing import JSON, MSGPACK, Encoding, FrameDecoder
-from neuro.native import split_puts
+from neuro.framing import JSON, Encoding, FrameDecoder
 
 if TYPE_CHECKING:
     import ssl
@@ -28,7 +27,6 @@ if TYPE_CHECKING:
     from neuro.cluster.api.stream import Streams
     from neuro.cluster.kv import Outcome
     from neuro.cluster.member.replica import Applied, Replica
-    from neuro.native import PutRequest
 
 REQUEST_COUNT_MAX: Final = 256
 """Requests of one connection at a time; more wait in its socket."""
@@ -115,27 +113,8 @@ class ApiConnection(Answers):
         if self.is_over or self._is_ending:
             return
         self.used_s = self._loop.time()
-        is_free = not (self._is_clogged or self._is_held)
-        if is_free and self._is_admin and not self._decoder.pending_bytes:
-            data = self._take_puts(data)
-            if not data:
-                return
         self._decoder.feed(data)
         self._take()
-
-    def _take_puts(self, data: bytes) -> bytes:
-        """Begins the plain puts at the front, which take a shorter way; what is left."""
-        puts: list[PutRequest] = []
-        size_bytes = split_puts(self, data, puts, REQUEST_COUNT_MAX - self._request_count)
-        if not puts:
-            return data
-        self._request_count += len(puts)
-        self._decoder.skip(size_bytes)
-        try:
-            self._host.replica.submit_puts(puts)
-        except Exception as error:  # noqa: BLE001  (a bug of ours: nobody may wait for ever)
-            self._fail(error)
-        return data[size_bytes:]
 
     def eof_received(self) -> bool:
         """The client asks no more: what it asked for is answered first, streams end."""
@@ -168,23 +147,6 @@ class ApiConnection(Answers):
         await asyncio.gather(*tasks, return_exceptions=True)
         if self._transport is not None:
             self._transport.close()
-
-    def end_write(self, number: int, result: Outcome) -> None:
-        """Answers a put that took the shorter way, by the longer one."""
-        self.end_request(number, MSGPACK, answer_write, result)
-
-    def end_puts(self, answers: bytes, count: int) -> None:
-        """Sends the answers of so many puts."""
-        if self.is_over or self._transport is None:
-            return
-        self._transport.write(answers)
-        self._request_count -= count
-        if self._is_held or self._is_ending:
-            self._look_around()
-
-    def refuse_write(self, number: int, error: NeuroCacheError) -> None:
-        """Answers a put that took the shorter way with its failure."""
-        self.refuse(number, MSGPACK, error)
 
     def _take(self) -> None:
         """Begins what has arrived, as far as there is room."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro import native
 from neuro.cluster.api.json_bytes import take_bytes
 from neuro.cluster.client.errors import InvalidKey, InvalidRequest, make_client_error
 from neuro.cluster.kv import KeyValueMachine, Op, Outcome, Record, explain_key, make_payload
@@ -252,19 +251,6 @@ def _propose(message: Message, op: Op, *arguments: Any, frees: bool = False) -> 
 
 
 def _put(message: Message) -> Proposal:
-    # Nearly all of them; the rest is judged, and refused with a reason, below.
-    payload = native.make_put(message)
-    if payload is not None:
-        return payload, False
-    return make_put_checked(message)
-
-
-def make_put_checked(message: Message) -> Proposal:
-    """A put of any kind.
-
-    Raises:
-        InvalidKey, InvalidRequest: it is none.
-    """
     key, value = take_key(message), take_value(message)
     return _propose(message, Op.PUT, key, value, take_number(message, "lease"))
 

@@ -8,20 +8,20 @@ whole way from one member's memory to another's was right.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import chain
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgpack
 
-from neuro import native
 from neuro.cluster.kv.command_result import Refusal
 from neuro.cluster.kv.leases import Leases
+from neuro.cluster.kv.limits import HISTORY_BYTES_MAX, INTEGER_MAX, RECORD_OVERHEAD_BYTES
 from neuro.cluster.kv.ordered_keys import OrderedKeys
-from neuro.cluster.kv.revision_history import ChangeGroup, History, Record
+from neuro.cluster.kv.revision_history import Change, ChangeGroup, History, Record, make_group
 from neuro.cluster.kv.sessions import Sessions
-from neuro.cluster.kv.state import State
+from neuro.cluster.kv.state import State, measure
 
 FORM_VERSION: Final = 2
 _FORMS_READ: Final = (1, 2)
@@ -31,34 +31,7 @@ BLOCK_BYTES: Final = 256 << 10
 `limits.HISTORY_BYTES_MAX`, or a session's results. No smaller bound is read than the 4 bytes of the
 length have: earlier programs wrote rows of up to the whole state, and those must be read, too."""
 _DIGEST_BYTES: Final = 16
-_ROWS_OF_MANY: Final = (b"\x93\xa5group", b"\x97\xa3key")
-"""How the rows begin that native code reads."""
-
-
-class _Source(Protocol):
-    """Rows that are written from the first to the last, a piece at a time."""
-
-    def take(self, bytes_max: int) -> bytes:
-        """The next rows, up to the one that fills `bytes_max`; empty at the end."""
-
-
-class _PlainRows:
-    """The rows that are few."""
-
-    def __init__(self, rows: Iterator[list[Any]]) -> None:
-        self._rows = rows
-        self._pack = msgpack.Packer().pack
-
-    def take(self, bytes_max: int) -> bytes:
-        """See `_Source`."""
-        packed: list[bytes] = []
-        size_bytes = 0
-        for row in self._rows:
-            packed.append(self._pack(row))
-            size_bytes += len(packed[-1])
-            if size_bytes >= bytes_max:
-                break
-        return b"".join(packed)
+_CORRUPT_ROW: Final = "corrupt row in the KV snapshot"
 
 
 def freeze(state: State) -> Iterator[bytes]:
@@ -70,22 +43,57 @@ def freeze(state: State) -> Iterator[bytes]:
         (["session", *row] for row in state.sessions.freeze()),
         [["history", history.compacted]],
     )
-    groups = native.GroupRows(history.freeze())
-    keys = native.KeyRows(state.keys.freeze(), state.records.copy())
-    return _write_blocks(_PlainRows(rows), groups, keys)
+    groups = _make_group_rows(history.freeze())
+    records = state.records.copy()
+    keys = (["key", key, *records[key]] for key in chain.from_iterable(state.keys.freeze()))
+    return _write_blocks(chain(rows, groups, keys))
 
 
-def _write_blocks(*sources: _Source) -> Iterator[bytes]:
+def _make_group_rows(groups: Iterable[ChangeGroup]) -> Iterator[list[Any]]:
+    """Yield the `["group", revision, changes]` rows of the revision history.
+
+    Only the first change of a key includes the previous record. For later changes the reader takes
+    it from the preceding change, so the history stores each value once.
+    """
+    seen: set[str] = set()
+    for group in groups:
+        for changes in _split_group(group):
+            yield ["group", group.revision, [c[:2] if c.key in seen else c for c in changes]]
+            seen.update(change.key for change in changes)
+
+
+def _split_group(group: ChangeGroup) -> Iterator[Sequence[Change]]:
+    """Yield the changes of one revision in parts of about `HISTORY_BYTES_MAX`.
+
+    One revision can hold most of the state, for example when a lease with many keys expires.
+    """
+    if group.size_bytes <= HISTORY_BYTES_MAX:
+        yield group.changes
+        return
+    part: list[Change] = []
+    size_bytes = 0
+    for change in group.changes:
+        part.append(change)
+        size_bytes += RECORD_OVERHEAD_BYTES + 4 * len(change.key)  # UTF-8: 4 bytes at most.
+        size_bytes += sum(len(record.value) for record in change[1:] if record)
+        if size_bytes >= HISTORY_BYTES_MAX:
+            yield part
+            part, size_bytes = [], 0
+    if part:
+        yield part
+
+
+def _write_blocks(rows: Iterable[list[Any]]) -> Iterator[bytes]:
+    pack = msgpack.Packer().pack
     digest = blake2b(digest_size=_DIGEST_BYTES)
     block: list[bytes] = []
     size_bytes = 0
-    for source in sources:
-        while piece := source.take(BLOCK_BYTES - size_bytes):
-            block.append(piece)
-            size_bytes += len(piece)
-            if size_bytes >= BLOCK_BYTES:
-                yield _close_block(block, digest)
-                block, size_bytes = [], 0
+    for row in rows:
+        block.append(pack(row))
+        size_bytes += len(block[-1])
+        if size_bytes >= BLOCK_BYTES:
+            yield _close_block(block, digest)
+            block, size_bytes = [], 0
     if block:
         yield _close_block(block, digest)
     end = bytes(4)
@@ -132,45 +140,78 @@ def _thaw_blocks(chunks: Iterable[bytes], state: State, keys: list[str]) -> Iter
     is_begun = False
     try:
         for block in _read_blocks(chunks):
-            at = 0
-            while at < len(block):
-                if not is_begun or not block.startswith(_ROWS_OF_MANY, at):
-                    at = _thaw_few(state, block, at, is_begun=is_begun)
+            for kind, *parts in _read_rows(block):
+                if not is_begun:
+                    _thaw_head(state, kind, parts)
                     is_begun = True
-                groups: list[ChangeGroup] = []
-                at = native.read_groups(block, at, known, groups)
-                for group in groups:
-                    state.history.restore(group)
-                at = native.read_keys(block, at, state, keys)
+                elif kind == "key":
+                    keys.append(_restore_key(state, parts))
+                elif kind == "group":
+                    state.history.restore(_parse_group(parts, known))
+                elif kind == "lease":
+                    state.leases.thaw(parts)
+                elif kind == "session":
+                    state.sessions.thaw(parts)
+                elif kind == "history":
+                    (compacted,) = parts
+                    state.history = History(int(compacted))
+                else:
+                    raise ValueError(f"unknown row {kind!r} in the KV snapshot")
             yield
     except (TypeError, KeyError, AttributeError, AssertionError, Refusal) as error:
         raise ValueError("inconsistent rows in the KV snapshot") from error
 
 
-def _thaw_few(state: State, block: bytes, at: int, *, is_begun: bool) -> int:
-    """Takes the rows at `at` up to the first of those that are many; where that stands."""
-    unpacker = msgpack.Unpacker(strict_map_key=True, max_buffer_size=0)
-    unpacker.feed(memoryview(block)[at:])
-    end = at
-    while end < len(block) and not (is_begun and block.startswith(_ROWS_OF_MANY, end)):
+def _read_rows(block: bytes) -> Iterator[Any]:
+    # The buffer size also bounds the array lengths that a corrupt row can declare.
+    unpacker = msgpack.Unpacker(strict_map_key=True, max_buffer_size=len(block))
+    unpacker.feed(block)
+    while unpacker.tell() < len(block):
         try:
-            kind, *parts = unpacker.unpack()
+            row = unpacker.unpack()
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             raise ValueError("corrupt block in the KV snapshot") from error
-        if not is_begun:
-            _thaw_head(state, kind, parts)
-            is_begun = True
-        elif kind == "lease":
-            state.leases.thaw(parts)
-        elif kind == "session":
-            state.sessions.thaw(parts)
-        elif kind == "history":
-            (compacted,) = parts
-            state.history = History(int(compacted))
-        else:
-            raise ValueError(f"unknown row {kind!r} in the KV snapshot")
-        end = at + unpacker.tell()
-    return end
+        yield row
+
+
+def _restore_key(state: State, parts: list[Any]) -> str:
+    """Add the record of a `key` row to the state, whose leases are already restored."""
+    key, record = _parse_key(parts[0] if parts else None), _parse_record(parts[1:])
+    state.records[key] = record
+    state.leases.attach(record.lease, key)
+    state.size_bytes += measure(key, record)
+    return key
+
+
+def _parse_group(parts: list[Any], latest: dict[str, Record | None]) -> ChangeGroup:
+    """Parse a `group` row, and update `latest`, each key's record after the preceding rows."""
+    revision, items = parts
+    if not _is_uint63(revision) or type(items) is not list:
+        raise ValueError(_CORRUPT_ROW)
+    changes = []
+    for key, *values in items:
+        records = [None if value is None else _parse_record(value) for value in values]
+        record, previous = (records[0], latest[key]) if len(records) == 1 else records
+        changes.append(Change(_parse_key(key), record, previous))
+        latest[key] = record
+    return make_group(revision, tuple(changes))
+
+
+def _parse_key(key: object) -> str:
+    if type(key) is not str:
+        raise ValueError(_CORRUPT_ROW)
+    return key
+
+
+def _parse_record(values: list[Any]) -> Record:
+    record = Record(*values)
+    if type(record.value) is not bytes or not all(map(_is_uint63, record[1:])):
+        raise ValueError(_CORRUPT_ROW)
+    return record
+
+
+def _is_uint63(number: object) -> bool:
+    return type(number) is int and 0 <= number <= INTEGER_MAX
 
 
 def _thaw_head(state: State, kind: object, parts: list[Any]) -> None:

@@ -6,13 +6,13 @@ linearizable is the replica's business (`read_barrier`), before it comes here.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
+from hashlib import blake2b
 from heapq import merge
 from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from neuro import native
 from neuro.cluster.kv import command_result as codes
 from neuro.cluster.kv.apply import STEPS, run_transaction
 from neuro.cluster.kv.command_result import Outcome, Refusal
@@ -21,11 +21,8 @@ from neuro.cluster.kv.revision_history import Change, Record
 from neuro.cluster.kv.snapshot_codec import freeze, thaw, verify
 from neuro.cluster.kv.state import State
 from neuro.cluster.kv.watch import Watch
-from neuro.raft import Entry
 
 _pack = msgpack.Packer().pack
-PutStep = Callable[[State, int, int, bytes], Outcome | None]
-PutRun = Callable[[State, tuple[Entry, ...], int, int], Sequence[Outcome]]
 _STEPS = {**STEPS, Op.TXN: (run_transaction, 3)}
 PAGE_COUNT_MAX: Final = 1_000
 PAGE_BYTES_MAX: Final = 1 << 20
@@ -35,17 +32,10 @@ PAGE_BYTES_MAX: Final = 1 << 20
 class KeyValueMachine:
     """Deterministic: equal logs give equal results, hashes and snapshots."""
 
-    __slots__ = ("_apply_put", "_apply_puts", "_state")
+    __slots__ = ("_state",)
 
-    def __init__(self, *, is_native: bool = False) -> None:
-        """Begins empty.
-
-        Args:
-            is_native: plain puts take the compiled step, which gives the same to the byte.
-        """
+    def __init__(self) -> None:
         self._state = State()
-        self._apply_put: PutStep | None = native.apply_put if is_native else None
-        self._apply_puts: PutRun | None = native.apply_puts if is_native else None
 
     @property
     def state_hash(self) -> bytes:
@@ -95,20 +85,11 @@ class KeyValueMachine:
     def apply(self, index: int, term: int, payload: bytes) -> Outcome:
         """Executes a committed command; a refusal is a result like any other."""
         state = self._state
-        if self._apply_put is not None:
-            applied = self._apply_put(state, index, term, payload)
-            if applied is not None:
-                return applied
         state.applied_index = index
         result = self._execute(index, payload)
-        state.chain = native.link_state(state.chain, index, term, payload, _pack(result))
+        link = b"%b%d %d %d %b%b" % (state.chain, index, term, len(payload), payload, _pack(result))
+        state.chain = blake2b(link, digest_size=16).digest()
         return result
-
-    def apply_run(self, entries: tuple[Entry, ...], start: int, stop: int) -> Sequence[Outcome]:
-        """See `RunMachine.apply_run`: plain puts, where they take the compiled step."""
-        if self._apply_puts is None:
-            return ()
-        return self._apply_puts(self._state, entries, start, stop)
 
     def _execute(self, index: int, payload: bytes) -> Outcome:
         state = self._state

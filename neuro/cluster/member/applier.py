@@ -7,14 +7,15 @@ waits and never reads a disk.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import groupby
+from operator import attrgetter
 from typing import Generic, TypeVar
 
 from neuro.cluster.feature_versions import VERSION
-from neuro.cluster.member.replica import CONTROL_MARK, RunMachine, StateMachine
+from neuro.cluster.member.replica import CONTROL_MARK, StateMachine
 from neuro.cluster.member.system_state import HASH_INTERVAL, WITHHELD, Control, HashCheck
 from neuro.invariants import check
 from neuro.raft import Configuration, Entry, EntryKind, LogIndex, Term
-from neuro.raft.types import ENTRY_OVERHEAD_BYTES
 
 ResultT = TypeVar("ResultT")
 
@@ -24,7 +25,6 @@ class Applier(Generic[ResultT]):
 
     def __init__(self, machine: StateMachine[ResultT], known_version: int = VERSION) -> None:
         self.machine = machine
-        self._apply_run = machine.apply_run if isinstance(machine, RunMachine) else None
         self.control = Control(known_version)
         self.applied_index: LogIndex = 0
         self.bytes_since_snapshot = 0
@@ -58,45 +58,22 @@ class Applier(Generic[ResultT]):
         entries: tuple[Entry, ...],
         note: Callable[[LogIndex, Term, Sequence[ResultT | None]], None],
     ) -> HashCheck | None:
-        """Takes the next entries, in runs where the machine can; the last comparison due.
+        """Apply committed entries in order, and return the last hash check that became due.
 
         Args:
-            note: told of each run's first index, term and results.
+            note: Called once for each run of entries of one term, with its first index, its term
+                and its results.
         """
         due: HashCheck | None = None
-        at, count = 0, len(entries)
-        while at < count:
-            taken = self._take_run(entries, at, note)
-            if not taken:
-                entry, taken = entries[at], 1
-                result, check = self.apply(entry)
-                note(entry.index, entry.term, (result,))
-                due = check or due
-            at += taken
+        for term, run in groupby(entries, attrgetter("term")):
+            first = self.applied_index + 1
+            results = []
+            for entry in run:
+                result, hash_check = self.apply(entry)
+                results.append(result)
+                due = hash_check or due
+            note(first, term, results)
         return due
-
-    def _take_run(
-        self,
-        entries: tuple[Entry, ...],
-        at: int,
-        note: Callable[[LogIndex, Term, Sequence[ResultT | None]], None],
-    ) -> int:
-        """As many as the machine takes in one call; a hash is recorded between two runs only."""
-        stop = min(len(entries), at + HASH_INTERVAL - 1 - self.applied_index % HASH_INTERVAL)
-        if self._apply_run is None or self.is_blind or at >= stop:
-            return 0
-        first = entries[at]
-        check(first.index == self.applied_index + 1, "entries are applied in order")
-        results = self._apply_run(entries, at, stop)
-        count = len(results)
-        if count:
-            self.applied_index += count
-            size_bytes = count * ENTRY_OVERHEAD_BYTES
-            for position in range(at, at + count):
-                size_bytes += len(entries[position].data)
-            self.bytes_since_snapshot += size_bytes
-            note(first.index, first.term, results)
-        return count
 
     def freeze(self) -> tuple[dict[str, object], Iterator[bytes]]:
         """The state as it is now, for a snapshot."""

@@ -29,7 +29,7 @@ from neuro.cluster.member.deadline_timer import DeadlineTimer
 from neuro.cluster.member.housekeeping import Housekeeper
 from neuro.cluster.member.membership_changes import change_members, transfer_leadership
 from neuro.cluster.member.message_router import Messenger
-from neuro.cluster.member.pending_requests import Intake, SubmissionDesk, refuse_all
+from neuro.cluster.member.pending_requests import Intake, SubmissionDesk
 from neuro.cluster.member.replica import (
     REPLICA_TIMEOUT_MS,
     Alarm,
@@ -38,7 +38,6 @@ from neuro.cluster.member.replica import (
     LeaderHint,
     NoSpace,
     OutcomeUnknown,
-    Put,
     ReplicaError,
     ReplicaListener,
     ReplicaStatus,
@@ -276,18 +275,6 @@ class Driver(Generic[ResultT]):
         self.intake.commands.append(self.desk.enter_command(waiter, payload, timeout_ms))
         self.wake()
 
-    def submit_puts(self, puts: Sequence[Put[Applied[ResultT]]]) -> None:
-        """See `Replica.submit_puts`."""
-        if self.is_over:
-            refuse_all(puts, ReplicaStopped(f"the Raft member has stopped ({self.ended.result()})"))
-            return
-        # Looked at once for all that arrive in this turn of the loop.
-        self.intake.puts += puts
-        if self.intake.is_lone():
-            self.run_now()
-        else:
-            self.wake()
-
     async def propose(
         self, payload: bytes, *, frees_space: bool = False, timeout_ms: int = REPLICA_TIMEOUT_MS
     ) -> Applied[ResultT]:
@@ -401,8 +388,6 @@ class Driver(Generic[ResultT]):
             if is_due:
                 self.node.report_snapshots_sending(self.messenger.sending, self.now_ms)
                 self.node.tick(self.now_ms)
-            if self.intake.puts:
-                self._take_puts()
             if not self.intake.is_empty:
                 self.intake.hand_over(self.now_ms, is_disk_busy=self.writer.is_writing)
             while (ready := self.node.ready()) is not None:
@@ -434,22 +419,6 @@ class Driver(Generic[ResultT]):
             self.node.advance(ready.number, self.now_ms)
         else:
             self.writer.add(ready)
-
-    def _take_puts(self) -> None:
-        """Lets in the puts of this turn, or refuses them."""
-        puts, self.intake.puts = self.intake.puts, []
-        try:
-            self._check_serves()
-            self._check_space()
-        except NeuroCacheError as error:
-            refuse_all(puts, error)
-            return
-        limit = self.options.entry_bytes_max
-        if max([len(put.payload) for put in puts]) > limit:
-            for put in puts:
-                if (size := len(put.payload)) > limit:
-                    put.set_exception(PayloadTooLarge(size_bytes=size, bytes_max=limit))
-        self.intake.commands += self.desk.enter_puts(puts, REPLICA_TIMEOUT_MS)
 
     def _apply(self, ready: Ready) -> None:
         due = self.applier.apply_all(ready.committed, self.waiting.note_applied)

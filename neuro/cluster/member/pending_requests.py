@@ -12,8 +12,7 @@ import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, Generic, TypeVar
 
-from neuro import native
-from neuro.cluster.member.replica import Applied, OutcomeUnknown, Put, ReplicaTimeout, Waiter
+from neuro.cluster.member.replica import Applied, OutcomeUnknown, ReplicaTimeout, Waiter
 from neuro.cluster.member.waiters import Waiting
 from neuro.errors import NeuroCacheError
 from neuro.raft import Busy, LogIndex, Node, RaftError, Role
@@ -84,30 +83,6 @@ class Submission(Generic[ResultT]):
         self.payload = None
 
 
-class PutGroup:
-    """Puts that came in one turn of the loop and share a deadline; counts those under way."""
-
-    __slots__ = ("_desk", "open_count", "puts", "timeout_ms")
-
-    def __init__(self, desk: SubmissionDesk, timeout_ms: int) -> None:
-        self._desk = desk
-        self.puts: list[Put[Applied[Any]]] = []
-        self.timeout_ms = timeout_ms
-        self.open_count = 0
-
-    def leave(self, count: int, payload_bytes: int) -> None:
-        """See `Counter.leave`."""
-        self.open_count -= count
-        self._desk.leave_group(self, count, payload_bytes)
-
-    def expire(self) -> None:
-        """Time ran out: they may yet take effect."""
-        for put in self.puts:
-            put.set_exception(
-                OutcomeUnknown(f"the write was not applied within {self.timeout_ms} ms")
-            )
-
-
 class SubmissionDesk:
     """All requests under way; belongs to the event loop."""
 
@@ -125,7 +100,7 @@ class SubmissionDesk:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due_s = 0.0
         # By timeout, in order of arrival, so that the first of each has the earliest deadline.
-        self._deadlines: dict[int, dict[Submission[Any] | PutGroup, float]] = {}
+        self._deadlines: dict[int, dict[Submission[Any], float]] = {}
         self.command_count = 0
         self.command_bytes = 0
         self.read_count = 0
@@ -145,38 +120,6 @@ class SubmissionDesk:
         submission = Submission(self, waiter, payload, timeout_ms)
         self._watch(submission, timeout_ms)
         return submission
-
-    def enter_puts(
-        self, puts: list[Put[Applied[ResultT]]], timeout_ms: int
-    ) -> list[Put[Applied[ResultT]]]:
-        """Takes in commands that wait for their own answers; those that there was room for.
-
-        The others are told `Busy`, and what is over already is left out.
-        """
-        group = PutGroup(self, timeout_ms)
-        taken = group.puts
-        # Nearly always all of them, in one call; what is out of the ordinary is looked at here.
-        count, size_bytes = native.admit_puts(
-            puts, group, taken, self._count_max - self.command_count,
-            self._bytes_max - self.command_bytes, OVERHEAD_BYTES,
-        )  # fmt: skip
-        self.command_count += count
-        self.commands_taken += count
-        self.command_bytes += size_bytes
-        for put in puts[count:]:
-            if put.is_abandoned():
-                continue
-            try:
-                self._admit(put.payload)
-            except Busy as error:
-                put.set_exception(error)
-                continue
-            put.group = group
-            taken.append(put)
-        group.open_count = len(taken)
-        if taken:
-            self._watch(group, timeout_ms)
-        return taken
 
     def _admit(self, payload: bytes) -> None:
         if self.command_count >= self._count_max:
@@ -214,14 +157,7 @@ class SubmissionDesk:
             self.command_bytes -= len(submission.payload) + OVERHEAD_BYTES
         self._forget(submission)
 
-    def leave_group(self, group: PutGroup, count: int, payload_bytes: int) -> None:
-        """So many commands of that group have their answers."""
-        self.command_count -= count
-        self.command_bytes -= payload_bytes + count * OVERHEAD_BYTES
-        if not group.open_count:
-            self._forget(group)
-
-    def _forget(self, item: Submission[Any] | PutGroup) -> None:
+    def _forget(self, item: Submission[Any]) -> None:
         bucket = self._deadlines[item.timeout_ms]
         del bucket[item]
         if not bucket:
@@ -234,7 +170,7 @@ class SubmissionDesk:
             self._timer.cancel()
             self._timer = None
 
-    def _watch(self, item: Submission[Any] | PutGroup, timeout_ms: int) -> None:
+    def _watch(self, item: Submission[Any], timeout_ms: int) -> None:
         due_s = self._loop.time() + timeout_ms / 1_000
         bucket = self._deadlines.get(timeout_ms)
         if bucket is None:
@@ -263,18 +199,14 @@ class SubmissionDesk:
             self._set_timer(min(firsts))
 
 
-Command = Submission[Applied[ResultT]] | Put[Applied[ResultT]]
-CommandT = TypeVar("CommandT", bound=Submission[Any] | Put[Any])
+Command = Submission[Applied[ResultT]]
+CommandT = TypeVar("CommandT", bound=Submission[Any])
 
 
 def split_batches(
     commands: list[CommandT], bytes_max: int
 ) -> Iterator[tuple[list[bytes], list[CommandT]]]:
     """Payloads and commands in runs of about `bytes_max`, without those nobody waits for."""
-    whole = native.collect_payloads(commands, bytes_max)
-    if whole:
-        yield whole, commands
-        return
     batch: list[CommandT] = []
     payloads: list[bytes] = []
     size_bytes = 0
@@ -306,33 +238,17 @@ class Intake(Generic[ResultT]):
     def __init__(self, node: Node, waiting: Waiting[ResultT]) -> None:
         self._node = node
         self._waiting = waiting
-        self.puts: list[Put[Applied[ResultT]]] = []
-        """Came in this turn of the loop, and nobody has looked at them yet."""
         self.commands: list[Command[ResultT]] = []
         self.readers: list[Submission[LogIndex]] = []
-        self._batch_count = 0
 
     @property
     def is_empty(self) -> bool:
         """True when nobody waits here."""
-        return not (self.puts or self.commands or self.readers)
-
-    def is_lone(self) -> bool:
-        """True when one put came, as the last time, and nothing is under way.
-
-        Then no other is to be expected in this turn of the loop.
-        """
-        node = self._node
-        return (
-            self._batch_count == 1
-            and len(self.puts) == 1
-            and not self.commands
-            and node.commit_index == node.last_index
-        )
+        return not (self.commands or self.readers)
 
     def refuse(self, error: NeuroCacheError) -> None:
         """Ends them all with the same failure."""
-        for requests in (self.puts, self.commands, self.readers):
+        for requests in (self.commands, self.readers):
             refuse_all(requests, error)
             requests.clear()
 
@@ -346,7 +262,6 @@ class Intake(Generic[ResultT]):
                 refuse_all(readers, error)
         if self.commands and not self._must_gather(is_disk_busy=is_disk_busy):
             commands, self.commands = self.commands, []
-            self._batch_count = len(commands)
             for payloads, batch in split_batches(commands, BATCH_BYTES_MAX):
                 self._propose(payloads, batch, now_ms)
 

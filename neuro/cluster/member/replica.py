@@ -19,13 +19,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Final, Generic, Protocol, TypeVar, runtime_checkable
+from typing import Final, Generic, Protocol, TypeVar
 
 from neuro.errors import NeuroCacheError
 from neuro.raft import (
     Change,
     Configuration,
-    Entry,
     LogIndex,
     NodeId,
     PeerPosition,
@@ -194,27 +193,6 @@ class Waiter(Protocol[ResultT_contra]):
         """Why there is none."""
 
 
-class Put(Waiter[ResultT_contra], Protocol[ResultT_contra]):
-    """A command that waits for its own answer."""
-
-    @property
-    def payload(self) -> bytes:
-        """What `Replica.propose` takes."""
-
-    group: Counter | None
-    """Set by the replica while the command is under way."""
-
-    def is_abandoned(self) -> bool:
-        """True when it is over, or nobody waits any more, which ends it."""
-
-
-class Counter(Protocol):
-    """Counts commands under way."""
-
-    def leave(self, count: int, payload_bytes: int) -> None:
-        """So many of its commands, with so many bytes, were told their end."""
-
-
 class Replica(Protocol[ResultT_co]):
     """One running member, as the client API uses it. All methods belong to its event loop."""
 
@@ -231,10 +209,6 @@ class Replica(Protocol[ResultT_co]):
         Raises:
             NeuroCacheError: it was refused at once; the waiter is not told.
         """
-        ...
-
-    def submit_puts(self, puts: Sequence[Put[Applied[ResultT_co]]]) -> None:
-        """As `submit` for each of them, in order, but a put that is refused is told so."""
         ...
 
     async def propose(
@@ -376,19 +350,6 @@ class StateMachine(Protocol[ResultT_co]):
 
     def verify(self, chunks: Iterable[bytes]) -> None:
         """Raises ValueError where `restore` would; on another thread, and changes nothing."""
-
-
-@runtime_checkable
-class RunMachine(StateMachine[ResultT_co], Protocol[ResultT_co]):
-    """A state machine that can take several commands in one call."""
-
-    def apply_run(self, entries: tuple[Entry, ...], start: int, stop: int) -> Sequence[ResultT_co]:
-        """Takes commands of one term from `start` on, before `stop`; their results, in order.
-
-        As many as it likes, and none is allowed: the next one goes to `apply` then. The effect
-        is that of `apply` for each. Never one that begins with `CONTROL_MARK`.
-        """
-        ...
 
 
 def format_member_address(raft: str, client: str) -> str:

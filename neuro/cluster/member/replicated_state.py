@@ -11,7 +11,7 @@ nodes' secrets have a frame each behind the shards, left out where there never w
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -23,7 +23,6 @@ from neuro.cluster.metadata.auxiliary_tables import PatternRecord, SecretRecord
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
 from neuro.cluster.metadata.snapshot_chunks import gather_shards, load_piece
 from neuro.cluster.metadata.state_machine import CHAIN_START
-from neuro.raft import Entry
 
 MAGIC: Final = b"NCS1"  # the key-value store's first byte is below 0x09
 HEAD_VERSION: Final = 1
@@ -39,12 +38,10 @@ _FRAME_HEAD_BYTES: Final = 5
 class ReplicatedState:
     """Deterministic: equal logs give equal results, hashes and snapshots."""
 
-    __slots__ = ("_is_native", "keys", "metadata")
+    __slots__ = ("keys", "metadata")
 
-    def __init__(self, *, is_native: bool = False) -> None:
-        """Begins empty; `is_native` as of KeyValueMachine."""
-        self._is_native = is_native
-        self.keys = KeyValueMachine(is_native=is_native)
+    def __init__(self) -> None:
+        self.keys = KeyValueMachine()
         self.metadata = MetadataMachine()
 
     @property
@@ -81,10 +78,6 @@ class ReplicatedState:
             self.metadata.pass_time(keys.time_ms)
         return result
 
-    def apply_run(self, entries: tuple[Entry, ...], start: int, stop: int) -> Sequence[Outcome]:
-        """See `RunMachine.apply_run`: puts of keys, which neither pass time nor are metadata."""
-        return self.keys.apply_run(entries, start, stop)
-
     def snapshot(self) -> Iterator[bytes]:
         """The state as of now, in chunks that another thread may drain."""
         keys, metadata = self.keys.snapshot(), self.metadata
@@ -101,7 +94,7 @@ class ReplicatedState:
         Raises:
             ValueError: the bytes are no state.
         """
-        keys, metadata = KeyValueMachine(is_native=self._is_native), MetadataMachine()
+        keys, metadata = KeyValueMachine(), MetadataMachine()
         _read(chunks, keys.restore, metadata)
         self.keys.take_over(keys)
         self.metadata = metadata

@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 from typing import Any, Final, Generic, TypeVar
 
-from neuro import native
 from neuro.cluster.member.replica import Applied, OutcomeUnknown, Waiter
 from neuro.errors import NeuroCacheError
 from neuro.raft import (
@@ -209,15 +208,7 @@ def _settle_run(
 ) -> None:
     """Tells those of the placed commands that lie among the entries from `first` on."""
     low = max(first, placed.first)
-    positions: Sequence[int] = range(
-        low - placed.first, min(first + len(results), placed.end) - placed.first
-    )
-    if isinstance(results, native.PutResults) and term == placed.term:
-        # Most commands under load are puts that clients sent: their answers are made in one call.
-        positions = native.tell_puts(
-            placed.waiters, low - placed.first, low - placed.first + len(positions), results,
-            low - first,
-        )  # fmt: skip
+    positions = range(low - placed.first, min(first + len(results), placed.end) - placed.first)
     for position in positions:
         index = placed.first + position
         future = placed.waiters[position]

@@ -79,7 +79,7 @@ class ControlPlane:
         self.content_tls: ContentTls | None = None
         self._stack = contextlib.AsyncExitStack()
         self._clock = SystemClock()
-        self._state = ReplicatedState(is_native=True)
+        self._state = ReplicatedState()
         # No member starts so often that it overtakes the clock, so a directory that was emptied
         # is later than all its former incarnations.
         self._first_incarnation = self._clock.wall_ms()

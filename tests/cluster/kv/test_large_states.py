@@ -17,7 +17,7 @@ class Log:
     """Gives a state one command after the other."""
 
     def __init__(self) -> None:
-        self.state = ReplicatedState(is_native=True)
+        self.state = ReplicatedState()
         self.index = 1
 
     def run(self, op: Op, *arguments: object, **session: int) -> str:
@@ -28,7 +28,7 @@ class Log:
         """What a restart finds."""
         chunks = list(self.state.snapshot())
         self.state.verify(chunks)
-        found = ReplicatedState(is_native=True)
+        found = ReplicatedState()
         found.restore(chunks)
         assert found.state_hash == self.state.state_hash
         assert list(found.snapshot()) == chunks

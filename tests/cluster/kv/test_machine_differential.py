@@ -15,8 +15,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from neuro import native
-from neuro.cluster.api.handlers import make_put_checked
 from neuro.cluster.kv import KeyValueMachine, Op, Outcome, make_payload
 from neuro.cluster.kv.ordered_keys import OrderedKeys
 from tests.cluster.kv.reference_machine import NaiveMachine
@@ -217,8 +215,6 @@ def test_ordered_keys_divide_and_vanish_run_by_run() -> None:
 HISTORY_PROGRAM = """
 import random
 from hashlib import sha256
-from neuro import native
-from neuro.cluster.api.handlers import make_put_checked
 from neuro.cluster.kv import KeyValueMachine, Op, Outcome, make_payload
 random = random.Random(7)
 machine = KeyValueMachine()
@@ -254,76 +250,10 @@ def test_equal_logs_give_equal_bytes_whatever_the_hash_seed() -> None:
     assert int(answers.pop().split()[1]) > 500
 
 
-PLAIN_KEYS = st.sampled_from(
-    ["a", "a/1", "k" * 31, "k" * 32, "k" * 255, "k" * 256, "\x7f", "é", ""]
-)
-PLAIN_VALUES = st.sampled_from([b"", b"1", b"v" * 255, b"v" * 256, b"v" * 65_535, b"v" * 65_536])
-PUTS = st.tuples(st.just("put"), PLAIN_KEYS, PLAIN_VALUES, st.just(0))
-
-
-@pytest.mark.slow
-@settings(max_examples=150, deadline=None)
-@given(
-    st.lists(COMMANDS | PUTS, max_size=30),
-    st.sampled_from([0, 100, 250, 2**16 - 5, 2**32 - 5, 2**62]),
-)
-def test_the_compiled_put_gives_the_same_to_the_byte(
-    commands: list[tuple[Any, ...]], first_revision: int
-) -> None:
-    machines = KeyValueMachine(is_native=True), KeyValueMachine()
-    for machine in machines:
-        machine._state.history.compacted = first_revision
-    for index, unfilled in enumerate(commands, 2):
-        op, *arguments = fill_in(unfilled, machines[0].time_ms)
-        payload = make_payload(Op[op.upper()], *arguments)
-        results = [machine.apply(index, index // 7, payload) for machine in machines]
-        assert results[0] == results[1]
-        assert [type(result) for result in results] == [Outcome, Outcome]
-        assert machines[0].state_hash == machines[1].state_hash
-        assert machines[0].applied_index == index
-    assert b"".join(machines[0].snapshot()) == b"".join(machines[1].snapshot())
-    assert machines[0].size_bytes == machines[1].size_bytes
-
-
-@pytest.mark.slow
-@settings(max_examples=300, deadline=None)
-@given(st.data())
-def test_the_compiled_put_takes_any_bytes_for_what_they_are(data: st.DataObject) -> None:
-    payload = bytearray(make_payload(Op.PUT, "key", data.draw(PLAIN_VALUES)[:300], 0))
-    for _ in range(data.draw(st.integers(0, 3))):
-        payload[data.draw(st.integers(0, min(len(payload) - 1, 20)))] = data.draw(
-            st.integers(0, 255)
-        )
-    cut = bytes(payload[: data.draw(st.integers(0, len(payload)) | st.just(len(payload)))])
-    machines = KeyValueMachine(is_native=True), KeyValueMachine()
-    results = [machine.apply(2, 1, cut) for machine in machines]
-    assert results[0] == results[1]
-    assert machines[0].state_hash == machines[1].state_hash
-
-
-def test_the_compiled_put_forgets_old_revisions_like_the_machine() -> None:
-    machines = KeyValueMachine(is_native=True), KeyValueMachine()
+def test_large_values_compact_the_history() -> None:
+    machine = KeyValueMachine()
     payload = make_payload(Op.PUT, "key", bytes(1 << 20), 0)
     for index in range(2, 42):
-        for machine in machines:
-            machine.apply(index, 1, payload)
-        assert machines[0].compacted_revision == machines[1].compacted_revision
-    assert machines[0].compacted_revision > 0
-
-
-@settings(max_examples=300, deadline=None)
-@given(
-    PLAIN_KEYS | st.text(max_size=4) | st.none() | st.integers(0, 3),
-    PLAIN_VALUES | st.text(max_size=3) | st.none(),
-    st.dictionaries(st.sampled_from(["lease", "session", "id", "op"]), st.integers(0, 2)),
-)
-def test_a_client_s_put_has_the_same_payload_either_way(
-    key: object, value: object, others: dict[str, Any]
-) -> None:
-    message = {"key": key, "value": value, **others}
-    payload = native.make_put(message)
-    if payload is not None:
-        assert make_put_checked(message) == (payload, False)
-    else:
-        is_plain = type(value) is bytes and key in ("a", "a/1", "k" * 32, "k" * 256)
-        assert not is_plain or others.keys() - {"id", "op"}
+        assert type(machine.apply(index, 1, payload)) is Outcome
+        assert machine.applied_index == index
+    assert machine.compacted_revision > 0

@@ -12,9 +12,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from neuro import native
 from neuro.cluster.kv import KeyValueMachine, Op, make_payload, snapshot_codec
-from neuro.cluster.kv.revision_history import ChangeGroup, Record, make_group
+from neuro.cluster.kv.ordered_keys import OrderedKeys
+from neuro.cluster.kv.revision_history import Change, Record
 from neuro.cluster.kv.state import State
 from tests.cluster.kv.test_machine_differential import COMMANDS, fill_in
 
@@ -62,46 +62,27 @@ RECORDS = st.builds(Record, VALUES, NUMBERS, NUMBERS, NUMBERS, NUMBERS)
 
 @pytest.mark.slow
 @settings(max_examples=200, deadline=None)
-@given(st.dictionaries(TEXTS, RECORDS), NUMBERS)
+@given(st.dictionaries(TEXTS, RECORDS, min_size=1), st.integers(1, 2**63 - 1))
 def test_rows_hold_whatever_fits_a_state(records: dict[str, Record], revision: int) -> None:
-    rows = [["key", key, *record] for key, record in records.items()]
-    written = native.KeyRows((list(records),), records).take(1 << 30)
-    assert written == b"".join(map(msgpack.packb, rows))
-    changes = tuple((key, record, None) for key, record in records.items())
-    written = native.GroupRows((ChangeGroup(revision, changes, 0),)).take(1 << 30)  # type: ignore[arg-type]
-    assert written == msgpack.packb(["group", revision, changes])
-
-
-PLAIN = st.recursive(
-    st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats() | TEXTS | VALUES,
-    lambda inner: st.lists(inner) | st.dictionaries(TEXTS | st.integers(0, 9), inner),
-    max_leaves=8,
-)
-
-
-@pytest.mark.slow
-@settings(max_examples=100, deadline=None)
-@given(st.lists(st.lists(PLAIN, max_size=4), max_size=3), st.integers(1, 400))
-def test_few_rows_are_written_as_msgpack_does(rows: list[list[Any]], bytes_max: int) -> None:
-    source = snapshot_codec._PlainRows(iter(rows))
-    assert b"".join(iter(lambda: source.take(bytes_max), b"")) == b"".join(map(msgpack.packb, rows))
-
-
-@pytest.mark.parametrize("row", [[2**64], [-(2**63) - 1], [object()], ["\ud800"]])
-def test_what_msgpack_refuses_is_refused(row: list[Any]) -> None:
-    with pytest.raises((OverflowError, TypeError, ValueError)):
-        msgpack.packb(row)
-    with pytest.raises((OverflowError, TypeError, ValueError)):
-        snapshot_codec._PlainRows(iter([row])).take(1)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("count", [15, 16, 255, 256, 65_535, 65_536])
-def test_a_group_has_room_for_all_its_changes(count: int) -> None:
     state = State()
-    changes = tuple(state.put(f"k{number}", b"", 0, 1) for number in range(count))
-    written = native.GroupRows((make_group(1, changes),)).take(1)
-    assert written == msgpack.packb(["group", 1, changes])
+    state.records = {key: record._replace(lease=0) for key, record in records.items()}
+    state.keys = OrderedKeys(records)
+    state.history.compacted = revision - 1
+    state.commit([Change(key, record, None) for key, record in records.items()])
+    chunks = list(snapshot_codec.freeze(state))
+    assert chunks == write_slowly(state, snapshot_codec.BLOCK_BYTES)
+    restored = snapshot_codec.thaw(chunks)
+    assert restored.records == state.records
+    assert restored.history.freeze() == state.history.freeze()
+
+
+def test_a_revision_split_over_several_rows_is_restored_as_one() -> None:
+    state = State()
+    state.commit([state.put(f"k{number}", b"v", 0, 1) for number in range(20)])
+    with patch.object(snapshot_codec, "HISTORY_BYTES_MAX", 500):
+        data = b"".join(snapshot_codec.freeze(state))
+    assert data.count(b"group") == 5
+    assert snapshot_codec.thaw([data]).history.freeze() == state.history.freeze()
 
 
 def seal(payload: bytes) -> bytes:
@@ -139,9 +120,8 @@ def test_damaged_rows_are_refused_or_make_a_whole_state(
     restored.apply(99, 1, make_payload(Op.PUT, "a", b"1", 0))
 
 
-def test_a_record_that_is_none_is_refused() -> None:
-    wrong: Any = Record("text", 1, 1, 1, 0)  # type: ignore[arg-type]
-    with pytest.raises(TypeError):
-        native.KeyRows((["a"],), {"a": wrong}).take(1)
-    with pytest.raises(OverflowError):
-        native.KeyRows((["a"],), {"a": Record(b"", -1, 1, 1, 0)}).take(1)
+@pytest.mark.parametrize("record", [["text", 1, 1, 1, 0], [b"", -1, 1, 1, 0]])
+def test_a_record_with_an_invalid_value_or_number_is_rejected(record: list[Any]) -> None:
+    rows = [*list_rows(State()), ["key", "a", *record]]
+    with pytest.raises(ValueError, match="corrupt row"):
+        snapshot_codec.thaw([seal(b"".join(map(msgpack.packb, rows)))])

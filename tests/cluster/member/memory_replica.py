@@ -16,7 +16,6 @@ from neuro.cluster.member.replica import (
     Applied,
     DiskStatus,
     LeaderHint,
-    Put,
     ReplicaListener,
     ReplicaStatus,
     SnapshotInfo,
@@ -103,11 +102,6 @@ class MemoryReplica:
     ) -> None:
         """As `propose`, on a task of its own."""
         self._start(self.propose(payload, frees_space=frees_space, timeout_ms=timeout_ms), waiter)
-
-    def submit_puts(self, puts: Sequence[Put[Applied[Outcome]]]) -> None:
-        """As `submit` for each."""
-        for put in puts:
-            self.submit(put.payload, put)
 
     def submit_read(self, waiter: Waiter[int], *, timeout_ms: int = REPLICA_TIMEOUT_MS) -> None:
         """As `read_barrier`, on a task of its own."""

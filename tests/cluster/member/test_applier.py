@@ -1,0 +1,28 @@
+"""Tests of applying committed entries in batches."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from neuro.cluster.kv import Op, make_payload
+from neuro.cluster.member.applier import Applier
+from neuro.cluster.member.replicated_state import ReplicatedState
+from neuro.raft import Entry, EntryKind
+
+
+@pytest.mark.parametrize("batch_size", [1, 3, 20])
+def test_each_entry_is_reported_once_with_its_term_and_result(batch_size: int) -> None:
+    payload = make_payload(Op.PUT, "k", b"v", 0)
+    entries = [Entry(index, 1 + index // 4, EntryKind.COMMAND, payload) for index in range(1, 11)]
+    applier = Applier(ReplicatedState())
+    reported: list[tuple[int, int, int]] = []
+
+    def record(first: int, term: int, results: Any) -> None:
+        reported.extend((at, term, result.revision) for at, result in enumerate(results, first))
+
+    for at in range(0, len(entries), batch_size):
+        applier.apply_all(tuple(entries[at : at + batch_size]), record)
+    assert reported == [(entry.index, entry.term, entry.index) for entry in entries]
+    assert applier.bytes_since_snapshot == sum(entry.size_bytes for entry in entries)
