@@ -26,6 +26,7 @@ from neuro.native import TIME_NEVER, Slab
 from neuro.purge.log import LocalPurgeLog
 from neuro.server.edge import EdgeService
 from neuro.storage import ObjectStore
+from neuro.units import Address
 
 PAGE: Final = PAGES / "purge.md"
 HOSTS: Final = 10
@@ -103,7 +104,9 @@ async def measure(count: int) -> list[tuple[str, float, float, float, int]]:
         fill(slab, count)
         log = LocalPurgeLog(Path(directory) / "purges")
         sites = (SiteSettings(OriginSettings("http://127.0.0.1:9")),)
-        settings = EdgeSettings(listen=ListenSettings(port=0), sites=sites)
+        settings = EdgeSettings(
+            listen=ListenSettings(bind=Address("127.0.0.1", 0), threads=1), sites=sites
+        )
         service = EdgeService(settings, ObjectStore(slab), clock=SystemClock(), purge_log=log)
         await service.start()
         stop = threading.Event()

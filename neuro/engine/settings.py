@@ -13,25 +13,30 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 from urllib.parse import urlsplit
 
+from neuro.config.schema import EdgeConfig, ObjectsConfig, OriginConfig
+from neuro.config.sections.prediction import PatternsConfig, PredictionConfig
+from neuro.config.sites.origins import BalanceConfig, BreakerConfig, HealthConfig, RetryConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import Network
 from neuro.http.bearer import Tokens
 from neuro.http.host import has_public_name, host_of, is_numeric
 from neuro.invariants import check
+from neuro.units import Address
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 MIB = 1 << 20
+_ORIGIN_DEFAULTS = OriginConfig()
 
 
 @dataclass(frozen=True, slots=True)
 class UpstreamTimeouts:
     """Deadlines of one exchange with an origin, in milliseconds."""
 
-    connect_ms: int = 5_000
-    first_byte_ms: int = 60_000
-    between_bytes_ms: int = 30_000
+    connect_ms: int = _ORIGIN_DEFAULTS.connect_timeout_ms
+    first_byte_ms: int = _ORIGIN_DEFAULTS.first_byte_timeout_ms
+    between_bytes_ms: int = _ORIGIN_DEFAULTS.between_bytes_timeout_ms
     idle_ms: int = 55_000  # below the 60 s and 75 s after which common origins close
     total_ms: int = 0  # from the request to the last byte of the response; 0: any
     queue_ms: int = 0  # for a connection to be free; 0: as long as for a new one
@@ -49,7 +54,7 @@ class OriginSettings:
     host_field: str | None = None  # the Host sent; None: the authority of `url`
     tls_ca_file: str | None = None  # None: the system's certificate authorities
     tls_server_name: str | None = None  # None: see `server_name`
-    connections_max: int = 8_192
+    connections_max: int = _ORIGIN_DEFAULTS.connections_max
     idle_connections_max: int = 64  # saves handshakes without holding an origin's slots
     retries_max: int = 2  # hides a restart of the origin; more would multiply its load
     response_head_bytes_max: int = 49_152  # the engine sends 65,535 with what is added
@@ -123,19 +128,6 @@ class OriginSettings:
 
 
 @dataclass(frozen=True, slots=True)
-class HealthSettings:
-    """Probes of the origins of a site."""
-
-    path: bytes
-    host: bytes | None = None
-    interval_ms: int = 5_000
-    timeout_ms: int = 2_000
-    statuses: tuple[tuple[int, int], ...] = ((200, 399),)
-    failures: int = 3
-    successes: int = 2
-
-
-@dataclass(frozen=True, slots=True)
 class OriginMember:
     """One origin among those of a site; the lowest tier that may be asked is."""
 
@@ -151,19 +143,18 @@ class OriginsSettings:
     """The origins of a site, and what is done when one fails."""
 
     members: tuple[OriginMember, ...]
-    method: str = "round-robin"  # neuro.upstream.load_balancer
-    retries_max: int = 2
-    retry_statuses: tuple[tuple[int, int], ...] = ()
+    balance: BalanceConfig = field(default_factory=BalanceConfig)
+    retry: RetryConfig = field(default_factory=RetryConfig)
+    breaker: BreakerConfig = field(default_factory=BreakerConfig)  # Off if `failures` is None.
+    health: HealthConfig | None = None
     retry_budget_percent: int = 20  # of requests, beside ten in reserve, one more each second
-    health: HealthSettings | None = None
-    breaker_failures: int = 0  # 0: never opens
-    breaker_open_ms: int = 5_000
+    probe_failures: int = 3  # Consecutive failed health checks that mark an origin as down.
+    probe_successes: int = 2  # Consecutive passed health checks that mark it as up again.
 
     def is_failure(self, status: int) -> bool:
         """Whether an answer counts as a failure of the origin."""
-        return bool(self.retry_statuses) and any(
-            low <= status <= high for low, high in self.retry_statuses
-        )
+        statuses = self.retry.statuses
+        return bool(statuses) and any(low <= status <= high for low, high in statuses)
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,43 +195,49 @@ class SiteSettings:
             return self.origins
         pass_host = None if self.rules is None else self.rules.pass_host
         member = OriginMember(self.origin, keeps_host=self.origin.keeps_host(pass_host=pass_host))
-        return OriginsSettings((member,), retries_max=self.origin.retries_max)
+        return OriginsSettings((member,), retry=RetryConfig(attempts_max=self.origin.retries_max))
 
 
 @dataclass(frozen=True, slots=True)
 class ObjectApiSettings:
     """The object API below /cache/."""
 
-    hosts: tuple[str, ...] = ()  # Hosts that serve the API although they have a site.
+    config: ObjectsConfig = field(default_factory=lambda: ObjectsConfig(hosts=()))
     token: str | None = None  # None: only this machine writes, and only where no site is served
     own_token: str | None = None  # of the node itself, always good enough
-    takes_local_writes: bool = False  # also without the token, whatever else is served
     object_bytes_max: int = 100 * MIB
 
 
-@dataclass(frozen=True, slots=True)
-class ListenSettings:
-    """What the native engine is started with; see Engine in _core/engine.pyi for the meanings."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListenSettings(EdgeConfig):
+    """The `[edge]` section with its effective limits, plus fixed engine options.
 
-    host: str = "127.0.0.1"
-    port: int = 8080
-    thread_count: int = 1
-    connections_max: int = 16_384
-    requests_in_flight_max: int = 8_192
-    request_line_bytes_max: int = 8_192
-    header_bytes_max: int = 32_768
+    `Engine` in `_core/engine.pyx` reads these attributes by name.
+    """
+
+    buffer_bytes_max: int = 4 << 30  # for all connections; a node derives it from its memory limit
     field_count_max: int = 100  # beyond: 431; browsers send about 20
-    header_timeout_ms: int = 10_000
-    idle_timeout_ms: int = 60_000
-    body_timeout_ms: int = 30_000
-    send_timeout_ms: int = 30_000
     client_bytes_per_s_min: int = 500  # over each of these, or one could drip for ever
     access_ring_count: int = 65_536
     access_text_bytes: int = 0  # room for the texts of the access log
-    proxy_protocol: bool = False  # spoken by the trusted proxies
-    alt_svc_port: int = 0  # where clients find HTTP/3; 0: at the port bound
-    buffer_bytes_max: int = 4 << 30  # for all connections; a node derives it from its memory limit
-    extra_binds: tuple[tuple[str, int], ...] = ()  # copied by name from `EdgeConfig`
+
+    @property
+    def host(self) -> str:
+        """IP address of the main listener."""
+        return self.bind.host
+
+    @property
+    def port(self) -> int:
+        """Port of the main listener; 0 selects a free port."""
+        return self.bind.port
+
+    @property
+    def thread_count(self) -> int:
+        """Number of engine threads."""
+        return self.threads
+
+
+_STANDALONE_LISTENER = ListenSettings(bind=Address("127.0.0.1", 8080), threads=1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -250,9 +247,6 @@ class EdgeLimits:
     fills_max: int = 512
     collapse_wait_ms: int = 60_000  # as long as an origin may take to answer
     background_max: int = 64
-    check_every: int = 1_000  # of the engine's own misses one is judged again; 0: it has none
-    tunnels_max: int = 4_096
-    tunnel_idle_ms: int = 600_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,11 +267,9 @@ class PredictionSettings:
     """What may be fetched before anybody asks."""
 
     terms: AheadTerms = field(default_factory=AheadTerms)
-    foresees: bool = True  # learns where visitors go next, and fetches that too
+    config: PredictionConfig = field(default_factory=PredictionConfig)
+    patterns: PatternsConfig = field(default_factory=PatternsConfig)
     horizon_s: float = 300.0  # within which somebody must ask for it: a visit goes on in minutes
-    pace: int = 1  # how many times faster than life clients are: a log is replayed
-    with_cookies: bool = False  # also from requests whose cookie may mean a person
-    excluded: tuple[str, ...] = ()  # URLs that are never learned: neuro.cache.sensitive_urls
     models: Path | None = None  # directory of trained models: neuro.prefetch.predictors.model_store
 
 
@@ -285,7 +277,7 @@ class PredictionSettings:
 class EdgeSettings:
     """Everything the edge needs to know."""
 
-    listen: ListenSettings = field(default_factory=ListenSettings)
+    listen: ListenSettings = _STANDALONE_LISTENER
     sites: tuple[SiteSettings, ...] = ()
     object_api: ObjectApiSettings = field(default_factory=ObjectApiSettings)
     limits: EdgeLimits = field(default_factory=EdgeLimits)

@@ -212,7 +212,7 @@ class ObjectApi:
         if self._tokens.admit(exchange.fields.get_single(b"authorization")):
             return True
         token = self._settings.token
-        is_open = self._settings.takes_local_writes or (token is None and not self.serves_sites)
+        is_open = self._settings.config.local_writes or (token is None and not self.serves_sites)
         if is_open and exchange.request.peer_is_loopback and _came_directly(exchange):
             return True
         if token is None:

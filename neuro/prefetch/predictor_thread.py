@@ -83,14 +83,14 @@ class Forecast:
 
     def __init__(self, settings: PredictionSettings, feed: AccessFeed, slab: Slab) -> None:
         self._slab = slab
-        self.pages = Pages(slab, settings.excluded)
+        self.pages = Pages(slab, settings.patterns.exclude or ())
         self.ways = Ways()
         self._successors: list[Visit] = []
         self.horizon_s = self._horizon_s_max = settings.horizon_s
-        self._pace = settings.pace
+        self._pace = settings.config.time_scale
         self._feed = feed
-        self._share = ClientShare(1 << 32, with_cookies=settings.with_cookies)
-        self._with_cookies = settings.with_cookies
+        self._share = ClientShare(1 << 32, with_cookies=settings.patterns.cookies)
+        self._with_cookies = settings.patterns.cookies
         self._requests = Counter[str]()
         self._subscription = feed.subscribe(VISITS_MAX, self._pick)
         self._dropped = 0

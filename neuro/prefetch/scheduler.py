@@ -86,14 +86,14 @@ class Prediction:
         self._asked = native.AskedTable()
         self._objects = StoredObjects(store, self._asked)
         self._price = Price()
-        self._lifetimes = Lifetimes(self._objects, self._price, pace=settings.pace)
+        self._lifetimes = Lifetimes(self._objects, self._price, pace=settings.config.time_scale)
         self._lifetimes.is_covered = fetcher.is_covered
-        self._turn_s = max(TURN_S_MIN, TURN_S / settings.pace)
+        self._turn_s = max(TURN_S_MIN, TURN_S / settings.config.time_scale)
         self._next = Outcomes()
         self._parts = Outcomes()
         self._successors = Outcomes()
         self.hints = HintCounts()
-        self._queue = OwnFetches(settings.pace)
+        self._queue = OwnFetches(settings.config.time_scale)
         self._jobs: dict[bytes, Job] = {}
         self._landing: dict[bytes, tuple[NextJob, float]] = {}
         self.forecast: Forecast | None = None
@@ -126,7 +126,7 @@ class Prediction:
     def start(self) -> None:
         """Begins to look."""
         self._tasks.append(keep_running(self._run, "prefetch"))
-        if self._settings.foresees:
+        if self._settings.config.next_pages:
             self.forecast = Forecast(self._settings, self._feed, self._slab)
             self._tasks.append(keep_running(self._foresee, "predict"))
 

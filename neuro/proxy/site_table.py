@@ -79,7 +79,7 @@ class SiteTable:
         self._open_site = open_site
         self._trusted = settings.trusted_proxies  # each handler knows them
         self._trusts_forwarded_host = settings.trusts_forwarded_host
-        self._object_hosts = settings.object_api.hosts
+        self._object_hosts = settings.object_api.config.hosts
         self._object_host_table = HostTable((host, True) for host in self._object_hosts)
         self._likenesses: dict[object, _Likeness] = {}
         is_same = (

@@ -108,7 +108,7 @@ class EdgeService:
         self._engine = native.Engine(store.slab, settings.listen)
         for host, port in settings.listen.extra_binds:
             self._engine.listen(host, port)
-        self._tunnel_places = Places(settings.limits.tunnels_max, self._engine.abort)
+        self._tunnel_places = Places(settings.listen.tunnels_max, self._engine.abort)
         self._background = Background()
         self.costs = Costs(clock)
         self._shelf = Shelf(store, Decisions(clock), self.costs)
@@ -140,7 +140,7 @@ class EdgeService:
             self._handler,
             costs=self.costs,
             background=self._background,
-            check_every=settings.limits.check_every,
+            check_every=settings.listen.shadow_check_every if settings.listen.fast_path else 0,
         )
         self._notices = FillNotices(self._engine.notify_fill)
         self.peers: PeerContent | None = None
@@ -368,7 +368,7 @@ class EdgeService:
             settings,
             self.access,
             self._store,
-            self.make_own_fetcher(settings.excluded),
+            self.make_own_fetcher(settings.patterns.exclude or ()),
             self._clock,
             lambda key: self.peers is None or self.peers.sources.is_owner(key),
         )
@@ -437,7 +437,7 @@ class EdgeService:
         hints = SiteHints(self.prediction, rules.config)
         advises = self.prediction is not None
         lender = Lender(self.lending, rules.config, policy, site.outdated_one_in, advises=advises)
-        idle_ms = self._settings.limits.tunnel_idle_ms
+        idle_ms = self._settings.listen.tunnel_idle_timeout_ms
         tunnels = Tunnels(self._engine, self._tunnel_places, rules.hosts[0], idle_ms=idle_ms)
         slices = SliceStore(
             source=SliceSource(origins, forwarder, rules, self._clock),

@@ -6,16 +6,13 @@ configuration is written, and the schema must not know the edge.
 
 from __future__ import annotations
 
-from dataclasses import fields
+from dataclasses import fields, replace
 from typing import TYPE_CHECKING, Any
 
 from neuro.config.cache_sizing import choose_buffer_bytes, find_machine_bytes
-from neuro.config.schema import EdgeConfig
 from neuro.config.sections.https import OFF, REQUIRED, sends_to_https
 from neuro.engine.settings import (
-    EdgeLimits,
     EdgeSettings,
-    HealthSettings,
     ListenSettings,
     ObjectApiSettings,
     OriginMember,
@@ -40,10 +37,6 @@ if TYPE_CHECKING:
 _MS_PER_S = 1_000
 _MADE_KEPT = 3
 """What is in force, what is about to be, and what somebody tries in between."""
-_ENGINE_OPTIONS = tuple(
-    field.name for field in fields(ListenSettings) if hasattr(EdgeConfig, field.name)
-)
-"""Those that operators set under the very names that the engine has for them."""
 BREAKER_FAILURES = 5  # in a row; only where another origin can take over
 _ACCESS_RING_COUNT = 65_536
 _VISIT_RING_COUNT = 16_384
@@ -93,50 +86,47 @@ def make_edge_settings(
     """
     tokens = tokens or NodeTokens()
     edge = config.edge
-    buffer_bytes_max = edge.buffer_bytes_max or choose_buffer_bytes(
-        config.node.cache_size_bytes, config.node.memory_bytes, find_machine_bytes()
-    )
     return EdgeSettings(
-        listen=ListenSettings(
-            host=edge.bind.host,
-            port=edge.bind.port,
-            thread_count=edge.threads,
-            access_ring_count=_ACCESS_RING_COUNT if config.log.access else _VISIT_RING_COUNT,
-            access_text_bytes=_ACCESS_TEXT_BYTES,
-            **{name: getattr(edge, name) for name in _ENGINE_OPTIONS}
-            | {"connections_max": share_clients(edge.connections_max, edge.tunnels_max)}
-            | {"buffer_bytes_max": buffer_bytes_max},
-        ),
+        listen=_make_listen_settings(config),
         sites=_make_sites(config, known, cas or {}),
         object_api=ObjectApiSettings(
-            hosts=config.objects.hosts,
+            config.objects,
             token=tokens.write,
             own_token=tokens.own,
-            takes_local_writes=config.objects.local_writes,
             object_bytes_max=config.cache.object_bytes_max,
         ),
         trusted_proxies=edge.trusted_proxies,
         trusts_forwarded_host=edge.trust_forwarded_host,
         speaks_tls=config.https.certificates != OFF,
         asks_certificates=config.https.client_certificates == REQUIRED,
-        limits=EdgeLimits(
-            tunnels_max=share_tunnels(edge.tunnels_max),
-            tunnel_idle_ms=edge.tunnel_idle_timeout_ms,
-            check_every=edge.shadow_check_every if edge.fast_path else 0,
-        ),
         purge_tokens=tokens.for_purges,
         purge_from=config.admin.purge_from,
         loop_token=name,
         prediction=PredictionSettings(
-            foresees=config.prediction.next_pages,
-            pace=config.prediction.time_scale,
-            with_cookies=config.patterns.cookies,
-            excluded=config.patterns.exclude or (),
+            config=config.prediction,
+            patterns=config.patterns,
             models=config.node.data_dir / DIRECTORY_NAME,
         )
         if config.prediction.enabled
         else None,
         access_text_every=config.log.access_sample if config.log.access else 0,
+    )
+
+
+def _make_listen_settings(config: Config) -> ListenSettings:
+    """Fit the limits of `[edge]` to the available file descriptors and memory."""
+    edge, node = config.edge, config.node
+    effective = replace(
+        edge,
+        connections_max=share_clients(edge.connections_max, edge.tunnels_max),
+        tunnels_max=share_tunnels(edge.tunnels_max),
+        buffer_bytes_max=edge.buffer_bytes_max
+        or choose_buffer_bytes(node.cache_size_bytes, node.memory_bytes, find_machine_bytes()),
+    )
+    return ListenSettings(
+        **{item.name: getattr(effective, item.name) for item in fields(effective)},
+        access_ring_count=_ACCESS_RING_COUNT if config.log.access else _VISIT_RING_COUNT,
+        access_text_bytes=_ACCESS_TEXT_BYTES,
     )
 
 
@@ -195,27 +185,11 @@ def _make_origins(config: Config, site: SiteConfig, ca_digest: bytes) -> Origins
         if entry.weight
         for origin in (_make_origin(config, site, entry.url, ca_digest, is_shield=tier == 0),)
     )
-    retry, breaker, health = site.retry, site.breaker, site.health
-    failures = breaker.failures
-    if failures is None:
-        failures = BREAKER_FAILURES if len(members) > 1 else 0
-    return OriginsSettings(
-        members,
-        method=site.balance.method,
-        retries_max=retry.attempts_max,
-        retry_statuses=tuple((item.low, item.high) for item in retry.statuses),
-        health=None
-        if health.path is None
-        else HealthSettings(
-            path=health.path.encode("ascii"),
-            host=health.host.encode("ascii") if health.host else None,
-            interval_ms=health.interval_ms,
-            timeout_ms=health.timeout_ms,
-            statuses=tuple((item.low, item.high) for item in health.statuses),
-        ),
-        breaker_failures=failures,
-        breaker_open_ms=breaker.open_ms,
-    )
+    breaker = site.breaker
+    if breaker.failures is None:
+        breaker = replace(breaker, failures=BREAKER_FAILURES if len(members) > 1 else 0)
+    health = None if site.health.path is None else site.health
+    return OriginsSettings(members, site.balance, site.retry, breaker, health)
 
 
 def _make_origin(

@@ -34,7 +34,8 @@ if TYPE_CHECKING:
     from typing import Any
 
     from neuro.clock import Clock
-    from neuro.engine.settings import HealthSettings, OriginMember, OriginsSettings
+    from neuro.config.sites.origins import HealthConfig
+    from neuro.engine.settings import OriginMember, OriginsSettings
     from neuro.http.headers import Fields
     from neuro.upstream.pool import OriginPool
     from neuro.upstream.response import UpstreamResponse
@@ -48,13 +49,12 @@ class Member:
     """One origin of a site, and what is known about it."""
 
     def __init__(self, settings: OriginMember, pool: OriginPool, site: OriginsSettings) -> None:
-        health = site.health
         self.settings = settings
         self.pool = pool
         self._host = pool.settings.authority
         self.clock = ClockWatch(pool.settings.url)
-        self.breaker = Breaker(site.breaker_failures, site.breaker_open_ms)
-        self.probes = ProbeCount(health.failures, health.successes) if health else ProbeCount(1, 1)
+        self.breaker = Breaker(site.breaker.failures or 0, site.breaker.open_ms)
+        self.probes = ProbeCount(site.probe_failures, site.probe_successes)
 
     @property
     def busy(self) -> int:
@@ -105,7 +105,7 @@ class Origins:
         ]
         self._clock = clock
         self._balancer = Balancer(
-            settings.method,
+            settings.balance.method,
             [member.origin.url for member in settings.members],
             [member.weight for member in settings.members],
         )
@@ -162,7 +162,7 @@ class Origins:
 
     async def _fetch(self, request: UpstreamRequest) -> UpstreamResponse:
         self._budget.note_request(self._clock.monotonic_ms())
-        attempts_left = self.settings.retries_max
+        attempts_left = self.settings.retry.attempts_max
         tried: list[int] = []
         failure: UpstreamError | None = None
         while True:
@@ -299,7 +299,7 @@ class Origins:
                     "origin circuit breaker opened", extra={"origin": member.settings.origin.url}
                 )
 
-    async def _probe_for_ever(self, member: Member, health: HealthSettings, delay_s: float) -> None:
+    async def _probe_for_ever(self, member: Member, health: HealthConfig, delay_s: float) -> None:
         await asyncio.sleep(delay_s)
         while True:
             is_ok = await self._probe(member, health)
@@ -315,11 +315,11 @@ class Origins:
                         _log.warning("origin health check failed", extra=fields)
             await asyncio.sleep(health.interval_ms / 1_000)
 
-    async def _probe(self, member: Member, health: HealthSettings) -> bool | None:
+    async def _probe(self, member: Member, health: HealthConfig) -> bool | None:
         """Whether the origin passed; None where no connection was to be had at our side."""
-        host = health.host or member.pool.settings.authority
+        host = health.host.encode("ascii") if health.host else member.pool.settings.authority
         fields = [(b"Host", host), (b"User-Agent", b"NeuroCache-health"), (b"Accept", b"*/*")]
-        request = UpstreamRequest(b"GET", health.path, fields)
+        request = UpstreamRequest(b"GET", (health.path or "/").encode("ascii"), fields)
         try:
             async with asyncio.timeout(health.timeout_ms / 1_000):
                 response = await member.pool.fetch(request)

@@ -22,6 +22,7 @@ from neuro._core.engine import (
 )
 from neuro._core.slab import Slab
 from neuro.engine.settings import ListenSettings
+from neuro.units import Address
 
 WAIT_S = 30.0
 """No single step takes longer, however busy the machine is."""
@@ -154,6 +155,13 @@ class Client:
         self.socket.close()
 
 
+def listen_settings(
+    host: str = "127.0.0.1", port: int = 0, thread_count: int = 1, **options: Any
+) -> ListenSettings:
+    """Return engine settings for a test: by default, one thread on a free loopback port."""
+    return ListenSettings(bind=Address(host, port), threads=thread_count, **options)
+
+
 class EngineDriver:
     """A slab with an engine in front of it. Use as a context manager."""
 
@@ -162,7 +170,7 @@ class EngineDriver:
     ) -> None:
         self.slab = slab or Slab(arena_bytes)
         listen: dict[str, Any] = {"port": 0, "client_bytes_per_s_min": 0, **options}
-        self.engine = Engine(self.slab, ListenSettings(**listen))
+        self.engine = Engine(self.slab, listen_settings(**listen))
         self.engine.start()
         self.clients: list[Client | socket.socket] = []
         self.waiting: list[Event] = []

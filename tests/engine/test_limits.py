@@ -14,10 +14,9 @@ import pytest
 
 from neuro._core.engine import OUTCOME_MISS, ClosedEvent, Engine, RequestEvent
 from neuro._core.slab import Slab
-from neuro.engine.settings import ListenSettings
 from neuro.errors import InvalidArgument, SlabBusy
 from neuro.rules.host_routing import encode_sites
-from tests.engine.engine_driver import HOST, EngineDriver
+from tests.engine.engine_driver import HOST, EngineDriver, listen_settings
 
 TEXT = b"PROXY TCP4 192.0.2.7 127.0.0.1 4660 80\r\n"
 ADDRESSES = (
@@ -249,7 +248,7 @@ def test_stop_ends_open_connections_and_reports_each_request_once() -> None:
 
 def test_slab_is_busy_while_an_engine_runs_on_it() -> None:
     slab = Slab(8 << 20)
-    engine = Engine(slab, ListenSettings(port=0))
+    engine = Engine(slab, listen_settings(port=0))
     with pytest.raises(SlabBusy):
         slab.close()
     engine.stop()
@@ -262,7 +261,7 @@ def test_address_errors_show_at_creation() -> None:
     taken.bind(("127.0.0.1", 0))
     taken.listen()
     with pytest.raises(OSError, match="127.0.0.1") as caught:
-        Engine(slab, ListenSettings(port=taken.getsockname()[1]))
+        Engine(slab, listen_settings(port=taken.getsockname()[1]))
     assert caught.value.errno == errno.EADDRINUSE
     taken.close()
     for options in (
@@ -274,13 +273,13 @@ def test_address_errors_show_at_creation() -> None:
         {"port": 70_000},
     ):
         with pytest.raises(InvalidArgument):
-            Engine(slab, ListenSettings(**{"port": 0, **options}))  # type: ignore[arg-type]
+            Engine(slab, listen_settings(**{"port": 0, **options}))  # type: ignore[arg-type]
     slab.close()
 
 
 def test_ipv6_clients_are_served() -> None:
     slab = Slab(8 << 20)
-    engine = Engine(slab, ListenSettings(host="::1", port=0))
+    engine = Engine(slab, listen_settings(host="::1", port=0))
     engine.start()
     with socket.create_connection(("::1", engine.port)) as connection:
         connection.sendall(b"GET / HTTP/1.1\r\nHost: [::1]\r\n\r\n")

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.engine import abi_constants
-from neuro.engine.settings import ListenSettings
 from neuro.fastpath import response_templates, shadow_check, suspensions
+from tests.engine.engine_driver import listen_settings
 from tests.nodes.edge import Edge, Origin, OriginRequest, poll_until, run_edge
 from tests.nodes.node_process import wait_until
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 FRESH = b"Cache-Control: max-age=600"
 NO_STORE = b"Cache-Control: no-store"
 BROWSER = (b"Accept: text/html,*/*", b"Accept-Encoding: gzip, br", b"Cookie: _ga=GA1.2.3")
-THREADS = ListenSettings(port=0, thread_count=4)
+THREADS = listen_settings(port=0, thread_count=4)
 
 
 @pytest.fixture

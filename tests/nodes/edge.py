@@ -17,6 +17,7 @@ import pytest
 import pytest_asyncio
 
 from neuro.clock import Clock, SystemClock
+from neuro.config.schema import ObjectsConfig
 from neuro.engine.settings import (
     EdgeLimits,
     EdgeSettings,
@@ -32,6 +33,7 @@ from neuro.peers.service import PeerContentParts
 from neuro.purge.log import LocalPurgeLog
 from neuro.server.edge import EdgeService
 from neuro.storage import ObjectStore
+from tests.engine.engine_driver import listen_settings
 
 MIB = 1 << 20
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
@@ -306,15 +308,20 @@ async def run_edge(
         site_options.setdefault("object_bytes_max", object_bytes_max)
         sites = (SiteSettings(origin_settings, **site_options),)
     settings = EdgeSettings(
-        listen=listen or ListenSettings(port=0),
+        listen=replace(
+            listen or listen_settings(),
+            fast_path=check_every > 0,
+            shadow_check_every=check_every or 1,
+        ),
         sites=sites,
-        limits=replace(limits or EdgeLimits(), check_every=check_every),
+        limits=limits or EdgeLimits(),
         prediction=prediction,
         trusted_proxies=tuple(map(ip_network, trusted_proxies)),
         trusts_forwarded_host=trusts_forwarded_host,
         object_api=object_api
         or ObjectApiSettings(
-            hosts=("localhost",), takes_local_writes=True, object_bytes_max=object_bytes_max
+            ObjectsConfig(hosts=("localhost",), local_writes=True),
+            object_bytes_max=object_bytes_max,
         ),
     )
     store = ObjectStore(slab)

@@ -20,8 +20,7 @@ from neuro._core.engine import (
     pick_visits,
 )
 from neuro._core.slab import ANY_COOKIE, AUTHORIZED_OK, Slab
-from neuro.engine.settings import ListenSettings
-from tests.engine.engine_driver import FIELDS, HOST, WAIT_S, EngineDriver
+from tests.engine.engine_driver import FIELDS, HOST, WAIT_S, EngineDriver, listen_settings
 
 OPEN, COOKIE = 8, 16  # NC_ACCESS_* of neurocache.h
 ALL = 1 << 32
@@ -132,7 +131,7 @@ def test_joined_fill_is_as_open_as_its_request(driver: EngineDriver) -> None:
 )
 def test_client_is_an_address_of_ipv4_and_a_network_of_ipv6(host: str, named: bytes) -> None:
     slab = Slab(32 << 20)
-    engine = Engine(slab, ListenSettings(host=host, port=0))
+    engine = Engine(slab, listen_settings(host=host, port=0))
     engine.start()
     with socket.create_connection((host, engine.port), WAIT_S) as connection:
         connection.sendall(b"BROKEN\r\n\r\n")

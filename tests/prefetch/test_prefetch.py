@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
+from neuro.config.sections.prediction import PatternsConfig
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.settings import AheadTerms, PredictionSettings
@@ -214,7 +215,7 @@ async def test_a_site_that_lives_on_https_is_asked_so(origin: Any, start_edge: A
 async def test_what_one_person_was_given_is_neither_renewed_nor_fetched(
     origin: Any, start_edge: Any
 ) -> None:
-    settings = PredictionSettings(excluded=("site.test/mine/*",))
+    settings = PredictionSettings(patterns=PatternsConfig(exclude=("site.test/mine/*",)))
     targets = (b"/open?page=2", b"/open?token=1", b"/open?customer_id=7", b"/mine/1")
     for path in (b"/open", b"/mine/1"):
         origin.gives(path, b"x", b"Cache-Control: max-age=600")

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from neuro.engine.settings import ListenSettings, UpstreamTimeouts
+from neuro.engine.settings import UpstreamTimeouts
+from tests.engine.engine_driver import listen_settings
 
 HEAD = b"HTTP/1.1 200 OK\r\nCache-Control: no-store\r\n"
 LENGTH = b"Content-Length: 3000000"
@@ -127,7 +128,7 @@ async def test_a_client_that_stalls_is_cut_although_its_answer_has_begun(
     start_edge: Any, origin: Any
 ) -> None:
     begun = begin_and_read_on(origin)
-    async with start_edge(origin.url, listen=ListenSettings(port=0, body_timeout_ms=300)) as edge:
+    async with start_edge(origin.url, listen=listen_settings(port=0, body_timeout_ms=300)) as edge:
         client = await edge.connect()
         client.send(b"POST", b"/early", [LENGTH])
         client.writer.write(PIECE)
@@ -190,6 +191,6 @@ async def test_an_answer_instead_of_the_permission_to_send_a_body_is_not_cut(
             await asyncio.sleep(0.5)  # all in all longer than the body may take to come
             await request.send(bytes([digit]))
 
-    async with start_edge(origin.url, listen=ListenSettings(port=0, body_timeout_ms=300)) as edge:
+    async with start_edge(origin.url, listen=listen_settings(port=0, body_timeout_ms=300)) as edge:
         reply = await edge.ask(b"POST", b"/expect", LENGTH, b"Expect: 100-continue")
         assert (reply.body, reply.informed) == (b"012", [])

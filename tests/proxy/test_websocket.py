@@ -17,7 +17,8 @@ from websockets.asyncio.server import Server, ServerConnection, serve
 from websockets.exceptions import ConnectionClosed, ConnectionClosedError, InvalidStatus
 from websockets.http11 import Request, Response
 
-from neuro.engine.settings import EdgeLimits, OriginMember, OriginSettings, OriginsSettings
+from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
+from tests.engine.engine_driver import listen_settings
 from tests.nodes.edge import Client, Edge, Origin, OriginRequest
 from tests.upstream import test_upstream_tls
 
@@ -174,8 +175,8 @@ async def test_the_death_of_one_end_is_seen_at_the_other(
 async def test_silence_ends_a_connection_and_a_full_node_says_so(
     chat: Chat, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
 ) -> None:
-    limits = EdgeLimits(tunnels_max=1, tunnel_idle_ms=1_000)
-    async with start_edge(chat.url, limits=limits) as edge, enter(edge) as client:
+    listen = listen_settings(tunnels_max=1, tunnel_idle_timeout_ms=1_000)
+    async with start_edge(chat.url, listen=listen) as edge, enter(edge) as client:
         await say(client, "first")
         with pytest.raises(InvalidStatus) as caught:
             async with enter(edge):
@@ -193,7 +194,7 @@ async def test_who_has_most_gives_way_when_all_places_are_taken(
 ) -> None:
     """One client could keep all others out for as long as it stays."""
     async with (
-        start_edge(chat.url, limits=EdgeLimits(tunnels_max=2)) as edge,
+        start_edge(chat.url, listen=listen_settings(tunnels_max=2)) as edge,
         enter(edge) as first,
         enter(edge) as second,
     ):

@@ -12,6 +12,7 @@ import pytest
 
 from neuro.cache.purge_rule import Kind, Purge, Selector
 from neuro.cli.ctl.policy import describe
+from neuro.config.sections.prediction import PredictionConfig
 from neuro.config.sites.rules import StaleRule, TtlRule
 from neuro.engine.settings import AheadTerms, PredictionSettings
 from neuro.http.dates import format_date
@@ -236,7 +237,9 @@ async def test_without_a_budget_all_wait_and_the_operator_is_told_what_one_would
     origin: Origin, has_tag: bool, check_every: int
 ) -> None:
     Page(origin, b"/a", b"max-age=1", has_tag=has_tag, is_old=False)
-    prediction = PredictionSettings(AheadTerms(refresh_threshold=math.inf), foresees=False)
+    prediction = PredictionSettings(
+        AheadTerms(refresh_threshold=math.inf), PredictionConfig(next_pages=False)
+    )
     async with run_edge(origin.url, prediction=prediction, check_every=check_every) as edge:
         await fill_purse(edge, origin, 3_000, "projected")
         async with asyncio.timeout(DEADLINE_S):

@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from neuro.config.sites.origins import BreakerConfig, HealthConfig, RetryConfig
+from neuro.config.sites.site_value_types import StatusRange
 from neuro.engine.settings import (
-    HealthSettings,
     OriginMember,
     OriginSettings,
     OriginsSettings,
@@ -73,13 +74,13 @@ async def test_retries_are_bounded(origin: Any) -> None:
 
     origin.scripts.append(script)
     with pytest.raises(UpstreamClosed):
-        await ask(make(origin.url, retries_max=2))
+        await ask(make(origin.url, retry=RetryConfig(attempts_max=2)))
     assert origin.connection_count == 3
 
 
 async def test_a_dead_origin_is_hidden_and_then_left_out(origin: Any) -> None:
     origin.says(*[OK] * 10)
-    origins = make(NOBODY, origin.url, breaker_failures=2, breaker_open_ms=1_000)
+    origins = make(NOBODY, origin.url, breaker=BreakerConfig(failures=2, open_ms=1_000))
     dead, alive = (member.pool.stats for member in origins.members)
     for _ in range(8):
         assert await ask(origins) == (200, b"hello")
@@ -146,7 +147,9 @@ async def test_configured_statuses_are_failures_and_the_last_answer_stands(
 ) -> None:
     origin.says(*[say(b"busy", b"503 Busy")] * 5)
     second.says(say(b"fine"), say(b"busy too", b"503 Busy"))
-    origins = make(origin.url, second.url, retry_statuses=((502, 504),), retries_max=1)
+    origins = make(
+        origin.url, second.url, retry=RetryConfig(statuses=(StatusRange(502, 504),), attempts_max=1)
+    )
     assert await ask(origins) == (200, b"fine")
     status, _ = await ask(origins)
     assert status == 503
@@ -154,7 +157,7 @@ async def test_configured_statuses_are_failures_and_the_last_answer_stands(
 
 async def test_a_post_is_sent_once_whatever_the_answer(origin: Any, second: Any) -> None:
     origin.says(say(b"busy", b"503 Busy"))
-    origins = make(origin.url, second.url, retry_statuses=((503, 503),))
+    origins = make(origin.url, second.url, retry=RetryConfig(statuses=(StatusRange(503, 503),)))
     assert await ask(origins, UpstreamRequest(b"POST", b"/", [(b"Host", b"o")])) == (503, b"busy")
     assert second.connection_count == 0
 
@@ -168,7 +171,7 @@ async def test_a_shield_that_saw_a_loop_gives_way_to_the_origin(origin: Any, sec
             OriginSettings(second.url, timeouts=replace(CALM, first_byte_ms=1_000)), tier=1
         ),
     )
-    origins = make(members=members, retries_max=0)
+    origins = make(members=members, retry=RetryConfig(attempts_max=0))
     assert await ask(origins) == (200, b"origin")
     posted = UpstreamRequest(b"POST", b"/", [(b"Host", b"o")], has_passed_nodes=True)
     second.says(say(b"posted"))
@@ -183,10 +186,8 @@ async def test_open_breakers_fail_fast_and_recover_by_one_trial(origin: Any) -> 
     origins = make(
         origin.url,
         clock=clock,
-        breaker_failures=1,
-        breaker_open_ms=500,
-        retry_statuses=((500, 500),),
-        retries_max=0,
+        breaker=BreakerConfig(failures=1, open_ms=500),
+        retry=RetryConfig(statuses=(StatusRange(500, 500),), attempts_max=0),
     )
     assert await ask(origins) == (500, b"x")
     with pytest.raises(UpstreamOpen):
@@ -198,7 +199,7 @@ async def test_open_breakers_fail_fast_and_recover_by_one_trial(origin: Any) -> 
 
 
 async def test_retries_end_with_the_budget() -> None:
-    origins = make(NOBODY, retries_max=10, retry_budget_percent=10)
+    origins = make(NOBODY, retry=RetryConfig(attempts_max=10), retry_budget_percent=10)
     for _ in range(3):
         with pytest.raises(UpstreamConnectError):
             await ask(origins)
@@ -210,8 +211,8 @@ async def test_retries_end_with_the_budget() -> None:
 async def test_probes_take_an_origin_out_and_bring_it_back(origin: Any, second: Any) -> None:
     origin.says(*[say(b"", b"500 Sick")] * 2, *[say(b"")] * 50, *[OK] * 5)
     second.says(*[say(b"")] * 200)
-    health = HealthSettings(b"/up", interval_ms=20, failures=2, successes=3)
-    origins = make(origin.url, second.url, health=health)
+    health = HealthConfig(path="/up", interval_ms=20)
+    origins = make(origin.url, second.url, health=health, probe_failures=2, probe_successes=3)
     tasks: list[Any] = []
 
     def spawn(work: Any) -> Any:

@@ -7,10 +7,11 @@ import contextlib
 from typing import TYPE_CHECKING, Any
 
 from neuro import native
-from neuro.engine.settings import ListenSettings, OriginSettings, UpstreamTimeouts
+from neuro.engine.settings import OriginSettings, UpstreamTimeouts
 from neuro.upstream.exchange import Exchanges
 from neuro.upstream.pool import OriginPool
 from neuro.upstream.request import UpstreamRequest
+from tests.engine.engine_driver import listen_settings
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
@@ -26,7 +27,7 @@ _running: list[Exchanges] = []
 def run_engine() -> Iterator[None]:
     """One that carries out what the pools of this event loop ask for; it has no clients."""
     slab, loop = native.Slab(16 << 20, object_bytes_max=1 << 20), asyncio.get_running_loop()
-    engine = native.Engine(slab, ListenSettings(port=0))
+    engine = native.Engine(slab, listen_settings(port=0))
     exchanges = Exchanges(engine)
 
     def take_news() -> None:

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from neuro.config.sites.origins import BreakerConfig
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
 from neuro.proxy.slices import sender, stream
 from tests.nodes.edge import CALM, Origin
@@ -103,7 +104,7 @@ async def test_a_file_that_a_backup_has_given_is_the_first_origins_again_once_th
         film.cache_control = b"max-age=0"  # each use is asked for
     first, backup = OriginSettings(origin.url, timeouts=CALM), OriginSettings(second.url)
     members = (OriginMember(first), OriginMember(backup, tier=1))
-    settings = OriginsSettings(members, breaker_failures=1_000)
+    settings = OriginsSettings(members, breaker=BreakerConfig(failures=1_000))
     options = {"slice_bytes": SLICE, "object_bytes_max": MIB}
     async with start_edge(origin.url, origins=settings, **options) as edge:
         await origin.stop()
