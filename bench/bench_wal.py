@@ -21,8 +21,8 @@ import uvloop
 from neuro.cluster.log.disk import RealDisk
 from neuro.cluster.log.wal import Wal
 from neuro.cluster.log.wal_format import Record, encode_records, frame_batch
-from neuro.cluster.member.replica import ReplicaError
 from neuro.cluster.member.settings import DriverSettings
+from neuro.cluster.replica import ReplicaError
 from neuro.raft import Configuration, Entry, EntryKind, HardState, Options, found_group
 from tests.cluster.member.in_memory_cluster import Group, Member
 

@@ -40,6 +40,8 @@ is the business of whoever catches. Broken invariants are not here: those go thr
     │   ├── FrameTooLarge           frame_too_large         size_bytes, bytes_max
     │   ├── FrameMalformed          frame_malformed
     │   └── FrameTruncated          frame_truncated         missing_bytes
+    ├── GroupRefused                cluster_rejected        reason, is_certain
+    ├── RevisionRefused             revision_rejected       status
     └── AdminError                  admin_error             url
         ├── AdminUnreachable        admin_unreachable
         ├── AdminTimeout            admin_timeout           timeout_ms
@@ -356,3 +358,19 @@ class AdminRefused(AdminError):
     code = "admin_refused"
     is_question: bool = False
     hint: str = ""
+
+
+class GroupRefused(NeuroCacheError):
+    """The group was not changed, or, where that is not certain, nobody knows."""
+
+    code = "cluster_rejected"
+    reason: str = ""
+    """The group's own code."""
+    is_certain: bool = True
+
+
+class RevisionRefused(NeuroCacheError):
+    """An order that cannot be carried out as things stand."""
+
+    code = "revision_rejected"
+    status: int = 409

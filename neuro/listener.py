@@ -8,10 +8,15 @@ so that clients who say nothing take every file of the process.
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 import socket
 from typing import TYPE_CHECKING, Final
 
+from neuro.errors import AddressInUse, StartError
 from neuro.fd_limits import share_files
+from neuro.port_owner import find_port_owner
+from neuro.units import Address, format_address
 
 if TYPE_CHECKING:
     import ssl
@@ -164,3 +169,28 @@ class Door:
         finally:
             self._loop.remove_reader(client)
         return client.recv(1, socket.MSG_PEEK)
+
+
+def describe_bind_error(error: OSError, address: Address, option: str) -> StartError:
+    """The failure to bind as a sentence with the way out."""
+    text = str(address)
+    if error.errno == errno.EADDRINUSE:
+        other = format_address(address.host, address.port + 10 if address.port < 65_000 else 8090)
+        owner = find_port_owner(address.port)
+        by_whom = f" by {owner}" if owner else ""
+        return AddressInUse(
+            f"port {address.port} on `{address.host}` is in use{by_whom}",
+            address=text,
+            option=option,
+            hint=f"stop the other program, or choose another port with `{option} {other}`",
+        )
+    if error.errno == errno.EACCES:
+        hint = "ports below 1024 require CAP_NET_BIND_SERVICE; grant it, or choose a higher port"
+    elif error.errno == errno.EADDRNOTAVAIL:
+        hint = (
+            f"no network interface of this host has that address; choose another with `{option} "
+            "HOST:PORT`"
+        )
+    else:
+        hint = f"choose another address with `{option} HOST:PORT`"
+    return StartError(f"cannot listen on `{text}`: {os.strerror(error.errno or 0)}", hint=hint)

@@ -22,8 +22,8 @@ from neuro.cluster.kv import KeyValueMachine
 from neuro.cluster.log.disk import RealDisk
 from neuro.cluster.log.storage import Founding
 from neuro.cluster.member.driver import Driver
-from neuro.cluster.member.replica import format_member_address
 from neuro.cluster.pki import ca
+from neuro.cluster.replica import format_member_address
 from neuro.cluster.transport import CarrierKind, Member, TransportSettings, make_transport
 from neuro.config.value_types import PEERS
 from neuro.raft import Configuration

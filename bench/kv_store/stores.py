@@ -21,8 +21,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from neuro.cluster.client.client import Client
-from neuro.cluster.client.errors import ClientError
 from neuro.cluster.pki import ca
+from neuro.cluster.protocol.errors import ClientError
 from neuro.framing import FrameEncoder
 from tests.nodes.failure_report import describe_group
 from tests.nodes.program import SOURCES

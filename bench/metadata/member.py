@@ -27,10 +27,10 @@ from neuro.cluster.kv import Outcome
 from neuro.cluster.log.disk import RealDisk
 from neuro.cluster.log.storage import Founding
 from neuro.cluster.member.driver import Driver
-from neuro.cluster.member.replica import format_member_address
 from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.member.tick_proposer import MachineClock
 from neuro.cluster.metadata.directory_api import Holding
+from neuro.cluster.replica import format_member_address
 from neuro.cluster.transport import Member, TransportSettings, make_transport
 from neuro.config.value_types import PEERS
 from neuro.raft import Configuration

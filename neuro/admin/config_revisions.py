@@ -13,7 +13,7 @@ from starlette.responses import JSONResponse, Response
 
 from neuro.admin.api.operation import Access, Call, Operation, Parameter, name_type
 from neuro.admin.authorization import fault
-from neuro.errors import ConfigError, NeuroCacheError
+from neuro.errors import ConfigError, RevisionRefused
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -31,13 +31,6 @@ _REFUSALS: Final = {
     409: "Conflict with another revision; the message lists that revision's changes",
     503: "No quorum",
 }
-
-
-class RevisionRefused(NeuroCacheError):
-    """An order that cannot be carried out as things stand."""
-
-    code = "revision_rejected"
-    status: int = 409
 
 
 class RevisionsView(Protocol):

@@ -12,7 +12,7 @@ from starlette.responses import JSONResponse, Response
 from neuro.admin.api.operation import Access, Call, Operation, show_value
 from neuro.admin.authorization import fault
 from neuro.admin.schemas.stats import Readiness
-from neuro.errors import NeuroCacheError
+from neuro.errors import GroupRefused
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -22,15 +22,6 @@ _REFUSALS = {
     503: "There is no leader, or the outcome of the change is unknown",
 }
 _UNSURE = ("not_leader", "cluster_unreachable", "request_timeout")
-
-
-class GroupRefused(NeuroCacheError):
-    """The group was not changed, or, where that is not certain, nobody knows."""
-
-    code = "cluster_rejected"
-    reason: str = ""
-    """The group's own code."""
-    is_certain: bool = True
 
 
 class MembersView(Protocol):

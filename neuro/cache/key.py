@@ -31,6 +31,8 @@ _VARIANT_PREFIX: Final = b"vary:"
 _FLIGHT_NAME: Final = b":flight"
 _DIGEST_BYTES: Final = 16
 
+PLACE: Final = b"/cache/.nodes/"
+
 
 @dataclass(frozen=True, slots=True)
 class QueryRules:
@@ -213,3 +215,8 @@ def nonce_of(key: bytes, name: bytes) -> int | None:
     nonce, _, suffix = key.removeprefix(_VARIANT_PREFIX).partition(b":")
     is_meant = key.startswith(_VARIANT_PREFIX) and suffix.startswith(b"%d:%b" % (len(name), name))
     return int(nonce) if is_meant else None
+
+
+def is_of_nodes(key: bytes) -> bool:
+    """Whether an object's key is one that only nodes may ask for."""
+    return key.startswith(object_key(PLACE))

@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from neuro.cluster.api.json_bytes import take_bytes
+from neuro.cluster.protocol.json_bytes import take_bytes
 
 Row = dict[str, Any]
 FORMATS: Final = ("plain", "table", "json", "jsonl")

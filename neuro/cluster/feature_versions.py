@@ -16,7 +16,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from neuro.cluster.member.replica import ReplicaError
+from neuro.cluster.replica import ReplicaError
 from neuro.raft import NodeId
 
 VERSION: Final = 2

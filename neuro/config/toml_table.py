@@ -13,8 +13,7 @@ from typing import Any, Protocol
 
 from neuro.config.aliases import RENAMED_KEYS, Diagnostics, resolve_aliases
 from neuro.config.option import Option, keys_of, subtables_of
-from neuro.config.sites.site_value_types import ArrayKind
-from neuro.config.value_types import toml_name
+from neuro.config.value_types import ArrayKind, toml_name
 from neuro.errors import UnitError
 
 TABLES_MAX = 1_000

@@ -28,6 +28,8 @@ _HTTPS_PORT = 443
 _BOOLEANS = {"true": True, "yes": True, "on": True, "1": True}
 _BOOLEANS |= {"false": False, "no": False, "off": False, "0": False}
 
+ITEMS_MAX = 1_000
+
 
 @dataclass(frozen=True, slots=True)
 class Kind:
@@ -334,3 +336,21 @@ ONE_IN = Kind(
     lambda count: f"1/{count}" if count else "off",
 )
 """Its value is N; 0: off."""
+
+
+@dataclass(frozen=True, slots=True)
+class ArrayKind(Kind):
+    """A TOML array whose items are all of one kind; its value is a tuple."""
+
+    item: Kind | None = None
+
+    def parse_toml(self, value: object) -> Any:
+        """A tuple of the items' values."""
+        if not isinstance(value, list):
+            raise UnitError(f"expected {self.wants}, found {toml_name(value)}", text=str(value))
+        if len(value) > ITEMS_MAX:
+            raise UnitError(
+                f"too many items: found {len(value)}, expected at most {ITEMS_MAX}", text=""
+            )
+        item_kind: Any = self.item
+        return tuple(item_kind.parse_toml(item) for item in value)

@@ -25,7 +25,7 @@ from neuro.dns.zone.geo_routing import Geography, Nearness
 from neuro.dns.zone.node_health import LIVE, Host, Report
 from neuro.dns.zone.responder import Answers, Zone
 from neuro.errors import NeuroCacheError
-from neuro.server.startup_resources import describe_bind_error
+from neuro.listener import describe_bind_error
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:

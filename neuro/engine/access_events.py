@@ -7,6 +7,7 @@ waiting for a subscriber: who is slow loses the oldest records and is told how m
 from __future__ import annotations
 
 import asyncio
+import struct
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
@@ -22,6 +23,8 @@ DRAIN_RECORDS_MAX: Final = 16_384
 
 QUEUE_RECORDS_MAX: Final = 262_144
 """What a subscriber may leave unread: 16 MiB."""
+
+RECORD: Final = struct.Struct("=Q16sQQQIHBBQ")  # nc_access of zig/include/neurocache.h
 
 
 class AccessSubscription:

@@ -13,7 +13,7 @@ import logging
 from typing import TYPE_CHECKING, Final, cast
 
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.key import object_key
+from neuro.cache.key import PLACE, object_key
 from neuro.cache.messages import AUTHORIZED_OK, NEEDS_PYTHON
 from neuro.engine.request_info import RequestFacts
 from neuro.errors import SlabError, UpstreamError
@@ -31,14 +31,8 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.edge")
 
-PLACE: Final = b"/cache/.nodes/"
 TURN_BYTES: Final = 1 << 20
 """What is copied in one turn of the event loop: about 0.1 ms."""
-
-
-def is_of_nodes(key: bytes) -> bool:
-    """Whether an object's key is one that only nodes may ask for."""
-    return key.startswith(object_key(PLACE))
 
 
 class GroupFiles:

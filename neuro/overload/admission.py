@@ -28,7 +28,8 @@ from neuro.rules.client_identity import ClientCounts, networks_of
 if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.engine.request_info import AnyRequest
-    from neuro.overload.priority import Rating, SiteLine
+    from neuro.overload.priority import SiteLine
+    from neuro.overload.rating import Rating
     from neuro.rules.client_identity import Networks
     from neuro.upstream.fair_queue import Shares
 
@@ -36,8 +37,6 @@ _log = logging.getLogger("neuro.edge")
 
 TURN_S: Final = 0.1
 """How often waits and places are looked at, while the origin suffers."""
-WAITING_MAX: Final = 2_048
-"""Beyond, the last in the line gives way: well before the engine sheds requests without a look."""
 SHARE: Final = 4
 """While others wait, one client holds a quarter of the places; so do those who are let in front."""
 NEIGHBOURS_MAX: Final = 2

@@ -11,8 +11,6 @@ the places; beyond that such requests stand behind all who have shown more.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
-from enum import IntEnum
 from typing import TYPE_CHECKING, Final, cast
 
 from neuro.engine.request_info import asker_of, is_for_everybody
@@ -22,6 +20,7 @@ from neuro.http.proxying.implicit_vary import GROUPS
 from neuro.http.proxying.name_patterns import NamePatterns
 from neuro.overload.admission import Claim
 from neuro.overload.client_history import EARLIEST_S, HAD_MAX, PROOF, TICKET, Recent, prove
+from neuro.overload.rating import Rating, Standing
 from neuro.overload.verified_bots import find_domains
 from neuro.rules.matchers import NetworkSet, PathSet, has_cookie, normal_path, path_of
 
@@ -50,20 +49,6 @@ _PROGRAMS: Final = re.compile(rb"compatible;|bot\b|crawl|spider|https?:")
 _PURPOSES: Final = frozenset(GROUPS[b"sec-purpose"])
 
 
-class Standing(IntEnum):
-    """The order. Among equals goes first who had least, then clients take turns."""
-
-    KNOWN = 0  # a regular who came back; or the operator names its network
-    SCRIPT = 1  # came back, and its browser had run the page's script
-    REGULAR = 2  # was here before the wave; or is a search engine
-    BACK = 3  # came back
-    HEAVY = 4  # one of these who has had much
-    SPARED = 5  # is new, and says something for which it gets no page
-    PROGRAM = 6  # is new, and cannot come back by a page, as the next can
-    NEW = 7
-    AHEAD = 8  # nobody waits for it
-
-
 # The names that `ctl explain` shows.
 _CLASS_NAMES: Final = {
     Standing.KNOWN: "trusted",
@@ -76,28 +61,6 @@ _CLASS_NAMES: Final = {
     Standing.NEW: "new",
     Standing.AHEAD: "background",
 }
-
-
-@dataclass(frozen=True, slots=True)
-class Rating:
-    """Of one request; the lower rank goes first."""
-
-    standing: Standing
-    rank: int
-    patience_s: float
-    why: str
-    is_page: bool = False
-    is_in_front: bool = False
-    is_of_client: bool = True
-    is_regular: bool = False
-    has_come_back: bool = False  # just now
-    ticket: bytes = b""  # a good one that it has shown
-    is_dear: bool = False  # its client or its URL has held a place for long; the line says so
-
-    @property
-    def is_stranger(self) -> bool:
-        """Whether it has shown nothing that a new address would not."""
-        return self.standing > Standing.HEAVY
 
 
 def _rank(standing: Standing, had: int = 0) -> int:

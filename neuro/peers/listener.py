@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 
 from neuro.cluster.pki.ca import CertificateError, is_witness, read_identity
 from neuro.errors import StartError
+from neuro.listener import describe_bind_error
 from neuro.peers.client import PeerSettings
 from neuro.peers.request import QuestionError
 from neuro.peers.service import PeerContentParts
-from neuro.server.startup_resources import describe_bind_error
 from neuro.units import format_address
 
 if TYPE_CHECKING:

@@ -22,6 +22,7 @@ from neuro.cache.sensitive_urls import find_secret
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.dates import format_date
 from neuro.http.headers import Fields
+from neuro.proxy.router import RULES_PATH
 
 if TYPE_CHECKING:
     from neuro.cache import StorePlan
@@ -30,8 +31,6 @@ if TYPE_CHECKING:
     from neuro.prefetch.scheduler import Prediction
     from neuro.proxy.session import ClientExchange
 
-RULES_PATH: Final = b"/.neurocache/next/"
-"""Of each site that gives speculation rules; what follows is the path of the page they are for."""
 RULES_TYPE: Final = b"application/speculationrules+json"
 RULES_TTL_S: Final = 300
 """For the browser: ways change slowly, and each view of a page asks."""

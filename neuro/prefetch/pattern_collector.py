@@ -12,11 +12,11 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import struct
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro import native
+from neuro.engine.access_events import RECORD
 from neuro.prefetch.sessionizer import REASONS, Visit, VisitCollector, VisitLimits
 from neuro.tasks import keep_running
 
@@ -36,7 +36,6 @@ TELL_S: Final = 60.0
 DAY_S: Final = 24 * 3_600.0
 SHARE_ALL: Final = 1 << 32
 SHARE_MIN: Final = SHARE_ALL >> 16
-RECORD: Final = struct.Struct("=Q16sQQQIHBBQ")  # nc_access of zig/include/neurocache.h
 _US_PER_MS: Final = 1_000
 
 

@@ -20,7 +20,8 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from neuro import native
-from neuro.prefetch.pattern_collector import RECORD, ClientShare
+from neuro.engine.access_events import RECORD
+from neuro.prefetch.pattern_collector import ClientShare
 from neuro.prefetch.predictors.model_predictor import ModelInUse
 from neuro.prefetch.predictors.model_store import ModelFolder
 from neuro.prefetch.predictors.predictor import CANDIDATES_MAX, Predictor, PredictorOptions

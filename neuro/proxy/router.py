@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import quote_from_bytes
 
 from neuro.cache import Outcome
+from neuro.cache.key import is_of_nodes
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.dates import format_date
 from neuro.http.headers import Fields
@@ -26,9 +27,7 @@ from neuro.http.proxying.proxy_status import (
     PROXY_STATUS,
     proxy_status,
 )
-from neuro.objects.cluster_blobs import is_of_nodes
 from neuro.peers.request import peer_question
-from neuro.prefetch.early_hints import RULES_PATH
 from neuro.proxy.synthetic_responses import answer_denial, answer_text, count_request, text_fields
 from neuro.purge.purge_method import METHOD as PURGE
 from neuro.rules.https_redirect import NO_HTTPS_RULES
@@ -53,6 +52,9 @@ READY_PATH: Final = b"/.well-known/neurocache-ready"
 """`/readyz` for who cannot reach the admin port: the health check of a DNS provider."""
 _ASCII: Final = bytes(range(0x21, 0x7F))
 _METHODS: Final = (b"Allow", b"GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
+
+RULES_PATH: Final = b"/.neurocache/next/"
+"""Of each site that gives speculation rules; what follows is the path of the page they are for."""
 
 
 class EdgeHandler:

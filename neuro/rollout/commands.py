@@ -14,7 +14,6 @@ from collections import Counter
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.admin.config_revisions import RevisionRefused
 from neuro.cluster.control_plane.replicated_log import CommandRefused
 from neuro.config.diff import tell_difference
 from neuro.config.revision import (
@@ -26,7 +25,7 @@ from neuro.config.revision import (
     read_kept,
     refuse,
 )
-from neuro.errors import ConfigError, NeuroCacheError
+from neuro.errors import ConfigError, NeuroCacheError, RevisionRefused
 from neuro.rollout import rollout
 from neuro.rollout.reconciler import Follower, Parts
 from neuro.rollout.rollout import Entry, State

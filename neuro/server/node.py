@@ -20,6 +20,7 @@ from neuro.config.cache_sizing import ARENA_FILE_NAME, choose_memory_bytes, find
 from neuro.config.sections.https import find_names
 from neuro.dns.service import DnsService
 from neuro.errors import ConfigError, SlabError, StartError
+from neuro.listener import describe_bind_error
 from neuro.overload.metrics import LineCollector
 from neuro.prefetch.metrics import PolicyCollector
 from neuro.prefetch.model_sync import following_models
@@ -39,7 +40,6 @@ from neuro.server.startup_resources import (
     DataDirectory,
     RestoreReport,
     close_store,
-    describe_bind_error,
     name_arena,
     probe_address,
     warn_about_limits,

@@ -7,7 +7,6 @@ left, and the errors that name who is in the way.
 from __future__ import annotations
 
 import asyncio
-import errno
 import fcntl
 import logging
 import os
@@ -18,10 +17,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from neuro.config.sections.https import AUTO, OFF
-from neuro.errors import AddressInUse, SlabError, StartError
+from neuro.errors import SlabError, StartError
 from neuro.fd_limits import BESIDE_CLIENTS, ORIGIN_PART, raise_limit, share_clients, share_tunnels
-from neuro.server.port_owner import find_port_owner
-from neuro.units import Address, format_address
+from neuro.listener import describe_bind_error
+from neuro.units import Address
 
 if TYPE_CHECKING:
     from neuro.config import Config, LoadedConfig
@@ -158,31 +157,6 @@ def probe_address(address: Address, option: str) -> None:
             probe.listen(1)
         except OSError as error:
             raise describe_bind_error(error, address, option) from error
-
-
-def describe_bind_error(error: OSError, address: Address, option: str) -> StartError:
-    """The failure to bind as a sentence with the way out."""
-    text = str(address)
-    if error.errno == errno.EADDRINUSE:
-        other = format_address(address.host, address.port + 10 if address.port < 65_000 else 8090)
-        owner = find_port_owner(address.port)
-        by_whom = f" by {owner}" if owner else ""
-        return AddressInUse(
-            f"port {address.port} on `{address.host}` is in use{by_whom}",
-            address=text,
-            option=option,
-            hint=f"stop the other program, or choose another port with `{option} {other}`",
-        )
-    if error.errno == errno.EACCES:
-        hint = "ports below 1024 require CAP_NET_BIND_SERVICE; grant it, or choose a higher port"
-    elif error.errno == errno.EADDRNOTAVAIL:
-        hint = (
-            f"no network interface of this host has that address; choose another with `{option} "
-            "HOST:PORT`"
-        )
-    else:
-        hint = f"choose another address with `{option} HOST:PORT`"
-    return StartError(f"cannot listen on `{text}`: {os.strerror(error.errno or 0)}", hint=hint)
 
 
 def close_store(store: ObjectStore) -> None:

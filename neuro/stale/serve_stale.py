@@ -18,10 +18,9 @@ from neuro.cache import EntryMalformed, Fetch, Outcome, Revalidate, StoredRespon
 from neuro.cache.key import SITE_PREFIXES, primary_of, url_of
 from neuro.cache.purge_rule import Kind
 from neuro.cache.request_planner import may_be_lent, may_borrow, plan_loan, variant_keys_for
-from neuro.engine.access_events import RECORD_BYTES
+from neuro.engine.access_events import RECORD, RECORD_BYTES
 from neuro.engine.request_info import asker_of, is_for_everybody
 from neuro.errors import InvalidFieldError
-from neuro.prefetch.pattern_collector import RECORD
 from neuro.proxy.background_request import OwnFetchRefused
 from neuro.proxy.fetch_result import Failed, Filling, Freshened, Streaming
 from neuro.rules.matchers import PathSet, normal_path, path_of

@@ -9,7 +9,7 @@ import socket
 from typing import Final
 
 from neuro.config.sections.cluster import CONTENT_PORT_OFFSET
-from neuro.server.port_owner import find_port_owner
+from neuro.port_owner import find_port_owner
 from neuro.testbed.errors import PortsTaken
 from neuro.testbed.free_ports import reserve_ports
 from neuro.testbed.state import NodeState

@@ -19,7 +19,6 @@ from dataclasses import dataclass
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
-from neuro.overload.admission import WAITING_MAX
 from neuro.record_decorator import record
 from neuro.rules.client_identity import ClientCounts, networks_of
 
@@ -46,6 +45,9 @@ LOOKED_AT_MAX: Final = 32
 """Clients among whom one is chosen to give way, when the line is too long."""
 FILLERS_MIN: Final = 16
 """Clients that it takes to fill a line; each has room for the parts of a page."""
+
+WAITING_MAX: Final = 2_048
+"""Beyond, the last in the line gives way: well before the engine sheds requests without a look."""
 
 
 @record(frozen=True, slots=True)

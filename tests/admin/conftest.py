@@ -8,8 +8,8 @@ import httpx
 import pytest
 import pytest_asyncio
 
-from neuro.admin.members import GroupRefused
 from neuro.admin.server import AdminServer
+from neuro.errors import GroupRefused
 from neuro.http.bearer import Tokens
 from neuro.proxy.explain_request import parse_question
 from neuro.tuning.core.knobs import Knobs

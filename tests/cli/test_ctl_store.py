@@ -12,9 +12,9 @@ import pytest
 from neuro.cli import exit_codes
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.kv import KeyValueMachine, Op, make_payload
-from neuro.cluster.member.replica import Alarm, AlarmKind
-from neuro.cluster.member.replica import OutcomeUnknown as ReplicaOutcomeUnknown
 from neuro.cluster.pki.ca import issue_node, make_server_context
+from neuro.cluster.replica import Alarm, AlarmKind
+from neuro.cluster.replica import OutcomeUnknown as ReplicaOutcomeUnknown
 from neuro.raft import PeerPosition, ProgressState
 from neuro.raft.configuration import leave_joint
 from tests.cli.store_terminal import Running, Terminal

@@ -24,9 +24,9 @@ from neuro.cache.purge_rule import Kind, Purge, Selector
 from neuro.cluster.kv import commands as keys
 from neuro.cluster.log import snapshot_format, wal_format
 from neuro.cluster.member.replicated_state import ReplicatedState
-from neuro.cluster.member.transport_api import SnapshotOffer
 from neuro.cluster.metadata import commands as metadata
 from neuro.cluster.transport import codec, frames
+from neuro.cluster.transport_api import SnapshotOffer
 from neuro.peers import protocol
 from neuro.purge.log import LocalPurgeLog, LoggedPurge
 from neuro.raft import Code, Configuration, Entry, EntryKind, HardState, SnapshotMeta

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from neuro.cluster.client.client import Client
-from neuro.cluster.client.errors import ClientError
+from neuro.cluster.protocol.errors import ClientError
 from neuro.testbed.checks.faults import History
 from neuro.testbed.linearizability import UNKNOWN_END
 from tests.nodes.node_process import clean_environment

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cluster.client.errors import ClientError
-from neuro.cluster.member.replica import format_member_address
 from neuro.cluster.pki.cert_renewal import renew
+from neuro.cluster.protocol.errors import ClientError
+from neuro.cluster.replica import format_member_address
 from neuro.testbed.checks.faults import History
 from tests.nodes.cluster_processes import DEADLINE_S, NODES, Group, running_group
 

@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Any
 
 from neuro.cluster.client.client import Client
-from neuro.cluster.client.errors import ClientError
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import TlsFiles
+from neuro.cluster.protocol.errors import ClientError
 from neuro.testbed.fault_proxy import Relay
 from tests.nodes.failure_report import describe_group, find_ended
 from tests.nodes.node_process import clean_environment

@@ -17,12 +17,12 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from neuro.config.sites.schema import SiteConfig
+from neuro.engine.access_events import RECORD
 from neuro.engine.request_info import RequestFacts
 from neuro.errors import TurnedAway
 from neuro.overload.admission import Claim
 from neuro.overload.admission_registry import Lines
 from neuro.overload.client_history import LATER_S, PROOF, TICKET, prove
-from neuro.prefetch.pattern_collector import RECORD
 from neuro.rules.site_rules import SiteRules
 from neuro.upstream.fair_queue import Party, Shares
 

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from neuro.engine.access_events import RECORD
 from neuro.overload.client_history import (
     DAY_S,
     HOLDERS_MAX,
@@ -16,7 +17,6 @@ from neuro.overload.client_history import (
     Visitors,
 )
 from neuro.overload.waiting_page import PAGE
-from neuro.prefetch.pattern_collector import RECORD
 from neuro.upstream import fair_queue
 from tests.manual_clock import ManualClock
 from tests.nodes.edge import OriginRequest, poll_until

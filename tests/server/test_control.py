@@ -13,7 +13,7 @@ from neuro.cluster.log.disk import RealDisk
 from neuro.cluster.log.identity import name_group
 from neuro.cluster.log.membership_record import MembershipRecord
 from neuro.cluster.log.recovery import force_new
-from neuro.cluster.member.replica import ReplicaTimeout
+from neuro.cluster.replica import ReplicaTimeout
 from neuro.cluster.service.raft_control_plane import ControlPlane
 from neuro.config import load_config
 from neuro.errors import StartError

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.errors import AddressInUse, StartError
-from neuro.server.port_owner import find_port_owner
-from neuro.server.startup_resources import DataDirectory, describe_bind_error, probe_address
+from neuro.listener import describe_bind_error
+from neuro.port_owner import find_port_owner
+from neuro.server.startup_resources import DataDirectory, probe_address
 from neuro.units import Address
 
 if TYPE_CHECKING:

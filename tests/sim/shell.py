@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.kv import Ticker
 from neuro.cluster.log.disk import DiskFull
-from neuro.cluster.member.replica import Alarm, AlarmKind
-from neuro.cluster.member.system_state import blocks_growth
-from neuro.cluster.member.transport_api import SnapshotOffer
+from neuro.cluster.replica import Alarm, AlarmKind
+from neuro.cluster.system_state import blocks_growth
+from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import (
     EMPTY_BASE,
     Entry,

@@ -15,8 +15,8 @@ import pytest
 from neuro.cli import exit_codes
 from neuro.cli.main import main
 from neuro.cluster.client.client import Client
-from neuro.cluster.client.errors import ClientError
 from neuro.cluster.log.snapshot_format import SnapshotReader
+from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.secrets.local_store import DIRECTORY_NAME
 from tests.certificate_files import write
 from tests.nodes.node_process import DEADLINE_S, ServedNode, wait_until

@@ -69,8 +69,8 @@ def issue(
     output: Output,
 ) -> None:
     """Issue a certificate for a node (`--node`) or a client (`--client`)."""
-    from neuro.cluster.api.permissions import ClientRole
     from neuro.cluster.pki.ca import issue_client, issue_node
+    from neuro.cluster.protocol.permissions import ClientRole
 
     require_one_of({"--node": node, "--client": client})
     if node is None:

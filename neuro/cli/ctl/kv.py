@@ -16,9 +16,9 @@ from neuro.cli.ctl.options import JsonOption, Output, OutputOption, choose_outpu
 from neuro.cli.error_output import print_error
 from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.parsers import duration_ms, whole_number
-from neuro.cluster.api.json_bytes import take_bytes
-from neuro.cluster.api.request_limits import check_value
-from neuro.cluster.client.errors import ClientError, InvalidRequest, KeyNotFound
+from neuro.cluster.protocol.errors import ClientError, InvalidRequest, KeyNotFound
+from neuro.cluster.protocol.json_bytes import take_bytes
+from neuro.cluster.protocol.request_limits import check_value
 
 PAGE_SIZE: Final = 500
 RECORD: Final = ("key", "value", "mod_revision", "version", "lease")

@@ -16,7 +16,7 @@ from neuro.cli.ctl.cluster_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import Output
 from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.parsers import duration, duration_ms, whole_number
-from neuro.cluster.client.errors import ClientError
+from neuro.cluster.protocol.errors import ClientError
 from neuro.errors import AdminError
 from neuro.units import parse_address
 

@@ -23,8 +23,8 @@ from neuro.cli.ctl.cluster_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import Output
 from neuro.cli.output_formats import escape, print_one, print_rows
 from neuro.cli.parsers import whole_number
-from neuro.cluster.api.json_bytes import take_bytes
-from neuro.cluster.client.errors import ClientError
+from neuro.cluster.protocol.errors import ClientError
+from neuro.cluster.protocol.json_bytes import take_bytes
 from neuro.errors import NeuroCacheError
 from neuro.units import format_size_rounded
 

@@ -12,7 +12,7 @@ from neuro.cli.ctl.cluster_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import AdminOption, NodeIdOption, Output, TokenFileOption, connect_node
 from neuro.cli.error_output import print_warnings
 from neuro.cli.output_formats import print_json, print_rows
-from neuro.cluster.client.errors import ClientError
+from neuro.cluster.protocol.errors import ClientError
 from neuro.units import Address, format_size_rounded, parse_address
 
 if TYPE_CHECKING:

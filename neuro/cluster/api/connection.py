@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
 from neuro.cluster.api.backpressure import UNSENT_BYTES_MAX
 from neuro.cluster.api.handlers import Message, Requests, answer_write, is_local, take_number
-from neuro.cluster.api.permissions import ClientRole, check_allowed
-from neuro.cluster.api.request_limits import REQUEST_BYTES_MAX
 from neuro.cluster.api.response_writer import AnswerHost, Answers
-from neuro.cluster.client.errors import InvalidRequest
+from neuro.cluster.protocol.errors import InvalidRequest
+from neuro.cluster.protocol.permissions import ClientRole, check_allowed
+from neuro.cluster.protocol.request_limits import REQUEST_BYTES_MAX
 from neuro.errors import FrameError, NeuroCacheError
 from neuro.framing import JSON, Encoding, FrameDecoder
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from neuro.cluster.api.stream import Streams
     from neuro.cluster.kv import Outcome
-    from neuro.cluster.member.replica import Applied, Replica
+    from neuro.cluster.replica import Applied, Replica
 
 REQUEST_COUNT_MAX: Final = 256
 """Requests of one connection at a time; more wait in its socket."""

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.api.json_bytes import take_bytes
-from neuro.cluster.client.errors import InvalidKey, InvalidRequest, make_client_error
 from neuro.cluster.kv import KeyValueMachine, Op, Outcome, Record, explain_key, make_payload
 from neuro.cluster.kv.error_messages import describe_rejection, translate_reason
 from neuro.cluster.kv.limits import TXN_ITEM_COUNT_MAX
 from neuro.cluster.kv.state_machine import PAGE_COUNT_MAX
-from neuro.cluster.member.replica import Replica, ReplicaStatus, split_member_address
+from neuro.cluster.protocol.errors import InvalidKey, InvalidRequest, make_client_error
+from neuro.cluster.protocol.json_bytes import take_bytes
+from neuro.cluster.replica import Replica, ReplicaStatus, split_member_address
 from neuro.config.sections.node import NODE_ID_MAX
 from neuro.errors import UnitError
 from neuro.raft import Change, ChangeKind, Configuration

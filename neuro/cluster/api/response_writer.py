@@ -12,8 +12,8 @@ from abc import abstractmethod
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from neuro.cluster.api.json_bytes import make_json_ready
 from neuro.cluster.kv import Outcome
+from neuro.cluster.protocol.json_bytes import make_json_ready
 from neuro.errors import FrameError, FrameTooLarge, NeuroCacheError
 from neuro.framing import JSON, Encoding, FrameEncoder
 

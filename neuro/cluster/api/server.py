@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING, Final, cast
 from neuro.cluster.api.backpressure import Backlog
 from neuro.cluster.api.connection import ApiConnection
 from neuro.cluster.api.handlers import Message, Requests
-from neuro.cluster.api.request_limits import REQUEST_BYTES_MAX
 from neuro.cluster.api.stream import Streams
-from neuro.cluster.client.errors import ClientError
 from neuro.cluster.member.membership_changes import NotLevel
-from neuro.cluster.member.replica import OutcomeUnknown, ReplicaError, split_member_address
+from neuro.cluster.protocol.errors import ClientError
+from neuro.cluster.protocol.request_limits import REQUEST_BYTES_MAX
+from neuro.cluster.replica import OutcomeUnknown, ReplicaError, split_member_address
 from neuro.errors import FrameError, NeuroCacheError
 from neuro.fd_limits import share_files
 from neuro.framing import FrameDecoder, FrameEncoder
@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     import ssl
 
     from neuro.cluster.kv import KeyValueMachine, Outcome
-    from neuro.cluster.member.replica import Replica
     from neuro.cluster.pki.trust_store import Trust
+    from neuro.cluster.replica import Replica
     from neuro.listener import SideDoor
 
 CONNECTION_COUNT_MAX: Final = 4_096

@@ -11,12 +11,12 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.api.handlers import Message, describe, take_flag, take_key, take_number
-from neuro.cluster.client.errors import Compacted
 from neuro.cluster.kv.limits import RECORD_OVERHEAD_BYTES
+from neuro.cluster.protocol.errors import Compacted
 
 if TYPE_CHECKING:
     from neuro.cluster.kv import Batch, Change, KeyValueMachine, Outcome, Watch
-    from neuro.cluster.member.replica import Replica
+    from neuro.cluster.replica import Replica
 
 EVENT_CHANGE_COUNT: Final = 256
 """Changes of one event, about."""

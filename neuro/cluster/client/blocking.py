@@ -11,16 +11,16 @@ import contextlib
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.api.json_bytes import make_json_ready
 from neuro.cluster.client.client import Client
-from neuro.cluster.client.errors import InvalidKey
+from neuro.cluster.protocol.errors import InvalidKey
+from neuro.cluster.protocol.json_bytes import make_json_ready
 
 if TYPE_CHECKING:
     import ssl
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
     from neuro.cluster.client.connection import Message
-    from neuro.cluster.client.errors import ClientError
+    from neuro.cluster.protocol.errors import ClientError
     from neuro.units import Address
 
 _CLOSE_TIMEOUT_S: Final = 1.0

@@ -16,14 +16,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from neuro.cluster.api.request_limits import check_value
 from neuro.cluster.client.connection import ClientConnection, Message
-from neuro.cluster.client.errors import (
-    ClientError,
-    OutcomeUnknown,
-    RequestTimeout,
-    SessionExpired,
-)
 from neuro.cluster.client.retry import (
     PAUSE_MS_MAX,
     PAUSE_MS_MIN,
@@ -35,6 +28,13 @@ from neuro.cluster.client.retry import (
     WatchPlace,
     check_serves,
 )
+from neuro.cluster.protocol.errors import (
+    ClientError,
+    OutcomeUnknown,
+    RequestTimeout,
+    SessionExpired,
+)
+from neuro.cluster.protocol.request_limits import check_value
 from neuro.units import Address, parse_address
 
 if TYPE_CHECKING:

@@ -9,9 +9,9 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.api.request_limits import check_request
-from neuro.cluster.client.errors import ClientError, make_client_error
 from neuro.cluster.client.retry import ConnectionLost, make_unreachable, make_unwelcome
+from neuro.cluster.protocol.errors import ClientError, make_client_error
+from neuro.cluster.protocol.request_limits import check_request
 from neuro.errors import FrameError
 from neuro.framing import HEADER_BYTES, MSGPACK, FrameDecoder, FrameEncoder
 

@@ -12,7 +12,7 @@ import os
 from collections.abc import Sequence
 from typing import Any, Final
 
-from neuro.cluster.client.errors import (
+from neuro.cluster.protocol.errors import (
     ClientError,
     ClusterUnreachable,
     NotLeader,

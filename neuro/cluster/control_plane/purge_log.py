@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 from neuro.cache.purge_rule import Purge, PurgeInvalid
 from neuro.cluster.control_plane.listeners import Signal
 from neuro.cluster.control_plane.replicated_log import CommandRefused, LogUnavailable
-from neuro.cluster.member.replica import OutcomeUnknown
 from neuro.cluster.metadata import Op, commands
 from neuro.cluster.metadata.directory_api import PurgeProgress, PurgeRefused, PurgeUncertain, Replay
+from neuro.cluster.replica import OutcomeUnknown
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
 

@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from neuro.cluster.kv import Outcome
-    from neuro.cluster.member.replica import Replica
     from neuro.cluster.member.replicated_state import ReplicatedState
     from neuro.cluster.metadata import MetadataMachine
     from neuro.cluster.metadata.node_registry import Registry
+    from neuro.cluster.replica import Replica
 
 _IDENTITY_BYTES = 16
 GROUP_POLL_S = 1.0

@@ -28,8 +28,8 @@ from neuro.cluster.etcd.client import DENIED, EtcdCompacted, EtcdRefused, Item
 from neuro.cluster.etcd.key_layout import Head, Layout, end_of
 from neuro.cluster.etcd.snapshots import has_lease, is_unchanged, load_state, put
 from neuro.cluster.feature_versions import FIRST_VERSION, MembersTooOld, find_needed
-from neuro.cluster.member.replica import OutcomeUnknown
 from neuro.cluster.metadata import MetadataMachine, Op, commands, make_command
+from neuro.cluster.replica import OutcomeUnknown
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
 

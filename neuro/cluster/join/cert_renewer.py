@@ -18,10 +18,10 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.cluster.join.join_protocol import NoAnswer, ask_door, write_knock
 from neuro.cluster.join.join_token import EnrolmentError, hash_authority
-from neuro.cluster.member.replica import split_member_address
 from neuro.cluster.pki.ca import CertificateError, read_key
 from neuro.cluster.pki.cert_renewal import replace_certificates
 from neuro.cluster.pki.trust_store import read_certificate
+from neuro.cluster.replica import split_member_address
 from neuro.units import parse_address
 
 if TYPE_CHECKING:

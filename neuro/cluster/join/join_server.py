@@ -23,8 +23,6 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from neuro.cluster.api.handlers import take_flag, take_number
-from neuro.cluster.api.permissions import ClientRole
-from neuro.cluster.client.errors import InvalidRequest
 from neuro.cluster.join.join_protocol import KNOCK_BYTES_MAX, read_knock, write_answer
 from neuro.cluster.join.join_token import INVITE, EnrolmentError, hash_authority
 from neuro.cluster.join.token_registry import (
@@ -34,9 +32,11 @@ from neuro.cluster.join.token_registry import (
     Invitations,
     plan_changes,
 )
-from neuro.cluster.member.replica import format_member_address, split_member_address
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.cert_renewal import sign_again
+from neuro.cluster.protocol.errors import InvalidRequest
+from neuro.cluster.protocol.permissions import ClientRole
+from neuro.cluster.replica import format_member_address, split_member_address
 from neuro.errors import NeuroCacheError, UnitError
 from neuro.units import parse_address
 

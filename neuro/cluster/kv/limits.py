@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from neuro.cluster.api import request_limits
+from neuro.cluster.protocol import request_limits
 
 KEY_BYTES_MAX: Final = 1_024
 """Long enough for a URL path; short enough that a page of keys stays small."""

@@ -27,7 +27,7 @@ from neuro.cluster.log.snapshots import SnapshotStore
 from neuro.cluster.log.storage import needs_reset
 from neuro.cluster.log.wal import Recovered, Wal, recover, segment_sequences, walk
 from neuro.cluster.log.wal_format import Base, Record, Reset, SegmentHead
-from neuro.cluster.member.system_state import WITHHELD
+from neuro.cluster.system_state import WITHHELD
 from neuro.errors import NeuroCacheError
 from neuro.raft import (
     Configuration,

@@ -22,8 +22,8 @@ from neuro.cluster.log.snapshot_format import (
     SnapshotReader,
     encode_snapshot,
 )
-from neuro.cluster.member.system_state import WITHHELD, verify_snapshot_fields
-from neuro.cluster.member.transport_api import SnapshotOffer
+from neuro.cluster.system_state import WITHHELD, verify_snapshot_fields
+from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import SnapshotMeta
 from neuro.raft.messages import InstallSnapshot
 

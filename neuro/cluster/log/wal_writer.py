@@ -22,7 +22,7 @@ from neuro import native
 from neuro.cluster.log.disk import DiskFull
 from neuro.cluster.log.storage import Storage
 from neuro.cluster.log.wal_format import Base, Record, Reset
-from neuro.cluster.member.transport_api import SnapshotOffer
+from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import HardState, Message, Ready, SnapshotMeta
 from neuro.raft.messages import AppendReply
 

@@ -12,8 +12,8 @@ from operator import attrgetter
 from typing import Generic, TypeVar
 
 from neuro.cluster.feature_versions import VERSION
-from neuro.cluster.member.replica import CONTROL_MARK, StateMachine
-from neuro.cluster.member.system_state import HASH_INTERVAL, WITHHELD, Control, HashCheck
+from neuro.cluster.replica import CONTROL_MARK, StateMachine
+from neuro.cluster.system_state import HASH_INTERVAL, WITHHELD, Control, HashCheck
 from neuro.invariants import check
 from neuro.raft import Configuration, Entry, EntryKind, LogIndex, Term
 

@@ -11,8 +11,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from neuro.cluster.feature_versions import FIRST_VERSION, BuildTooOld, MembersTooOld, find_needed
-from neuro.cluster.member.replica import CONTROL_MARK, ReplicaError
-from neuro.cluster.member.system_state import Control, encode_version, encode_versions
+from neuro.cluster.replica import CONTROL_MARK, ReplicaError
+from neuro.cluster.system_state import Control, encode_version, encode_versions
 from neuro.raft import Busy, Role
 
 if TYPE_CHECKING:

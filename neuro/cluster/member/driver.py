@@ -30,7 +30,12 @@ from neuro.cluster.member.housekeeping import Housekeeper
 from neuro.cluster.member.membership_changes import change_members, transfer_leadership
 from neuro.cluster.member.message_router import Messenger
 from neuro.cluster.member.pending_requests import Intake, SubmissionDesk
-from neuro.cluster.member.replica import (
+from neuro.cluster.member.settings import DriverSettings
+from neuro.cluster.member.snapshotter import Snapshotter
+from neuro.cluster.member.status_reporter import describe_member, describe_snapshot
+from neuro.cluster.member.vote_gate import Ballot
+from neuro.cluster.member.waiters import Conditions, Waiting
+from neuro.cluster.replica import (
     REPLICA_TIMEOUT_MS,
     Alarm,
     AlarmKind,
@@ -47,13 +52,8 @@ from neuro.cluster.member.replica import (
     StateMachine,
     Waiter,
 )
-from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.member.snapshotter import Snapshotter
-from neuro.cluster.member.status_reporter import describe_member, describe_snapshot
-from neuro.cluster.member.system_state import blocks_growth
-from neuro.cluster.member.transport_api import MemberTransport, SnapshotOffer, find_peers
-from neuro.cluster.member.vote_gate import Ballot
-from neuro.cluster.member.waiters import Conditions, Waiting
+from neuro.cluster.system_state import blocks_growth
+from neuro.cluster.transport_api import MemberTransport, SnapshotOffer, find_peers
 from neuro.errors import NeuroCacheError
 from neuro.raft import (
     NOBODY,

@@ -12,15 +12,15 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from neuro.cluster.member.membership_changes import find_level_peers
-from neuro.cluster.member.replica import (
+from neuro.cluster.member.status_reporter import Reporter
+from neuro.cluster.replica import (
     Alarm,
     AlarmKind,
     OutcomeUnknown,
     StateCorrupt,
     split_member_address,
 )
-from neuro.cluster.member.status_reporter import Reporter
-from neuro.cluster.member.system_state import (
+from neuro.cluster.system_state import (
     encode_alarm,
     encode_client_address,
     encode_hash,
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.cluster.member.driver import Driver
-    from neuro.cluster.member.system_state import HashCheck
+    from neuro.cluster.system_state import HashCheck
     from neuro.raft import NodeId
 
 RECLAIM_PAUSE_MS = 10_000

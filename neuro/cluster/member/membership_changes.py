@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from neuro.cluster.member.replica import OutcomeUnknown, ReplicaTimeout
+from neuro.cluster.replica import OutcomeUnknown, ReplicaTimeout
 from neuro.raft import (
     Change,
     ChangeKind,

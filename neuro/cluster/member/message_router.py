@@ -10,8 +10,8 @@ import logging
 from typing import TYPE_CHECKING, Any
 
 from neuro.cluster.feature_versions import FIRST_VERSION
-from neuro.cluster.member.replica import ReplicaError
 from neuro.cluster.member.vote_gate import withhold_round
+from neuro.cluster.replica import ReplicaError
 from neuro.raft.messages import InstallSnapshot, Propose
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from neuro.cluster.member.driver import Driver
     from neuro.cluster.member.snapshotter import Snapshotter
-    from neuro.cluster.member.transport_api import SnapshotOffer
+    from neuro.cluster.transport_api import SnapshotOffer
     from neuro.raft import Message, NodeId
 
 _log = logging.getLogger("neuro.cluster")  # Rate-limited by `RepetitionFilter`.

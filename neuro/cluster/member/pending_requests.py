@@ -12,8 +12,8 @@ import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, Generic, TypeVar
 
-from neuro.cluster.member.replica import Applied, OutcomeUnknown, ReplicaTimeout, Waiter
 from neuro.cluster.member.waiters import Waiting
+from neuro.cluster.replica import Applied, OutcomeUnknown, ReplicaTimeout, Waiter
 from neuro.errors import NeuroCacheError
 from neuro.raft import Busy, LogIndex, Node, RaftError, Role
 

@@ -16,8 +16,8 @@ from neuro.cluster.log.disk import PIECE_BYTES, DiskFull
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
 from neuro.cluster.log.snapshots import StoredSnapshot
 from neuro.cluster.member.housekeeping import RECLAIM_PAUSE_MS
-from neuro.cluster.member.replica import NoSpace, ReplicaError, ReplicaStopped, StateCorrupt
-from neuro.cluster.member.transport_api import SnapshotOffer
+from neuro.cluster.replica import NoSpace, ReplicaError, ReplicaStopped, StateCorrupt
+from neuro.cluster.transport_api import SnapshotOffer
 from neuro.invariants import check
 
 if TYPE_CHECKING:

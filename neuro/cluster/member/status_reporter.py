@@ -9,15 +9,15 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.member.replica import AlarmKind, DiskStatus, ReplicaStatus, SnapshotInfo
-from neuro.cluster.member.transport_api import find_peers
+from neuro.cluster.replica import AlarmKind, DiskStatus, ReplicaStatus, SnapshotInfo
+from neuro.cluster.transport_api import find_peers
 from neuro.raft import NOBODY, Role
 from neuro.raft.messages import PreVote
 
 if TYPE_CHECKING:
     from neuro.cluster.log.snapshots import StoredSnapshot
     from neuro.cluster.member.driver import Driver
-    from neuro.cluster.member.replica import Alarm
+    from neuro.cluster.replica import Alarm
     from neuro.raft import NodeId, Term
 
 LEADERLESS_ROUND_COUNT: Final = 5

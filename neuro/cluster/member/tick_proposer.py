@@ -17,7 +17,7 @@ from neuro.errors import NeuroCacheError
 if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.cluster.kv import Outcome
-    from neuro.cluster.member.replica import Replica
+    from neuro.cluster.replica import Replica
 
 POLL_S: Final = 0.1
 """How exactly the ticker's intervals are kept."""

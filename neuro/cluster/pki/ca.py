@@ -30,7 +30,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from neuro.cluster.api.permissions import ClientRole
+from neuro.cluster.protocol.permissions import ClientRole
 from neuro.errors import NeuroCacheError
 
 AUTHORITY_DAYS: Final = 3_650

@@ -27,7 +27,7 @@ from neuro.cluster.service.member_certificates import (
 )
 from neuro.config.secret import read_secret
 from neuro.errors import StartError
-from neuro.server.startup_resources import describe_bind_error
+from neuro.listener import describe_bind_error
 from neuro.units import format_address
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from neuro.cluster.join.cert_renewer import keep_certificate
 from neuro.cluster.join.join_protocol import MARK
 from neuro.cluster.join.join_server import LOOK_S, Doorkeeper
-from neuro.cluster.member.replica import ReplicaError
+from neuro.cluster.replica import ReplicaError
 from neuro.raft import RaftError
 from neuro.tasks import keep_running
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from neuro.admin.members import GroupRefused
-from neuro.cluster.client.errors import ClientError
+from neuro.cluster.protocol.errors import ClientError
+from neuro.errors import GroupRefused
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -25,11 +25,11 @@ from neuro.cluster.log.identity import WrongMember, load_identity, name_group
 from neuro.cluster.log.slow_disk import open_disk
 from neuro.cluster.log.storage import Founding
 from neuro.cluster.member.driver import COMMIT_DELAY_MS, Driver
-from neuro.cluster.member.replica import format_member_address
 from neuro.cluster.member.replicated_state import ReplicatedState
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.member.tick_proposer import MachineClock
 from neuro.cluster.pki.ca import CertificateError, make_server_context
+from neuro.cluster.replica import format_member_address
 from neuro.cluster.service.join_service import Enrolment
 from neuro.cluster.service.member_certificates import (
     RENEW,
@@ -42,8 +42,8 @@ from neuro.cluster.service.rejoin import MembershipRecorder, find_peers_to_rejoi
 from neuro.cluster.service.status import StoreStatus
 from neuro.cluster.transport import CarrierKind, Member, TransportSettings, make_transport
 from neuro.errors import NeuroCacheError, StartError
+from neuro.listener import describe_bind_error
 from neuro.raft import NOBODY, Configuration, Options
-from neuro.server.startup_resources import describe_bind_error
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:

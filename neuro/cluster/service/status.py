@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cluster.member.replica import split_member_address
+from neuro.cluster.replica import split_member_address
 from neuro.raft import Role
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from neuro.cluster.api.server import ClientApi
     from neuro.cluster.kv import KeyValueMachine, Outcome
     from neuro.cluster.member.driver import Driver
-    from neuro.cluster.member.replica import ReplicaStatus
+    from neuro.cluster.replica import ReplicaStatus
     from neuro.cluster.transport import MemberTransport
     from neuro.raft import LogIndex, NodeId, Term
 

@@ -10,7 +10,6 @@ import asyncio
 import logging
 from typing import Final, Protocol
 
-from neuro.cluster.member.transport_api import MemberReceiver, SnapshotOffer
 from neuro.cluster.transport.channel import Channel, MessageMalformed, PeerRefused, TransportError
 from neuro.cluster.transport.frames import (
     PROTOCOL_VERSION,
@@ -30,6 +29,7 @@ from neuro.cluster.transport.frames import (
     explain_refusal,
     read_version,
 )
+from neuro.cluster.transport_api import MemberReceiver, SnapshotOffer
 from neuro.errors import FrameError, NeuroCacheError
 from neuro.raft import messages as m
 

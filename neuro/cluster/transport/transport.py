@@ -17,8 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, cast
 
-from neuro.cluster.member.replica import split_member_address
-from neuro.cluster.member.transport_api import MemberReceiver, SnapshotOffer, SnapshotSource
+from neuro.cluster.replica import split_member_address
 from neuro.cluster.transport.channel import Carrier, Channel, PeerRefused, TransportError
 from neuro.cluster.transport.frames import (
     Frame,
@@ -34,6 +33,7 @@ from neuro.cluster.transport.inbound import Inbound
 from neuro.cluster.transport.outbound import DialState, PeerLink
 from neuro.cluster.transport.outbound_handshake import Dialog, Hub
 from neuro.cluster.transport.settings import TransportSettings
+from neuro.cluster.transport_api import MemberReceiver, SnapshotOffer, SnapshotSource
 from neuro.errors import FrameError, UnitError
 from neuro.invariants import check
 from neuro.raft import Message, NodeId

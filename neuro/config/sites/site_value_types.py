@@ -11,14 +11,13 @@ import re
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from neuro.config.value_types import ORIGIN_URL, Kind, toml_name
+from neuro.config.value_types import ORIGIN_URL, ArrayKind, Kind, toml_name
 from neuro.errors import UnitError
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 PATTERN_BYTES_MAX = 1_024
 PATTERN_STARS_MAX = 8  # each star may be tried at every place of a path
-ITEMS_MAX = 1_000
 _WEIGHT_MAX = 1_000
 _HOST = re.compile(r"(\*\.)?([a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?\.)*[a-z0-9_]([a-z0-9_-]{0,61})?")
 _TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}", re.ASCII)
@@ -59,24 +58,6 @@ class Rate(NamedTuple):
     def __str__(self) -> str:
         unit = next(unit for unit, period in _RATE_PERIOD_MS.items() if period == self.period_ms)
         return f"{self.events}/{unit}"
-
-
-@dataclass(frozen=True, slots=True)
-class ArrayKind(Kind):
-    """A TOML array whose items are all of one kind; its value is a tuple."""
-
-    item: Kind | None = None
-
-    def parse_toml(self, value: object) -> Any:
-        """A tuple of the items' values."""
-        if not isinstance(value, list):
-            raise UnitError(f"expected {self.wants}, found {toml_name(value)}", text=str(value))
-        if len(value) > ITEMS_MAX:
-            raise UnitError(
-                f"too many items: found {len(value)}, expected at most {ITEMS_MAX}", text=""
-            )
-        item_kind: Any = self.item
-        return tuple(item_kind.parse_toml(item) for item in value)
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.client.client import Client
-from neuro.cluster.client.errors import ClientError, CompareFailed, KeyNotFound
+from neuro.cluster.protocol.errors import ClientError, CompareFailed, KeyNotFound
 from neuro.errors import NeuroCacheError
 from neuro.testbed.checks.edge import BODY_BYTES, HOST
 from neuro.testbed.checks.runner import Check, Run, require

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 from typing import Final
 
-from neuro.cluster.client.errors import CompareFailed, KeyNotFound
+from neuro.cluster.protocol.errors import CompareFailed, KeyNotFound
 from neuro.testbed.checks.runner import Check, Run, require
 
 LEASE_MS: Final = 1_000

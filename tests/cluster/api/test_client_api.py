@@ -13,11 +13,18 @@ import pytest
 
 from neuro.cluster.api import stream as api_stream
 from neuro.cluster.api.handlers import Requests
-from neuro.cluster.api.json_bytes import make_json_ready, take_bytes
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.api.stream import Streams
 from neuro.cluster.client.client import Client
-from neuro.cluster.client.errors import (
+from neuro.cluster.kv import Op, make_payload
+from neuro.cluster.pki.ca import (
+    init_authority,
+    issue_client,
+    issue_node,
+    make_client_context,
+    make_server_context,
+)
+from neuro.cluster.protocol.errors import (
     ClientError,
     ClusterUnreachable,
     Compacted,
@@ -30,16 +37,9 @@ from neuro.cluster.client.errors import (
     OutcomeUnknown,
     RequestTimeout,
 )
-from neuro.cluster.kv import Op, make_payload
-from neuro.cluster.member.replica import Alarm, AlarmKind, StateCorrupt
-from neuro.cluster.member.replica import OutcomeUnknown as ReplicaOutcomeUnknown
-from neuro.cluster.pki.ca import (
-    init_authority,
-    issue_client,
-    issue_node,
-    make_client_context,
-    make_server_context,
-)
+from neuro.cluster.protocol.json_bytes import make_json_ready, take_bytes
+from neuro.cluster.replica import Alarm, AlarmKind, StateCorrupt
+from neuro.cluster.replica import OutcomeUnknown as ReplicaOutcomeUnknown
 from neuro.raft import Busy
 from neuro.raft import NotLeader as RaftNotLeader
 from tests.cluster.api.api_harness import serve

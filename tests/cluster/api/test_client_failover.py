@@ -14,14 +14,14 @@ from neuro.cluster.api import stream as api_stream
 from neuro.cluster.api.stream import make_events
 from neuro.cluster.client import client
 from neuro.cluster.client.client import Client
-from neuro.cluster.client.errors import (
+from neuro.cluster.client.retry import Attempts, MemberSilent, WatchPlace
+from neuro.cluster.kv import KeyValueMachine, Op, make_payload
+from neuro.cluster.protocol.errors import (
     ClusterUnreachable,
     NotLeader,
     OutcomeUnknown,
     RequestTimeout,
 )
-from neuro.cluster.client.retry import Attempts, MemberSilent, WatchPlace
-from neuro.cluster.kv import KeyValueMachine, Op, make_payload
 from neuro.units import Address
 from tests.cluster.api.api_harness import serve
 

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from neuro.cluster.api.handlers import Requests
-from neuro.cluster.api.permissions import ClientRole, Forbidden, check_allowed
 from neuro.cluster.api.server import ClientApi, refuse_clients
 from neuro.cluster.api.stream import Streams
 from neuro.cluster.client.blocking import BlockingClient
 from neuro.cluster.client.client import Client
-from neuro.cluster.client.errors import ClientError
 from neuro.cluster.pki import ca
+from neuro.cluster.protocol.errors import ClientError
+from neuro.cluster.protocol.permissions import ClientRole, Forbidden, check_allowed
 from neuro.units import Address
 from tests.cluster.member.memory_replica import MemoryGroup
 

@@ -20,8 +20,8 @@ from neuro.cluster.etcd.client import (
 )
 from neuro.cluster.etcd.key_layout import end_of
 from neuro.cluster.etcd.replicated_log import EtcdLog
-from neuro.cluster.member.replica import OutcomeUnknown
 from neuro.cluster.pki.ca import init_authority, issue_client, issue_node
+from neuro.cluster.replica import OutcomeUnknown
 from neuro.config.secret import Secret
 from neuro.units import Address, parse_address
 from tests.nodes.etcd_server import EtcdServer

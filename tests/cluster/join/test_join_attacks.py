@@ -20,7 +20,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.cluster.client.client import Client
-from neuro.cluster.client.errors import ClientError
 from neuro.cluster.join import join_protocol as knocks
 from neuro.cluster.join.cert_renewer import is_due, renew_at
 from neuro.cluster.join.join_protocol import NoAnswer, ask_door, write_knock
@@ -31,6 +30,7 @@ from neuro.cluster.metadata import Op, commands, make_command
 from neuro.cluster.metadata.auxiliary_tables import ANY_REVISION
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.trust_store import read_certificate
+from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.service.raft_control_plane import ControlPlane
 from neuro.cluster.transport.codec import encode_message
 from neuro.cluster.transport.frames import (

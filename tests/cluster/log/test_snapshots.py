@@ -12,8 +12,8 @@ import pytest
 from neuro.cluster.log.disk import PIECE_BYTES, DiskFile, DiskFull, RealDisk
 from neuro.cluster.log.snapshot_format import CHUNK_BYTES_MAX, SnapshotCorrupt
 from neuro.cluster.log.snapshots import SnapshotStore, StoredSnapshot
-from neuro.cluster.member.system_state import WITHHELD
-from neuro.cluster.member.transport_api import SnapshotOffer
+from neuro.cluster.system_state import WITHHELD
+from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import Configuration, SnapshotMeta
 from neuro.raft.messages import InstallSnapshot
 from tests.cluster.log.fault_disk import FaultDisk

@@ -16,7 +16,7 @@ from neuro.cluster.log.snapshots import SnapshotStore
 from neuro.cluster.log.storage import Founding, Opened, Storage
 from neuro.cluster.log.wal import segment_name
 from neuro.cluster.log.wal_format import Base, Reset, WalCorrupt
-from neuro.cluster.member.system_state import WITHHELD
+from neuro.cluster.system_state import WITHHELD
 from neuro.raft import (
     EMPTY_BASE,
     Configuration,

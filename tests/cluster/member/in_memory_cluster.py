@@ -16,9 +16,9 @@ from neuro.cluster.feature_versions import VERSION
 from neuro.cluster.log.disk import Disk
 from neuro.cluster.log.storage import Founding
 from neuro.cluster.member.driver import Driver
-from neuro.cluster.member.replica import ReplicaError
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.member.transport_api import MemberReceiver, SnapshotSource
+from neuro.cluster.replica import ReplicaError
+from neuro.cluster.transport_api import MemberReceiver, SnapshotSource
 from neuro.raft import Configuration, LogIndex, Message, NodeId, Options, Term
 from tests.waiting import wait_for
 

@@ -1,6 +1,6 @@
 """Replicas without disk and network: every member applies what any proposes, at once.
 
-A fake of `neuro.cluster.member.replica.Replica` whose failures are chosen by the test.
+A fake of `neuro.cluster.replica.Replica` whose failures are chosen by the test.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import TypeVar
 
 from neuro.cluster.kv import KeyValueMachine, Outcome
-from neuro.cluster.member.replica import (
+from neuro.cluster.replica import (
     REPLICA_TIMEOUT_MS,
     Alarm,
     Applied,

@@ -20,8 +20,8 @@ from neuro.cluster.feature_versions import (
     MembersTooOld,
 )
 from neuro.cluster.kv import commands as key_commands
-from neuro.cluster.member.replica import OutcomeUnknown
 from neuro.cluster.metadata import commands as metadata_commands
+from neuro.cluster.replica import OutcomeUnknown
 from neuro.errors import NeuroCacheError
 from neuro.raft import Busy, Change, ChangeKind, NodeId
 from tests.cluster.log.fault_disk import FaultDisk

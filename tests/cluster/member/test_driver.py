@@ -8,7 +8,8 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.member.replica import (
+from neuro.cluster.member.settings import DriverSettings
+from neuro.cluster.replica import (
     Alarm,
     AlarmKind,
     NoSpace,
@@ -16,8 +17,7 @@ from neuro.cluster.member.replica import (
     ReplicaStopped,
     StateCorrupt,
 )
-from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.member.system_state import Control
+from neuro.cluster.system_state import Control
 from neuro.raft import Change, ChangeKind, NodeId, NotLeader, Role
 from tests.cluster.log.fault_disk import FaultDisk
 from tests.cluster.member.in_memory_cluster import Group

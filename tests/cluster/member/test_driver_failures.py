@@ -10,8 +10,8 @@ from unittest.mock import patch
 import pytest
 
 from neuro.cluster.log.disk import Disk
-from neuro.cluster.member.replica import OutcomeUnknown, ReplicaError
 from neuro.cluster.member.settings import DriverSettings
+from neuro.cluster.replica import OutcomeUnknown, ReplicaError
 from neuro.errors import NeuroCacheError
 from neuro.invariants import check
 from neuro.raft import NodeId, Options

@@ -13,9 +13,9 @@ import pytest
 
 from neuro.cluster.log.disk import PIECE_BYTES
 from neuro.cluster.log.recovery import force_new
-from neuro.cluster.member.replica import Alarm, AlarmKind, NoSpace, StateCorrupt
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.member.transport_api import SnapshotOffer
+from neuro.cluster.replica import Alarm, AlarmKind, NoSpace, StateCorrupt
+from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import Change, ChangeKind, LogIndex, Message, NodeId, SnapshotMeta, Term
 from neuro.raft.messages import AppendReply, InstallSnapshot
 from tests.cluster.log.fault_disk import FaultDisk

@@ -9,9 +9,9 @@ from random import Random
 import pytest
 
 from neuro.cluster.client.client import Client
-from neuro.cluster.client.errors import InvalidRequest
 from neuro.cluster.log.identity import new_identity
 from neuro.cluster.member.vote_gate import Ballot
+from neuro.cluster.protocol.errors import InvalidRequest
 from neuro.raft import (
     Change,
     ChangeKind,

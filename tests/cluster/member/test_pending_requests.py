@@ -14,8 +14,8 @@ from neuro.cluster.member.pending_requests import (
     refuse_all,
     split_batches,
 )
-from neuro.cluster.member.replica import OutcomeUnknown, ReplicaTimeout
 from neuro.cluster.member.waiters import Waiting
+from neuro.cluster.replica import OutcomeUnknown, ReplicaTimeout
 from neuro.raft import Busy, NotLeader
 from tests.raft.raft_group import Group
 

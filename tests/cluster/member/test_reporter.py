@@ -10,10 +10,10 @@ import pytest
 
 from neuro.clock import SystemClock
 from neuro.cluster.client.client import Client
-from neuro.cluster.member.replica import Alarm, AlarmKind
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.member.status_reporter import Reporter
 from neuro.cluster.member.tick_proposer import MachineClock
+from neuro.cluster.replica import Alarm, AlarmKind
 from neuro.raft import Change, ChangeKind, NodeId
 from tests.cluster.api.api_harness import Cluster, serve
 from tests.cluster.log.fault_disk import FaultDisk

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.member.replica import Applied, OutcomeUnknown, ReplicaStopped
 from neuro.cluster.member.waiters import Waiting
+from neuro.cluster.replica import Applied, OutcomeUnknown, ReplicaStopped
 from neuro.raft import Code, NotLeader, PayloadTooLarge, ProposalState, ReadState
 
 Future = asyncio.Future[Applied[str]]

@@ -11,10 +11,10 @@ from cryptography import x509
 
 from neuro.cli import exit_codes
 from neuro.cli.main import main
-from neuro.cluster.api.permissions import ClientRole
 from neuro.cluster.pki import ca, trust_store
 from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind
 from neuro.cluster.pki.cert_renewal import find_lives, is_ending, renew
+from neuro.cluster.protocol.permissions import ClientRole
 from tests.certificate_files import issue, write
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)

@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from neuro.cluster.feature_versions import BuildTooOld
-from neuro.cluster.member.replica import ReplicaError
-from neuro.cluster.member.transport_api import SnapshotOffer
+from neuro.cluster.replica import ReplicaError
 from neuro.cluster.transport import MemberTransport
+from neuro.cluster.transport_api import SnapshotOffer
 from neuro.raft import Configuration, Message, NodeId, SnapshotMeta, Term
 from neuro.raft.messages import InstallSnapshot
 from tests.waiting import wait_for

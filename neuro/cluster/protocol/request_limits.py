@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from neuro.cluster.client.errors import ClientError
+from neuro.cluster.protocol.errors import ClientError
 
 VALUE_BYTES_MAX: Final = 1 << 20
 """One value fits a Raft append; larger things belong into the cache's slab."""

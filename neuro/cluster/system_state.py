@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from neuro.cluster.feature_versions import FIRST_VERSION, VERSION, BuildTooOld
-from neuro.cluster.member.replica import (
+from neuro.cluster.replica import (
     CONTROL_MARK,
     Alarm,
     AlarmKind,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Final
 
-from neuro.cluster.client.errors import ClientError
+from neuro.cluster.protocol.errors import ClientError
 
 
 class ClientRole(StrEnum):

@@ -11,7 +11,7 @@ import base64
 import binascii
 from typing import Any
 
-from neuro.cluster.client.errors import InvalidRequest
+from neuro.cluster.protocol.errors import InvalidRequest
 
 
 def take_bytes(message: dict[str, Any], name: str) -> bytes | None:
