@@ -62,8 +62,8 @@ async def test_a_node_that_starts_in_a_wave_knows_it_and_tells_its_operator(
             page = await open_page(browser, f"http://{node.admin}/", width=390)
             with contextlib.ExitStack() as stack:
                 await flood(node, stack)
-            panel = page.get_by_role("region", name="Line before 127.0.0.1")
-            await panel.get_by_text("with the page").wait_for()
+            panel = page.get_by_role("region", name="Overload protection for 127.0.0.1")
+            await panel.get_by_text("got the waiting page").wait_for()
             await page.get_by_text("is overloaded:").wait_for()
             assert not await find_barriers(page)
         assert "overloaded since" in (said := ctl(node, "overload"))
