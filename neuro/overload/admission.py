@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.errors import TurnedAway
 from neuro.overload.client_history import Recent
@@ -28,7 +28,7 @@ from neuro.rules.client_identity import ClientCounts, networks_of
 if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.engine.request_info import AnyRequest
-    from neuro.overload.priority import SiteLine
+    from neuro.overload.client_history import Visitors
     from neuro.overload.rating import Rating
     from neuro.rules.client_identity import Networks
     from neuro.upstream.fair_queue import Shares
@@ -49,12 +49,33 @@ KNOWN_WEIGHT: Final = 4
 _SERVER_ERRORS: Final = 500
 
 
+class SitePriorities(Protocol):
+    """The overload settings of one site, which assign priorities to its requests."""
+
+    title: str
+    """The site's name in statistics."""
+    has_line: bool
+    """Whether overload protection is enforced for the site."""
+    is_watching: bool
+    """Whether overload protection runs in dry-run mode."""
+    visitors: Visitors
+
+    def rate(self, claim: Claim) -> Rating:
+        """Compute the priority of a request."""
+
+    def would_send_away(self, claim: Claim) -> bool:
+        """Return whether a full origin would shed the request if protection were enforced."""
+
+    def note_waited(self, facts: AnyRequest) -> None:
+        """Record that a request was queued."""
+
+
 class Claim:
     """One request's claim to a place."""
 
     __slots__ = ("asked_s", "facts", "is_sequel", "line", "rating", "sent_s", "site")
 
-    def __init__(self, site: SiteLine, facts: AnyRequest) -> None:
+    def __init__(self, site: SitePriorities, facts: AnyRequest) -> None:
         self.site = site
         self.facts = facts
         self.is_sequel = False

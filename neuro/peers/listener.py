@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
     from neuro.cluster.metadata.directory_api import ControlPlane
     from neuro.cluster.pki.trust_store import Trust
+    from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
-    from neuro.server.node import Control
 
 _log = logging.getLogger("neuro.server")
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.peers.cache_warming import Demand, warm_up
 
@@ -17,10 +17,24 @@ if TYPE_CHECKING:
 
     from neuro.cluster.metadata.directory_api import Metadata
     from neuro.config import Config
-    from neuro.server.edge import EdgeService
+    from neuro.engine.access_events import AccessFeed
+    from neuro.peers.service import PeerContent
+    from neuro.proxy.prefetch_request import AheadFetcher
     from neuro.storage import ObjectStore
 
 POLL_S: Final = 0.05
+
+
+class WarmupEdge(Protocol):
+    """The parts of the edge service that cache warming uses."""
+
+    @property
+    def peers(self) -> PeerContent | None: ...
+
+    @property
+    def access(self) -> AccessFeed: ...
+
+    def make_own_fetcher(self, excluded: tuple[str, ...]) -> AheadFetcher: ...
 
 
 class Warmth:
@@ -29,7 +43,7 @@ class Warmth:
     def __init__(
         self,
         config: Config,
-        edge: EdgeService,
+        edge: WarmupEdge,
         store: ObjectStore,
         metadata: Metadata,
         has_peers: bool,

@@ -13,7 +13,7 @@ from __future__ import annotations
 import json
 from collections import OrderedDict
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 from urllib.parse import quote, unquote
 
 from neuro.cache import Outcome
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from neuro.cache import StorePlan
     from neuro.config.sites.schema import SiteConfig
     from neuro.prefetch.predictor_thread import Forecast
-    from neuro.prefetch.scheduler import Prediction
     from neuro.proxy.session import ClientExchange
 
 RULES_TYPE: Final = b"application/speculationrules+json"
@@ -42,6 +41,16 @@ HINTS_MAX: Final = 8
 CLIENTS_MAX: Final = 4_096
 _HTML: Final = b"text/html"
 _OK: Final = 200
+
+
+class HintSource(Protocol):
+    """The parts of the prefetch scheduler that hints are computed from and counted in."""
+
+    @property
+    def forecast(self) -> Forecast | None: ...
+
+    @property
+    def hints(self) -> HintCounts: ...
 
 
 @dataclass(slots=True)
@@ -75,7 +84,7 @@ class HintCounts:
 class SiteHints:
     """Those of one site; a node that does not predict has none."""
 
-    def __init__(self, prediction: Prediction | None, site: SiteConfig) -> None:
+    def __init__(self, prediction: HintSource | None, site: SiteConfig) -> None:
         self._prediction = prediction
         self._has_links = site.early_hints
         self.has_rules = site.speculation_rules

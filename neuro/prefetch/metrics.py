@@ -21,6 +21,34 @@ _KINDS: Final = ("refresh", "next", "subresources", "sequences")
 _RESULTS: Final = ("confirmed", "late", "failed", "used", "wasted", "saved")
 
 
+class PrefetchCollector(Collector):
+    """Prometheus collector for a node's access pattern and prefetch metrics.
+
+    Args:
+        pattern_stats: Returns the access pattern statistics, or None without the KV store.
+        prediction_stats: Returns the prefetch statistics, or None if prefetching is disabled.
+    """
+
+    def __init__(
+        self,
+        pattern_stats: Callable[[], Mapping[str, Any] | None],
+        prediction_stats: Callable[[], Mapping[str, Any] | None],
+    ) -> None:
+        self._pattern_stats = pattern_stats
+        self._prediction_stats = prediction_stats
+
+    def describe(self) -> Iterable[Metric]:
+        """Return no metrics, so that registering the collector does not read the statistics."""
+        return ()
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the current value of each metric."""
+        if (patterns := self._pattern_stats()) is not None:
+            yield from pattern_metrics(patterns)
+        if (prediction := self._prediction_stats()) is not None:
+            yield from prediction_metrics(prediction)
+
+
 def prediction_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     """Families of one node; `stats` is what neuro.prefetch.scheduler gives."""
     yield GaugeMetricFamily(

@@ -12,7 +12,7 @@ import contextlib
 import json
 import logging
 import time
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from neuro.cluster.secrets.local_store import FileVault
 from neuro.errors import NeuroCacheError
@@ -32,10 +32,11 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
     from neuro.cluster.secrets.local_store import Vault
+    from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
     from neuro.objects.cluster_blobs import GroupFiles
-    from neuro.server.edge import EdgeService
-    from neuro.tls.service import Control
+    from neuro.peers.service import PeerContent
+    from neuro.prefetch.scheduler import Prediction
 
 _log = logging.getLogger("neuro.server")
 
@@ -59,9 +60,22 @@ NONE: Final = "-"
 REPORT_BYTES_MAX: Final = 16_384
 
 
+class ModelSyncEdge(Protocol):
+    """The parts of the edge service needed to distribute and load prediction models."""
+
+    @property
+    def peers(self) -> PeerContent | None: ...
+
+    @property
+    def files(self) -> GroupFiles: ...
+
+    @property
+    def prediction(self) -> Prediction | None: ...
+
+
 @contextlib.asynccontextmanager
 async def following_models(
-    config: Config, edge: EdgeService, control: Control | None
+    config: Config, edge: ModelSyncEdge, control: Control | None
 ) -> AsyncIterator[ModelKeeper | None]:
     """The keeper of a node, at work; None where nothing is predicted.
 

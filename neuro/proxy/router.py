@@ -11,7 +11,7 @@ the site it began with.
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 from urllib.parse import quote_from_bytes
 
 from neuro.cache import Outcome
@@ -29,7 +29,6 @@ from neuro.http.proxying.proxy_status import (
 )
 from neuro.peers.request import peer_question
 from neuro.proxy.synthetic_responses import answer_denial, answer_text, count_request, text_fields
-from neuro.purge.purge_method import METHOD as PURGE
 from neuro.rules.https_redirect import NO_HTTPS_RULES
 from neuro.rules.site_rules import Denial
 
@@ -37,11 +36,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from neuro.clock import Clock
-    from neuro.objects.api import ObjectApi
     from neuro.proxy.session import ClientExchange
     from neuro.proxy.site_handler import SiteHandler
     from neuro.proxy.site_table import SiteTable
-    from neuro.purge.purge_method import PurgeMethod
     from neuro.rules.site_rules import SiteRules
 
 _log = logging.getLogger("neuro.edge")
@@ -56,6 +53,15 @@ _METHODS: Final = (b"Allow", b"GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
 RULES_PATH: Final = b"/.neurocache/next/"
 """Of each site that gives speculation rules; what follows is the path of the page they are for."""
 
+PURGE: Final = b"PURGE"
+
+
+class RequestHandler(Protocol):
+    """An endpoint that the router delegates requests to, such as the object API."""
+
+    async def handle(self, exchange: ClientExchange) -> None:
+        """Process the request of `exchange` and send its response."""
+
 
 class EdgeHandler:
     """Answers every request that the engine hands over."""
@@ -63,11 +69,11 @@ class EdgeHandler:
     def __init__(
         self,
         *,
-        object_api: ObjectApi,
+        object_api: RequestHandler,
         sites: SiteTable,
         cdn_id: bytes,
         clock: Clock,
-        purge_method: PurgeMethod | None = None,
+        purge_method: RequestHandler | None = None,
     ) -> None:
         self._purge_method = purge_method
         self.object_api = object_api

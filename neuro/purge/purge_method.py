@@ -7,7 +7,7 @@ Owns who may and what is answered. Never: what a purge means (neuro.cache) or ho
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from neuro.cache import Outcome
 from neuro.cache.purge_rule import PurgeInvalid
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from neuro.http.bearer import Tokens
     from neuro.proxy.session import ClientExchange
     from neuro.purge.purger import Purger
-
-METHOD: Final = b"PURGE"
 
 
 class PurgeMethod:

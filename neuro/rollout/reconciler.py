@@ -33,10 +33,8 @@ if TYPE_CHECKING:
     from neuro.engine.settings import EdgeSettings
     from neuro.purge.purger import Purger
     from neuro.rollout.dry_run import Change
+    from neuro.rollout.node_interfaces import ConfigReloader, EdgeSettingsFactory, RolloutEdge
     from neuro.rollout.rollout import Entry, State
-    from neuro.server.edge import EdgeService
-    from neuro.server.edge_settings import SettingsMaker
-    from neuro.server.reload import Reloader
     from neuro.storage import ObjectStore
     from neuro.tls.service import HttpsService
 
@@ -55,9 +53,9 @@ class Parts:
     """What is needed of a node."""
 
     plane: GroupPlane
-    reloader: Reloader
-    maker: SettingsMaker
-    edge: EdgeService
+    reloader: ConfigReloader
+    maker: EdgeSettingsFactory
+    edge: RolloutEdge
     purger: Purger
     https: HttpsService
     store: ObjectStore

@@ -10,7 +10,7 @@ import heapq
 from collections import deque
 from dataclasses import replace
 from operator import sub
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from neuro.rollout.canary import pair_changed
 from neuro.rollout.rollout import ALL_CHANGED, Sample, Statuses
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from neuro.engine.settings import EdgeSettings
-    from neuro.server.edge import EdgeService
+    from neuro.overload.admission_registry import Lines
     from neuro.telemetry.site_rollups import SiteCounts
 
 SITES_MAX: Final = 32
@@ -31,6 +31,15 @@ READINGS_KEPT: Final = 3
 """So the baseline covers the last 60 to 90 s. One reading takes up to 2 MiB."""
 _NO_SITE: Final = ""
 """Title under which the engine counts requests for unknown hosts."""
+
+
+class SiteCountSource(Protocol):
+    """The parts of the edge service that count responses and shed requests per site."""
+
+    @property
+    def lines(self) -> Lines: ...
+
+    def read_site_counts(self) -> SiteCounts: ...
 
 
 def find_changed_titles(old: EdgeSettings, new: EdgeSettings) -> frozenset[str] | None:
@@ -75,7 +84,7 @@ class _Reading(NamedTuple):
 class SiteSampler:
     """Measures the changed sites of one node before and during the canary phase."""
 
-    def __init__(self, edge: EdgeService) -> None:
+    def __init__(self, edge: SiteCountSource) -> None:
         self._edge = edge
         self._history: deque[_Reading] = deque(maxlen=READINGS_KEPT)
         self._reading_due_s = 0.0

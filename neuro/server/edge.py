@@ -127,8 +127,9 @@ class EdgeService:
                 store, purge_log, self._shelf, self._flights, clock, self._normalise
             )
             self._purge_method = PurgeMethod(self.purger, settings.purge_tokens, clock)
+        self._object_api = ObjectApi(store, settings.object_api, clock)
         self._handler = EdgeHandler(
-            object_api=ObjectApi(store, settings.object_api, clock),
+            object_api=self._object_api,
             sites=SiteTable(self._open_site),
             cdn_id=settings.loop_token.encode("ascii"),
             clock=clock,
@@ -144,7 +145,7 @@ class EdgeService:
         )
         self._notices = FillNotices(self._engine.notify_fill)
         self.peers: PeerContent | None = None
-        self.files = GroupFiles(store, clock, lambda: self._handler.object_api.group)
+        self.files = GroupFiles(store, clock, lambda: self._object_api.group)
         self.explainer = Explainer(lambda: self._handler.sites, self._shelf, self._flights, clock)
         self._notes: dict[int, str] = {}
         self._bridge: EngineBridge | None = None
@@ -199,7 +200,7 @@ class EdgeService:
         self.peers.sources.on_epoch = self._errands.note_group
         self.explainer.find_peers = self.peers.sources.find_holders
         if self.purger is not None:
-            self._handler.object_api.group = PeerObjects(
+            self._object_api.group = PeerObjects(
                 self.peers.sources, self.purger, self.peers.is_alone
             )
 
@@ -408,7 +409,7 @@ class EdgeService:
         for pool in [each for each in self._pools.values() if id(each) not in pools]:
             self._pools.pop(pool.settings).retire()
         self.explainer.knows_schemes = settings.speaks_tls or bool(settings.trusted_proxies)
-        self._handler.object_api.serves_sites = bool(settings.sites)
+        self._object_api.serves_sites = bool(settings.sites)
         if self._purge_method is not None:
             self._purge_method.admit(settings.purge_from, proxies=settings.trusted_proxies)
         self._handler.objects_https = HttpsRules(redirects=settings.asks_certificates)

@@ -22,7 +22,7 @@ from neuro.dns.service import DnsService
 from neuro.errors import ConfigError, SlabError, StartError
 from neuro.listener import describe_bind_error
 from neuro.overload.metrics import LineCollector
-from neuro.prefetch.metrics import PolicyCollector
+from neuro.prefetch.metrics import PolicyCollector, PrefetchCollector
 from neuro.prefetch.model_sync import following_models
 from neuro.prefetch.pattern_collector import VisitSettings, VisitWatch
 from neuro.prefetch.sessionizer import GAP_MS, VisitLimits
@@ -60,6 +60,7 @@ from neuro.tuning.service import NodePolicy
 from neuro.units import Address, format_size_bytes
 
 if TYPE_CHECKING:
+    from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
     from neuro.config.sections.log import LogConfig
 
@@ -67,15 +68,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from neuro.cluster.metadata.access_patterns import Patterns
-    from neuro.cluster.service.etcd_control_plane import EtcdControl
-    from neuro.cluster.service.raft_control_plane import ControlPlane
     from neuro.config import Config, LoadedConfig
     from neuro.engine.settings import EdgeSettings
     from neuro.peers.listener import ContentDoor
     from neuro.rollout.commands import Orders
     from neuro.server.shared_cache import SharedCache
-
-    Control = ControlPlane | EtcdControl
 
 _log = logging.getLogger("neuro.server")
 
@@ -412,8 +409,6 @@ class Node:
             log_records_dropped=self._log_records_dropped,
             store_stats=self._find_store_stats,
             peer_stats=lambda: None if edge.peers is None else edge.peers.stats(),
-            pattern_stats=lambda: None if self.shared is None else self.shared.pattern_stats(),
-            prediction_stats=edge.describe_prediction,
             failure_count=lambda: self._failures.count,
         )
         metrics.registry.register(EtcdCollector(self._find_etcd_stats))
@@ -421,6 +416,12 @@ class Node:
         metrics.registry.register(PurgeCollector(lambda: self.shared))
         metrics.registry.register(SiteCollector(edge.read_site_counts))
         metrics.registry.register(DnsCollector(lambda: self._dns.describe() if self._dns else None))
+        metrics.registry.register(
+            PrefetchCollector(
+                lambda: None if self.shared is None else self.shared.pattern_stats(),
+                edge.describe_prediction,
+            )
+        )
         if self.policy is not None:
             metrics.registry.register(PolicyCollector(self.policy.describe))
         if self.https is not None:

@@ -18,7 +18,6 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
-from neuro.prefetch.metrics import pattern_metrics, prediction_metrics
 from neuro.telemetry.cluster_metrics import peer_metrics, store_metrics
 from neuro.telemetry.loop_lag import BUCKETS_S, LoopLag
 from neuro.telemetry.metric_families import counter, gauge, histogram, labelled, power_buckets
@@ -171,8 +170,6 @@ class NodeMetrics:
         log_records_dropped: How many log lines were lost.
         store_stats: Gives what the member of the store says of itself; None where there is none.
         peer_stats: Gives the counters of content between nodes; None where nothing is shared.
-        pattern_stats: Gives what is known of access patterns; None without the store.
-        prediction_stats: Gives what was fetched ahead; None where nothing is.
         failure_count: How often work ended in an exception which nobody foresaw.
     """
 
@@ -187,8 +184,6 @@ class NodeMetrics:
         log_records_dropped: Callable[[], int],
         store_stats: Callable[[], Mapping[str, Any] | None] = lambda: None,
         peer_stats: Callable[[], Mapping[str, Mapping[str, int]] | None] = lambda: None,
-        pattern_stats: Callable[[], Mapping[str, Any] | None] = lambda: None,
-        prediction_stats: Callable[[], Mapping[str, Any] | None] = lambda: None,
         failure_count: Callable[[], int] = lambda: 0,
     ) -> None:
         self.registry = CollectorRegistry(auto_describe=False)
@@ -201,8 +196,6 @@ class NodeMetrics:
             log_records_dropped,
             store_stats,
             peer_stats,
-            pattern_stats,
-            prediction_stats,
             failure_count,
         )
         self.registry.register(collector)
@@ -224,15 +217,11 @@ class _NodeCollector(Collector):
         log_records_dropped: Callable[[], int],
         store_stats: Callable[[], Mapping[str, Any] | None],
         peer_stats: Callable[[], Mapping[str, Mapping[str, int]] | None],
-        pattern_stats: Callable[[], Mapping[str, Any] | None],
-        prediction_stats: Callable[[], Mapping[str, Any] | None],
         failure_count: Callable[[], int],
     ) -> None:
         self._failure_count = failure_count
-        self._prediction_stats = prediction_stats
         self._store_stats = store_stats
         self._peer_stats = peer_stats
-        self._pattern_stats = pattern_stats
         self._version = version
         self._engine_stats = engine_stats
         self._slab_stats = slab_stats
@@ -269,12 +258,6 @@ class _NodeCollector(Collector):
         peers = self._peer_stats()
         if peers is not None:
             yield from peer_metrics(peers)
-        patterns = self._pattern_stats()
-        if patterns is not None:
-            yield from pattern_metrics(patterns)
-        prediction = self._prediction_stats()
-        if prediction is not None:
-            yield from prediction_metrics(prediction)
 
 
 def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:

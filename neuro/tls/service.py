@@ -19,18 +19,31 @@ from neuro.tls.certificate_store import CertificateKeeper, Prepared
 from neuro.tls.session_tickets import TicketKeys
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from neuro.cluster.control_plane.control_plane import GroupPlane
     from neuro.cluster.secrets.local_store import Vault
     from neuro.config import Config
     from neuro.dns.service import DnsService
-    from neuro.server.edge import EdgeService
+    from neuro.engine.settings import TlsEngine
+    from neuro.overload.admission_registry import Lines
     from neuro.tls.acme_issuer import AcmeKeeper
 
 GROUP_WAIT_S: Final = 5.0
 """A node that joins has heard the others by then; a group that is being founded may take longer."""
 _log = logging.getLogger("neuro.server")
+
+
+class TlsEdge(Protocol):
+    """The parts of the edge service that receive certificates, keys and ACME responses."""
+
+    @property
+    def tls(self) -> TlsEngine: ...
+
+    @property
+    def lines(self) -> Lines: ...
+
+    def answer_authorities(self, find_proof: Callable[[bytes], bytes | None]) -> None: ...
 
 
 class Control(Protocol):
@@ -50,7 +63,7 @@ class HttpsService:
         StartError: the node's own secrets cannot be read.
     """
 
-    def __init__(self, edge: EdgeService, config: Config) -> None:
+    def __init__(self, edge: TlsEdge, config: Config) -> None:
         self._edge = edge
         self._config = config
         self._keeper = CertificateKeeper(edge.tls, config.node.data_dir)

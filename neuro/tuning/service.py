@@ -11,7 +11,7 @@ import asyncio
 import json
 import logging
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from neuro.engine.settings import AheadTerms
 from neuro.stale.budget import KINDS
@@ -34,7 +34,8 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.config import Config
     from neuro.prefetch.predictors.prefetch_budget import Outcomes
-    from neuro.server.edge import EdgeService
+    from neuro.prefetch.scheduler import Prediction
+    from neuro.stale.serve_stale import Lending
     from neuro.storage import ObjectStore
     from neuro.tuning.core.policy_api import Adviser
 
@@ -46,10 +47,24 @@ TRAINED_NAME: Final = "adviser.json"
 _MS_PER_S: Final = 1_000
 
 
+class TuningEdge(Protocol):
+    """The parts of the edge service that the tuning policy observes and adjusts."""
+
+    @property
+    def prediction(self) -> Prediction | None: ...
+
+    @property
+    def lending(self) -> Lending: ...
+
+    def stats(self) -> dict[str, Any]: ...
+
+    def upstream_stats(self) -> dict[str, dict[str, Any]]: ...
+
+
 class NodePolicy:
     """One node's; `start` once, then `stop` once."""
 
-    def __init__(self, config: Config, edge: EdgeService, store: ObjectStore, clock: Clock) -> None:
+    def __init__(self, config: Config, edge: TuningEdge, store: ObjectStore, clock: Clock) -> None:
         self._edge = edge
         self._store = store
         self._clock = clock

@@ -25,9 +25,9 @@ from neuro.rules.client_identity import ClientCounts, networks_of
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.overload.admission import Claim, Line
     from neuro.rules.client_identity import Networks
     from neuro.rules.rate_limit import InFlight
+    from neuro.upstream.admission_control import Admission, AdmissionClaim
 
 FREE_MULTIPLE: Final = 4
 """One client alone gets four fifths."""
@@ -58,7 +58,7 @@ class Party:
     is_upload: bool
     in_flight: InFlight | None = None  # its request, which counts for as long as this one works
     is_left: Callable[[], bool] | None = None  # whether nobody waits for the answer any more
-    claim: Claim | None = None  # to a place in the line
+    claim: AdmissionClaim | None = None  # to a place in the line
 
     @property
     def has_left(self) -> bool:
@@ -92,7 +92,7 @@ _Queue = OrderedDict[str, OrderedDict[str, deque[_Waiter]]]  # by the widest net
 class Shares:
     """`limit` connections, given out and given back; with a `line`, its places along with them."""
 
-    def __init__(self, limit: int, waiting_max: int = 0, line: Line | None = None) -> None:
+    def __init__(self, limit: int, waiting_max: int = 0, line: Admission | None = None) -> None:
         self.waiting_max = waiting_max
         self.limit = limit
         self._line = line
@@ -121,7 +121,7 @@ class Shares:
                 return False  # the order says whether it is next
         return self._take(party)
 
-    def note_head(self, claim: Claim | None, status: int) -> None:
+    def note_head(self, claim: AdmissionClaim | None, status: int) -> None:
         """An answer has begun: its place in the line is free, though its connection is not."""
         if self._line is not None and claim is not None:
             self._line.note_head(claim, status)
@@ -213,7 +213,7 @@ class Shares:
             ranks.sort(key=lambda rank: not rank[1])
         return any(self._serve_rank(rank, by) for by in (line, None) for rank in ranks)
 
-    def review(self, line: Line, now_s: float) -> None:
+    def review(self, line: Admission, now_s: float) -> None:
         """Turns away who has waited long enough, and moves who has got another rank."""
         for waiter in self._waiters():
             party, claim = waiter.party, waiter.party.claim
@@ -289,7 +289,7 @@ class Shares:
             while self.waiting_count and self.serve_one():
                 pass
 
-    def _serve_rank(self, rank: _Rank, line: Line | None) -> bool:
+    def _serve_rank(self, rank: _Rank, line: Admission | None) -> bool:
         """Whether somebody of that rank got one. Who holds much is passed over: at most a few
         dozen clients, for each of them holds several. With `line`, much of its places, too."""
         queue = self._waiting[rank]
@@ -316,12 +316,12 @@ class Shares:
                     break  # nor do its neighbours get one
         return False
 
-    def _turn_away(self, waiter: _Waiter, line: Line) -> None:
+    def _turn_away(self, waiter: _Waiter, line: Admission) -> None:
         self._remove(waiter)
         if not waiter.turn.done():
             waiter.turn.set_exception(line.turn_away(waiter.party.claim))
 
-    def _turn_last_away(self, line: Line) -> None:
+    def _turn_last_away(self, line: Admission) -> None:
         """Of the last rank, the newest request of who has most of them there."""
         if self._waiting:
             queue = self._waiting[max(self._waiting)]

@@ -24,7 +24,7 @@ from neuro.upstream.tracing import trace_fetch
 if TYPE_CHECKING:
     from neuro.engine.settings import OriginSettings
     from neuro.native import Connection, RequestEvent
-    from neuro.overload.admission import Line
+    from neuro.upstream.admission_control import Admission
     from neuro.upstream.exchange import Begun, Exchange, Exchanges
     from neuro.upstream.request import UpstreamRequest
     from neuro.upstream.response import UpstreamResponse
@@ -53,7 +53,7 @@ class OriginPool:
     """All connections to one origin."""
 
     def __init__(
-        self, settings: OriginSettings, exchanges: Exchanges, line: Line | None = None
+        self, settings: OriginSettings, exchanges: Exchanges, line: Admission | None = None
     ) -> None:
         self.settings, self.line = settings, line
         self.stats = UpstreamStats()

@@ -11,7 +11,7 @@ from typing import Any
 from prometheus_client.metrics_core import Metric
 
 from neuro.overload.metrics import LineCollector
-from neuro.prefetch.metrics import PolicyCollector
+from neuro.prefetch.metrics import PolicyCollector, PrefetchCollector
 from neuro.prefetch.predictors.prefetch_budget import Outcomes
 from neuro.prefetch.predictors.prefetch_queue import OwnFetches
 from neuro.prefetch.sessionizer import REASONS
@@ -191,7 +191,7 @@ def make_metrics(
     lag: LoopLag | None = None,
 ) -> NodeMetrics:
     """The metrics of a node with these stats; of one origin that failed once when none are given."""
-    return NodeMetrics(
+    metrics = NodeMetrics(
         version="1.2.3",
         engine_stats=lambda: engine or engine_stats(),
         slab_stats=lambda: slab or slab_stats(),
@@ -204,9 +204,9 @@ def make_metrics(
         log_records_dropped=lambda: 4,
         store_stats=store_stats,
         peer_stats=peer_stats,
-        pattern_stats=pattern_stats,
-        prediction_stats=prediction_stats,
     )
+    metrics.registry.register(PrefetchCollector(pattern_stats, prediction_stats))
+    return metrics
 
 
 def collect_all() -> list[Metric]:

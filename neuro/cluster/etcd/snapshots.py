@@ -13,7 +13,7 @@ import struct
 import time
 from dataclasses import replace
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgpack
 
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 
     from neuro.cluster.etcd.client import EtcdClient
     from neuro.cluster.etcd.key_layout import Head, Layout
-    from neuro.cluster.etcd.replicated_log import EtcdLog
 
 PIECE_BYTES: Final = 256 << 10
 """Some 25 ms of work for etcd. With one shard more, far below its limit of 1.5 MiB a request."""
@@ -41,6 +40,21 @@ _log = logging.getLogger("neuro.cluster")
 ROUND_S: Final = 1.0
 LOG_BYTES_MIN: Final = 8 << 20
 """A node that starts reads as much in a fraction of a second."""
+
+
+class LogState(Protocol):
+    """The state of the etcd-backed log that snapshots and compaction depend on."""
+
+    layout: Layout
+    node: int
+    machine: MetadataMachine
+    head: tuple[Head, int] | None
+    revision: int
+    log_bytes: int
+
+    @property
+    def is_keeper(self) -> bool:
+        """Whether this node is the one that maintains the log."""
 
 
 async def store_state(
@@ -180,7 +194,7 @@ class EtcdUpkeep:
     def __init__(
         self,
         client: EtcdClient,
-        log: EtcdLog,
+        log: LogState,
         *,
         history_s: float,
         log_bytes_min: int = LOG_BYTES_MIN,

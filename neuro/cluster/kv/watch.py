@@ -7,15 +7,27 @@ what it wants is forgotten.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple, Protocol
 
 from neuro.cluster.kv.revision_history import Change
 
-if TYPE_CHECKING:
-    from neuro.cluster.kv.state_machine import KeyValueMachine
-
 SCAN_COUNT_MAX = 1_000
 """Revisions looked at in one call: a narrow watch must not hold up the loop."""
+
+
+class ChangeHistory(Protocol):
+    """The revision history of the KV state machine, which a watch reads."""
+
+    @property
+    def revision(self) -> int:
+        """The latest revision."""
+
+    @property
+    def compacted_revision(self) -> int:
+        """The revision up to which the history has been discarded."""
+
+    def changes_at(self, revision: int) -> tuple[Change, ...]:
+        """Return the changes that one revision made."""
 
 
 class Batch(NamedTuple):
@@ -32,7 +44,7 @@ class Watch:
     __slots__ = ("_machine", "is_prefix", "key", "next_revision")
 
     def __init__(
-        self, machine: KeyValueMachine, key: str, *, is_prefix: bool, next_revision: int
+        self, machine: ChangeHistory, key: str, *, is_prefix: bool, next_revision: int
     ) -> None:
         """Starts at `next_revision`, which may be yet to come."""
         self._machine = machine

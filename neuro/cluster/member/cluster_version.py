@@ -8,7 +8,7 @@ never falls, and whoever does not know it is refused.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from neuro.cluster.feature_versions import FIRST_VERSION, BuildTooOld, MembersTooOld, find_needed
 from neuro.cluster.replica import CONTROL_MARK, ReplicaError
@@ -18,7 +18,7 @@ from neuro.raft import Busy, Role
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.member.host import MemberHost
     from neuro.raft import NodeId
 
 _CONTROL_MARK = bytes([CONTROL_MARK])
@@ -27,7 +27,7 @@ _CONTROL_MARK = bytes([CONTROL_MARK])
 class GroupVersion:
     """Belongs to the member's event loop."""
 
-    def __init__(self, driver: Driver[Any]) -> None:
+    def __init__(self, driver: MemberHost) -> None:
         self._driver = driver
         self._heard: dict[NodeId, int] = {}
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from neuro.cluster.member.membership_changes import find_level_peers
 from neuro.cluster.member.status_reporter import Reporter
@@ -34,7 +34,7 @@ from neuro.units import format_address, parse_address
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.member.host import MemberHost
     from neuro.cluster.system_state import HashCheck
     from neuro.raft import NodeId
 
@@ -48,7 +48,7 @@ class Housekeeper:
     """The rounds of one member; belongs to its event loop."""
 
     def __init__(
-        self, driver: Driver[Any], reclaim: Callable[[], None], mend_snapshot: Callable[[], None]
+        self, driver: MemberHost, reclaim: Callable[[], None], mend_snapshot: Callable[[], None]
     ) -> None:
         """Begins nothing yet; `reclaim` is to shorten the log as far as it goes."""
         self._driver = driver

@@ -8,7 +8,7 @@ members to come.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from neuro.cluster.replica import OutcomeUnknown, ReplicaTimeout
 from neuro.raft import (
@@ -25,7 +25,7 @@ from neuro.raft.quorum import majority_count
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
 
-    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.member.host import MemberHost
     from neuro.raft import LogIndex, NodeId
 
 
@@ -33,7 +33,7 @@ class NotLevel(InvalidChange):
     """Members that the change counts on are away or behind; it may pass later."""
 
 
-def find_level_peers(driver: Driver[Any], silent_ms_max: int) -> dict[NodeId, LogIndex]:
+def find_level_peers(driver: MemberHost, silent_ms_max: int) -> dict[NodeId, LogIndex]:
     """The peers that a leader has heard of late and streams entries to, and what they hold."""
     return {
         peer.node: peer.match_index
@@ -43,7 +43,7 @@ def find_level_peers(driver: Driver[Any], silent_ms_max: int) -> dict[NodeId, Lo
 
 
 async def change_members(
-    driver: Driver[Any], changes: Sequence[Change], timeout_ms: int
+    driver: MemberHost, changes: Sequence[Change], timeout_ms: int
 ) -> Configuration:
     """See `Replica.change_members`."""
     driver.check_runs()
@@ -61,7 +61,7 @@ async def change_members(
     return driver.applier.control.correct_addresses(driver.node.configuration)
 
 
-async def transfer_leadership(driver: Driver[Any], target: NodeId, timeout_ms: int) -> None:
+async def transfer_leadership(driver: MemberHost, target: NodeId, timeout_ms: int) -> None:
     """See `Replica.transfer_leadership`."""
     driver.node.transfer_leadership(target, driver.now_ms)
     driver.wake()
@@ -76,7 +76,7 @@ async def transfer_leadership(driver: Driver[Any], target: NodeId, timeout_ms: i
         ) from None
 
 
-async def _admit_changes(driver: Driver[Any], changes: Sequence[Change]) -> None:
+async def _admit_changes(driver: MemberHost, changes: Sequence[Change]) -> None:
     """Returns when the changes may be proposed.
 
     The members that they count on have an election timeout to give a sign of life, and to get
@@ -98,7 +98,7 @@ async def _admit_changes(driver: Driver[Any], changes: Sequence[Change]) -> None
         await asyncio.sleep(options.heartbeat_ms / 1_000)
 
 
-def _make_end_test(driver: Driver[Any], index: LogIndex) -> Callable[[], bool]:
+def _make_end_test(driver: MemberHost, index: LogIndex) -> Callable[[], bool]:
     """Whether the change that was just proposed, at `index`, has ended."""
     node = driver.node
     begun = node.configuration
@@ -114,7 +114,7 @@ def _make_end_test(driver: Driver[Any], index: LogIndex) -> Callable[[], bool]:
 
 
 def _check_changes(
-    driver: Driver[Any], changes: Sequence[Change], goal: LogIndex, silent_ms_max: int
+    driver: MemberHost, changes: Sequence[Change], goal: LogIndex, silent_ms_max: int
 ) -> None:
     node = driver.node
     if node.role is not Role.LEADER or node.is_change_pending:

@@ -7,7 +7,7 @@ what is said: that is the core's.
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from neuro.cluster.feature_versions import FIRST_VERSION
 from neuro.cluster.member.vote_gate import withhold_round
@@ -17,7 +17,7 @@ from neuro.raft.messages import InstallSnapshot, Propose
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.member.host import MemberHost
     from neuro.cluster.member.snapshotter import Snapshotter
     from neuro.cluster.transport_api import SnapshotOffer
     from neuro.raft import Message, NodeId
@@ -28,7 +28,7 @@ _log = logging.getLogger("neuro.cluster")  # Rate-limited by `RepetitionFilter`.
 class Messenger:
     """The mail of one member; belongs to its event loop."""
 
-    def __init__(self, driver: Driver[Any], snapshotter: Snapshotter) -> None:
+    def __init__(self, driver: MemberHost, snapshotter: Snapshotter) -> None:
         self._driver = driver
         self._snapshotter = snapshotter
         self.sending: set[NodeId] = set()

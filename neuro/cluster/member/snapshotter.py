@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.log.disk import PIECE_BYTES, DiskFull
 from neuro.cluster.log.snapshot_format import SnapshotCorrupt
@@ -21,7 +21,7 @@ from neuro.cluster.transport_api import SnapshotOffer
 from neuro.invariants import check
 
 if TYPE_CHECKING:
-    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.member.host import MemberHost
 
 CORRUPT_PATIENCE: Final = 8
 """A corrupt member's log grows so many times as long: with the last good snapshot it may give the
@@ -35,7 +35,7 @@ _log = logging.getLogger("neuro.cluster")
 class Snapshotter:
     """The snapshots of one member; all methods belong to its event loop."""
 
-    def __init__(self, driver: Driver[Any]) -> None:
+    def __init__(self, driver: MemberHost) -> None:
         self._driver = driver
         self._store = driver.storage.snapshots
         self._worker = ThreadPoolExecutor(1, thread_name_prefix="snapshot")

@@ -7,7 +7,7 @@ and says only to a member without a log what it can not know: whether its id was
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.replica import AlarmKind, DiskStatus, ReplicaStatus, SnapshotInfo
 from neuro.cluster.transport_api import find_peers
@@ -16,7 +16,7 @@ from neuro.raft.messages import PreVote
 
 if TYPE_CHECKING:
     from neuro.cluster.log.snapshots import StoredSnapshot
-    from neuro.cluster.member.driver import Driver
+    from neuro.cluster.member.host import MemberHost
     from neuro.cluster.replica import Alarm
     from neuro.raft import NodeId, Term
 
@@ -34,7 +34,7 @@ _MEANING: Final = {
 _log = logging.getLogger("neuro.cluster")
 
 
-def describe_member(driver: Driver[Any], free_bytes: int) -> ReplicaStatus:
+def describe_member(driver: MemberHost, free_bytes: int) -> ReplicaStatus:
     """See `Replica.status`."""
     node, identity, latest = driver.node, driver.storage.identity, driver.storage.snapshots.latest
     wal = driver.storage.wal.status()
@@ -80,7 +80,7 @@ def describe_snapshot(stored: StoredSnapshot) -> SnapshotInfo:
 class Reporter:
     """The news of one member; belongs to its event loop."""
 
-    def __init__(self, driver: Driver[Any]) -> None:
+    def __init__(self, driver: MemberHost) -> None:
         self._driver = driver
         self._told_leader: tuple[Term, NodeId] = (0, NOBODY)
         self._told_alarms: set[Alarm] = set()

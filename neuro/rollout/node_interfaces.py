@@ -1,0 +1,58 @@
+"""Interfaces through which a rollout validates and applies a configuration revision on a node.
+
+`neuro.server` implements them. They are declared here because it is a higher layer.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Protocol
+
+from neuro.rollout.site_samples import SiteCountSource
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.config import Config, LoadedConfig
+    from neuro.config.revision import SharedText
+    from neuro.engine.access_events import AccessFeed
+    from neuro.engine.settings import EdgeSettings, OriginSettings
+    from neuro.proxy.session import ClientExchange
+
+
+class ConfigReloader(Protocol):
+    """Holder of the node's active configuration, whose cluster-wide part can be replaced."""
+
+    @property
+    def loaded(self) -> LoadedConfig:
+        """The active configuration."""
+
+    async def try_shared(self, shared: SharedText) -> Config:
+        """Return the configuration that the revision `shared` would give, without applying it."""
+
+    async def put_shared(self, shared: SharedText) -> None:
+        """Apply the revision `shared` to the running node."""
+
+
+class EdgeSettingsFactory(Protocol):
+    """Converter from a node's configuration to the settings of its edge service."""
+
+    mark: Callable[[EdgeSettings], EdgeSettings]
+    """Applied to every result of `make`. A canary uses it to tag the objects that it caches."""
+
+    def make(self, config: Config) -> EdgeSettings:
+        """Build the edge settings for `config`. May block on reading files."""
+
+
+class RolloutEdge(SiteCountSource, Protocol):
+    """The parts of the edge service needed to validate a revision and to monitor its canary."""
+
+    @property
+    def access(self) -> AccessFeed: ...
+
+    async def check(self, settings: EdgeSettings) -> None: ...
+
+    async def probe_origin(self, settings: OriginSettings) -> str: ...
+
+    def watch_answers(self, listener: Callable[[ClientExchange], None]) -> None: ...
+
+    def stats(self) -> dict[str, Any]: ...
