@@ -21,27 +21,33 @@ METHODS = {*LEVELS, "exception", "critical", "warn", "log"}
 COMPONENTS = {
     "Node life cycle": ("neuro/",),
     "Configuration and rollouts": ("neuro/rollout/", "neuro/server/reload.py"),
-    "Edge and cache": ("neuro/edge/", "neuro/server/reports/capacity_monitor.py"),
+    "Edge and cache": (
+        "neuro/engine/",
+        "neuro/fastpath/",
+        "neuro/objects/",
+        "neuro/proxy/",
+        "neuro/server/edge.py",
+        "neuro/server/reports/capacity_monitor.py",
+    ),
     "Origins and overload protection": ("neuro/upstream/", "neuro/overload/"),
     "Purging": ("neuro/purge/", "neuro/cluster/control_plane/purge_log.py"),
-    "HTTPS and certificates": ("neuro/tls/", "neuro/cluster/service/cert_expiry.py"),
+    "HTTPS and certificates": (
+        "neuro/tls/",
+        "neuro/cluster/secrets/",
+        "neuro/cluster/service/cert_expiry.py",
+    ),
     "Cluster membership and peer cache": (
         "neuro/cluster/service/",
         "neuro/cluster/control_plane/",
+        "neuro/cluster/etcd/",
         "neuro/cluster/join/",
         "neuro/cluster/pki/",
         "neuro/peers/",
+        "neuro/server/shared_cache.py",
     ),
     "Raft and the KV store": ("neuro/cluster/",),
     "GeoDNS": ("neuro/dns/",),
-    "Prefetch and policy": (
-        "neuro/prefetch/",
-        "neuro/tuning/core/",
-        "neuro/prefetch/predictors/",
-        "neuro/tuning/online_learning.py",
-        "neuro/prefetch/",
-        "neuro/tuning/service.py",
-    ),
+    "Prefetch and policy": ("neuro/prefetch/", "neuro/tuning/"),
     "Admin API and telemetry": ("neuro/admin/", "neuro/telemetry/", "neuro/server/reports/"),
 }
 

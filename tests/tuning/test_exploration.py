@@ -213,8 +213,10 @@ async def test_a_child_that_fails_is_told_and_the_next_one_learns(
     assert world.practice.adviser.layers == SHIPPED.layers
 
     told = f"import atexit, os; atexit.register(lambda: os.mkdir('{tmp_path}/%d' % os.nice(0)))"
-    run = f"{told}; import runpy; runpy.run_module({COMMAND[-1]!r}, run_name='__main__')"
-    learning.command = [sys.executable, "-c", f"import sys; sys.modules['numpy'] = None; {run}"]
+    module, *args = COMMAND[COMMAND.index("-m") + 1 :]
+    run = f"{told}; import runpy; runpy.run_module({module!r}, run_name='__main__')"
+    program = f"import sys; sys.modules['numpy'] = None; {run}"
+    learning.command = [sys.executable, "-c", program, *args]
     state = await update(learning, world)
     assert (state["updates"], state["failures"], state["is_failing"]) == (1, 4, False)
     assert (tmp_path / str(min(19, os.nice(0) + NICENESS))).exists()
