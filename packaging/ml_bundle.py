@@ -22,15 +22,17 @@ import notices
 ROOT = Path(__file__).resolve().parent.parent
 FOLDER = ROOT / "build" / "out" / "learning"
 PACKAGES: Final = (
-    *("torch", "typing_extensions"),
+    *("torch", "typing_extensions", "sympy", "mpmath"),
     *("onnxruntime", "numpy", "protobuf", "flatbuffers"),
 )
-"""What else torch names as needed (sympy, networkx, Jinja2) it loads only to compile models."""
+"""`torch.optim` imports `torch._dynamo`, which needs sympy and mpmath. torch loads its other
+dependencies (networkx, Jinja2) only to compile models."""
 UNUSED: Final = (
     *("torch/test", "torch/include", "torch/share", "torch/lib/*.a"),
     *("torch/bin/[!t]*", "torch/bin/test_*"),
     *("onnxruntime/capi/libonnxruntime.so*", "onnxruntime/transformers", "onnxruntime/tools"),
     *("onnxruntime/quantization", "numpy/*/tests", "numpy/tests", "numpy/_core/include"),
+    *("sympy/**/tests", "mpmath/tests"),
     *("library/test", "library/idlelib", "library/lib2to3", "library/ensurepip", "library/tkinter"),
     *("library/turtledemo", "library/site-packages", "library/config-*", "library/*/test*"),
     # These link libraries that are under the GPL.
@@ -75,7 +77,7 @@ def collect(folder: Path = FOLDER) -> Path:
     )
     for pattern in UNUSED:
         base = folder if pattern.startswith("library") else packages
-        for path in base.glob(pattern):
+        for path in list(base.glob(pattern)):
             shutil.rmtree(path) if path.is_dir() else path.unlink()
     for pattern in STRIPPED:
         for path in packages.glob(pattern):

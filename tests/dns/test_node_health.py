@@ -127,7 +127,7 @@ def test_a_damaged_file_is_refused_or_knows_less() -> None:
             geography = Geography(PLACES[:at] + bytes((PLACES[at] ^ 0xA5,)) + PLACES[at + 1 :])
         if geography is not None:
             assert geography.find(bytes((81, 1, 2, 3)))[2] <= 32
-    with pytest.raises(ValueError, match="invalid search tree"):
+    with pytest.raises(ValueError, match="invalid MaxMind DB"):
         Geography(PLACES[-300:])
 
 

@@ -45,6 +45,7 @@ HEAVY = (
     "onnxruntime",
     "numpy",
     "aioquic",
+    "maxminddb",
     "uvloop",
     "starlette",
     "uvicorn",

@@ -1,26 +1,24 @@
 """Which region an address is near: by the operator's table, else by a MaxMind file of his.
 
-Owns the order, the scope of an answer, and as much of the file's format as names a country and a
-continent. Never guesses: an address that neither knows has no region.
+The file is read with the `maxminddb` package. An address that is in neither has no region.
 
 Source: https://maxmind.github.io/MaxMind-DB/
 """
 
 from __future__ import annotations
 
+import io
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from ipaddress import IPv4Network, IPv6Network
 
-PLACES_KEPT_MAX: Final = 65_536
-"""A file of countries has a thousand records, one of cities far more."""
-_METADATA_MARK: Final = b"\xab\xcd\xefMaxMind.com"
-_GAP_BYTES: Final = 16
-_POINTER, _MAP, _ARRAY, _BOOLEAN = 1, 7, 11, 14
-_POINTER_BASES: Final = (0, 2_048, 526_336, 0)
-_SIZE_BASES: Final = (29, 285, 65_821)
+CACHED_NETWORKS_MAX: Final = 65_536
+"""Networks whose location is cached, because decoding a record is slow."""
+_CACHED_PREFIX_BYTES: Final = {4: 3, 16: 6}
+"""Length of a cached network's prefix (/24 or /48), by the length of its addresses."""
 
 
 class Nearness:
@@ -67,89 +65,51 @@ class Geography:
     """
 
     def __init__(self, data: bytes) -> None:
-        self._data = data
-        self._base = facts = data.rindex(_METADATA_MARK) + len(_METADATA_MARK)
+        import maxminddb  # noqa: PLC0415  (Most nodes have no GeoIP database.)
+
+        self._errors = (maxminddb.InvalidDatabaseError, ValueError, TypeError, KeyError)
+        # Not memory-mapped: an operator who overwrites the file in place would crash the node.
         try:
-            self._node_count, record_bits, version = (
-                int.from_bytes(self._read(facts, key))
-                for key in (b"node_count", b"record_size", b"ip_version")
-            )
-            self._node_bytes = record_bits // 4
-            self._base = self._node_count * self._node_bytes + _GAP_BYTES
-            if record_bits not in (24, 28, 32) or self._base > facts:
-                raise ValueError("invalid search tree")
-        except (IndexError, RecursionError) as error:
-            raise ValueError("missing metadata") from error
-        self._roots = {4: self._walk(0, 0, 96)[0], 16: 0} if version == 6 else {4: 0}
-        self._places: dict[int, tuple[str, str]] = {}
-        for first in range(256):  # a file of providers, or of another layout, would say nothing
-            self.find(bytes((first, 1, 2, 3)))
-        if set(self._places.values()) == {("", "")}:
+            self._reader = maxminddb.Reader(io.BytesIO(data), maxminddb.MODE_FD)
+        except self._errors as error:
+            raise ValueError(f"invalid MaxMind DB: {error}") from error
+        self._cache: dict[bytes, tuple[str, str, int]] = {}
+        # Reject databases of another kind, such as ASN databases.
+        samples = (self._look_up(bytes((first, 1, 2, 3)))[0] for first in range(256))
+        if {_get_codes(record) for record in samples if record is not None} == {("", "")}:
             raise ValueError("no country data")
 
     def find(self, address: bytes) -> tuple[str, str, int]:
-        """The codes of country and continent, empty where unknown, and the bits that decided."""
-        root = self._roots.get(len(address), self._node_count)
-        record, bits = self._walk(root, int.from_bytes(address), 8 * len(address))
-        if record <= self._node_count:
-            return "", "", bits
-        if (place := self._places.get(record)) is None:
-            if len(self._places) >= PLACES_KEPT_MAX:
-                self._places.clear()
-            at = self._base + record - self._node_count - _GAP_BYTES
-            try:
-                country = self._read(at, b"country", b"iso_code").decode("latin-1")
-                place = country, self._read(at, b"continent", b"code").decode("latin-1")
-            except (IndexError, RecursionError):  # damaged there
-                place = "", ""
-            self._places[record] = place
-        return *place, bits
+        """Return the country code, continent code and matched prefix length of a packed address.
 
-    def _walk(self, node: int, value: int, width: int) -> tuple[int, int]:
-        """Where the bits of a value lead, and how many it took."""
-        data, size, count = self._data, self._node_bytes, self._node_count
-        for depth in range(width):
-            if node >= count:
-                return node, depth
-            both = int.from_bytes(data[node * size : node * size + size])
-            if value >> width - 1 - depth & 1:
-                node = both & (1 << 4 * size) - 1
-            else:  # of 28 bits, the highest four stand last
-                node = both >> 32 | both >> 4 & 0xF00_0000 if size == 7 else both >> 4 * size
-        return node, width
+        A code is empty if it is unknown.
+        """
+        prefix = address[: _CACHED_PREFIX_BYTES[len(address)]]
+        if (location := self._cache.get(prefix)) is None:
+            record, bits = self._look_up(address)
+            location = (*_get_codes(record), bits)
+            if bits <= 8 * len(prefix):
+                if len(self._cache) >= CACHED_NETWORKS_MAX:
+                    self._cache.clear()
+                self._cache[prefix] = location
+        return location
 
-    def _read(self, at: int, *keys: bytes) -> bytes:
-        """The bytes of a text or number inside maps; empty where there is none."""
-        kind, size, at = self._open(at)
-        if kind == _POINTER:
-            return self._read(self._base + size, *keys)
-        if not keys:
-            return self._data[at : at + size]
-        for _ in range(size if kind == _MAP else 0):
-            key, at = self._read(at), self._skip(at)
-            if key == keys[0]:
-                return self._read(at, *keys[1:])
-            at = self._skip(at)
-        return b""
+    def _look_up(self, address: bytes) -> tuple[object, int]:
+        if len(address) == 16 and self._reader.metadata().ip_version == 4:
+            return None, 0
+        try:
+            return self._reader.get_with_prefix_len(ip_address(address))
+        except self._errors:  # The file is corrupt at this address.
+            return None, 8 * len(address)
 
-    def _skip(self, at: int) -> int:
-        kind, size, at = self._open(at)
-        if kind in (_MAP, _ARRAY):
-            for _ in range(2 * size if kind == _MAP else size):
-                at = self._skip(at)
-        return at if kind in (_POINTER, _MAP, _ARRAY, _BOOLEAN) else at + size
 
-    def _open(self, at: int) -> tuple[int, int, int]:
-        """A field's type, its size or where it points, and what follows its head."""
-        data = self._data
-        kind, size, at = data[at] >> 5, data[at] & 31, at + 1
-        if kind == _POINTER:
-            length = (size >> 3) + 1
-            high = 0 if length == 4 else (size & 7) << 8 * length
-            low = int.from_bytes(data[at : at + length])
-            return kind, (high | low) + _POINTER_BASES[length - 1], at + length
-        if not kind:
-            kind, at = 7 + data[at], at + 1
-        if (length := size - 28) > 0:
-            size, at = _SIZE_BASES[length - 1] + int.from_bytes(data[at : at + length]), at + length
-        return kind, size, at
+def _get_codes(record: object) -> tuple[str, str]:
+    """Return the country and continent codes of a database record; empty where it has none."""
+    country = continent = ""
+    match record:
+        case {"country": {"iso_code": str(code)}}:
+            country = code
+    match record:
+        case {"continent": {"code": str(code)}}:
+            continent = code
+    return country, continent

@@ -9,7 +9,6 @@ import numpy as np
 import torch
 from torch.nn import functional
 
-from neuro.train.adam import Adam
 from neuro.train.gpt.model import Gpt2, GptConfig
 
 if TYPE_CHECKING:
@@ -46,11 +45,8 @@ def fit(
     token_count = int((windows != _IGNORED).sum())
     passes = min(float(epochs), TOKENS_MAX / max(token_count, 1))
     step_count = max(1, math.ceil(passes * len(windows) / _BATCH))
-    optimiser = Adam(
-        network.parameters(),
-        betas=(0.9, 0.98),
-        weight_decay=_WEIGHT_DECAY,
-        gradient_norm_max=_GRADIENT_NORM_MAX,
+    optimiser = torch.optim.AdamW(
+        network.parameters(), betas=(0.9, 0.98), weight_decay=_WEIGHT_DECAY
     )
     order = torch.empty(0, dtype=torch.int64)
     average = math.log(config.vocab_size)
@@ -59,7 +55,11 @@ def fit(
             order = torch.cat([order, torch.randperm(len(windows))])
         chosen, order = order[:_BATCH], order[_BATCH:]
         loss = compute_loss(network, windows[chosen])
-        optimiser.minimise(loss, _LEARNING_RATE * _schedule(step / step_count))
+        optimiser.param_groups[0]["lr"] = _LEARNING_RATE * _schedule(step / step_count)
+        optimiser.zero_grad()
+        torch.autograd.backward(loss)
+        torch.nn.utils.clip_grad_norm_(network.parameters(), _GRADIENT_NORM_MAX)
+        optimiser.step()
         average += 0.05 * (float(loss.detach()) - average)
         on_progress((step + 1) / step_count, average)
     return network.eval()

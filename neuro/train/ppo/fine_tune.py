@@ -10,8 +10,8 @@ import copy
 from typing import TYPE_CHECKING, Final
 
 import torch
+from torch.optim import Adam
 
-from neuro.train.adam import Adam
 from neuro.train.ppo.rollout import Player
 from neuro.train.ppo.trainer import improve
 
@@ -54,8 +54,7 @@ def learn_on(
     alone_count = max(1, round(_VALUE_SHARE * count))
 
     def make_optimiser(part: nn.Module) -> Adam:
-        longest = settings.gradient_norm_max
-        return Adam(part.parameters(), epsilon=1e-5, gradient_norm_max=longest)
+        return Adam(part.parameters(), eps=1e-5)
 
     optimiser, rate = make_optimiser(policy.critic), _VALUE_HASTE * settings.learning_rate
     gone = 0.0

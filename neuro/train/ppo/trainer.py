@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import torch
 from torch import Tensor
+from torch.optim import Adam
 
-from neuro.train.adam import Adam
 from neuro.train.ppo.actor_critic import ActorCritic
 from neuro.train.ppo.rollout import Player, Rollout, sum_chosen
 
@@ -48,9 +48,7 @@ def train(
     torch.manual_seed(seed)
     policy = ActorCritic(observation_size, choice_counts, settings.hidden_size)
     policy.favour(favoured)
-    optimiser = Adam(
-        policy.parameters(), epsilon=1e-5, gradient_norm_max=settings.gradient_norm_max
-    )
+    optimiser = Adam(policy.parameters(), eps=1e-5)
     player = Player(environments, settings, seed)
     steps_each = settings.horizon * len(environments)
     update_count = max(1, settings.steps // steps_each)
@@ -69,6 +67,8 @@ def improve(
     settings: PpoSettings,
 ) -> None:
     """Several passes over one rollout, ended when the policy has moved far enough."""
+    (group,) = optimiser.param_groups
+    group["lr"] = learning_rate
     for _ in range(settings.epochs):
         order = torch.randperm(len(rollout.values))
         for chosen in order.split(settings.minibatch_size):
@@ -76,7 +76,10 @@ def improve(
             loss, kl = compute_loss(policy, batch, settings)
             if kl > _KL_TOLERANCE * settings.kl_max:
                 return
-            optimiser.minimise(loss, learning_rate)
+            optimiser.zero_grad()
+            torch.autograd.backward(loss, inputs=group["params"])
+            torch.nn.utils.clip_grad_norm_(group["params"], settings.gradient_norm_max)
+            optimiser.step()
 
 
 def compute_loss(
