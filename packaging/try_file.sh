@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The one file does what it promises where nothing is installed: from an empty folder, with an empty cache folder, without Python.
-# Owns that run: a node, its store, and a local group through `test start`, `test demo` and `test stop`.
+# Owns that run: a node, its store, and a local group through `test start`, `test status` and `test stop`.
 #
 #     packaging/try_file.sh                  # after `make`: on this machine, with nothing on the PATH
 #     packaging/try_file.sh trixie           # in a clean Debian 13, as root; bookworm is 12
@@ -41,7 +41,7 @@ wait "$node" || fail "the node exited with status $?"
 
 say "local cluster"
 expect "" "${program[@]}" test start
-expect "" "${program[@]}" test demo
+expect "" "${program[@]}" test status
 expect "" "${program[@]}" test stop
 
 if [[ $(stat --format=%s "$file") -gt 100000000 ]]; then

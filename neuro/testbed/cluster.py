@@ -402,7 +402,7 @@ def show_command(node: NodeState) -> str:
     return shlex.join(["neurocache", *node.command])
 
 
-# -- A local cluster for the length of a block: for benches, tests and the demo.
+# -- A local cluster for the length of a block: for benches and tests.
 
 
 @contextlib.contextmanager

@@ -213,17 +213,3 @@ def test_a_monitor_tells_afterwards_what_it_saw(shell: Shell) -> None:
     assert nodes[2]["no_answer"] > nodes[1]["no_answer"]
     assert nodes[1]["rss_max"] > 10 << 20
     assert "is not being monitored" in shell.run("monitor", "stop", code=1)
-
-
-@pytest.mark.slow
-def test_the_demo_shows_what_it_claims_and_leaves_nothing(shell: Shell) -> None:
-    trace = shell.place.parent / "keys"
-    trace.write_text(" ".join(str(n % 50) for n in range(300)))
-    document = json.loads(shell.run("demo", "--trace", str(trace), "-o", "json"))
-    assert document["passed"]
-    told = {row["what"]: row["found"] for row in document["rows"]}
-    assert told["origin requests"] == "50 for 50 distinct URLs"
-    assert "without a failure" in told["leader failover"]
-    assert not (shell.place / "demo").exists()
-    assert "cannot read trace" in shell.run("demo", "--trace", str(trace) + "-gone", code=1)
-    assert not (shell.place / "demo").exists()

@@ -15,7 +15,6 @@ _PANELS: Final = {
         "bench": "test.bench",
         "replay": "test.replay",
         "monitor": "test.monitor",
-        "demo": "test.demo",
     },
 }
 _EXAMPLES: Final = (
