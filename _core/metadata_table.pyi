@@ -3,8 +3,6 @@
 from collections.abc import Iterator
 
 SHARD_COUNT: int
-HOLDING_BYTES: int
-COUNTED_BYTES: int
 HOLDINGS_ADDRESS: int
 ENTRY_BYTES: int
 SLOT_COUNT: int

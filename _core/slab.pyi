@@ -152,7 +152,7 @@ class Object:
 
 @final
 class View:
-    """What the memoryviews of `Object.chunk` and `Fill.buffer` stand on; holds a pin while they live."""
+    """What the memoryviews of `Object.chunk` stand on; holds a pin while they live."""
 
 @final
 class Fill:
@@ -165,9 +165,6 @@ class Fill:
     @property
     def reader_count(self) -> int:
         """Who holds it beside its writer: clients that follow it, and whoever pinned it."""
-    def buffer(self) -> memoryview:
-        """Writable room for the next body bytes, 1 or more; good until the next call on this fill."""
-    def advance(self, count: int) -> None: ...
     def write(self, data: bytes | bytearray | memoryview, *, may_wait: bool = True) -> None:
         """Where it fails, `filled` says how far it came."""
     def compact(self, *, may_wait: bool = True) -> None:

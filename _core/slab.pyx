@@ -31,8 +31,6 @@ cdef extern from "neurocache.h" nogil:
     nc_status nc_fill_write(
         nc_slab *, nc_object, const uint8_t *, uint64_t, int32_t, uint64_t *) noexcept
     nc_status nc_fill_compact(nc_slab *, nc_object, int32_t, nc_object *) noexcept
-    nc_status nc_fill_buffer(nc_slab *, nc_object, uint8_t **, uint64_t *) noexcept
-    nc_status nc_fill_advance(nc_slab *, nc_object, uint64_t) noexcept
     nc_status nc_fill_publish(nc_slab *, nc_object, nc_object, nc_object *) noexcept
     nc_status nc_fill_complete_unindexed(nc_slab *, nc_object) noexcept
     nc_status nc_fill_abort(nc_slab *, nc_object) noexcept

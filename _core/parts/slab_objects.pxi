@@ -124,7 +124,7 @@ cdef class Object:
         self.describe()
         check_status(
             nc_object_chunk(self.slab.pointer, self.object_handle, offset, &data, &length), "chunk")
-        return memoryview(make_view(self.slab, self.object_handle, data, length, True))
+        return memoryview(make_view(self.slab, self.object_handle, data, length))
 
     def load(self, uint64_t offset, uint64_t length, *, bint may_wait=True):
         cdef nc_slab *slab = self.slab.pointer
@@ -178,14 +178,13 @@ cdef class Object:
 # -- Fills and the exporter behind every view of the arena.
 
 
-cdef View make_view(Slab slab, nc_object handle, const uint8_t *data, uint64_t length, bint readonly):
+cdef View make_view(Slab slab, nc_object handle, const uint8_t *data, uint64_t length):
     cdef View view = View.__new__(View)
     check_status(nc_object_pin(slab.pointer, handle), "pin")
     view.slab = slab
     view.object_handle = handle
     view.data = data if length else &EMPTY
     view.length = length
-    view.readonly = readonly
     return view
 
 
@@ -197,7 +196,6 @@ cdef class View:
     cdef nc_object object_handle
     cdef const uint8_t *data
     cdef Py_ssize_t length
-    cdef bint readonly
 
     def __cinit__(self):
         self.object_handle = 0
@@ -207,7 +205,7 @@ cdef class View:
             nc_object_unpin(self.slab.pointer, self.object_handle)
 
     def __getbuffer__(self, Py_buffer *buffer, int flags):
-        PyBuffer_FillInfo(buffer, self, <void *>self.data, self.length, self.readonly, flags)
+        PyBuffer_FillInfo(buffer, self, <void *>self.data, self.length, True, flags)
 
 
 @cython.no_gc_clear  # its end needs the slab
@@ -219,8 +217,6 @@ cdef class Fill:
     cdef bint is_compacted
     # What is published in its place; 0: itself.
     cdef nc_object copy
-    # The view given last: released at the next call, so that it cannot be written by mistake.
-    cdef object room
 
     def __init__(self):
         raise TypeError("use Slab.begin_fill to create a fill")
@@ -239,10 +235,7 @@ cdef class Fill:
             nc_fill_abort(self.slab.pointer, self.copy)
             self.copy = 0
 
-    cdef int settle(self, str operation) except -1:
-        room, self.room = self.room, None
-        if room is not None:
-            room.release()
+    cdef int check_open(self, str operation) except -1:
         if not self.is_open:
             raise WrongState("the fill has ended", operation=operation)
         return 0
@@ -260,38 +253,19 @@ cdef class Fill:
     def reader_count(self):
         """Who holds it beside its writer: clients that follow it, and whoever pinned it."""
         cdef nc_object_info info
-        self.settle("count the readers")
+        self.check_open("count the readers")
         check_status(nc_object_pin(self.slab.pointer, self.object_handle), "pin")
         status = nc_object_describe(self.slab.pointer, self.object_handle, &info)
         nc_object_unpin(self.slab.pointer, self.object_handle)
         check_status(status, "describe")
         return info.pins - 2  # the writer's and this one
 
-    def buffer(self):
-        """Writable room for the next body bytes, 1 or more; good until the next call on this fill."""
-        cdef uint8_t *data = NULL
-        cdef uint64_t length = 0
-        cdef nc_status status
-        self.settle("buffer")
-        begin_call(self.slab, self.object_handle)
-        with nogil:
-            status = nc_fill_buffer(self.slab.pointer, self.object_handle, &data, &length)
-        end_call(self.slab, self.object_handle)
-        check_status(status, "fill buffer")
-        self.room = memoryview(make_view(self.slab, self.object_handle, data, length, False))
-        return self.room
-
-    def advance(self, uint64_t count):
-        self.settle("advance")
-        check_status(nc_fill_advance(self.slab.pointer, self.object_handle, count), "advance")
-        self.written += count
-
     def write(self, data, *, bint may_wait=True):
         cdef nc_slab *slab = self.slab.pointer
         cdef Py_buffer source
         cdef uint64_t count = 0
         cdef nc_status status
-        self.settle("write")
+        self.check_open("write")
         PyObject_GetBuffer(data, &source, PyBUF_SIMPLE)
         try:
             if may_wait or source.len >= NOGIL_COPY_BYTES:
@@ -311,7 +285,7 @@ cdef class Fill:
     def compact(self, *, bint may_wait=True):
         cdef nc_object copy = 0
         cdef nc_status status
-        self.settle("compact")
+        self.check_open("compact")
         if self.is_compacted:
             return
         begin_call(self.slab, self.object_handle)
@@ -325,7 +299,7 @@ cdef class Fill:
 
     def publish(self):
         cdef nc_object stored = 0
-        self.settle("publish")
+        self.check_open("publish")
         if not self.is_compacted:
             self.compact()
         check_status(
@@ -334,7 +308,7 @@ cdef class Fill:
         return wrap_object(self.slab, stored)
 
     def complete_unindexed(self):
-        self.settle("complete")
+        self.check_open("complete")
         check_status(nc_fill_complete_unindexed(self.slab.pointer, self.object_handle), "complete")
         self.is_open = False
         self.drop_copy()
@@ -342,7 +316,4 @@ cdef class Fill:
 
     def abort(self):
         """Idempotent, and nothing after publish."""
-        room, self.room = self.room, None
-        if room is not None:
-            room.release()
         self.give_up()

@@ -32,6 +32,7 @@ GENERATED_COUNTS = (120_000, 20_000)
 """Requests and objects; about 600 MB of them."""
 PUBLIC = ("nasa", "epa", "cran")
 POLICIES = ("adaptive", "gdsf", "sieve", "s3-fifo")
+_ZEROS = memoryview(bytes(MIB))
 _HASH_FACTOR = 0x9E3779B97F4A7C15
 _MASK = (1 << 64) - 1
 
@@ -89,7 +90,7 @@ def replay(trace: traces.Trace, policy: str, arena_bytes: int) -> tuple[Ratios, 
         except (SlabFull, ObjectTooLarge):
             continue
         while fill.filled < size:
-            fill.advance(len(fill.buffer()))
+            fill.write(_ZEROS[: size - fill.filled])
         fill.publish().release()
     stats = slab.stats()
     slab.close()

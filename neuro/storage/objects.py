@@ -83,13 +83,6 @@ class StoredObject:
         """Bytes; None while a fill without a promise goes on."""
         return self.pinned.body_length
 
-    def chunks(self) -> Iterator[memoryview]:
-        """What is filled now, without copies; each view pins the object for itself."""
-        offset = 0
-        while len(chunk := self.pinned.chunk(offset)) != 0:
-            offset += len(chunk)
-            yield chunk
-
     def release(self) -> None:
         """Gives the pin back. Idempotent."""
         self.pinned.release()

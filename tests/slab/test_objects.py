@@ -130,25 +130,6 @@ def test_followers_read_what_is_filled_and_see_the_end(slab: Slab) -> None:
     completed.release()
 
 
-def test_buffer_and_advance_write_in_place(slab: Slab) -> None:
-    fill = begin(slab, b"k", 10)
-    with fill.buffer() as room:
-        assert len(room) == 10
-        room[:4] = b"0123"
-    fill.advance(4)
-    room = fill.buffer()
-    room[:] = b"456789"
-    with pytest.raises(InvalidArgument):
-        fill.advance(7)
-    fill.advance(6)
-    with pytest.raises(ValueError, match="released"):
-        room[0] = 1
-    with pytest.raises(ObjectTooLarge):
-        fill.buffer()
-    fill.publish().release()
-    assert read(slab, b"k") == b"0123456789"
-
-
 def test_newer_object_of_a_key_takes_its_place_while_the_old_is_read(slab: Slab) -> None:
     old = put(slab, b"k", b"old")
     put(slab, b"k", b"new").release()
@@ -261,7 +242,7 @@ def test_states_and_promises_are_enforced(slab: Slab) -> None:
         fill.write(b"cde")
     fill.abort()
     fill.abort()
-    for operation in (fill.publish, fill.complete_unindexed, fill.buffer):
+    for operation in (fill.publish, fill.complete_unindexed, fill.compact):
         with pytest.raises(WrongState):
             operation()
     assert slab.acquire(b"k") is None
@@ -376,10 +357,9 @@ def test_pins_are_given_back_by_garbage_collection() -> None:
     stored = put(slab, b"k", b"x")
     view = stored.chunk(0)
     fill = begin(slab, b"other", 10)
-    room = fill.buffer()
     with pytest.raises(SlabBusy):
         slab.close()
-    del stored, view, fill, room
+    del stored, view, fill
     gc.collect()
     assert slab.stats()["objects_filling"] == 0
     slab.close()
@@ -395,29 +375,11 @@ def test_released_object_cannot_be_read() -> None:
     slab.close()
 
 
-def test_slice_of_a_buffer_kept_after_the_end_writes_no_other_object() -> None:
-    slab = Slab(8 * MIB)
-    fill = begin(slab, b"k", 4000)
-    kept = fill.buffer()[:4000]
-    fill.abort()
-    churn(slab)
-    kept[:] = b"\xaa" * 4000
-    cursor = 0
-    while True:
-        found, cursor = slab.scan(cursor)
-        if found is None:
-            break
-        assert b"\xaa" not in found.read()
-        found.release()
-    kept.release()
-    slab.close()
-
-
 def test_pins_in_a_cycle_are_given_back_by_garbage_collection() -> None:
     """The collector clears what it finds, oldest first: here pins, before anything lets go of them."""
     slab = Slab(8 * MIB)
     held: list[Any] = [put(slab, b"k", b"x"), begin(slab, b"other", 10), begin(slab, b"third", 10)]
-    held += [held[0].chunk(0), held[1].buffer()]
+    held += [held[0].chunk(0)]
     held.append(held)
     with pytest.raises(SlabBusy):
         slab.close()

@@ -41,7 +41,7 @@ def test_head_comes_back_as_it_went_in(store: ObjectStore) -> None:
         )
         assert (found.key, found.body_length) == (b"k", 4)
         assert found.pinned.etag == b'"v1"'
-        assert b"".join(bytes(chunk) for chunk in found.chunks()) == b"body"
+        assert found.pinned.read() == b"body"
     assert store.find(b"other") is None
 
 
