@@ -1,8 +1,14 @@
-"""The replicated key-value store: what committed commands mean.
+"""State machine of the replicated key-value (KV) store.
 
-Owns the state behind the client API: keys with revisions, leases, client sessions, and the history
-that watches read. Never reads a clock, opens a file or draws a random number: time enters as an
-entry of the log, so equal logs give equal bytes of state on every member.
+It holds the state behind the client API: keys with revisions, leases, client sessions, and the
+revision history that watches read. It is deterministic: it does not read a clock, open a file or
+use random numbers. Time advances only through `TICK` log entries, so the same log produces the same
+state, byte for byte, on every member.
+
+Start with `state_machine`, which applies log entries and serves reads. `commands` defines the
+encoding of commands, `apply` their effects and `command_result` their results. `state` holds the
+data, using `ordered_keys`, `revision_history`, `leases` and `sessions`. `snapshot_codec` serializes
+it, `watch` streams changes, `ticker` advances time, and `limits` lists the size limits.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
-"""What each command does to the state.
+"""Effects of KV commands and transactions on the state.
 
-Owns the meaning of commands and transactions. Each function checks everything first and raises
-`Refusal`, then changes the state and cannot fail any more: a command has its whole effect or none.
+Commands are atomic. Each handler first validates everything and raises `CommandRejected` on
+failure. Only then does it change the state, which cannot fail.
+
+The texts of rejection reasons are replicated state and must not be reworded. `error_messages`
+translates them for display.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ _ABSENT: Final = Record(b"", 0, 0, 0, 0)
 
 
 def check_key(key: object) -> str:
-    """The key; refuses what is none."""
+    """Return `key` if it is a valid key, or raise `CommandRejected`."""
     reason = explain_key(key)
     if reason is not None:
         raise Refusal(codes.INVALID_KEY, reason=reason)
@@ -42,7 +45,7 @@ def check_key(key: object) -> str:
 
 
 def check_value(value: object) -> bytes:
-    """The value; refuses what is too large or no bytes."""
+    """Return `value` if it is bytes within the size limit, or raise `CommandRejected`."""
     if type(value) is not bytes:
         raise invalid("a value is bytes")
     if len(value) > VALUE_BYTES_MAX:
@@ -51,14 +54,18 @@ def check_value(value: object) -> bytes:
 
 
 def check_number(number: object, name: str) -> int:
-    """A whole number of 0 or more; refuses anything else."""
+    """Return `number` if it is an integer from 0 to 2**63 - 1.
+
+    Raises:
+        CommandRejected: It is not. The reason refers to the argument as `name`.
+    """
     if type(number) is not int or not 0 <= number <= INTEGER_MAX:
         raise invalid(f"`{name}` is a whole number, 0 or more")
     return number
 
 
 def check_lease(state: State, lease: object) -> int:
-    """A lease that exists, or 0."""
+    """Return the ID of an existing lease or 0 (no lease), or raise `CommandRejected`."""
     if lease == 0 and type(lease) is int:
         return 0
     number = check_number(lease, "lease")
@@ -68,23 +75,23 @@ def check_lease(state: State, lease: object) -> int:
 
 
 def check_room(state: State, added_bytes: int) -> None:
-    """Refuses what would make the state larger than it may be."""
+    """Raise `CommandRejected` if `added_bytes` more would exceed the KV store's size limit."""
     if state.size_bytes + added_bytes > STATE_BYTES_MAX:
         raise Refusal(codes.LIMIT_REACHED, limit="state bytes", maximum=STATE_BYTES_MAX)
 
 
 def measure_put(key: str, value: bytes) -> int:
-    """Bytes that writing a key may add to the state."""
+    """Return the most bytes that writing this key and value can add to the KV store's size."""
     return measure_key(key) + len(value) + RECORD_OVERHEAD_BYTES
 
 
 def invalid(reason: str) -> Refusal:
-    """For commands that no client library makes."""
+    """Build the `invalid_request` rejection for a malformed command."""
     return Refusal(codes.INVALID_REQUEST, reason=reason)
 
 
 def describe_record(record: Record) -> Facts:
-    """A record's numbers, without its value."""
+    """Return a record's revisions, version and lease ID for a response, without its value."""
     return {
         "create_revision": record.create_revision,
         "mod_revision": record.mod_revision,
@@ -173,7 +180,7 @@ def _lease_revoke(state: State, _index: int, lease: object) -> Facts:
 
 
 def _end_lease(state: State, lease: int) -> int:
-    """One lease, one revision: watchers see all its keys go at once."""
+    """Remove a lease, delete its keys in a single revision, and return how many there were."""
     keys = state.leases.remove(lease)
     state.commit([state.delete(key) for key in keys])
     return len(keys)
@@ -229,25 +236,30 @@ STEPS: Final[dict[int, tuple[Step, int]]] = {
     Op.TICK: (_tick, 2),
     Op.COMPACT: (_compact, 1),
 }
-"""What to call, and how many arguments it takes."""
+"""Handler and argument count for each operation except `Op.TXN`."""
 
 
-# -- Transactions: comparisons, then one of two lists of operations, as one revision. Everything
-# that can be refused is refused before the first operation, so a transaction never stops half way.
+# -- Transactions. All validation precedes the first operation, so a transaction is atomic.
 
 
 def run_transaction(
     state: State, _index: int, compares: object, then_ops: object, else_ops: object
 ) -> Facts:
-    """Executes a transaction.
+    """Evaluate the comparisons, then run one of two lists of operations as a single revision.
 
     Args:
-        state: What it reads and changes.
-        compares: Lists `[key, field, relation, operand]`; the field is `value` or one of NUMBERS,
-            which are 0 where the key does not exist. A value equals nothing there.
-        then_ops: Done when all comparisons hold: `["put", key, value, lease]`,
-            `["delete", key]`, `["get", key]`. A key is written at most once.
-        else_ops: Done otherwise.
+        compares: Lists of `[key, field, relation, operand]`. The field is `value` or one of
+            `NUMERIC_FIELDS`. For a missing key, numeric fields are 0 and `value` satisfies only
+            `!=`.
+        then_ops: Operations to run if all comparisons hold: `["put", key, value, lease]`,
+            `["delete", key]` or `["get", key]`. Each key may be written at most once.
+        else_ops: Operations to run otherwise.
+
+    Returns:
+        `succeeded`, whether all comparisons held, and `results`, one for each operation that ran.
+
+    Raises:
+        CommandRejected: The transaction is malformed or exceeds a limit. Nothing was changed.
     """
     tests = [_check_compare(item) for item in _check_list(compares)]
     both = [

@@ -1,8 +1,8 @@
-"""What a command came to: the same on every member, kept for the session that asked.
+"""Result type and result codes of replicated commands.
 
-Owns the shape and the codes. Never raises: a refusal is a result of the state machine like any
-other, because raising would end every member at the same entry. Outcomes are part of the state that
-members hold against each other: codes, facts and even the words of a refusal never change.
+A rejected command produces a result instead of an exception, because an exception would stop every
+member at the same log entry. Results are stored in client sessions and included in the state hash
+that members compare. Their codes, details and rejection texts must therefore never change.
 """
 
 from __future__ import annotations
@@ -24,7 +24,13 @@ COMPACTED: Final = "compacted"
 
 
 class Outcome(NamedTuple):
-    """`revision` is the store's after the command; `facts` is what a client gets to see."""
+    """Result of applying one command, identical on every member.
+
+    Attributes:
+        code: `OK`, or the code of the rejection.
+        revision: Revision of the KV store after the command.
+        details: Command-specific fields that are returned to the client.
+    """
 
     code: str
     revision: int
@@ -32,12 +38,15 @@ class Outcome(NamedTuple):
 
     @property
     def is_ok(self) -> bool:
-        """Whether the command did what it says."""
+        """Whether the command succeeded."""
         return self.code == OK
 
 
 class Refusal(Exception):
-    """Ends the execution of a command before it changed anything; never leaves `apply`."""
+    """Exception that aborts a command before it has changed the state.
+
+    The state machine converts it to a `CommandResult`, so callers of `apply` never see it.
+    """
 
     def __init__(self, code: str, **facts: Any) -> None:
         super().__init__(code)

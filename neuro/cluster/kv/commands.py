@@ -1,7 +1,7 @@
-"""Commands as the log holds them.
+"""Encoding of KV commands in the replicated log.
 
-Owns the bytes: a msgpack array `[version, op, session, sequence, acknowledged, arguments]`. Never
-judges arguments: that is done when the command is applied, by the same code on every member.
+A command is the msgpack array `[version, op, session, sequence, acknowledged, arguments]`.
+Arguments are not validated here but when the command is applied, by the same code on every member.
 """
 
 from __future__ import annotations
@@ -16,33 +16,40 @@ _pack = msgpack.Packer().pack
 
 
 class Op(IntEnum):
-    """What a command does; the numbers are in logs on disk and never change."""
+    """Operation code of a KV command. The values are stored in the log and must not change."""
 
     PUT = 1
-    """key, value, lease"""
+    """Set a key. Arguments: key, value, lease ID or 0."""
     DELETE = 2
-    """key or prefix, is_prefix"""
+    """Delete a key, or the keys with a prefix. Arguments: key or prefix, is_prefix."""
     CAS = 3
-    """key, expected revision or None, expected value or None, value, lease"""
+    """Compare and swap. Arguments: key, expected revision or None, expected value or None, new
+    value, lease ID or 0.
+    """
     TXN = 4
-    """comparisons, operations if all hold, operations else"""
+    """Run a transaction. Arguments: comparisons, operations if all hold, operations otherwise."""
     LEASE_GRANT = 5
-    """ttl_ms"""
+    """Create a lease. Argument: TTL in milliseconds."""
     LEASE_KEEPALIVE = 6
-    """lease"""
+    """Restart a lease's TTL. Argument: lease ID."""
     LEASE_REVOKE = 7
-    """lease"""
+    """Remove a lease and delete its keys. Argument: lease ID."""
     SESSION_OPEN = 8
     SESSION_CLOSE = 9
-    """session"""
+    """Remove a client session. Argument: session ID."""
     TICK = 10
-    """time it was measured from, elapsed milliseconds"""
+    """Advance the replicated clock. Arguments: its value when the measurement began, and the
+    elapsed time, both in milliseconds.
+    """
     COMPACT = 11
-    """revision: forget the history up to it"""
+    """Discard the history up to and including a revision. Argument: that revision."""
 
 
 class Command(NamedTuple):
-    """One command; session 0 means none, and then nobody may repeat it."""
+    """A decoded KV command.
+
+    A `session` of 0 means none. Such a command is not deduplicated, so it is not safe to retry.
+    """
 
     op: int
     arguments: list[Any]
@@ -54,24 +61,24 @@ class Command(NamedTuple):
 def make_payload(
     op: Op, *arguments: Any, session: int = 0, sequence: int = 0, acknowledged: int = 0
 ) -> bytes:
-    """The bytes of a command.
+    """Encode a KV command as the payload of a log entry.
 
     Args:
-        op: What to do.
-        arguments: As listed at the members of `Op`.
-        session: From a SESSION_OPEN; 0 for none.
-        sequence: 1 or more, one for each command of a session; the same when it is repeated.
-        acknowledged: The client has the results of all sequences below this.
+        arguments: The operation's arguments, as documented in `Op`.
+        session: Session ID returned by `SESSION_OPEN`, or 0 for none.
+        sequence: Number of the command within its session, from 1. A retry uses the same number.
+        acknowledged: The client has received the results of all sequence numbers below this one.
     """
     packed: bytes = _pack([COMMAND_VERSION, op, session, sequence, acknowledged, arguments])
     return packed
 
 
 def parse_payload(payload: bytes) -> Command:
-    """The command in a payload.
+    """Decode the payload of a log entry into a KV command.
 
     Raises:
-        ValueError: the bytes are no command of this version.
+        ValueError: The payload is malformed or has another version. The message becomes replicated
+            state and must not be reworded.
     """
     try:
         parts = msgpack.unpackb(payload, strict_map_key=True)

@@ -1,8 +1,8 @@
-"""Leases: keys that disappear together when nobody renews them.
+"""Leases: groups of keys that are deleted together unless the lease is renewed in time.
 
-Owns who holds which keys and until when, in the machine's own time. That time is the sum of the
-elapsed times in TICK entries, so a lease can expire late (an election, a pause) and never early:
-what is granted between two ticks starts to run at the second.
+Deadlines use the replicated clock, which is the sum of the elapsed times in `TICK` entries. A lease
+that is granted or renewed between two ticks starts its TTL at the second one. A lease can therefore
+expire late, for example after an election or a pause, but never early.
 """
 
 from __future__ import annotations
@@ -20,11 +20,17 @@ from neuro.cluster.kv.limits import (
 )
 
 KEYS_SHOWN_MAX: Final = 5_000
-"""Keys of one lease in an answer, which fits a frame then. A lease may have any number."""
+"""Most keys listed when a lease is described, so that the response fits in one frame. The lease
+itself may have more.
+"""
 
 
 class Lease:
-    """`deadline_ms` is None until the first tick after it was granted or renewed."""
+    """The TTL, deadline and attached keys of one lease.
+
+    `deadline_ms` is on the replicated clock. It is None from a grant or renewal until the next
+    tick.
+    """
 
     __slots__ = ("deadline_ms", "keys", "ttl_ms")
 
@@ -35,14 +41,15 @@ class Lease:
 
 
 class Leases:
-    """All leases by id; ids are log indices and so never used twice."""
+    """Table of all leases by ID. An ID is the log index of the grant, so it is never reused."""
 
     __slots__ = ("_by_id", "_deadlines", "_waiting")
 
     def __init__(self) -> None:
         self._by_id: dict[int, Lease] = {}
         self._deadlines: list[tuple[int, int]] = []
-        # Not a set: the order in which deadlines are given must not depend on hashes.
+        # Leases that get a deadline at the next tick. This is a dict because the iteration order
+        # must not depend on hashes.
         self._waiting: dict[int, None] = {}
 
     def __len__(self) -> int:
@@ -52,10 +59,10 @@ class Leases:
         return iter(self._by_id)
 
     def find(self, lease: object) -> Lease:
-        """A lease by id.
+        """Return the lease with this ID.
 
         Raises:
-            Refusal: there is none.
+            CommandRejected: The lease does not exist.
         """
         found = self._by_id.get(lease) if type(lease) is int else None
         if found is None:
@@ -63,10 +70,10 @@ class Leases:
         return found
 
     def grant(self, lease: int, ttl_ms: object) -> None:
-        """Adds a lease.
+        """Create a lease with the ID `lease`. Its TTL starts at the next tick.
 
         Raises:
-            Refusal: the TTL is out of bounds, or there are too many.
+            CommandRejected: The TTL is out of range, or there are too many leases.
         """
         if type(ttl_ms) is not int or not LEASE_TTL_MS_MIN <= ttl_ms <= LEASE_TTL_MS_MAX:
             raise Refusal(
@@ -79,31 +86,38 @@ class Leases:
         self._waiting[lease] = None
 
     def renew(self, lease: object) -> Lease:
-        """Starts a lease's time anew, from the next tick."""
+        """Restart a lease's TTL at the next tick, and return the lease.
+
+        Raises:
+            CommandRejected: The lease does not exist.
+        """
         found = self.find(lease)
         found.deadline_ms = None
         self._waiting[int(lease)] = None  # type: ignore[call-overload]
         return found
 
     def remove(self, lease: int) -> list[str]:
-        """Ends a lease; its keys, sorted."""
+        """Remove a lease and return its keys, sorted. The caller must delete them."""
         keys = sorted(self._by_id.pop(lease).keys)
         self._waiting.pop(lease, None)
         return keys
 
     def attach(self, lease: int, key: str) -> None:
-        """The key goes when the lease goes; 0 is no lease."""
+        """Attach a key to a lease, so that it is deleted with the lease. ID 0 does nothing."""
         if lease:
             self._by_id[lease].keys.add(key)
 
     def detach(self, lease: int, key: str) -> None:
-        """The key was changed or deleted; 0 is no lease."""
+        """Detach a key from a lease. ID 0 or an unknown ID does nothing."""
         found = self._by_id.get(lease)
         if found is not None:
             found.keys.discard(key)
 
     def take_expired(self, time_ms: int) -> Iterator[int]:
-        """Ids whose deadline has come, earliest first; the caller removes each before the next."""
+        """Yield the IDs of the leases that have expired by `time_ms`, earliest first.
+
+        The caller must remove each lease before it requests the next one.
+        """
         while self._deadlines and self._deadlines[0][0] <= time_ms:
             deadline_ms, lease = self._deadlines[0]
             found = self._by_id.get(lease)
@@ -112,7 +126,7 @@ class Leases:
             heapq.heappop(self._deadlines)
 
     def start_waiting(self, time_ms: int) -> None:
-        """Gives deadlines to what was granted or renewed since the last tick."""
+        """Set the deadlines of the leases that were granted or renewed since the last tick."""
         for lease in self._waiting:
             found = self._by_id[lease]
             found.deadline_ms = time_ms + found.ttl_ms
@@ -122,9 +136,12 @@ class Leases:
             self._deadlines = _find_deadlines(self._by_id)
 
     def describe(self, lease: int, time_ms: int) -> dict[str, Any]:
-        """What a client may know about a lease; without deadline the whole time is left.
+        """Return a lease's TTL, remaining time and first `LISTED_KEYS_MAX` keys for a response.
 
-        Of many keys the first are named.
+        A lease that has no deadline yet reports its full TTL as remaining.
+
+        Raises:
+            CommandRejected: The lease does not exist.
         """
         found = self.find(lease)
         deadline_ms = found.deadline_ms
@@ -138,15 +155,18 @@ class Leases:
         }
 
     def freeze(self) -> list[list[Any]]:
-        """Rows of `[id, ttl_ms, deadline_ms]`, sorted. Keys are known from the records."""
+        """Return snapshot rows `[id, ttl_ms, deadline_ms]`, sorted by ID.
+
+        Attached keys are omitted, because each record stores its lease ID.
+        """
         return [[lease, self._by_id[lease].ttl_ms, self._by_id[lease].deadline_ms]
                 for lease in sorted(self._by_id)]  # fmt: skip
 
     def thaw(self, row: list[Any]) -> None:
-        """Adds a lease from a row of `freeze`.
+        """Add a lease from a snapshot row that `to_rows` produced.
 
         Raises:
-            TypeError: it is none.
+            TypeError: A value in the row is not an integer.
         """
         lease, ttl_ms, deadline_ms = row
         if not type(lease) is type(ttl_ms) is int or type(deadline_ms or 0) is not int:
@@ -160,7 +180,7 @@ class Leases:
 
 
 def _find_deadlines(by_id: dict[int, Lease]) -> list[tuple[int, int]]:
-    """The heap without what was renewed or removed meanwhile."""
+    """Rebuild the deadline heap without the stale entries of renewed or removed leases."""
     return sorted(
         (found.deadline_ms, lease)
         for lease, found in by_id.items()

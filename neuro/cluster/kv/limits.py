@@ -1,7 +1,7 @@
-"""Every bound of the state machine, with its reason.
+"""Size limits of the KV state machine, and key validation.
 
-Owns the numbers and the rule for keys. They are part of the replicated behaviour: a member with
-other numbers would give other results for the same log, so they are constants and not options.
+The limits are constants rather than options, because a member with different limits would compute
+different results from the same log.
 """
 
 from __future__ import annotations
@@ -11,44 +11,62 @@ from typing import Final
 from neuro.cluster.protocol import request_limits
 
 KEY_BYTES_MAX: Final = 1_024
-"""Long enough for a URL path; short enough that a page of keys stays small."""
+"""Longest key in UTF-8 bytes: enough for a URL path, while a page of scan results stays small."""
 VALUE_BYTES_MAX: Final = request_limits.VALUE_BYTES_MAX
 STATE_BYTES_MAX: Final = 1 << 30
-"""Keys, values and RECORD_OVERHEAD_BYTES each: the state lives in memory on every member."""
+"""Largest total size of keys and values, plus `RECORD_OVERHEAD_BYTES` per key. Every member holds
+the entire state in memory.
+"""
 RECORD_OVERHEAD_BYTES: Final = 128
 TXN_ITEM_COUNT_MAX: Final = 128
-"""Comparisons, and operations of each branch: one entry may not hold up the others for long."""
+"""Most comparisons in a transaction, and most operations in each branch, so that one log entry
+cannot delay the others for long.
+"""
 TXN_BYTES_MAX: Final = 4 << 20
-"""Values written and read by one transaction: its result is kept for its session."""
+"""Most value bytes that one transaction may write and read. Its result is stored in its session."""
 DELETE_COUNT_MAX: Final = 10_000
-"""Keys that one command removes; a longer range takes more commands."""
+"""Most keys that one prefix delete removes. A larger range takes several commands."""
 HISTORY_CHANGE_COUNT_MAX: Final = 20_000
 HISTORY_BYTES_MAX: Final = 32 << 20
-"""What a watch may lag behind, and a page may be old, before it has to start anew."""
+"""Size of the revision history, in changes and in bytes. A watch or paginated scan that falls
+further behind must restart.
+"""
 LEASE_COUNT_MAX: Final = 100_000
 LEASE_TTL_MS_MIN: Final = 1_000
-"""Shorter leases would expire through an ordinary election."""
+"""Shortest lease TTL. A shorter lease would expire during an ordinary leader election."""
 LEASE_TTL_MS_MAX: Final = 10 * 365 * 86_400_000
 SESSION_COUNT_MAX: Final = 10_000
-"""The least recently used session goes first, decided by the log and so alike everywhere."""
+"""Most client sessions. The least recently used one is evicted. The log determines that order, so
+all members evict the same session.
+"""
 SESSION_TTL_MS: Final = 30 * 60_000
-"""Far longer than any client keeps trying one command."""
+"""Idle time after which a session expires. It is far longer than a client retries one command."""
 SESSION_RESULT_COUNT_MAX: Final = 128
-"""Results a client may leave unacknowledged: its bound on commands in flight."""
+"""Most unacknowledged results per session, which limits a client's commands in flight."""
 SESSION_RESULT_BYTES_MAX: Final = 16 << 20
-"""The same in bytes: transactions that read have large results. The last may go beyond it."""
+"""Most bytes of unacknowledged results per session; transactions that read have large results. The
+last result may exceed the limit.
+"""
 SESSIONS_BYTES_MAX: Final = 256 << 20
-"""Results of all sessions, each with RECORD_OVERHEAD_BYTES: they are in every snapshot."""
+"""Most bytes of results in all sessions, counting `RECORD_OVERHEAD_BYTES` for each result. Every
+snapshot contains them.
+"""
 TICK_ELAPSED_MS_MAX: Final = 60_000
-"""A member that slept says how long; more than this is not believed."""
+"""Most time that one tick can add to the replicated clock, even if its proposer was paused for
+longer.
+"""
 INTEGER_MAX: Final = (1 << 63) - 1
 
 
 def explain_key(key: object) -> str | None:
-    """Why this is no key, or None: 1 to KEY_BYTES_MAX bytes of UTF-8 without control characters."""
+    """Return the reason why `key` is not a valid key, or None if it is valid.
+
+    A valid key is 1 to `KEY_BYTES_MAX` bytes of UTF-8 without control characters. The reasons are
+    replicated state and must not be reworded; `error_messages` translates them for display.
+    """
     if not isinstance(key, str):
         return "a key is text"
-    # Nearly all keys: as many bytes as characters, and no control characters.
+    # Fast path for printable ASCII, where each character is one byte.
     if key.isascii() and key.isprintable() and 0 < len(key) <= KEY_BYTES_MAX:
         return None
     if not key:
@@ -59,7 +77,8 @@ def explain_key(key: object) -> str | None:
         return "a key is valid Unicode"
     if size_bytes > KEY_BYTES_MAX:
         return f"a key has at most {KEY_BYTES_MAX} bytes, this one {size_bytes}"
-    # isprintable() is one C call and true for nearly all keys; it also refuses what we accept.
+    # isprintable() is a single C call and is true for most keys, but it is also false for some
+    # valid ones.
     if not key.isprintable() and any(letter < " " or letter == "\x7f" for letter in key):
         return "a key has no control characters"
     return None

@@ -1,7 +1,7 @@
-"""Keys in order, in runs of bounded length.
+"""Sorted set of keys, stored as a list of sorted runs of bounded length.
 
-Owns one thing: the order of the keys that exist. Never holds values. A plain sorted list moves all
-later keys for each insertion, which is milliseconds at a million keys; here it is one short run.
+Inserting into a single sorted list moves all later keys, which takes milliseconds with a million
+keys. Here an insertion moves keys only within one short run. Values are stored elsewhere.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ RUN_LENGTH_MAX: Final = 1_024
 
 
 class OrderedKeys:
-    """A sorted set of text. Order is by code point, which is the order of the UTF-8 bytes."""
+    """Sorted set of strings, ordered by code point, which equals UTF-8 byte order."""
 
     __slots__ = ("_count", "_lasts", "_lent", "_runs")
 
     def __init__(self, keys: Iterable[str] = ()) -> None:
-        """Takes keys in any order, once each."""
+        """Build the set from distinct keys in any order."""
         ordered = sorted(keys)
         half = RUN_LENGTH_MAX // 2
         self._runs = [ordered[i : i + half] for i in range(0, len(ordered), half)]
@@ -33,7 +33,7 @@ class OrderedKeys:
         return self._count
 
     def add(self, key: str) -> None:
-        """Adds a key that is not there yet."""
+        """Insert a key, which must not be in the set yet."""
         self._count += 1
         if not self._runs:
             self._runs.append([key])
@@ -49,7 +49,7 @@ class OrderedKeys:
             self._lasts[at : at + 1] = [run[half - 1], run[-1]]
 
     def remove(self, key: str) -> None:
-        """Removes a key that is there."""
+        """Remove a key, which must be in the set."""
         at = bisect_left(self._lasts, key)
         check(at < len(self._runs), "the key is there")
         run = self._runs[at]
@@ -64,23 +64,26 @@ class OrderedKeys:
             del self._runs[at], self._lasts[at]
 
     def freeze(self) -> tuple[list[str], ...]:
-        """The keys as they are now, in order, in runs that nobody may change.
+        """Return a copy-on-write view of all keys as sorted runs, which the caller must not modify.
 
-        A run is copied only when a key of it comes or goes later: the copy of a million keys at
-        once would hold up whoever waits for this state.
+        A run is copied only when a later insertion or removal changes it. Copying a million keys at
+        once would stall the event loop.
         """
         self._lent = set(map(id, self._runs))
         return tuple(self._runs)
 
     def _own(self, at: int) -> list[str]:
-        """A run that may be changed. Its number may be that of a lent one that is gone: so what."""
+        """Return the run at position `at`, copying it first if a snapshot shares it.
+
+        A new run may reuse the `id()` of a freed shared run. That only causes an unnecessary copy.
+        """
         run = self._runs[at]
         if id(run) in self._lent:
             run = self._runs[at] = run.copy()
         return run
 
     def iterate_from(self, first: str) -> Iterator[str]:
-        """Keys at or after `first`, in order; nothing may change meanwhile."""
+        """Yield the keys at or after `first`, in order. The set must not change meanwhile."""
         at = bisect_left(self._lasts, first)
         if at == len(self._runs):
             return
@@ -90,7 +93,7 @@ class OrderedKeys:
             yield from run
 
     def iterate_prefix(self, prefix: str, after: str = "") -> Iterator[str]:
-        """Keys that begin with `prefix` and come after `after`, in order."""
+        """Yield the keys that start with `prefix` and sort after `after`, in order."""
         for key in self.iterate_from(max(prefix, after)):
             if not key.startswith(prefix):
                 return

@@ -1,8 +1,8 @@
-"""What changed, revision by revision, as far back as memory allows.
+"""Bounded history of the KV store's changes, by revision.
 
-Owns the changes that watches and old pages read. Every revision above `compacted` has exactly one
-group: so a reader that holds the next revision it wants can neither miss nor repeat one, and a
-reader that came too late is told so instead.
+Watches and paginated scans read it. Every revision above `compacted` has exactly one `ChangeSet`. A
+reader that tracks its next revision therefore cannot miss or repeat one, and can detect that it has
+fallen behind compaction.
 """
 
 from __future__ import annotations
@@ -19,7 +19,14 @@ from neuro.invariants import check
 
 
 class Record(NamedTuple):
-    """A key's value; revisions are the store's at creation and at the last change."""
+    """The value and metadata of one key.
+
+    Attributes:
+        create_revision: Revision of the KV store at which the key was created.
+        mod_revision: Revision at which it was last written.
+        version: Number of writes since it was created, starting at 1.
+        lease: ID of the lease that it is attached to, or 0.
+    """
 
     value: bytes
     create_revision: int
@@ -29,7 +36,10 @@ class Record(NamedTuple):
 
 
 class Change(NamedTuple):
-    """One key's step; `record` None means deleted, `previous` None means it did not exist."""
+    """A write or deletion of one key.
+
+    `record` is None if the key was deleted. `previous` is None if the key did not exist before.
+    """
 
     key: str
     record: Record | None
@@ -37,7 +47,7 @@ class Change(NamedTuple):
 
 
 class ChangeGroup(NamedTuple):
-    """All that one command changed, in order; a key occurs once."""
+    """All changes of one revision, in order. Each key occurs at most once."""
 
     revision: int
     changes: tuple[Change, ...]
@@ -45,7 +55,7 @@ class ChangeGroup(NamedTuple):
 
 
 def make_group(revision: int, changes: tuple[Change, ...]) -> ChangeGroup:
-    """A group with its size counted."""
+    """Build the `ChangeSet` of a revision, computing its size for the history's byte limit."""
     size_bytes = 0
     for key, record, previous in changes:
         size_bytes += RECORD_OVERHEAD_BYTES + len(key)
@@ -55,7 +65,10 @@ def make_group(revision: int, changes: tuple[Change, ...]) -> ChangeGroup:
 
 
 class History:
-    """Groups of consecutive revisions, bounded in changes and bytes."""
+    """The changes of the most recent revisions, limited by count and by bytes.
+
+    `compacted` is the newest revision that has been discarded.
+    """
 
     __slots__ = ("_change_count", "_groups", "_size_bytes", "compacted")
 
@@ -67,11 +80,14 @@ class History:
 
     @property
     def revision(self) -> int:
-        """The last revision."""
+        """The newest revision."""
         return self.compacted + len(self._groups)
 
     def append(self, group: ChangeGroup) -> None:
-        """Adds the next revision and forgets what no longer fits; the newest always stays."""
+        """Add the next revision, and discard the oldest ones while a limit is exceeded.
+
+        The newest revision is always kept.
+        """
         check(group.revision == self.revision + 1, "revisions follow each other")
         self._groups.append(group)
         self._change_count += len(group.changes)
@@ -82,7 +98,7 @@ class History:
             self._drop_oldest()
 
     def restore(self, group: ChangeGroup) -> None:
-        """Adds a group from a snapshot, where one that is large comes in several parts."""
+        """Add changes read from a snapshot, merging the parts of a revision that was split."""
         if self._groups and group.revision == self.revision:
             begun = self._groups.pop()
             self._change_count -= len(begun.changes)
@@ -92,7 +108,7 @@ class History:
         self.append(group)
 
     def compact(self, revision: int) -> None:
-        """Forgets everything up to `revision`."""
+        """Discard the changes of all revisions up to and including `revision`."""
         while self._groups and self.compacted < revision:
             self._drop_oldest()
 
@@ -103,17 +119,20 @@ class History:
         self._size_bytes -= group.size_bytes
 
     def group_at(self, revision: int) -> ChangeGroup:
-        """The changes of one revision above `compacted`. Cheap near the newest."""
+        """Return the changes of a revision above `compacted`. Recent revisions are the fastest."""
         check(self.compacted < revision <= self.revision, "the revision is remembered")
         return self._groups[revision - self.compacted - 1]
 
     def find_differences(self, revision: int) -> dict[str, Record | None]:
-        """For each key changed after `revision`: what it was then."""
+        """Map each key that changed after `revision` to its record at that revision.
+
+        The record is None if the key did not exist then.
+        """
         before: dict[str, Record | None] = {}
         for at in range(self.revision, revision, -1):
             before.update((key, previous) for key, _, previous in self.group_at(at).changes)
         return before
 
     def freeze(self) -> tuple[ChangeGroup, ...]:
-        """The groups as they are now."""
+        """Return the retained revisions as a tuple that later changes do not affect."""
         return tuple(self._groups)

@@ -1,7 +1,8 @@
-"""Client sessions: a repeated command gives its first result again, and is not executed again.
+"""Client sessions, which deduplicate retried commands.
 
-Owns the table of results. It is part of the state and of snapshots, and it forgets by entries of
-the log only, so that all members agree on what is a repetition.
+A retried command returns its stored result and is not executed again. The session table is part of
+the replicated state and of snapshots. Only log entries remove sessions and results, so all members
+agree on which commands are retries.
 
 Source: Ongaro, "Consensus: Bridging Theory and Practice" (2014), section 6.3.
 """
@@ -23,7 +24,10 @@ from neuro.cluster.kv.limits import (
 
 
 class Session:
-    """`floor`: results of sequences below it were received and are gone."""
+    """The unacknowledged command results of one client, by sequence number.
+
+    Results below the sequence number `floor` were acknowledged and have been discarded.
+    """
 
     __slots__ = ("floor", "results", "size_bytes", "used_ms")
 
@@ -35,7 +39,7 @@ class Session:
 
 
 class Sessions:
-    """All sessions, least recently used first; the order is part of the state."""
+    """Table of client sessions, least recently used first. The order is replicated state."""
 
     __slots__ = ("_by_id", "_size_bytes")
 
@@ -47,13 +51,13 @@ class Sessions:
         return len(self._by_id)
 
     def open(self, session: int, time_ms: int) -> None:
-        """Adds a session; the least recently used gives way when there are too many."""
+        """Create a session, evicting the least recently used one if the table is full."""
         if len(self._by_id) >= SESSION_COUNT_MAX:
             self._forget(next(iter(self._by_id)))
         self._by_id[session] = Session(time_ms)
 
     def close(self, session: object) -> bool:
-        """Forgets a session; whether there was one."""
+        """Remove a session, and return whether it existed."""
         if type(session) is not int or session not in self._by_id:
             return False
         self._forget(session)
@@ -62,10 +66,13 @@ class Sessions:
     def recall(
         self, session: int, sequence: int, acknowledged: int, time_ms: int
     ) -> Outcome | None:
-        """The result if the command was executed before; None when it is new.
+        """Return the stored result if this command is a retry, or None if it is new.
+
+        Also marks the session as used at `time_ms`, and discards its results below `acknowledged`.
 
         Raises:
-            Refusal: the session is gone, or the command can not be judged any more.
+            CommandRejected: The session has expired, the sequence number was already acknowledged,
+                or the session has too many unacknowledged results.
         """
         found = self._by_id.pop(session, None)
         if found is None:
@@ -86,10 +93,10 @@ class Sessions:
         return known
 
     def remember(self, session: int, sequence: int, result: Outcome) -> None:
-        """Keeps a result until the client says that it has it.
+        """Store a command's result until the client acknowledges it.
 
-        Where all sessions keep too much, the least recently used give way: never this one, which
-        was used just now.
+        If all sessions together exceed `SESSIONS_BYTES_MAX`, the least recently used ones are
+        evicted. This session is never among them, because it was just used.
         """
         found = self._by_id.get(session)
         if found is None:
@@ -100,7 +107,7 @@ class Sessions:
             self._forget(next(iter(self._by_id)))
 
     def expire(self, time_ms: int) -> int:
-        """Forgets what was not used for SESSION_TTL_MS; how many."""
+        """Remove the sessions that have been idle for `SESSION_TTL_MS`, and return how many."""
         expired = []
         for session, found in self._by_id.items():
             if found.used_ms + SESSION_TTL_MS > time_ms:
@@ -118,17 +125,17 @@ class Sessions:
         self._size_bytes += added_bytes
 
     def freeze(self) -> list[list[Any]]:
-        """Rows of `[id, floor, used_ms, [[sequence, outcome], ...]]` in their order."""
+        """Return snapshot rows `[id, floor, used_ms, [[sequence, result], ...]]` in LRU order."""
         return [
             [session, found.floor, found.used_ms, list(found.results.items())]
             for session, found in self._by_id.items()
         ]
 
     def thaw(self, row: list[Any]) -> None:
-        """Adds a session from a row of `freeze`.
+        """Add a session from a snapshot row that `to_rows` produced.
 
         Raises:
-            TypeError: it is none.
+            TypeError: An ID, sequence number or time in the row is not an integer.
         """
         session, floor, used_ms, results = row
         numbers = (session, floor, used_ms, *(sequence for sequence, _ in results))
@@ -141,7 +148,11 @@ class Sessions:
 
 
 def measure(result: Outcome) -> int:
-    """Bytes that a result counts for: the values that a transaction has read, and an allowance."""
+    """Return the bytes that a stored result counts toward the session limits.
+
+    This is a fixed overhead, plus an overhead and any value read for each operation of a
+    transaction.
+    """
     size_bytes = RECORD_OVERHEAD_BYTES
     for read in result.facts.get("results", ()):
         size_bytes += RECORD_OVERHEAD_BYTES + len(read.get("value", b""))

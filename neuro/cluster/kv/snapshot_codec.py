@@ -1,9 +1,11 @@
-"""The state as bytes and back.
+"""Snapshot format of the KV state machine.
 
-Owns the form: blocks of a 4-byte big-endian length and a msgpack array of rows, each row beginning
-with its kind; then a block of length 0 and a BLAKE2b digest of all before it. Equal states give
-equal bytes. Whether a disk changed them is the driver's care; the digest here answers whether the
-whole way from one member's memory to another's was right.
+A snapshot is a sequence of blocks. Each block is a 4-byte big-endian length followed by rows, and
+each row is a msgpack array whose first item names its kind. A block of length 0 and a BLAKE2b
+digest of all preceding bytes end the snapshot. Equal states produce equal bytes.
+
+The storage layer detects disk corruption separately. This digest is an end-to-end check, from one
+member's memory to another's.
 """
 
 from __future__ import annotations
@@ -25,17 +27,23 @@ from neuro.cluster.kv.state import State, measure
 
 FORM_VERSION: Final = 2
 _FORMS_READ: Final = (1, 2)
-"""The first wrote out what a key was before each change; both can be read alike."""
+"""Readable format versions. Version 1 stored the previous record with every change; the same parser
+reads both.
+"""
 BLOCK_BYTES: Final = 256 << 10
-"""A block is cut after the row that fills it, so that its length is bounded by the longest row:
-`limits.HISTORY_BYTES_MAX`, or a session's results. No smaller bound is read than the 4 bytes of the
-length have: earlier programs wrote rows of up to the whole state, and those must be read, too."""
+"""Target block size. A block ends after the row that reaches it, so it exceeds the target by at
+most one row: about `HISTORY_BYTES_MAX`, or one session's results. The reader accepts any 32-bit
+length, because earlier releases wrote rows as large as the entire state.
+"""
 _DIGEST_BYTES: Final = 16
 _CORRUPT_ROW: Final = "corrupt row in the KV snapshot"
 
 
 def freeze(state: State) -> Iterator[bytes]:
-    """The state as of now, in chunks; the iterator may be drained on another thread."""
+    """Capture the current state and return an iterator over the chunks of its snapshot.
+
+    Another thread may consume the iterator while further commands are applied.
+    """
     history = state.history
     rows = chain(
         [["state", FORM_VERSION, state.applied_index, state.chain, state.time_ms]],
@@ -108,10 +116,10 @@ def _close_block(block: list[bytes], digest: blake2b) -> bytes:
 
 
 def thaw(chunks: Iterable[bytes]) -> State:
-    """The state in the bytes; no bytes at all are the empty state.
+    """Rebuild the KV state from the chunks of a snapshot. Empty input gives the empty state.
 
     Raises:
-        ValueError: the bytes are no state.
+        ValueError: The snapshot is corrupt, truncated or of an unsupported version.
     """
     state = State()
     keys: list[str] = []
@@ -122,10 +130,10 @@ def thaw(chunks: Iterable[bytes]) -> State:
 
 
 def verify(chunks: Iterable[bytes]) -> None:
-    """Reads a state as `thaw` does, and keeps none of its keys.
+    """Check that a snapshot can be decoded, without keeping its keys in memory.
 
     Raises:
-        ValueError: `thaw` would raise it.
+        ValueError: The snapshot is corrupt, truncated or of an unsupported version.
     """
     state = State()
     keys: list[str] = []
@@ -135,7 +143,7 @@ def verify(chunks: Iterable[bytes]) -> None:
 
 
 def _thaw_blocks(chunks: Iterable[bytes], state: State, keys: list[str]) -> Iterator[None]:
-    """Brings state and keys up to date with one block after the other."""
+    """Load the snapshot into `state` and append its keys to `keys`, yielding after each block."""
     known: dict[str, Record | None] = {}
     is_begun = False
     try:
@@ -226,7 +234,7 @@ def _thaw_head(state: State, kind: object, parts: list[Any]) -> None:
 
 
 def _read_blocks(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """The rows of each block; comes to its end only when the state is whole."""
+    """Yield the payload of each block, and verify the digest after the last one."""
     digest = blake2b(digest_size=_DIGEST_BYTES)
     pending = bytearray()
     ended = False

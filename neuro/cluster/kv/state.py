@@ -1,7 +1,7 @@
-"""The state itself: records, their order, leases, sessions, history, time.
+"""Data of the KV state machine: records, key order, leases, sessions, history and clock.
 
-Owns the few steps by which records change, so that order, leases and sizes always fit them. Never
-judges a command: `execution` does.
+Records change only through `State.put` and `State.delete`, which keep the key order, lease
+attachments and total size consistent. Commands are validated in `apply`, not here.
 """
 
 from __future__ import annotations
@@ -16,7 +16,10 @@ CHAIN_START = bytes(16)
 
 
 class State:
-    """Everything that a snapshot holds."""
+    """The complete replicated state of the KV store, as stored in a snapshot.
+
+    `chain` is the rolling state hash, and `time_ms` is the replicated clock.
+    """
 
     __slots__ = (
         "applied_index",
@@ -43,11 +46,11 @@ class State:
 
     @property
     def revision(self) -> int:
-        """Rises by one with each command that changes a key."""
+        """The KV store's revision, which each command that changes a key increases by 1."""
         return self.history.revision
 
     def put(self, key: str, value: bytes, lease: int, revision: int) -> Change:
-        """Sets a key as of `revision`; the caller puts the change into the history."""
+        """Set a key at `revision`, and return the change, which the caller must `commit`."""
         previous = self.records.get(key)
         if previous is None:
             record = Record(value, revision, revision, 1, lease)
@@ -64,7 +67,7 @@ class State:
         return Change(key, record, previous)
 
     def delete(self, key: str) -> Change:
-        """Removes a key that exists; the caller puts the change into the history."""
+        """Delete an existing key, and return the change, which the caller must `commit`."""
         previous = self.records.pop(key)
         self.keys.remove(key)
         self.leases.detach(previous.lease, key)
@@ -72,16 +75,16 @@ class State:
         return Change(key, None, previous)
 
     def commit(self, changes: list[Change]) -> None:
-        """Makes the changes of one command the next revision; none, and it stays."""
+        """Record one command's changes as the next revision. An empty list does nothing."""
         if changes:
             self.history.append(make_group(self.revision + 1, tuple(changes)))
 
 
 def measure(key: str, record: Record) -> int:
-    """Bytes that a record counts for."""
+    """Return the bytes that a key and its record count toward the KV store's size limit."""
     return measure_key(key) + len(record.value) + RECORD_OVERHEAD_BYTES
 
 
 def measure_key(key: str) -> int:
-    """Bytes of a key in UTF-8."""
+    """Return the length of a key in UTF-8 bytes."""
     return len(key) if key.isascii() else len(key.encode())

@@ -1,7 +1,7 @@
-"""The state machine that the driver replicates.
+"""The KV state machine: applies committed commands, takes snapshots and serves reads.
 
-Owns `apply`, the rolling hash, snapshots, and the reads of local state. Never waits: that a read is
-linearizable is the replica's business (`read_barrier`), before it comes here.
+Reads return local state and never wait. For a linearizable read, the caller must first await
+`Replica.read_barrier`.
 """
 
 from __future__ import annotations
@@ -26,11 +26,14 @@ _pack = msgpack.Packer().pack
 _STEPS = {**STEPS, Op.TXN: (run_transaction, 3)}
 PAGE_COUNT_MAX: Final = 1_000
 PAGE_BYTES_MAX: Final = 1 << 20
-"""Values of one page; the first item always fits."""
+"""Most value bytes in one page of scan results. The first item is always included."""
 
 
 class KeyValueMachine:
-    """Deterministic: equal logs give equal results, hashes and snapshots."""
+    """Deterministic state machine of the replicated key-value store.
+
+    The same log produces the same results, state hashes and snapshots on every member.
+    """
 
     __slots__ = ("_state",)
 
@@ -39,51 +42,54 @@ class KeyValueMachine:
 
     @property
     def state_hash(self) -> bytes:
-        """16 bytes that depend on every command applied and on every result given."""
+        """Rolling 16-byte BLAKE2b hash of every applied command and its result."""
         return self._state.chain
 
     @property
     def applied_index(self) -> int:
-        """Log index of the last command applied."""
+        """Log index of the last applied command."""
         return self._state.applied_index
 
     @property
     def revision(self) -> int:
-        """Rises by one with each command that changes a key."""
+        """The KV store's revision, which each command that changes a key increases by 1."""
         return self._state.revision
 
     @property
     def compacted_revision(self) -> int:
-        """The history up to here is forgotten."""
+        """The newest revision whose changes have been discarded from the history."""
         return self._state.history.compacted
 
     @property
     def time_ms(self) -> int:
-        """Machine time: elapsed milliseconds that leaders put into the log."""
+        """The replicated clock: the sum of the elapsed times that leaders have logged as ticks."""
         return self._state.time_ms
 
     @property
     def key_count(self) -> int:
-        """Keys that exist."""
+        """Number of keys in the KV store."""
         return len(self._state.records)
 
     @property
     def size_bytes(self) -> int:
-        """Keys and values, with an allowance for each record."""
+        """Total size of all keys and values, plus a fixed overhead per key."""
         return self._state.size_bytes
 
     @property
     def lease_count(self) -> int:
-        """Leases that exist."""
+        """Number of leases that have not expired or been revoked."""
         return len(self._state.leases)
 
     @property
     def session_count(self) -> int:
-        """Sessions that exist."""
+        """Number of open client sessions."""
         return len(self._state.sessions)
 
     def apply(self, index: int, term: int, payload: bytes) -> Outcome:
-        """Executes a committed command; a refusal is a result like any other."""
+        """Apply the committed log entry at `index`, update the state hash, and return the result.
+
+        A malformed or rejected command returns a result with an error code instead of raising.
+        """
         state = self._state
         state.applied_index = index
         result = self._execute(index, payload)
@@ -124,39 +130,46 @@ class KeyValueMachine:
         return Outcome(codes.OK, state.revision, facts)
 
     def snapshot(self) -> Iterator[bytes]:
-        """The state as of now, in chunks that another thread may drain."""
+        """Capture the current state and return its snapshot as chunks.
+
+        Another thread may consume the iterator while further commands are applied.
+        """
         return freeze(self._state)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replaces the state; it stays as it was when the bytes are no state.
+        """Replace the state with the contents of a snapshot.
 
         Raises:
-            ValueError: the bytes are no state.
+            ValueError: The snapshot is invalid. The state is unchanged.
         """
         self._state = thaw(chunks)
 
     def verify(self, chunks: Iterable[bytes]) -> None:
-        """Raises ValueError where `restore` would; changes nothing."""
+        """Raise `ValueError` if a snapshot is invalid, without changing the state."""
         verify(chunks)
 
     def take_over(self, other: KeyValueMachine) -> None:
-        """Has the state of another machine from now on, in one step; that one is not used again."""
+        """Replace the state with that of `other`, which must not be used afterward."""
         self._state = other._state
 
     def get(self, key: str) -> Record | None:
-        """A key's record."""
+        """Return the current value and metadata of a key, or None if it does not exist."""
         return self._state.records.get(key)
 
     def scan(
         self, prefix: str, *, after: str = "", count_max: int = PAGE_COUNT_MAX, revision: int = 0
     ) -> Page | None:
-        """A page of keys in order; None when that revision is forgotten or yet to come.
+        """Return one page of the keys that start with `prefix`, in key order.
 
         Args:
-            prefix: What keys begin with; empty for all.
-            after: The last key of the page before.
-            count_max: 1 to PAGE_COUNT_MAX.
-            revision: The first page's, to have all pages of one moment; 0 for now.
+            prefix: Empty to match all keys.
+            after: The last key of the previous page.
+            count_max: Page size, from 1 to `PAGE_COUNT_MAX`.
+            revision: The revision to read at, or 0 for the current one. Pass the first page's
+                revision to get a consistent view across pages.
+
+        Returns:
+            The page, or None if the revision has been compacted or does not exist yet.
         """
         state = self._state
         at = revision or state.revision
@@ -165,31 +178,34 @@ class KeyValueMachine:
         return read_page(state, prefix, after, min(count_max, PAGE_COUNT_MAX), at)
 
     def changes_at(self, revision: int) -> tuple[Change, ...]:
-        """What one remembered revision changed."""
+        """Return the key changes of a revision that has not been compacted."""
         return self._state.history.group_at(revision).changes
 
     def watch(self, key: str, *, is_prefix: bool, next_revision: int) -> Watch:
-        """A watch that begins with `next_revision`."""
+        """Create a cursor over the changes to a key or prefix, starting at `next_revision`."""
         return Watch(self, key, is_prefix=is_prefix, next_revision=next_revision)
 
     def lease_ids(self) -> list[int]:
-        """Leases that exist, sorted."""
+        """Return the IDs of all leases, sorted."""
         return sorted(self._state.leases)
 
     def describe_lease(self, lease: int) -> dict[str, Any] | None:
-        """TTL, time left and keys of a lease; None when there is none."""
+        """Return a lease's TTL, remaining time and keys, or None if it does not exist."""
         try:
             return self._state.leases.describe(lease, self._state.time_ms)
         except Refusal:
             return None
 
 
-# -- Pages of keys, now or as of an earlier revision. An earlier revision is today's state with
-# later changes undone, so the pages of one scan fit together although others write meanwhile.
+# -- Paginated scans. An earlier revision is read by undoing later changes, so the pages of one scan
+# are consistent despite concurrent writes.
 
 
 class Page(NamedTuple):
-    """Keys in order, as of `revision`; `has_more` tells to ask again after the last one."""
+    """One page of scan results: keys and records in key order, as of `revision`.
+
+    If `has_more` is true, request the next page with `after` set to the last key.
+    """
 
     items: tuple[tuple[str, Record], ...]
     revision: int
@@ -197,7 +213,10 @@ class Page(NamedTuple):
 
 
 def read_page(state: State, prefix: str, after: str, count_max: int, revision: int) -> Page:
-    """Keys that begin with `prefix` and come after `after`, as of a remembered revision."""
+    """Return up to `count_max` keys that start with `prefix` and sort after `after`.
+
+    The keys are read as of `revision`, which must still be in the history.
+    """
     undone = state.history.find_differences(revision) if revision < state.revision else {}
     names = state.keys.iterate_prefix(prefix, after)
     if undone:

@@ -1,8 +1,8 @@
-"""Makes the machine's time pass: decides when a member proposes a TICK, and for how long.
+"""Scheduling of the `TICK` commands that advance the replicated clock.
 
-Owns that decision. Never reads a clock. A tick names the machine's time from which it was measured
-and is void when that has moved meanwhile: two members that both believe to lead, or a repeated
-proposal, can not make time run twice as fast, and so no lease expires early.
+A tick contains the clock value from which its elapsed time was measured, and has no effect if the
+clock has moved since. Duplicate proposals, or two members that both act as leader, therefore cannot
+speed up the clock, and no lease expires early. The caller supplies the local time.
 """
 
 from __future__ import annotations
@@ -13,13 +13,18 @@ from neuro.cluster.kv.commands import Op, make_payload
 from neuro.cluster.kv.limits import TICK_ELAPSED_MS_MAX
 
 LEASE_TICK_MS: Final = 500
-"""How late a lease may expire in quiet times."""
+"""Tick interval while leases exist, and thus how late a lease may expire in normal operation."""
 SESSION_TICK_MS: Final = 30_000
-"""Sessions live for half an hour; a log should not grow for them."""
+"""Tick interval while only sessions exist. Sessions last 30 minutes, so frequent ticks would only
+grow the log.
+"""
 
 
 class Ticker:
-    """One for each member; times are monotonic milliseconds of that member."""
+    """Timer that decides when the leader proposes a tick to advance the replicated clock.
+
+    Each member has its own. `now_ms` arguments are that member's monotonic time.
+    """
 
     __slots__ = ("_measured_from_ms", "_proposed_at_ms", "_time_ms")
 
@@ -29,13 +34,14 @@ class Ticker:
         self._proposed_at_ms: int | None = None
 
     def stop(self) -> None:
-        """This member does not lead: what it has measured is void."""
+        """Discard the running measurement, because this member is no longer the leader."""
         self._time_ms = None
 
     def observe(self, time_ms: int, now_ms: int) -> bool:
-        """Takes note of the machine's time; whether it has moved, and is measured from now on.
+        """Restart the measurement if the replicated clock has moved, and return whether it has.
 
-        What passes between a TICK's effect and this call is not counted: late, never early.
+        Time between applying a tick and this call is not counted, so leases expire late, never
+        early.
         """
         if time_ms == self._time_ms:
             return False
@@ -43,13 +49,13 @@ class Ticker:
         return True
 
     def poll(self, time_ms: int, lease_count: int, session_count: int, now_ms: int) -> bytes | None:
-        """The payload to propose now, or None.
+        """Return the payload of a `TICK` command if one is due, or None.
 
         Args:
-            time_ms: The machine's time, as this member has applied it.
-            lease_count: Leases that exist.
-            session_count: Sessions that exist.
-            now_ms: This member's monotonic clock.
+            time_ms: The replicated clock, as applied on this member.
+            lease_count: Number of leases.
+            session_count: Number of client sessions.
+            now_ms: This member's monotonic time.
         """
         if self.observe(time_ms, now_ms):
             return None

@@ -1,8 +1,8 @@
-"""Watches: a place in the history, moved on by whoever reads it.
+"""Watches, implemented as cursors into the revision history.
 
-Owns the cursor. There is no queue for a watcher: it holds only the next revision it wants, so it
-costs no memory however slow it is, sees each revision once, in order and whole, and is told when
-what it wants is forgotten.
+A watch has no queue. It stores only its next revision, so a slow watcher uses no additional memory.
+It receives each revision once, complete and in order, and it ends if its next revision is
+compacted.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ from typing import NamedTuple, Protocol
 from neuro.cluster.kv.revision_history import Change
 
 SCAN_COUNT_MAX = 1_000
-"""Revisions looked at in one call: a narrow watch must not hold up the loop."""
+"""Most revisions examined per call, so that a watch with few matches cannot stall the event loop.
+"""
 
 
 class ChangeHistory(Protocol):
@@ -31,7 +32,10 @@ class ChangeHistory(Protocol):
 
 
 class Batch(NamedTuple):
-    """Changes with their revisions; everything up to `revision` has been looked at."""
+    """The `(revision, change)` pairs that one read of a watch returned.
+
+    All revisions up to `revision` have been examined. `has_more` is true if newer ones exist.
+    """
 
     changes: tuple[tuple[int, Change], ...]
     revision: int
@@ -39,32 +43,36 @@ class Batch(NamedTuple):
 
 
 class Watch:
-    """Reads changes of one key, or of all keys that begin with `key`."""
+    """Cursor over the changes to one key, or to all keys with the prefix `key`."""
 
     __slots__ = ("_machine", "is_prefix", "key", "next_revision")
 
     def __init__(
         self, machine: ChangeHistory, key: str, *, is_prefix: bool, next_revision: int
     ) -> None:
-        """Starts at `next_revision`, which may be yet to come."""
+        """Start at `next_revision`, which may be in the future."""
         self._machine = machine
         self.key = key
         self.is_prefix = is_prefix
         self.next_revision = next_revision
 
     def matches(self, key: str) -> bool:
-        """Whether changes of this key belong to the watch."""
+        """Whether this watch covers `key`."""
         return key.startswith(self.key) if self.is_prefix else key == self.key
 
     def find_compacted(self) -> int | None:
-        """The last forgotten revision if the watch wanted it: it has ended. Else None."""
+        """Return the compacted revision if compaction has overtaken this watch, or else None."""
         compacted = self._machine.compacted_revision
         return compacted if self.next_revision <= compacted else None
 
     def take(self, count_max: int) -> Batch | None:
-        """The next changes, about `count_max`; None when the watch has ended.
+        """Return the next matching changes and advance the cursor.
 
-        A revision is never divided. An empty batch with a revision is progress.
+        A revision is never split, so the batch may exceed `count_max` changes. An empty batch still
+        reports progress through its revision.
+
+        Returns:
+            The batch, or None if the watch has ended because its next revision was compacted.
         """
         if self.find_compacted() is not None:
             return None
