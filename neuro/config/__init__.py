@@ -1,7 +1,13 @@
-"""What an operator can set: one schema, one loader, one text.
+"""Configuration schema and loader.
 
-Owns reading of flags, environment and file into frozen, checked values. Never puts a secret's
-content into them, and never acts on a value: that is the composition root's business.
+`load_config` merges flags, environment variables and a TOML file into an immutable, validated
+`Config`. This package only describes and parses settings; `neuro.server` applies them. A `Config`
+contains the paths of secret files, never their contents.
+
+Options are declared with `option.option`: node sections in `schema` and `sections`, `[[site]]`
+tables in `sites`. `value_types` parses single values, `load` merges the sources, and `validation`
+checks combinations. `aliases` and `deprecated` handle old names. `revision` packages the cluster
+configuration, and `reference_docs` generates the reference page.
 """
 
 from __future__ import annotations

@@ -79,7 +79,7 @@ _RENAMED_VALUES: Final = {
     (each.path, each.old): each.new for each in ALIASES if isinstance(each, RenamedValue)
 }
 CHECK_EVERY: Final = "edge.check_every"
-"""The one key that was split: its value 0 became `edge.fast_path = false`."""
+"""The only key that was split in two: its value 0 became `edge.fast_path = false`."""
 FAST_PATH: Final = "edge.fast_path"
 
 

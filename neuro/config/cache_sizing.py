@@ -1,7 +1,7 @@
-"""How large the cache is, and how much of it is in memory: what was asked for, and what fits.
+"""Default and effective sizes of the cache, its memory tier and the connection buffers.
 
-Owns that arithmetic, what the machine and its control groups allow, and the words for it that the
-start and `doctor` share. Never opens the cache.
+The sizes follow from the configuration, the free disk space and the memory limit of the host or
+cgroup. Node startup and `neurocache doctor` share the warnings that are defined here.
 """
 
 from __future__ import annotations
@@ -18,11 +18,12 @@ from neuro.units import format_size_bytes, format_size_rounded
 _MIB: Final = 1 << 20
 
 OTHER_BYTES: Final = 256 * _MIB
-"""What a node needs beside its cache, with the kernel's buffers of its sockets; a quarter of the
-machine where that is more."""
+"""Memory reserved for everything except the cache, including kernel socket buffers. 25% of the
+host's memory is reserved instead if that is more.
+"""
 
 MEMORY_BYTES_MIN: Final = 32 * _MIB
-"""No machine is taken to be smaller than this."""
+"""Lower bound for the memory available to the cache, however small the host is."""
 
 PROCESS_BYTES: Final = 128 * _MIB
 """Memory that a node needs without cache and clients: the interpreter, code and tables."""
@@ -35,16 +36,18 @@ SIZE_BYTES_MIN: Final = 8 * _MIB
 SIZE_BYTES_MAX: Final = 256 * 1024 * _MIB
 DEFAULT_BYTES_MIN: Final = 64 * _MIB
 DEFAULT_BYTES_MAX: Final = 2048 * _MIB
-"""Nobody has asked for it: a larger part of the disk is a decision."""
+"""Upper bound for the default cache size. A larger cache must be configured explicitly."""
 
 FREE_BYTES_MIN: Final = 256 * _MIB
-"""On the disk, beside the cache: four times that at which the store takes no more writes."""
+"""Free disk space below which a warning is raised: 4 times the level at which the KV store rejects
+writes.
+"""
 
 _LIMIT_FILES: Final = ("memory.max", "memory.high", "memory.limit_in_bytes")
 
 
 class Trouble(NamedTuple):
-    """A warning about memory or disk: a stable word, what is so, and what mends it."""
+    """A warning about memory or disk capacity: a stable code, a description and a suggested fix."""
 
     word: str
     text: str
@@ -52,15 +55,16 @@ class Trouble(NamedTuple):
 
 
 def choose_size_bytes(data_dir: Path, memory_bytes: int | None) -> int:
-    """Of a cache whose size was not given.
+    """Return the default cache size in bytes, for when `node.cache_size` is not set.
 
-    Memory alone is the size too. Else a cache that is there keeps its size, since another would
-    empty it, and a new one has an eighth of the machine's memory.
+    If `memory_bytes` (`node.memory`) is set, it is also the cache size. Otherwise an existing cache
+    keeps its size, because resizing would empty it. A new cache gets 1/8 of the host's memory, but
+    at most 1/4 of the free disk space, as a power of two from 64 MiB to 2 GiB.
     """
     if memory_bytes is not None:
         return memory_bytes
     size = min(find_machine_bytes() // 8, DEFAULT_BYTES_MAX)
-    with contextlib.suppress(OSError):  # whoever opens it says what is wrong
+    with contextlib.suppress(OSError):  # Errors are reported when the cache is opened.
         arena = data_dir.absolute() / ARENA_FILE_NAME
         if arena.exists() and SIZE_BYTES_MIN <= arena.stat().st_size <= SIZE_BYTES_MAX:
             return arena.stat().st_size
@@ -70,7 +74,13 @@ def choose_size_bytes(data_dir: Path, memory_bytes: int | None) -> int:
 
 
 def choose_memory_bytes(size_bytes: int, memory_bytes: int | None, machine_bytes: int) -> int:
-    """How much of a cache is kept in memory: what was asked for, or all, as far as it fits."""
+    """Return how many bytes of the cache are kept in memory.
+
+    Args:
+        size_bytes: Total cache size.
+        memory_bytes: Configured memory size, or None for as much of the cache as fits.
+        host_bytes: Memory limit of the host or cgroup.
+    """
     spare = machine_bytes - max(OTHER_BYTES, machine_bytes // 4)
     return min(size_bytes, memory_bytes or size_bytes, max(MEMORY_BYTES_MIN, spare // _MIB * _MIB))
 
@@ -86,7 +96,7 @@ def choose_buffer_bytes(size_bytes: int, memory_bytes: int | None, machine_bytes
 
 
 def describe_sizes(size_bytes: int, memory_bytes: int) -> str:
-    """What is disk and what is memory, for people."""
+    """Return a human-readable summary of the cache's size on disk and in memory."""
     part = "all" if memory_bytes >= size_bytes else f"up to {format_size_rounded(memory_bytes)}"
     return f"{format_size_rounded(size_bytes)} on disk, {part} of it also in memory"
 
@@ -94,9 +104,15 @@ def describe_sizes(size_bytes: int, memory_bytes: int) -> str:
 def judge_sizes(
     data_dir: Path, size_bytes: int, asked_bytes: int | None, memory_bytes: int
 ) -> Iterator[Trouble]:
-    """What is wrong with a cache that has got `memory_bytes`, where `--memory` has asked."""
+    """Yield a warning if the cache uses more or less memory than configured.
+
+    Args:
+        size_bytes: Total cache size.
+        requested_bytes: Value of `--memory`, or None if it is not set.
+        memory_bytes: Effective memory size, from `choose_memory_bytes`.
+    """
     size, memory = format_size_bytes(size_bytes), format_size_bytes(memory_bytes)
-    if size_bytes - memory_bytes < _MIB:  # the slab counts in whole pages
+    if size_bytes - memory_bytes < _MIB:  # The slab rounds to whole slab pages.
         return
     if lies_in_memory(data_dir):
         yield Trouble(
@@ -116,7 +132,7 @@ def judge_sizes(
 
 
 def judge_room(free_bytes: int) -> Iterator[Trouble]:
-    """Whether what the cache leaves of its disk is enough."""
+    """Yield a warning if too little disk space is left for the KV store and logs."""
     if free_bytes < FREE_BYTES_MIN:
         yield Trouble(
             "disk_full",
@@ -127,7 +143,12 @@ def judge_room(free_bytes: int) -> Iterator[Trouble]:
 
 
 def lies_in_memory(path: Path) -> bool:
-    """Whether a folder is, or would be, on a file system without a disk (proc_pid_mountinfo(5))."""
+    """Whether `path` is on a memory-backed file system such as tmpfs.
+
+    A path that does not exist yet is checked by its nearest existing parent.
+
+    Source: proc_pid_mountinfo(5).
+    """
     path = path.absolute()
     with contextlib.suppress(OSError):
         device = next(one for one in (path, *path.parents) if one.exists()).stat().st_dev
@@ -138,12 +159,12 @@ def lies_in_memory(path: Path) -> bool:
 
 
 def find_machine_bytes(root: Path = Path("/")) -> int:
-    """The memory that this process may use: the machine's, or a control group's where less."""
+    """Return the memory limit in bytes: the host's physical memory, or a lower cgroup limit."""
     return min((os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *_read_limits(root)))
 
 
 def _read_limits(root: Path) -> Iterator[int]:
-    """Of this process's control group and all above it, in both versions (cgroups(7))."""
+    """Yield the memory limits of this process's cgroup (v1 or v2) and its ancestors."""
     try:
         lines = (root / "proc/self/cgroup").read_text("utf-8").splitlines()
     except OSError:
@@ -157,5 +178,5 @@ def _read_limits(root: Path) -> Iterator[int]:
             for file in _LIMIT_FILES:
                 try:
                     yield int((root / "sys/fs/cgroup" / controllers / group / file).read_bytes())
-                except (OSError, ValueError):  # not there, or `max`
+                except (OSError, ValueError):  # The file is missing or contains `max`.
                     continue

@@ -40,7 +40,9 @@ FORMER: Final = {
 }
 """Removed keys, each with the closest remaining setting, if there is one."""
 REMOVED_VALUES: Final[set[tuple[str, str]]] = set()
-"""Path and value. The key falls back to its default, so do not list values of required keys."""
+"""Removed values, as (path, value). The key falls back to its default, so do not list values of
+required keys.
+"""
 FORMER_FLAGS: Final = {
     f"--{path}".replace(".", "-").replace("_", "-"): path
     for path in FORMER

@@ -1,6 +1,6 @@
-"""How two revisions differ, as lines for people.
+"""Human-readable diff between two revisions of the cluster configuration.
 
-Owns their form and their bound. Of files it says only that they have changed: among them are keys.
+Referenced files are only reported as added, removed or changed, because they may contain keys.
 """
 
 from __future__ import annotations
@@ -16,12 +16,18 @@ if TYPE_CHECKING:
     from neuro.config.revision import Revision
 
 LINES_MAX: Final = 400
-"""Nobody reads more, and to align long texts takes the square of their length."""
+"""Maximum number of diff lines. Longer output is not useful, and aligning texts takes quadratic
+time.
+"""
 _CONTEXT_LINES: Final = 2
 
 
 def tell_difference(old: Revision, new: Revision) -> list[str]:
-    """Lines that begin with `-`, `+` or a space, as of `diff -u`; `@@` names the site."""
+    """Return the changes from revision `old` to `new` as lines in the style of `diff -u`.
+
+    Each `@@` line shows the `hosts` of the affected site. Added, removed and changed files are
+    listed first, as `+file`, `-file` and `~file`. The output is truncated after `LINES_MAX` lines.
+    """
     one, other = split_sites(old.text), split_sites(new.text)
     same = set(one).intersection(other)
     before, after = (

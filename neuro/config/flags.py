@@ -27,7 +27,7 @@ class ExtraFlag(NamedTuple):
 
 
 class Argument(NamedTuple):
-    """The text given for an option, and the flag or variable that gave it."""
+    """The unparsed value of an option, and the flag or variable that set it."""
 
     text: str
     source: str

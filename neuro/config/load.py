@@ -1,8 +1,10 @@
-"""From flags, environment and file to one checked Config.
+"""Loader that merges flags, environment variables and a TOML file into a validated `Config`.
 
-Owns the order (flags, then `NEUROCACHE_*`, then the file, then defaults), the source of each value,
-and the list of faults. What a group's revision sets has no place in that order: nothing else may
-set it. Never stops at the first fault: an operator repairs a file once, not once for each.
+Flags take precedence over `NEUROCACHE_*` variables, then the file, then defaults. The cluster
+configuration is outside this order: an option that it sets must not be set anywhere else.
+
+The loader records the source of each value. It collects all errors instead of stopping at the
+first, so that the operator can fix a file in one pass.
 """
 
 from __future__ import annotations
@@ -41,12 +43,12 @@ if TYPE_CHECKING:
 
 _OPTIONS = {option.path: option for option in OPTIONS}
 _ENVIRONMENT_PREFIX = "NEUROCACHE_"
-# Kubernetes puts variables like these into every pod beside a Service named "neurocache".
+# Kubernetes injects these variables into every pod if a Service is named "neurocache".
 _FOREIGN_VARIABLE = re.compile(r"NEUROCACHE_(SERVICE_(HOST|PORT).*|PORT|PORT_[0-9]+_(TCP|UDP).*)")
-# Read by `neurocache ctl` alone, in the same shell.
+# These are read only by `neurocache ctl`, which may run in the same shell.
 _CTL_VARIABLES = ("NEUROCACHE_ENDPOINTS", "NEUROCACHE_TLS")
-# Read by the build, the test suite and what `neurocache test` starts; `make serve` inherits what
-# was set for `make build`.
+# These are read by the build, the test suite and the processes of `neurocache test`. `make serve`
+# inherits the variables that were set for `make build`.
 _DEVELOPMENT_VARIABLES = (
     "NEUROCACHE_CACHE_DIR",
     "NEUROCACHE_CC",
@@ -61,7 +63,7 @@ _DEVELOPMENT_VARIABLES = (
     "NEUROCACHE_ZIG_OPTIMIZE",
 )
 KeyPath = tuple[str, ...]
-"""Parts of a key; a table of an array has its index, from 0, behind the array's name."""
+"""Components of a dotted key. In an array of tables, the 0-based index follows the array's name."""
 
 _HEADER = re.compile(r"\s*\[{1,2}\s*([^\[\]]+?)\s*\]{1,2}\s*(#.*)?$")
 _KEY_PART = re.compile(r"""\s*("(?:[^"\\]|\\.)*"|'[^']*'|[A-Za-z0-9_-]+)\s*""")
@@ -72,7 +74,7 @@ _STRING = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class EffectiveValue:
-    """What an option is set to, and by what."""
+    """The final value of an option and its source: flag, variable, `FILE:LINE` or `default`."""
 
     option: Option
     value: Any
@@ -81,7 +83,7 @@ class EffectiveValue:
 
 @dataclass(frozen=True, slots=True)
 class LoadedConfig:
-    """A configuration without faults."""
+    """A validated configuration, with the source of each value and any warnings."""
 
     config: Config
     values: tuple[EffectiveValue, ...]
@@ -89,24 +91,26 @@ class LoadedConfig:
     warnings: tuple[str, ...]
     """Deprecated and removed settings, each with its first location."""
     own: _Gathering = field(repr=False, compare=False)
-    """What file, environment and flags say."""
+    """Settings from the file, the environment and the flags, without the cluster configuration."""
     shared: SharedText | None = None
 
     def with_shared(self, shared: SharedText | None) -> LoadedConfig:
-        """The node's own settings as they were read, with another revision.
+        """Return this node's local settings merged with another cluster configuration revision.
+
+        The node's file, environment and flags are not read again.
 
         Raises:
-            ConfigError: one or more faults; all of them are in `faults`.
+            ConfigError: The merged configuration is invalid. The exception lists all errors.
         """
         return _finish(self.own, self.file, shared)
 
     def describe(self) -> dict[str, str]:
-        """Every option, and every key of a site that is not at its default, by its path."""
+        """Return `{path: formatted value}` for all node options and all non-default site keys."""
         options = {item.option.path: item.option.format(item.value) for item in self.values}
         return {**options, **describe_sites(self.config.sites)}
 
     def describe_settings(self) -> list[dict[str, str]]:
-        """The same as rows, each with what set it and what it means."""
+        """Return one row per setting, with its `path`, `value`, `source` and help `text`."""
         known = {item.option.path: item for item in self.values}
         of_sites = str(self.file or "flags")
         if self.shared is not None and not self.own.sites:
@@ -153,16 +157,16 @@ def load_config(
     config_file: Path | None = None,
     directory: Path | None = None,
 ) -> LoadedConfig:
-    """Reads, merges and checks everything.
+    """Read, merge and validate the configuration of a node.
 
     Args:
-        flags: Texts of the flags that were given, by `Option.flag`.
-        environ: The process's environment.
-        config_file: What `--config` named; it must exist.
-        directory: Where `neurocache.toml` is looked for; the working directory when None.
+        flags: Unparsed values of the flags that were given, indexed by `Option.flag`.
+        environ: The environment variables of the process.
+        config_file: The file named by `--config`, which must exist.
+        directory: Directory to search for `neurocache.toml`. Defaults to the working directory.
 
     Raises:
-        ConfigError: one or more faults; all of them are in `faults`.
+        ConfigError: The configuration is invalid. The exception lists all errors.
     """
     gathering = _Gathering()
     base = directory if directory is not None else Path.cwd()
@@ -174,7 +178,7 @@ def load_config(
 
 
 def _find_shared(own: _Gathering) -> SharedText | None:
-    """What a node starts with until it hears its group: what it ran last, or the first one."""
+    """Return the cluster configuration to start with: the saved revision, or the initial one."""
     if not own.values.get("cluster.shared_config"):
         return None
     whole = _copy(own)
@@ -201,7 +205,7 @@ def _copy(own: _Gathering) -> _Gathering:
 
 
 def _add_shared(gathering: _Gathering, shared: SharedText) -> None:
-    """What is for all nodes, beside what is this one's."""
+    """Merge the cluster configuration into the node's local settings, and report overlaps."""
     theirs = _Gathering(faults=gathering.faults, warnings=gathering.warnings)
     _read_document(theirs, shared.name, shared.text, shared.locate)
     gathering.broken |= theirs.broken
@@ -231,7 +235,8 @@ def _finish(own: _Gathering, file: Path | None, shared: SharedText | None) -> Lo
     if not gathering.broken:
         values = gathering.values
         if shared is None and values["cluster.shared_config"]:
-            # It has nothing to serve yet, and each revision is asked for its certificates.
+            # Without a revision the node serves nothing yet. Certificates are checked for each
+            # revision.
             values = values | {"https.certificates": ACME}
         gathering.faults.extend(find_conflicts(values, gathering.sources))
         source = gathering.sources["origin.url"]
@@ -260,10 +265,12 @@ def _finish(own: _Gathering, file: Path | None, shared: SharedText | None) -> Lo
 
 
 def load_values(file: Path, environ: Mapping[str, str]) -> dict[str, Any]:
-    """Each option by its path, for who only looks for the node: a faulty one has its default.
+    """Return all option values by path, using the default for any invalid one.
+
+    This is for callers that only need to locate a node, so combinations are not validated.
 
     Raises:
-        ConfigError: nothing of the file can be read.
+        ConfigError: The file cannot be read or is not valid TOML.
     """
     gathering = _Gathering()
     _read_file(gathering, file.absolute(), Path.cwd())
@@ -315,7 +322,7 @@ def _read_document(gathering: _Gathering, name: str, text: str, locate: Locate) 
     find_lines = functools.cache(find_key_lines)
 
     def where(*path: str) -> str:
-        """The file, and the line of the key or of the nearest table around it."""
+        """Return `FILE:LINE` for a key, or for the nearest table that contains it."""
         lines = find_lines(text if path[0] == SITES_KEY else rest)
         known = (lines.get(path[:length]) for length in range(len(path), 0, -1))
         number = next((number for number in known if number), None)
@@ -414,7 +421,7 @@ def _read_text(
 
 
 def _accept(gathering: _Gathering, option: Option, value: Any, source: str, locate: Locate) -> None:
-    """Checks the range, makes paths absolute, and lets the value win over weaker sources."""
+    """Check the range, make paths absolute, and override any value of lower precedence."""
     if (error_text := option.check_range(value)) is not None:
         gathering.fault(option, source, error_text)
         return
@@ -424,7 +431,7 @@ def _accept(gathering: _Gathering, option: Option, value: Any, source: str, loca
 
 
 def _make_absolute(value: Any, locate: Locate) -> Any:
-    """A path or several; a word in the place of one stays as it is."""
+    """Resolve a path or a tuple of paths. Keywords such as `auto` are returned unchanged."""
     if isinstance(value, tuple):
         return tuple(_make_absolute(item, locate) for item in value)
     return locate(value) if isinstance(value, Path) else value
@@ -442,7 +449,7 @@ def _fill_defaults(gathering: _Gathering) -> None:
 
 
 def _suggest(path: str, is_section: bool) -> str:
-    """The nearest known name as the end of a sentence, or nothing."""
+    """Return a "did you mean" suffix with the most similar known name, or an empty string."""
     if is_section:
         names = [*SECTIONS, SITES_KEY]
     else:
@@ -469,11 +476,14 @@ def _build_config(values: Mapping[str, Any], sites: tuple[SiteConfig, ...]) -> C
     return Config(**sections, sites=sites)
 
 
-# -- On which line of a TOML file each key stands. The file parsed before.
+# -- Line numbers of the keys in a TOML file that is known to be valid.
 
 
 def find_key_lines(text: str) -> dict[KeyPath, int]:
-    """Line numbers, from 1, of tables and of keys in them; keys inside inline tables have none."""
+    """Return the 1-based line number of each table and key in valid TOML `text`.
+
+    Keys inside inline tables are not included.
+    """
     lines: dict[KeyPath, int] = {}
     counts: dict[KeyPath, int] = {}
     table: KeyPath = ()
@@ -499,7 +509,7 @@ def find_key_lines(text: str) -> dict[KeyPath, int]:
 
 
 def _place(path: KeyPath, counts: dict[KeyPath, int], *, is_array: bool) -> KeyPath:
-    """The table's path with the indices of the arrays it stands in; counts a new `[[table]]`."""
+    """Insert array indices into a table's path. A `[[table]]` header also advances `counts`."""
     placed: KeyPath = ()
     for depth, part in enumerate(path):
         placed = (*placed, part)
@@ -511,7 +521,7 @@ def _place(path: KeyPath, counts: dict[KeyPath, int], *, is_array: bool) -> KeyP
 
 
 def _split_key(text: str) -> tuple[KeyPath, str]:
-    """The dotted key at the start of a text, and what follows it."""
+    """Split `text` into the components of its leading dotted key and the remainder."""
     parts: list[str] = []
     position = 0
     while match := _KEY_PART.match(text, position):
@@ -525,5 +535,5 @@ def _split_key(text: str) -> tuple[KeyPath, str]:
 
 
 def _blank_strings(text: str) -> str:
-    """The text with strings and comments as spaces, lines kept, so that brackets can be counted."""
+    """Blank out strings and comments, keeping newlines, so that brackets can be counted."""
     return _STRING.sub(lambda match: re.sub(r"[^\n]", " ", match[0]), text)

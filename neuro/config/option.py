@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Values = Mapping[str, Any]
-"""Values by path; what derived defaults may look at."""
+"""Parsed option values, indexed by their dotted path."""
 COMMON: Final = {
     "Site": (
         *(
@@ -78,7 +78,7 @@ class Option:
 
     @property
     def environment_name(self) -> str:
-        """The environment variable: the flag in capitals, unless that one is another's."""
+        """Name of the environment variable: `NEUROCACHE_` plus the flag, unless overridden."""
         return (
             self.variable or "NEUROCACHE_" + self.flag.removeprefix("--").replace("-", "_").upper()
         )

@@ -1,7 +1,7 @@
-"""The reference page of the configuration, made from the schema.
+"""Generator of the configuration reference page.
 
-Owns its text: `python -m neuro.config.reference_docs > docs/reference/configuration.md`. A test compares
-the page in the repository with what this gives.
+Run `python -m neuro.config.reference_docs > docs/reference/configuration.md` after changing the
+schema. A test checks that the committed page is up to date.
 """
 
 from __future__ import annotations
@@ -168,7 +168,7 @@ file sets `cluster.tls_ca_file` without a certificate and key.
 
 
 def render_reference() -> str:
-    """The whole page in Markdown."""
+    """Return the complete configuration reference as Markdown."""
     introduction = _INTRODUCTION.replace("{common}", _render_common())
     parts = [introduction, _render_index(), _EXAMPLES, "## Options\n"]
     for section, section_type in SECTIONS.items():
@@ -186,7 +186,7 @@ def render_reference() -> str:
 
 
 def _render_common() -> str:
-    """What people need, by what they are after."""
+    """Return the table of commonly used options, grouped by topic."""
     options = {option.path: option for option in OPTIONS}
     rows = ["| Topic | Option | Flag | Description |", "|---|---|---|---|"]
     for title, paths in COMMON.items():
@@ -199,7 +199,7 @@ def _render_common() -> str:
 
 
 def _render_index() -> str:
-    """Each section with its keys, for whoever knows what it is about but not its name."""
+    """Return the index table, which lists every section with its purpose and keys."""
     rows = ["## Index", "", "| Section | Purpose | Keys |", "|---|---|---|"]
     for section, section_type in SECTIONS.items():
         keys = ", ".join(f"`{option.key}`" for option in OPTIONS if option.section == section)

@@ -1,7 +1,8 @@
-"""A revision: the configuration for all nodes of a group, with the files that it names.
+"""Revisions of the cluster configuration: the TOML text plus the files that it references.
 
-Owns its bytes, which keys are for all, and its place below a node's data directory. Never judges a
-value. A revision leads to no file of the node that runs it but those that it has brought along.
+This module defines their serialization, the options that they may set, and their layout in a node's
+data directory. Values are validated by `load`. A revision can reference only the files that it
+contains, never other files on the node that runs it.
 """
 
 from __future__ import annotations
@@ -38,38 +39,40 @@ FILE_KEYS: Final = {
     "policy.weights_file": False,
     "policy.adviser_file": False,  # Deprecated name in stored revisions. dialect: ok
 }
-"""Those that name files, and whether these hold secrets."""
+"""Keys whose values are file paths, each mapped to whether the file contains a secret."""
 TEXT_BYTES_MAX: Final = 16 << 20
-"""Fifty thousand sites with some rules each."""
+"""Size limit of a configuration file, enough for 50,000 sites with a few rules each."""
 FILES_BYTES_MAX: Final = 8 << 20
 DIRECTORY_NAME: Final = "config"
-"""Below the data directory."""
+"""Subdirectory of the data directory that holds the saved revision and its files."""
 KEPT_NAME: Final = "revision"
 _FILES_NAME: Final = "files"
-_OWN_OPTION: Final = "cache.object_bytes_max"  # the slab of each node is opened with it
+_OWN_OPTION: Final = "cache.object_bytes_max"  # Each node opens its slab with this value.
 _CERTIFICATES: Final = re.compile("certificates")
 
 
 def is_shared(path: str) -> bool:
-    """Whether an option may stand in a revision."""
+    """Whether the option with this dotted path may be set in the cluster configuration."""
     return path.partition(".")[0] in SHARED_SECTIONS and path != _OWN_OPTION
 
 
 @dataclass(frozen=True, slots=True)
 class SharedText:
-    """The shared sections as a node reads them."""
+    """The text of a cluster configuration, with the local paths of the files that it references."""
 
     name: str
-    """For people: `revision 17`, or a file."""
+    """Name used in messages: `revision 17`, or the path of a file."""
     text: str = field(repr=False)
     directory: Path
     places: Mapping[str, Path] | None = None
-    """Where each file is that it names; None: it is a file itself, and they lie where it says."""
+    """Local path of each referenced file. None if the text was read from a plain file, whose
+    references are resolved relative to `directory`.
+    """
     number: int = 0
     digest: str = ""
 
     def locate(self, named: Path) -> Path:
-        """The file that is meant on this node."""
+        """Return the path on this node of a file that the configuration references."""
         if self.places is None:
             return (self.directory / named.expanduser()).absolute()
         return self.places.get(str(named), self.directory / "missing" / named.name)
@@ -77,21 +80,25 @@ class SharedText:
 
 @dataclass(frozen=True, slots=True)
 class Revision:
-    """`files` has each by the name that the text gives it; those of a folder below the folder's."""
+    """One version of the cluster configuration: its TOML text and the referenced files.
+
+    `files` maps each path, as written in the text, to its contents. The files of a referenced
+    directory appear as `DIRECTORY/FILE`.
+    """
 
     text: str = field(repr=False)
     files: Mapping[str, bytes] = field(default_factory=dict, repr=False)
 
     def to_bytes(self) -> bytes:
-        """Packed: sites are much alike."""
+        """Serialize the revision with MessagePack and zlib. Similar sites compress well."""
         return zlib.compress(msgpack.packb([self.text, dict(sorted(self.files.items()))]))
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Revision:
-        """What `to_bytes` gave.
+        """Deserialize a revision from the output of `to_bytes`.
 
         Raises:
-            ConfigError: it is not that.
+            ConfigError: The data is corrupt.
         """
         try:
             text, files, *_ = msgpack.unpackb(zlib.decompress(data))
@@ -102,7 +109,10 @@ class Revision:
             ) from error
 
     def find_inside(self, name: str) -> dict[str, bytes]:
-        """What it has of a file or folder, by what follows the name."""
+        """Return the contents of the file or directory `name`, indexed by the path suffix after it.
+
+        A single file has the key `""`. The result is empty if the revision does not contain `name`.
+        """
         if name in self.files:
             return {"": self.files[name]}
         return {
@@ -112,8 +122,11 @@ class Revision:
         }
 
     def place(self, data_dir: Path, name: str, number: int = 0, digest: str = "") -> SharedText:
-        """As a node reads it. A file lies under the hash of its content, so that a rule is another
-        one exactly when its file is."""
+        """Assign each referenced file its local path below `data_dir`, without writing anything.
+
+        Paths contain a hash of the contents, so a rule compares as changed exactly when its file
+        has changed.
+        """
         root = data_dir / DIRECTORY_NAME / _FILES_NAME
         places = {
             named: root / name_bytes(msgpack.packb(sorted(inside.items()))) / _name_place(named)
@@ -124,30 +137,33 @@ class Revision:
 
 
 def name_bytes(data: bytes) -> str:
-    """32 letters that no other bytes have."""
+    """Return the 128-bit BLAKE2b digest of `data` as 32 hexadecimal digits."""
     return blake2b(data, digest_size=16).hexdigest()
 
 
 def refuse(*faults: str) -> ConfigError:
-    """The error with these faults."""
+    """Build a `ConfigError` from one or more error messages."""
     return ConfigError("; ".join(faults), faults=faults)
 
 
 def _name_place(named: str) -> str:
-    """With its ending, which says what is in it."""
+    """Return the local file name, keeping the extension because it determines the content type."""
     return Path(named).name.lstrip(".") or "folder"
 
 
-# -- The files that a text names.
+# -- Files that a configuration references.
 
 
 def find_named_files(text: str) -> dict[str, bool]:
-    """Each name, and whether a secret is behind it; none where the text is no TOML."""
+    """Return the file paths referenced in `text`, each mapped to whether it contains a secret.
+
+    The result is empty if `text` is not valid TOML.
+    """
     return {name: any(map(FILE_KEYS.get, keys)) for name, keys in _find_uses(text).items()}
 
 
 def _find_uses(text: str) -> dict[str, set[str]]:
-    """Each name, with the keys that give it."""
+    """Return the file paths referenced in `text`, each with the keys that reference it."""
     naming = (
         piece
         for piece in split_sites(text)
@@ -183,10 +199,10 @@ def _find_values(item: Any, path: list[str]) -> Iterator[str]:
 
 
 def read_text(file: Path) -> str:
-    """Of a configuration.
+    """Return the text of a configuration file.
 
     Raises:
-        ConfigError: it cannot be read.
+        ConfigError: The file is unreadable, too large or not valid UTF-8.
     """
     try:
         with file.open("rb") as stream:
@@ -201,10 +217,12 @@ def read_text(file: Path) -> str:
 
 
 def gather_files(text: str, directory: Path) -> Revision:
-    """A text with those of its files that are on this machine.
+    """Build a revision from `text` and those referenced files that exist on this host.
+
+    Relative paths are resolved from `directory`.
 
     Raises:
-        ConfigError: one of them cannot be read, or they are too much.
+        ConfigError: A file is unreadable, or the files exceed `FILES_BYTES_MAX` in total.
     """
     files: dict[str, bytes] = {}
     room = FILES_BYTES_MAX
@@ -227,10 +245,11 @@ def gather_files(text: str, directory: Path) -> Revision:
 
 
 def complete_files(text: str, files: Mapping[str, bytes], stable: Revision) -> Revision:
-    """With the files that it names; those that the operator has not at hand stay as they are.
+    """Build a revision from `text` and `files`, taking any missing file from `stable`.
 
     Raises:
-        ConfigError: one is nowhere, or a secret would get another use: as an error page, say.
+        ConfigError: A referenced file is in neither, or a secret from `stable` would be reused for
+            another setting, such as an error page.
     """
     given, found = Revision(text, files), dict[str, bytes]()
     allowed: dict[str, set[str]] = {}
@@ -252,22 +271,22 @@ def complete_files(text: str, files: Mapping[str, bytes], stable: Revision) -> R
 
 
 def _list_files(path: Path) -> list[Path]:
-    """A folder holds certificates, and folders with them."""
+    """List `path` itself or, for a directory of certificates, its files up to two levels deep."""
     found = sorted((*path.glob("*"), *path.glob("*/*"))) if path.is_dir() else [path]
     return [file for file in found if file.is_file()]
 
 
-# -- The revision that a node has last run for good, on its disk: it starts with that one, whether
-# or not its group is there.
+# -- The last stable revision, saved on the node's disk. The node starts with it even if the cluster
+# is unreachable.
 
 
 def pack_kept(number: int, packed: bytes) -> bytes:
-    """The file `KEPT_NAME`."""
+    """Return the contents of the saved revision file: the number, a newline and the revision."""
     return b"%d\n%b" % (number, packed)
 
 
 def read_kept(data_dir: Path) -> tuple[int, bytes] | None:
-    """Its number and bytes; None where there is none to be read."""
+    """Return the number and bytes of the revision saved on disk, or None if it is unreadable."""
     try:
         number, _, packed = (data_dir / DIRECTORY_NAME / KEPT_NAME).read_bytes().partition(b"\n")
         return int(number), packed
@@ -276,7 +295,10 @@ def read_kept(data_dir: Path) -> tuple[int, bytes] | None:
 
 
 def load_kept(data_dir: Path) -> SharedText | None:
-    """As a node reads it; None also where it is damaged, for the group has it too."""
+    """Load the revision that is saved in `data_dir`.
+
+    Return None if it is missing, corrupt or lacks a file; the cluster has another copy.
+    """
     if (kept := read_kept(data_dir)) is None:
         return None
     number, packed = kept
@@ -289,7 +311,7 @@ def load_kept(data_dir: Path) -> SharedText | None:
 
 
 def remove_other_files(data_dir: Path, used: SharedText) -> None:
-    """Of revisions that are over: among them are keys."""
+    """Delete the files of all revisions except `used`, because they may contain private keys."""
     kept = {place.parent for place in (used.places or {}).values()}
     for folder in (data_dir / DIRECTORY_NAME / _FILES_NAME).glob("*"):
         if folder not in kept:

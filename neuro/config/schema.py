@@ -1,7 +1,9 @@
-"""Every option of a node: its type, default, range, and the reason for the default.
+"""The node's configuration schema: `Config`, the list of all options, and the core sections.
 
-Owns the table that flags, variables, checks and the reference page are made from. Reads nothing.
-An option stands here only when something acts on it."""
+Flags, environment variables, range checks and the reference page are derived from `OPTIONS`. The
+other sections are declared in `neuro.config.sections`. Add an option only together with the code
+that uses it.
+"""
 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
@@ -41,7 +43,7 @@ _MIB = 1 << 20
 _GIB = 1 << 30
 _MINUTE_MS = 60_000
 _HOUR_MS = 60 * _MINUTE_MS
-_THREADS_DEFAULT_MAX = 16  # more only pays with traffic that its operator knows about
+_THREADS_DEFAULT_MAX = 16  # More threads help only under unusually heavy traffic.
 _LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "[::1]")
 _EDGE_PORT_OF_NODE_1 = 8080
 _ADMIN_PORT_BASE = 9000
@@ -368,7 +370,7 @@ class AdminConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """Everything that was set, checked, in one unit each."""
+    """The complete, validated configuration of a node. Sizes are bytes, durations milliseconds."""
 
     node: NodeConfig
     edge: EdgeConfig
@@ -418,4 +420,6 @@ OPTIONS = tuple(
     for section, section_type in SECTIONS.items()
     for key, declared in keys_of(section_type).items()
 )
-"""Every option, in the order of the reference page. Derived defaults use earlier options only."""
+"""All node options, in the order of the reference page. A derived default may depend only on
+earlier options.
+"""

@@ -1,7 +1,7 @@
-"""Secrets: read from a file, compared in constant time, never shown.
+"""Secrets that are read from files and must not appear in logs or messages.
 
-Owns the one type that a secret may travel in. Its text leaves only through `reveal`, which is easy
-to search for; `repr`, `str` and format show nothing.
+The text of a `Secret` is accessible only through `reveal`, which is easy to search for. `repr`,
+`str` and string formatting hide it.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from neuro.errors import ConfigError
 if TYPE_CHECKING:
     from pathlib import Path
 
-SECRET_BYTES_MIN = 16  # shorter ones can be guessed over the network
+SECRET_BYTES_MIN = 16  # Shorter secrets can be guessed over the network.
 SECRET_BYTES_MAX = 4_096
 
 
 class Secret:
-    """A text that must not be printed."""
+    """A string wrapper that hides its value from `repr`, `str` and string formatting."""
 
     __slots__ = ("_text",)
 
@@ -26,7 +26,7 @@ class Secret:
         self._text = text
 
     def reveal(self) -> str:
-        """The text itself, for whoever has to compare or send it."""
+        """Return the secret in plaintext, for comparing or sending it."""
         return self._text
 
     def __repr__(self) -> str:
@@ -36,13 +36,14 @@ class Secret:
 
 
 def read_secret(file: Path, *, bytes_min: int = SECRET_BYTES_MIN) -> Secret:
-    """The first line of a file, without the white space around it.
+    """Read a one-line secret from `file`, without surrounding whitespace.
 
     Args:
-        bytes_min: Less than usual for a secret that somebody else has chosen.
+        bytes_min: Minimum length. Lower it for a secret that a third party has chosen.
 
     Raises:
-        ConfigError: not readable, not one line of printable ASCII, too short or too long.
+        ConfigError: The file is unreadable, too short, too long, or not one line of printable ASCII
+            without spaces.
     """
     try:
         with file.open("rb") as stream:

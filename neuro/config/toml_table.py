@@ -1,7 +1,6 @@
-"""Tables of the configuration file that repeat or stand inside others: their fields, their reader.
+"""Reader that converts nested TOML tables into the dataclasses declared with `option`.
 
-Owns the field functions that give a dataclass its keys, and one reader that turns a TOML table into
-such a dataclass while it collects every fault. Knows no particular table.
+It collects all errors, each with its file and line, instead of stopping at the first.
 """
 
 from __future__ import annotations
@@ -18,17 +17,17 @@ from neuro.errors import UnitError
 
 TABLES_MAX = 1_000
 Locate = Callable[[Path], Path]
-"""From a path as it is written to the file that is meant."""
+"""Function that resolves a path, as written in the configuration, to a local file."""
 
 
 class Where(Protocol):
-    """The place of a key in the file, for people."""
+    """Function that returns the location of a key as `FILE:LINE`, for error messages."""
 
     def __call__(self, *path: str) -> str: ...
 
 
 class TableReader:
-    """Reads tables of one file, and collects their faults as `FILE:LINE: KEY: what and why`."""
+    """Converter from TOML tables to dataclasses. It collects errors with their file and line."""
 
     def __init__(self, where: Where, locate: Locate) -> None:
         self._where = where
@@ -39,8 +38,11 @@ class TableReader:
     def read_array(
         self, table_type: type[Any], value: object, *path: str, count_max: int = TABLES_MAX
     ) -> tuple[Any, ...]:
-        """The tables of `[[path]]`, of which some may be read already; faulty ones are left out,
-        their faults noted."""
+        """Convert the array of tables at `path` into a tuple of `table_type` instances.
+
+        Items that are already instances are kept. Invalid items are omitted, and their errors are
+        recorded.
+        """
         kinds = (dict, table_type)
         if not isinstance(value, list) or not all(isinstance(item, kinds) for item in value):
             name = _generic(path)
@@ -56,7 +58,7 @@ class TableReader:
         return tuple(item for item in found if item is not None)
 
     def read(self, table_type: type[Any], value: Mapping[str, Any], *path: str) -> Any:
-        """The table as an object of its type, or None where it has faults."""
+        """Convert one table into a `table_type` instance, or record its errors and return None."""
         count = len(self.faults)
         keys = keys_of(table_type)
         inner = subtables_of(table_type)
@@ -89,12 +91,12 @@ class TableReader:
         if len(self.faults) > count:
             return None
         made = table_type(**values)
-        for name, reason in _find_faults(made):
+        for name, reason in _find_errors(made):
             self.fault((*path, name), reason)
         return made if len(self.faults) == count else None
 
     def fault(self, path: tuple[str, ...], reason: str, *, at: tuple[str, ...] = ()) -> None:
-        """Notes a fault of the key at `path`."""
+        """Record an error for the key at `path`. If `at` is given, report the line of that key."""
         self.faults.append(f"{self._where(*(at or path))}: {_dotted(path)}: {reason}")
 
     def _read_key(self, key: Option, item: object, values: dict[str, Any], *path: str) -> None:
@@ -114,15 +116,15 @@ class TableReader:
         values[key.attribute] = value
 
 
-def _find_faults(made: Any) -> Iterator[tuple[str, str]]:
-    """What a table says of keys that do not go together, if it checks that."""
-    check = getattr(made, "find_faults", None)
+def _find_errors(made: Any) -> Iterator[tuple[str, str]]:
+    """Yield (key, message) from the table's own `find_errors` method, if it has one."""
+    check = getattr(made, "find_errors", None)
     if check is not None:
         yield from check()
 
 
 def _generic(path: tuple[str, ...]) -> str:
-    """`site.key.query`, of whichever site."""
+    """Return a dotted path without array indices, such as `site.key.query`."""
     return ".".join(part for part in path if not part.isdecimal())
 
 
@@ -132,7 +134,7 @@ def _current_prefix(table_path: str) -> str:
 
 
 def _dotted(path: tuple[str, ...]) -> str:
-    """`site[1].key.query`, counted as people count."""
+    """Return a dotted path with 1-based array indices, such as `site[1].key.query`."""
     text = ""
     for part in path:
         if part.isdecimal() and text:

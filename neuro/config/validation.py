@@ -1,6 +1,6 @@
-"""Rules that concern more than one option, or the machine.
+"""Validation of rules that involve several options or the host's file system.
 
-Owns those checks, as sentences with the way out. Never changes a value.
+Each error message states the problem and, where possible, the fix.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from neuro.units import Address
 
 _MS_PER_S = 1_000
-_FURTHER_ADDRESSES_MAX = 8  # count_max in zig/src/engine/listeners.zig
+_FURTHER_ADDRESSES_MAX = 8  # Mirrors `count_max` in zig/src/engine/listeners.zig.
 _WHOLE_SECONDS = (
     *("cache.default_ttl", "cache.negative_ttl", "cache.stale_when_disconnected", "zone.ttl"),
 )
@@ -32,7 +32,13 @@ _TLS_KEYS = "`cluster.tls_ca_file`, `cluster.tls_certificate_file` and `cluster.
 
 
 def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
-    """One line for each rule that the values break."""
+    """Yield a `SOURCE: PATH: message` error for each invalid combination of options or unusable
+    file.
+
+    Args:
+        values: Value of every option, by path.
+        sources: Where each option was set, by path.
+    """
 
     def fault(path: str, reason: str) -> str:
         return f"{sources[path]}: {path}: {reason}"

@@ -1,7 +1,7 @@
-"""The kinds of values that options have: how each is read from text, and written back.
+"""Value types of options: how each is parsed from text and formatted back.
 
-Owns the grammar of one value. Never knows option names. A flag, an environment variable and a text
-in the file all pass the same parser, so that a value means the same wherever it stands.
+Flags, environment variables and strings in the file use the same parser, so a value has the same
+meaning in all three.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 CLIENT_PORT_BASE = 3_000
-"""Clients reach node N at port 3000 + N, unless told otherwise."""
+"""Base of the default KV client port: node N listens on port 3000 + N."""
 
 _PORT_MAX = 65_535
-_SOCKET_PATH_BYTES_MAX = 107  # unix(7)
+_SOCKET_PATH_BYTES_MAX = 107  # See unix(7).
 _PLAIN_ORIGIN = re.compile(r"https?://[a-z0-9._-]+(:[1-9][0-9]{0,3})?")
 _HTTPS_PORT = 443
 _BOOLEANS = {"true": True, "yes": True, "on": True, "1": True}
@@ -33,7 +33,10 @@ ITEMS_MAX = 1_000
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """How one kind of value is written. `wants` completes the sentence "expected ..."."""
+    """Parser and formatter for one type of option value, such as a size or a duration.
+
+    `expected` describes valid values, and completes the error message "expected ...".
+    """
 
     name: str
     wants: str
@@ -43,15 +46,15 @@ class Kind:
     toml_type: type | None = None
     is_text_in_toml: bool = True
     is_path: bool = False
-    is_list: bool = False  # of texts, which in TOML may also be an array
+    is_list: bool = False  # Comma-separated; TOML also accepts an array of strings.
     choices: tuple[str, ...] = ()
-    takes_numbers: bool = False  # in TOML also without quotes
+    takes_numbers: bool = False  # TOML also accepts an unquoted number.
 
     def parse_toml(self, value: object) -> Any:
-        """The value of a TOML item.
+        """Convert a value from a TOML document into the option's value.
 
         Raises:
-            UnitError: it is of another type, or its text does not parse.
+            UnitError: The value has the wrong TOML type or cannot be parsed.
         """
         if self.toml_type is not None and type(value) is self.toml_type:
             return value
@@ -65,7 +68,7 @@ class Kind:
 
 
 def choice(*names: str) -> Kind:
-    """One of a few words."""
+    """Return a value type that accepts exactly one of `names`."""
 
     def parse(text: str) -> str:
         if text in names:
@@ -95,7 +98,7 @@ def _parse_path(text: str) -> Path:
 
 
 def _parse_listener(text: str) -> units.Address:
-    """An address to listen on, which is numeric: `localhost` is 127.0.0.1, `*` all of IPv4."""
+    """Parse a listen address. `localhost` becomes 127.0.0.1, and `*` becomes 0.0.0.0."""
     address = units.complete_address(re.sub(r"^\*:", "0.0.0.0:", text))
     return address._replace(host="127.0.0.1") if address.host == "localhost" else address
 
@@ -114,7 +117,7 @@ _OTHER_PROTOCOLS = {
 
 def _parse_origin_url(text: str) -> str:
     if _PLAIN_ORIGIN.fullmatch(text):
-        return text  # thousands of sites ask
+        return text  # Fast path for configurations with thousands of sites.
     wrong = UnitError(
         f"invalid origin `{text}`: expected `http://HOST[:PORT]` or `https://HOST[:PORT]` without "
         "a path or user name, or `unix:/PATH` for a Unix socket",
@@ -165,7 +168,7 @@ def _parse_host_field(text: str) -> str:
 
 
 class Peer(NamedTuple):
-    """A member of the group: its id, where members reach it, and where clients do."""
+    """A cluster member: its node ID, Raft address and KV client address."""
 
     node: int
     raft: units.Address
@@ -173,7 +176,7 @@ class Peer(NamedTuple):
 
 
 def _parse_peers(text: str) -> tuple[Peer, ...]:
-    """Peers in order of their ids; a client port that is left out is 3000 + id."""
+    """Parse a list of members, sorted by ID. The client port defaults to 3000 + ID."""
     peers: dict[int, Peer] = {}
     for item in text.split(","):
         match = re.fullmatch(r"([1-9][0-9]{0,2})=(.+:[0-9]{1,5})(?:/([0-9]{1,5}))?", item, re.ASCII)
@@ -219,7 +222,7 @@ def _parse_url_patterns(text: str) -> tuple[str, ...]:
 
 
 def _parse_control_plane(text: str) -> tuple[units.Address, ...]:
-    """Members of etcd, in the order in which they are asked; none: our own Raft."""
+    """Return the etcd endpoints in the order in which they are tried, or `()` for built-in Raft."""
     if text == "raft":
         return ()
     scheme, _, places = text.partition("://")
@@ -250,7 +253,7 @@ def _parse_text(text: str) -> str:
 
 
 def toml_name(value: object) -> str:
-    """What a TOML value is, in words."""
+    """Return the TOML type of `value` for an error message, such as "an integer"."""
     names: dict[type, str] = {
         bool: "a boolean",
         int: "an integer",
@@ -335,17 +338,16 @@ ONE_IN = Kind(
     _parse_one_in,
     lambda count: f"1/{count}" if count else "off",
 )
-"""Its value is N; 0: off."""
+"""Value type for a fraction `1/N`. The parsed value is N, or 0 for `off`."""
 
 
 @dataclass(frozen=True, slots=True)
 class ArrayKind(Kind):
-    """A TOML array whose items are all of one kind; its value is a tuple."""
+    """Value type for a TOML array whose items have the same type. It is parsed into a tuple."""
 
     item: Kind | None = None
 
     def parse_toml(self, value: object) -> Any:
-        """A tuple of the items' values."""
         if not isinstance(value, list):
             raise UnitError(f"expected {self.wants}, found {toml_name(value)}", text=str(value))
         if len(value) > ITEMS_MAX:

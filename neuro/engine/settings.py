@@ -1,9 +1,8 @@
-"""What the edge shell can be told: typed values, checked and in one unit each.
+"""Effective settings of the edge: configuration sections plus the values derived from them.
 
-Owns: the dataclasses between the configuration and the edge, and the defaults of what is not
-configured, and the seam by which those of TLS change while it runs. Never: reading files,
-environment or flags (neuro.config does). Why its own types: the edge and its tests must not know
-how an operator writes a configuration.
+`neuro.server.edge_settings` builds these objects from a `Config`. It resolves inheritance between
+the node and its sites, and fits limits to the host. Limits that are not configurable have their
+defaults here. The module also defines the interface for replacing TLS certificates at run time.
 """
 
 from __future__ import annotations
@@ -32,14 +31,14 @@ _ORIGIN_DEFAULTS = OriginConfig()
 
 @dataclass(frozen=True, slots=True)
 class UpstreamTimeouts:
-    """Deadlines of one exchange with an origin, in milliseconds."""
+    """Timeouts for one request to an origin, in milliseconds."""
 
     connect_ms: int = _ORIGIN_DEFAULTS.connect_timeout_ms
     first_byte_ms: int = _ORIGIN_DEFAULTS.first_byte_timeout_ms
     between_bytes_ms: int = _ORIGIN_DEFAULTS.between_bytes_timeout_ms
-    idle_ms: int = 55_000  # below the 60 s and 75 s after which common origins close
-    total_ms: int = 0  # from the request to the last byte of the response; 0: any
-    queue_ms: int = 0  # for a connection to be free; 0: as long as for a new one
+    idle_ms: int = 55_000  # Below the common origin keep-alive timeouts of 60 s and 75 s.
+    total_ms: int = 0  # From the request to the last response byte; 0 means no limit.
+    queue_ms: int = 0  # Wait for a free connection; 0 means the same as `connect_ms`.
 
     def __post_init__(self) -> None:
         for name in ("connect_ms", "first_byte_ms", "between_bytes_ms", "idle_ms"):
@@ -48,18 +47,18 @@ class UpstreamTimeouts:
 
 @dataclass(frozen=True, slots=True)
 class OriginSettings:
-    """One origin server: where it is and how it may be loaded."""
+    """Address, TLS settings, connection limits and timeouts of one origin server."""
 
     url: str
-    host_field: str | None = None  # the Host sent; None: the authority of `url`
-    tls_ca_file: str | None = None  # None: the system's certificate authorities
-    tls_server_name: str | None = None  # None: see `server_name`
+    host_field: str | None = None  # Fixed `Host` header; None uses the authority of `url`.
+    tls_ca_file: str | None = None  # None uses the system trust store.
+    tls_server_name: str | None = None  # If None, it is derived by `server_name`.
     connections_max: int = _ORIGIN_DEFAULTS.connections_max
-    idle_connections_max: int = 64  # saves handshakes without holding an origin's slots
-    retries_max: int = 2  # hides a restart of the origin; more would multiply its load
-    response_head_bytes_max: int = 49_152  # the engine sends 65,535 with what is added
+    idle_connections_max: int = 64  # Saves handshakes without occupying many origin slots.
+    retries_max: int = 2  # Hides an origin restart; more retries would multiply its load.
+    response_head_bytes_max: int = 49_152  # The engine's limit is 65,535, with added headers.
     response_field_count_max: int = 200
-    tolerates_loose_framing: bool = False  # see zig/src/upstream/response_reader.zig
+    tolerates_loose_framing: bool = False  # See zig/src/upstream/response_reader.zig.
     timeouts: UpstreamTimeouts = field(default_factory=UpstreamTimeouts)
     tls_ca_digest: bytes = b""  # Changes with the CAs, so that a reload replaces the pool.
 
@@ -81,13 +80,16 @@ class OriginSettings:
 
     @property
     def socket_path(self) -> str | None:
-        """Where it listens if that is a unix socket, at which it is called `localhost`."""
+        """Path of the origin's Unix socket, or None if it uses TCP."""
         return self.url.removeprefix("unix:") if self.url.startswith("unix:") else None
 
     @property
     def server_name(self) -> str:
-        """What it is called in a handshake. Who is reached by address and told a name has that
-        name in its certificate."""
+        """Server name for the TLS handshake (SNI) and for certificate verification.
+
+        If the URL has an IP address and a `Host` header is configured, the certificate is expected
+        to be for that host.
+        """
         if self.tls_server_name is None and self.host_field is not None and is_numeric(self.host):
             return host_of(self.host_field)
         return self.tls_server_name or self.host
@@ -99,19 +101,20 @@ class OriginSettings:
 
     @property
     def host(self) -> str:
-        """Name or numeric address, without brackets."""
+        """Host name or IP address without brackets; `localhost` for a Unix socket."""
         return "localhost" if self.socket_path else urlsplit(self.url).hostname or ""
 
     @property
     def port(self) -> int:
-        """TCP port, the scheme's default when the URL names none."""
+        """TCP port of the URL, or the default port of its scheme."""
         return urlsplit(self.url).port or (443 if self.is_tls else 80)
 
     def keeps_host(self, *, pass_host: bool | None) -> bool:
-        """Whether it gets the client's Host field; None: unless it has a public name of its own.
+        """Whether the client's `Host` header is forwarded to this origin.
 
-        An application that is told its own address instead makes links and redirects to it, and
-        takes its forms for another site's.
+        If `pass_host` is None, it is forwarded unless the origin has a fixed `Host` header or a
+        public host name. An application that received its internal address instead would use it in
+        links and redirects, and would treat its own forms as cross-site requests.
         """
         if pass_host is not None:
             return pass_host
@@ -119,7 +122,7 @@ class OriginSettings:
 
     @property
     def authority(self) -> bytes:
-        """The Host field of forwarded requests that do not keep the client's, and of probes."""
+        """`Host` header for health checks and for requests that do not forward the client's."""
         if self.host_field is not None:
             return self.host_field.encode("ascii")
         host = f"[{self.host}]" if ":" in self.host else self.host
@@ -129,57 +132,65 @@ class OriginSettings:
 
 @dataclass(frozen=True, slots=True)
 class OriginMember:
-    """One origin among those of a site; the lowest tier that may be asked is."""
+    """One of a site's origins, with its load balancing weight and failover tier.
+
+    Requests go to the lowest tier that has an available origin.
+    """
 
     origin: OriginSettings
     weight: int = 1
     tier: int = 0
-    keeps_host: bool = False  # the Host field is the site's affair, not this origin's
-    is_shield: bool = False  # another NeuroCache node
+    keeps_host: bool = False  # If True, the request's `Host` header is forwarded unchanged.
+    is_shield: bool = False  # True for another NeuroCache node that acts as an origin shield.
 
 
 @dataclass(frozen=True, slots=True)
 class OriginsSettings:
-    """The origins of a site, and what is done when one fails."""
+    """The origins of a site, with their load balancing, retry and health check settings."""
 
     members: tuple[OriginMember, ...]
     balance: BalanceConfig = field(default_factory=BalanceConfig)
     retry: RetryConfig = field(default_factory=RetryConfig)
     breaker: BreakerConfig = field(default_factory=BreakerConfig)  # Off if `failures` is None.
     health: HealthConfig | None = None
-    retry_budget_percent: int = 20  # of requests, beside ten in reserve, one more each second
+    retry_budget_percent: int = 20  # Of all requests, plus a reserve of 10 that refills at 1/s.
     probe_failures: int = 3  # Consecutive failed health checks that mark an origin as down.
     probe_successes: int = 2  # Consecutive passed health checks that mark it as up again.
 
     def is_failure(self, status: int) -> bool:
-        """Whether an answer counts as a failure of the origin."""
+        """Whether a response with this status counts as an origin failure."""
         statuses = self.retry.statuses
         return bool(statuses) and any(low <= status <= high for low, high in statuses)
 
 
 @dataclass(frozen=True, slots=True)
 class SiteSettings:
-    """One site; `hosts` empty: every host that no other site names."""
+    """Effective settings of one site, after inheriting from the node's sections.
+
+    `neuro.rules.config_hash` hashes several attributes by name if they differ from their defaults
+    here. The hash is stored with cached objects, so those names and defaults must not change.
+    """
 
     origin: OriginSettings
-    origins: OriginsSettings | None = None  # None: `origin` alone
+    origins: OriginsSettings | None = None  # None means that `origin` is the only origin.
     hosts: tuple[str, ...] = ()
-    rules: SiteConfig | None = None  # None: no rules beyond RFC 9111; its hosts are the site's
-    profile: str = "strict"  # or "permissive": neuro.rules.profiles
-    default_ttl_s: int = 0  # docs/development/decisions/0011
+    rules: SiteConfig | None = None  # None applies only RFC 9111. Its hosts replace `hosts`.
+    profile: str = "strict"  # Or "permissive"; see neuro.rules.profiles.
+    default_ttl_s: int = 0  # See docs/development/decisions/0011.
     negative_ttl_s: int = 0
-    heuristic_percent: int = 10  # of the time since Last-Modified; 0: no guess
-    heuristic_max_s: int = 3_600  # a wrong guess is over within the hour
-    guesses_by_requests: bool = False  # neuro.http.caching.freshness.guess_by_requests
-    outdated_one_in: int = 0  # answers, where no rule says it; 0: none. neuro.stale.budget
+    heuristic_percent: int = 10  # Of the time since `Last-Modified`; 0 disables the heuristic.
+    heuristic_max_s: int = 3_600  # Limits the effect of a wrong heuristic TTL to 1 hour.
+    guesses_by_requests: bool = False  # Derive the heuristic TTL from the request rate.
+    outdated_one_in: int = 0  # Default staleness budget, as 1 in N responses; 0 disables it.
     stale_when_disconnected_s: int = 86_400
-    checks_content_type: bool = False  # neuro.http.caching.cache_deception
-    object_bytes_max: int = 100 * MIB  # larger responses are streamed, not stored
-    slice_bytes: int = 0  # of larger responses, and of those asked for in ranges; 0: no slices
-    ignore_request_cache_control: bool = True  # a client cannot make the origin work
+    checks_content_type: bool = False  # See neuro.http.caching.cache_deception.
+    object_bytes_max: int = 100 * MIB  # Larger responses are not stored as one object.
+    slice_bytes: int = 0  # Slice size for large responses and range requests; 0 disables slicing.
+    ignore_request_cache_control: bool = True  # Clients cannot force origin requests.
     redirects_to_https: bool = False
-    hsts_s: int = 0  # how long browsers shall use nothing but https
-    tasted_as: bytes = b""  # names rules that only this node tries: nothing of them is shared
+    hsts_s: int = 0  # `max-age` of the HSTS header; 0 omits it.
+    # Replaces the rules hash on a canary node, so its objects are not shared.
+    tasted_as: bytes = b""
 
     @property
     def title(self) -> str:
@@ -190,7 +201,7 @@ class SiteSettings:
 
     @property
     def all_origins(self) -> OriginsSettings:
-        """The origins of the site, also where it has only one."""
+        """The site's origin set, which is built from `origin` if `origins` is None."""
         if self.origins is not None:
             return self.origins
         pass_host = None if self.rules is None else self.rules.pass_host
@@ -200,11 +211,11 @@ class SiteSettings:
 
 @dataclass(frozen=True, slots=True)
 class ObjectApiSettings:
-    """The object API below /cache/."""
+    """Settings and tokens of the object API under `/cache/`."""
 
     config: ObjectsConfig = field(default_factory=lambda: ObjectsConfig(hosts=()))
-    token: str | None = None  # None: only this machine writes, and only where no site is served
-    own_token: str | None = None  # of the node itself, always good enough
+    token: str | None = None  # If None, local clients may write unless the node serves a site.
+    own_token: str | None = None  # The node's own token, which is always accepted.
     object_bytes_max: int = 100 * MIB
 
 
@@ -215,11 +226,11 @@ class ListenSettings(EdgeConfig):
     `Engine` in `_core/engine.pyx` reads these attributes by name.
     """
 
-    buffer_bytes_max: int = 4 << 30  # for all connections; a node derives it from its memory limit
-    field_count_max: int = 100  # beyond: 431; browsers send about 20
-    client_bytes_per_s_min: int = 500  # over each of these, or one could drip for ever
+    buffer_bytes_max: int = 4 << 30  # For all connections; a node derives it from its memory limit.
+    field_count_max: int = 100  # Requests with more headers get a 431. Browsers send about 20.
+    client_bytes_per_s_min: int = 500  # Minimum data rate per timeout period, against slow clients.
     access_ring_count: int = 65_536
-    access_text_bytes: int = 0  # room for the texts of the access log
+    access_text_bytes: int = 0  # Buffer size for the text of access log records.
 
     @property
     def host(self) -> str:
@@ -242,21 +253,21 @@ _STANDALONE_LISTENER = ListenSettings(bind=Address("127.0.0.1", 8080), threads=1
 
 @dataclass(frozen=True, slots=True)
 class EdgeLimits:
-    """Bounds on what misses may hold at once; hits are bounded by the engine alone."""
+    """Limits on concurrent cache fills and background requests. They do not apply to hits."""
 
     fills_max: int = 512
-    collapse_wait_ms: int = 60_000  # as long as an origin may take to answer
+    collapse_wait_ms: int = 60_000  # Equals the default timeout for the origin's response.
     background_max: int = 64
 
 
 @dataclass(frozen=True, slots=True)
 class AheadTerms:
-    """On which terms a node fetches ahead; neuro.tuning.core.knobs changes them while it runs."""
+    """Thresholds and budgets for prefetch and refresh-ahead, which tuning adjusts at run time."""
 
-    price: float = 0.25  # of a request to an origin, in waits of clients
-    refresh_threshold: float = 1.0  # times its price a renewal must be worth; infinite: none is
-    prefetch_threshold: float = 1.0  # the same for what may be asked for next
-    extra_requests: float = 0.10  # shares, see neuro.prefetch.predictors.prefetch_budget.Budgets
+    price: float = 0.25  # Cost of one origin request, relative to one client wait.
+    refresh_threshold: float = 1.0  # Required benefit as a multiple of the cost; inf disables it.
+    prefetch_threshold: float = 1.0  # Required benefit of a prefetch, as a multiple of the cost.
+    extra_requests: float = 0.10  # This and `wasted_bytes` are fractions of client traffic.
     wasted_bytes: float = 0.15
     requests_per_s_max: float = 100.0
     bytes_per_min_max: float = 1 << 30
@@ -264,76 +275,81 @@ class AheadTerms:
 
 @dataclass(frozen=True, slots=True)
 class PredictionSettings:
-    """What may be fetched before anybody asks."""
+    """Settings for prefetch and refresh-ahead."""
 
     terms: AheadTerms = field(default_factory=AheadTerms)
     config: PredictionConfig = field(default_factory=PredictionConfig)
     patterns: PatternsConfig = field(default_factory=PatternsConfig)
-    horizon_s: float = 300.0  # within which somebody must ask for it: a visit goes on in minutes
-    models: Path | None = None  # directory of trained models: neuro.prefetch.predictors.model_store
+    horizon_s: float = 300.0  # A predicted request must arrive within this time.
+    models: Path | None = None  # Directory of trained models.
 
 
 @dataclass(frozen=True, slots=True)
 class EdgeSettings:
-    """Everything the edge needs to know."""
+    """All settings of the edge: listener, sites, object API, purge access and prediction."""
 
     listen: ListenSettings = _STANDALONE_LISTENER
     sites: tuple[SiteSettings, ...] = ()
     object_api: ObjectApiSettings = field(default_factory=ObjectApiSettings)
     limits: EdgeLimits = field(default_factory=EdgeLimits)
-    trusted_proxies: tuple[Network, ...] = ()  # whose word on their clients counts
-    trusts_forwarded_host: bool = False  # whether they also name the host and the path prefix
-    speaks_tls: bool = False  # clients may come by https, with certificates that are set later
-    asks_certificates: bool = False  # of every client, so that none is served in clear
+    trusted_proxies: tuple[Network, ...] = ()  # Their forwarded headers are trusted.
+    trusts_forwarded_host: bool = False  # Whether they may also set the host and the path prefix.
+    speaks_tls: bool = False  # Whether HTTPS is enabled. Certificates are installed later.
+    asks_certificates: bool = False  # Whether clients need a certificate, which rules out HTTP.
     purge_tokens: Tokens = field(default_factory=Tokens)
-    purge_from: tuple[Network, ...] = ()  # who needs none for the method PURGE
-    loop_token: str = "neurocache-1"  # noqa: S105  (in CDN-Loop and Via: this node's alone)
-    prediction: PredictionSettings | None = None  # None: nothing is fetched ahead
-    access_text_every: int = 0  # one request of so many gets a line in the access log; 0: none
+    purge_from: tuple[Network, ...] = ()  # Networks that may send `PURGE` without a token.
+    loop_token: str = "neurocache-1"  # noqa: S105  (Identifies this node in CDN-Loop and Via.)
+    prediction: PredictionSettings | None = None  # None disables prefetch and refresh-ahead.
+    access_text_every: int = 0  # The access log records 1 in N requests; 0 disables it.
 
 
-# -- What the engine is given for TLS.
+# -- TLS configuration of the engine.
 
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """A chain with its key, as text in PEM."""
+    """A TLS certificate chain and its private key, in PEM format."""
 
     names: tuple[str, ...]
-    """Host names in lower case, `*.example.org` for all one level below, and numeric addresses."""
+    """Lowercase host names and IP addresses. `*.example.org` matches exactly one more label."""
     chain_pem: bytes
-    """The certificate itself first, then each issuer's, without the root."""
+    """The leaf certificate followed by the intermediates, without the root."""
     key_pem: bytes = field(repr=False)
     staple: bytes = field(default=b"", repr=False)
-    """What its authority said of it lately, an OCSP response in DER; empty: nothing."""
+    """OCSP response to staple, in DER format. Empty if there is none."""
     kind: bytes = field(default=b"", repr=False)
-    """The same for those that OpenSSL takes or refuses together; who gives one has seen that the
-    key fits. The engine tries the first of each kind at once, and each that has none."""
+    """Identifier shared by certificates that OpenSSL either all accepts or all rejects. A caller
+    that sets it must have verified that the key matches. The engine immediately test-loads only the
+    first certificate of each kind, and every certificate without a kind.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class ClientCheck:
-    """Which certificates clients have to show."""
+    """Settings for verifying client certificates (mutual TLS)."""
 
     authorities_pem: bytes
-    """Who is signed by one of these is let in."""
+    """CA certificates. A client certificate must be signed by one of them."""
     is_required: bool
-    """Whether who shows none is refused."""
+    """Whether clients without a certificate are rejected."""
 
 
 class TlsEngine(Protocol):
-    """The engine's side. Each call replaces everything that the one before has set."""
+    """Interface for updating the engine's TLS state. Each call replaces the previous values."""
 
     def set_certificates(
         self, certificates: Sequence[Certificate], clients: ClientCheck | None = None
     ) -> None:
-        """From the next handshake on; the first is for names that none has. None: no TLS."""
+        """Install the certificates for subsequent handshakes.
+
+        The first one is the default for unmatched names. An empty sequence disables TLS.
+        """
         ...
 
     def set_ticket_keys(self, keys: Sequence[bytes]) -> None:
-        """48 bytes each: the first encrypts session tickets, all decrypt them."""
+        """Set the 48-byte session ticket keys. The first encrypts new tickets; all can decrypt."""
         ...
 
     def set_challenges(self, challenges: Mapping[str, Certificate]) -> None:
-        """By name, for handshakes with the protocol `acme-tls/1` alone (RFC 8737)."""
+        """Set the certificates for `acme-tls/1` challenge handshakes, by host name (RFC 8737)."""
         ...

@@ -1,7 +1,7 @@
-"""From the operator's configuration to what the edge is given.
+"""Derivation of the edge's effective settings from the configuration.
 
-Owns that one translation. It exists because the edge and its tests must not know how a
-configuration is written, and the schema must not know the edge.
+Sites inherit unset values from `[cache]` and `[origin]`, and limits are fitted to the host's file
+descriptors and memory.
 """
 
 from __future__ import annotations
@@ -36,28 +36,31 @@ if TYPE_CHECKING:
 
 _MS_PER_S = 1_000
 _MADE_KEPT = 3
-"""What is in force, what is about to be, and what somebody tries in between."""
-BREAKER_FAILURES = 5  # in a row; only where another origin can take over
+"""Number of cached results: the active settings, the next ones, and one dry run in between."""
+BREAKER_FAILURES = 5  # Default for sites with several origins, where failover is possible.
 _ACCESS_RING_COUNT = 65_536
 _VISIT_RING_COUNT = 16_384
-"""What neuro.engine.access_events reads in a turn, and stays in the CPU's cache beside the hits."""
+"""Ring size without an access log. It covers one read by neuro.engine.access_events, and is small
+enough to stay in the CPU cache while hits are served.
+"""
 _ACCESS_TEXT_BYTES = 16 << 20
-"""A quarter of a second's texts at 200,000 requests a second. Memory that nobody writes to is none,
-so that the log can be switched on at any time."""
+"""Buffer size for 250 ms of access log text at 200,000 requests/s. Untouched pages use no memory,
+so the buffer is always allocated and the log can be enabled at any time.
+"""
 
 
 class SettingsMaker:
-    """Those of one node, again and again: a site is made anew only when it has changed."""
+    """Builder of a node's `EdgeSettings` that reuses unchanged sites across reloads."""
 
     def __init__(self, name: str) -> None:
         self._name = name
         self._made: list[tuple[object, EdgeSettings]] = []
         self._cas = CaDigests()
         self.mark: Callable[[EdgeSettings], EdgeSettings] = lambda settings: settings
-        """The last word on what is put in force."""
+        """Hook for a final adjustment of the settings before they are activated."""
 
     def make(self, config: Config, tokens: NodeTokens | None = None) -> EdgeSettings:
-        """See `make_edge_settings`; any thread may ask."""
+        """Build the edge settings for `config` with `make_edge_settings`. Safe in any thread."""
         https = (config.https.hsts_ms, sends_to_https(config.https))
         policy = (config.policy.adaptive_ttl, config.policy.outdated_max)
         cas = self._cas = digest_origin_cas(config, self._cas)
@@ -76,12 +79,12 @@ def make_edge_settings(
     known: Iterable[SiteSettings] = (),
     cas: CaDigests | None = None,
 ) -> EdgeSettings:
-    """The edge's settings.
+    """Derive the edge's effective settings from a validated configuration.
 
     Args:
-        name: of the node, for other servers; see DataDirectory.read_name.
-        tokens: what writes and purges need; a reload has none, because it leaves those in force.
-        known: sites that were made under the same `[origin]`, `[cache]` and their like.
+        name: The node's name, which other servers see in `Via` and `CDN-Loop`.
+        tokens: Tokens for writes and purges. None on a reload, which keeps the active tokens.
+        known: Sites to reuse. They must have been built from the same node-level sections.
         cas: The result of `digest_origin_cas`.
     """
     tokens = tokens or NodeTokens()
@@ -144,7 +147,7 @@ def _make_site(config: Config, site: SiteConfig, ca_digest: bytes) -> SiteSettin
     origins = _make_origins(config, site, ca_digest)
 
     def inherit(name: str) -> Any:
-        """The site's own value, or that of `[cache]`."""
+        """Return the site's value of a cache option, or that of `[cache]` if it is unset."""
         own = getattr(site.cache, name)
         return getattr(config.cache, name) if own is None else own
 
@@ -170,7 +173,7 @@ def _make_site(config: Config, site: SiteConfig, ca_digest: bytes) -> SiteSettin
 
 
 def _make_origins(config: Config, site: SiteConfig, ca_digest: bytes) -> OriginsSettings:
-    """The servers behind a site: shields first, then origins, then backups."""
+    """Build a site's origin set, with shields in tier 0, origins in 1 and backups in 2."""
     entries = [(entry, 0) for entry in site.shield]
     entries += [(entry, 1 + entry.backup) for entry in site.origins]
     members = tuple(

@@ -1,1 +1,5 @@
-"""The options of a node, a module for each section of the file."""
+"""Schemas of the node's configuration sections, grouped by feature.
+
+`neuro.config.schema` combines them into `Config`, and itself declares `[edge]`, `[origin]`,
+`[objects]` and `[admin]`. The docstrings of section classes appear on the reference page.
+"""

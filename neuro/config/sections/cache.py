@@ -1,7 +1,4 @@
-"""The options of the cache: what may be stored, for how long, and how far an origin is believed.
-
-Owns that part of the schema; `schema` puts it beside the others. Never reads anything.
-"""
+"""Schema of the `[cache]` section: cacheability, default TTLs and eviction."""
 
 from __future__ import annotations
 

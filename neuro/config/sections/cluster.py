@@ -1,7 +1,4 @@
-"""The options of a group: who is in it, where each is reached, what nodes share, and etcd.
-
-Owns that part of the schema; `schema` puts it beside the others. Never reads anything.
-"""
+"""Schemas of the `[cluster]`, `[sharing]` and `[etcd]` sections."""
 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
@@ -32,7 +29,7 @@ CONTENT_PORT_OFFSET = 500
 
 
 def _own_address(values: Values, port_base: int, *, is_raft: bool) -> Address:
-    """This node's address in `cluster.peers`, or the default one."""
+    """Return this node's address in `cluster.peers`, or loopback with port `port_base` + ID."""
     node = values["node.id"]
     for peer in values["cluster.peers"] or ():
         if peer.node == node:
@@ -166,11 +163,11 @@ class ClusterConfig:
     )
 
 
-# -- The options of content that nodes share: the door for peers, and which copies are kept.
+# -- Cache sharing between nodes.
 
 
 def _beside_raft(values: Values) -> Address:
-    """The address for members' messages, 500 ports further; 0 stays what the kernel chooses."""
+    """Return the Raft address with its port increased by 500. Port 0 (any free port) stays 0."""
     raft: Address = values["cluster.raft_bind"]
     return Address(raft.host, raft.port + CONTENT_PORT_OFFSET if raft.port else 0)
 
@@ -209,8 +206,7 @@ class SharingConfig:
     )
 
 
-# -- The options of etcd as control plane: who this node is to it, and how much it remembers. Where
-# etcd is stands in `cluster.control_plane`.
+# -- etcd as the control plane. Its endpoints are set in `cluster.control_plane`.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

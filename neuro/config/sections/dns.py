@@ -1,7 +1,4 @@
-"""The options of the zone that nodes answer for, and of each node's name server.
-
-Owns that part of the schema: `zone` is the same on all nodes, `dns` is a machine's own.
-"""
+"""Schemas of the GeoDNS sections: `[zone]` is the same on all nodes, `[dns]` is per node."""
 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
@@ -21,7 +18,7 @@ from neuro.units import Address
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_ZONE_LENGTH_MAX: Final = 200  # leaves room for the labels below it
+_ZONE_LENGTH_MAX: Final = 200  # Leaves space for subdomain labels.
 
 
 def _parse_zone(text: str) -> str:
@@ -175,5 +172,5 @@ class DnsConfig:
 
 
 def is_in_zone(name: str, zone: str | None) -> bool:
-    """Whether the nodes answer for a name."""
+    """Whether the host `name` is `zone` or one of its subdomains. False if there is no zone."""
     return zone is not None and f".{name}".endswith(f".{zone}")

@@ -1,6 +1,6 @@
-"""The options of https: where certificates come from, and what is said to clients in clear.
+"""Schema of the `[https]` section, and the parser for the value of `--tls`.
 
-Owns that part of the schema, and the grammar of `--tls`. Never reads a certificate.
+Certificates themselves are loaded by `neuro.tls`.
 """
 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
@@ -29,12 +29,13 @@ REQUIRED: Final = "required"
 LETS_ENCRYPT: Final = "https://acme-v02.api.letsencrypt.org/directory"
 _LETS_ENCRYPT_HOSTS: Final = ".letsencrypt.org"
 _PRIVATE_ENDS: Final = (".local", ".internal", ".localhost", ".test")
-_PATHS_MAX: Final = 64  # a folder holds any number
-_NAMES_MAX: Final = 100  # what Let's Encrypt puts into one certificate
+_PATHS_MAX: Final = 64  # A directory can hold any number of certificates.
+_NAMES_MAX: Final = 100  # The limit of Let's Encrypt for one certificate.
 _YEAR_MS: Final = 365 * 86_400_000
 
 Source = Literal["auto", "off", "acme"] | tuple[Path, ...]
-"""A word, or the files and folders that hold certificates and keys."""
+"""Source of certificates: a keyword, or the files and directories that contain them and their keys.
+"""
 
 
 def _parse_source(text: str) -> Source:
@@ -198,18 +199,21 @@ class HttpsConfig:
 
 
 def sends_to_https(config: HttpsConfig) -> bool:
-    """Whether clients in clear are: there they would have to show nothing."""
+    """Whether plaintext HTTP requests are redirected to HTTPS.
+
+    Required client certificates imply a redirect, because plain HTTP would bypass them.
+    """
     return config.redirect or config.client_certificates == REQUIRED
 
 
 def find_names(named: Sequence[str], sites: Sequence[SiteConfig]) -> tuple[str, ...]:
-    """The host names that certificates are for: those named, else those of the sites."""
+    """Return the host names that need certificates: `configured`, or else the hosts of `sites`."""
     hosts = (host for site in sites for host in site.hosts if host != "*")
     return tuple(named) or tuple(dict.fromkeys(hosts))
 
 
 def find_https_conflicts(values: Values, sites: Sequence[SiteConfig]) -> Iterator[str]:
-    """Why clients could not show their certificates, or `acme` not get one."""
+    """Yield an error message for each problem with the client certificate or ACME settings."""
     asks = values["https.client_certificates"] != OFF
     if asks and values["https.certificates"] == OFF:
         yield "client certificates require HTTPS, which is disabled; remove `--tls off`"
@@ -225,7 +229,7 @@ def find_https_conflicts(values: Values, sites: Sequence[SiteConfig]) -> Iterato
     names = find_names(values["https.names"], sites)
     if not names:
         yield "`acme` requires host names; add `--tls-names example.org,www.example.org`"
-    # Which names another authority signs, only that one knows.
+    # The naming restrictions of other CAs are unknown, so only Let's Encrypt's are checked.
     is_public = (urlsplit(values["https.acme_directory"]).hostname or "").endswith(
         _LETS_ENCRYPT_HOSTS
     )

@@ -1,7 +1,4 @@
-"""The options of logs and traces: what the node writes about itself, and about requests.
-
-Owns that part of the schema; `schema` puts it beside the others. Never reads anything.
-"""
+"""Schemas of the `[log]` and `[traces]` sections."""
 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
@@ -70,9 +67,6 @@ class LogConfig:
         default="full",
         flag="--access-log-clients",
     )
-
-
-# -- The options of traces: where they go, and which requests have one.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,7 +1,4 @@
-"""The options of a node as a process: who it is, where its data lies, how it ends.
-
-Owns that part of the schema; `schema` puts it beside the others. Never reads anything.
-"""
+"""Schema of the `[node]` section: identity, data directory, cache size and shutdown."""
 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
@@ -17,16 +14,17 @@ from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, PATH, SIZ
 
 _HOUR_MS = 3_600_000
 NODE_ID_MAX = 255
-"""Keeps the port blocks of all nodes on one host apart."""
+"""Highest node ID. The limit keeps the default port ranges of nodes on one host from overlapping.
+"""
 
 
 def find_data_home(environ: Mapping[str, str]) -> Path:
-    """Where the nodes of this user or service keep their data."""
+    """Return the parent of the default data directories for the current user or systemd service."""
     state = environ.get("STATE_DIRECTORY", "").partition(":")[0]
     if state:
         return Path(state)
     shared = environ.get("XDG_DATA_HOME", "")
-    # Relative paths there are to be ignored (XDG Base Directory Specification).
+    # The XDG Base Directory Specification requires ignoring relative paths.
     if shared.startswith("/"):
         return Path(shared, "neurocache")
     if os.geteuid() == 0:

@@ -1,7 +1,6 @@
-"""The options of the policy: what matters to an operator, and what a node may do for it by itself.
+"""Schema of the `[policy]` section: goals and budgets for automatic cache tuning.
 
-Owns that part of the schema; `schema` puts it beside the others. What the words mean in figures is
-said in neuro.tuning.core.presets.
+`neuro.tuning.core.presets` translates the presets to numbers.
 """
 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)

@@ -1,7 +1,4 @@
-"""The options of prediction: what is learned, what may be fetched ahead, and what that may cost.
-
-Owns that part of the schema; `schema` puts it beside the others. Never reads anything.
-"""
+"""Schemas of the `[prediction]` and `[patterns]` sections."""
 
 from __future__ import annotations
 
@@ -41,9 +38,6 @@ class PredictionConfig:
         minimum=1,
         maximum=1_000,
     )
-
-
-# -- The options of access patterns: whether nodes learn where clients go next, and from whom.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,1 +1,6 @@
-"""Sites: how each is described, and how `[[site]]` tables are read."""
+"""Schema and loader for `[[site]]` tables (virtual hosts).
+
+`schema` declares `SiteConfig`; its nested tables are in `origins`, `rules` and `client_rules`.
+`site_value_types` and `patterns` parse their values, and `site_loader` reads all sites of a file.
+The docstrings of table classes appear on the reference page.
+"""

@@ -1,7 +1,4 @@
-"""Which clients go first while an origin suffers, and rules about clients by name.
-
-Owns the schema of `[site.overload]` and `[[site.client]]`. Never looks at a request.
-"""
+"""Schemas of `[site.overload]` (overload protection) and `[[site.client]]` (client rules)."""
 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
 from __future__ import annotations
@@ -92,8 +89,8 @@ class ClientRule:
         default="all",
     )
 
-    def find_faults(self) -> Iterator[tuple[str, str]]:
-        """A rule names somebody, and has a rate just where it slows down."""
+    def find_errors(self) -> Iterator[tuple[str, str]]:
+        """Yield (key, message) if there is no condition or `rate` does not fit `action`."""
         if not self.user_agents and not self.networks:
             yield (
                 "user_agents",
@@ -111,7 +108,7 @@ class ClientRule:
 
 
 def find_password_fault(file: Path) -> str | None:
-    """Why a file cannot hold the password of a site."""
+    """Return an error message if `file` is not a valid basic auth password file, otherwise None."""
     try:
         text = read_secret(file, bytes_min=PASSWORD_BYTES_MIN).reveal()
         mode = file.stat().st_mode

@@ -1,7 +1,4 @@
-"""How the origins of a site are asked: balance, timeouts, retries, probes, breaker.
-
-Owns the schema of those tables of `[[site]]`. Never asks anybody.
-"""
+"""Origin schemas of a site: load balancing, timeouts, retries, health checks, circuit breaker."""
 
 from __future__ import annotations
 
@@ -88,8 +85,8 @@ class RetryConfig:
         default=(),
     )
 
-    def find_faults(self) -> Iterator[tuple[str, str]]:
-        """Only errors may count as failures."""
+    def find_errors(self) -> Iterator[tuple[str, str]]:
+        """Yield (key, message) if a status below 400 is listed as a failure."""
         if any(item.low < 400 for item in self.statuses):
             yield "statuses", "a status below 400 cannot count as a failure; list only 4xx and 5xx"
 
@@ -126,8 +123,8 @@ class HealthConfig:
         default=(StatusRange(200, 299), StatusRange(300, 399)),
     )
 
-    def find_faults(self) -> Iterator[tuple[str, str]]:
-        """A probe asks the origin itself, and somebody must be able to pass."""
+    def find_errors(self) -> Iterator[tuple[str, str]]:
+        """Yield (key, message) if `path` is a URL instead of a path, or `statuses` is empty."""
         if self.path is not None and not self.path.startswith("/"):
             yield (
                 "path",

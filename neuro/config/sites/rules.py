@@ -1,8 +1,7 @@
-"""The rule tables of a site: which requests they concern, and what they say.
+"""Schemas of a site's rule tables, such as `[[site.ttl]]` and `[[site.bypass]]`.
 
-Owns the schema of `[[site.ttl]]`, `[[site.bypass]]` and their fellows as frozen dataclasses that
-the edge compiles. Never matches a request and never opens a socket; files that rules name are read
-here once, so that a missing one is a fault of the configuration and not of a request.
+`neuro.rules` compiles them and matches requests. Files that a rule references are read once during
+validation, so that a missing file is a configuration error instead of a failed request.
 """
 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
@@ -103,8 +102,8 @@ class TtlRule:
         default=True,
     )
 
-    def find_faults(self) -> Iterator[Fault]:
-        """Lifetimes count in whole seconds."""
+    def find_errors(self) -> Iterator[Fault]:
+        """Yield (key, message) for each duration that is not a whole number of seconds."""
         for name in ("ttl", "stale_while_revalidate", "stale_if_error"):
             value = getattr(self, f"{name}_ms")
             if value is not None and value % 1_000:
@@ -127,8 +126,8 @@ class StaleRule:
         default=0,
     )
 
-    def find_faults(self) -> Iterator[Fault]:
-        """Without paths it would have the account of the whole site."""
+    def find_errors(self) -> Iterator[Fault]:
+        """Yield (key, message) if `path` is empty, which would select the site-wide budget."""
         if not self.path:
             yield "path", "the list is empty; add a path, or omit `path` to match all paths"
 
@@ -174,8 +173,8 @@ class RewriteRule:
         is_required=True,
     )
 
-    def find_faults(self) -> Iterator[Fault]:
-        """A rewrite stays on its origin and refers to stars that are there."""
+    def find_errors(self) -> Iterator[Fault]:
+        """Yield (key, message) if `to` is not a path or has an invalid `$N` reference."""
         if not self.to.startswith("/"):
             yield (
                 "to",
@@ -205,8 +204,8 @@ class RedirectRule:
     )
     status: int = option(INTEGER, "Redirect status: 301, 302, 303, 307 or 308", default=308)
 
-    def find_faults(self) -> Iterator[Fault]:
-        """A redirect has a status that redirects."""
+    def find_errors(self) -> Iterator[Fault]:
+        """Yield (key, message) if `status` is not a redirect or `to` has an invalid reference."""
         if self.status not in (301, 302, 303, 307, 308):
             yield (
                 "status",
@@ -244,8 +243,8 @@ class HeaderEdit:
         default=(),
     )
 
-    def find_faults(self) -> Iterator[Fault]:
-        """Framing and routing belong to the proxy."""
+    def find_errors(self) -> Iterator[Fault]:
+        """Yield (key, message) for each framing or routing header, which the proxy manages."""
         for key, names in (("remove", self.remove), ("set", tuple(name for name, _ in self.set))):
             for name in names:
                 if name.lower() in RESERVED_FIELDS:
@@ -306,8 +305,8 @@ class SigningKey:
         is_required=True,
     )
 
-    def find_faults(self) -> Iterator[Fault]:
-        """The secret can be read now, and not by everybody."""
+    def find_errors(self) -> Iterator[Fault]:
+        """Yield (key, message) if the key file is invalid, unreadable or world-readable."""
         try:
             read_secret(self.file)
             mode = self.file.stat().st_mode
@@ -330,8 +329,8 @@ class SignedConfig:
     paths: tuple[str, ...] = option(_PATHS, "Paths that require a signature", default=())
     key: tuple[SigningKey, ...] = tables(SigningKey)
 
-    def find_faults(self) -> Iterator[Fault]:
-        """Paths need keys, and keys differ."""
+    def find_errors(self) -> Iterator[Fault]:
+        """Yield (key, message) if `paths` is set without a key, or key IDs are not unique."""
         if self.paths and not self.key:
             yield (
                 "paths",
@@ -429,8 +428,8 @@ class CorsConfig:
         maximum=DAY_MS,
     )
 
-    def find_faults(self) -> Iterator[Fault]:
-        """Every page in the world must not read with a user's cookies."""
+    def find_errors(self) -> Iterator[Fault]:
+        """Yield (key, message) for each invalid use of `*`, such as together with `credentials`."""
         if self.credentials and "*" in self.origins:
             yield "credentials", "cannot be combined with the origin `*`; list the allowed origins"
         if "*" in self.origins and len(self.origins) > 1:
@@ -463,8 +462,8 @@ class ErrorPage:
         "otherwise `false`",
     )
 
-    def find_faults(self) -> Iterator[Fault]:
-        """The page can be read now; errors are 4xx and 5xx."""
+    def find_errors(self) -> Iterator[Fault]:
+        """Yield (key, message) if a status is below 400, or the file is unreadable or too large."""
         if any(item.low < 400 for item in self.status):
             yield "status", "a status below 400 cannot have an error page; list only 4xx and 5xx"
         try:
@@ -497,7 +496,7 @@ class AccessConfig:
         "forwarded to the origin",
     )
 
-    def find_faults(self) -> Iterator[Fault]:
-        """The password can be read now, and not by everybody."""
+    def find_errors(self) -> Iterator[Fault]:
+        """Yield (key, message) if the password file is invalid, unreadable or world-readable."""
         if self.password_file is not None and (fault := find_password_fault(self.password_file)):
             yield "password_file", fault

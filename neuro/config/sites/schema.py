@@ -1,7 +1,6 @@
-"""A site: its host names, its origins, what its cache keys are made of, and its rules.
+"""Schema of `[[site]]`: host names, origins, cache key and rules.
 
-Owns the schema of `[[site]]`. The objects are frozen and complete: neuro.edge compiles them and
-asks nobody else. Never reads a request.
+A `SiteConfig` is immutable. `neuro.rules` compiles it into the rules that are applied to requests.
 """
 
 # ruff: noqa: RUF009 (option() makes a dataclass field, and is called once for each on purpose)
@@ -77,7 +76,7 @@ TRACKING_PARAMETERS = (
     *("vero_id", "vero_conv", "oly_anon_id", "oly_enc_id", "rb_clickid", "s_cid", "srsltid"),
     *("wickedid", "_openstat", "pk_campaign", "pk_kwd", "mtm_*", "piwik_campaign", "piwik_kwd"),
 )
-"""Query parameters that only tell where a visitor came from; no page depends on them."""
+"""Query parameters that only record where a client came from and do not affect the response."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -156,12 +155,12 @@ class KeyConfig:
 
     @property
     def ignored_parameters(self) -> tuple[str, ...]:
-        """All that do not count, those of the preset included."""
+        """Query parameters removed from the cache key: `query_deny` plus tracking parameters."""
         preset = TRACKING_PARAMETERS if self.ignore_tracking_parameters else ()
         return (*self.query_deny, *preset)
 
-    def find_faults(self) -> Iterator[Fault]:
-        """Keys of the query that contradict each other."""
+    def find_errors(self) -> Iterator[Fault]:
+        """Yield (key, message) for contradictory query settings and invalid parameter names."""
         if self.query == "none" and (self.query_allow or self.query_deny or self.query_sort):
             yield (
                 "query",
@@ -252,8 +251,8 @@ class SiteCacheConfig:
         maximum=1_024,
     )
 
-    def find_faults(self) -> Iterator[Fault]:
-        """Lifetimes count in whole seconds, and slices have a least size."""
+    def find_errors(self) -> Iterator[Fault]:
+        """Yield (key, message) if a duration is not in whole seconds or slices are too small."""
         for name in ("default_ttl", "negative_ttl", "stale_when_disconnected"):
             if (getattr(self, f"{name}_ms") or 0) % 1_000:
                 yield name, f"expected whole seconds, found {getattr(self, name + '_ms')}ms"
@@ -363,16 +362,16 @@ class SiteConfig:
 
     @property
     def title(self) -> str:
-        """What logs and figures call it."""
+        """The site's name in logs and metrics: `name`, or the first host (`default` for `*`)."""
         return self.name or ("default" if self.hosts[0] == DEFAULT_HOST else self.hosts[0])
 
     @property
     def is_default(self) -> bool:
-        """Whether it answers for hosts that no site names."""
+        """Whether the site serves every host that no other site matches."""
         return DEFAULT_HOST in self.hosts
 
-    def find_faults(self) -> Iterator[Fault]:
-        """Keys that do not go together."""
+    def find_errors(self) -> Iterator[Fault]:
+        """Yield (key, message) for conflicting keys, and missing hosts, origins or CA file."""
         if not self.hosts:
             yield "hosts", "the list is empty; add a host, or `*` for all hosts"
         if not self.origins:
@@ -386,7 +385,7 @@ class SiteConfig:
 
 
 def find_site_conflicts(sites: Iterable[SiteConfig]) -> Iterator[tuple[int, str, str]]:
-    """Index, key and reason where two sites claim the same host or name."""
+    """Yield (site index, key, message) for each host or name that an earlier site already uses."""
     hosts: dict[str, int] = {}
     titles: dict[str, int] = {}
     for index, site in enumerate(sites):

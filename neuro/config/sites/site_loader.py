@@ -1,6 +1,7 @@
-"""The sites of a configuration: read from the file, joined with `--origin`, told as flat lines.
+"""Loader for the `[[site]]` tables of a configuration file.
 
-Owns what concerns all sites together. Never the schema of one site (schema.py).
+It parses and caches each site separately, so that reloading thousands of sites is fast. It also
+adds the default site for `--origin`, and formats sites for display and for the reference page.
 """
 
 from __future__ import annotations
@@ -27,12 +28,12 @@ if TYPE_CHECKING:
 SITES_KEY = "site"
 SITES_MAX = 50_000
 NAMES_FILE = re.compile(r"file(?<![a-z]file)\b")
-"""Finds each key of a site that does, and little else."""
+"""Matches every site key that references a file, with few false positives."""
 _SITE_BEGINS = "\n[[site]]"
-_PLAIN_TEXTS = r'(\["[!#-\[\]-~]*"(?:, "[!#-\[\]-~]*")*\])'  # the same in TOML and JSON
+_PLAIN_TEXTS = r'(\["[!#-\[\]-~]*"(?:, "[!#-\[\]-~]*")*\])'  # Valid as both TOML and JSON.
 _USUAL_HEAD = re.compile(rf"\[\[site\]\]\nhosts = {_PLAIN_TEXTS}\norigins = {_PLAIN_TEXTS}\n")
 _RULES_KEPT = 256
-"""Thousands of sites are written by a program, from a few patterns."""
+"""Number of cached rule texts. Large configurations are generated from a few templates."""
 _PLAIN_SITE = SiteConfig()
 _RULE_TABLES = {
     *subtables_of(SiteConfig),
@@ -42,7 +43,7 @@ _STAND_IN = {"hosts": [DEFAULT_HOST], "origins": ["http://localhost"]}
 
 
 def split_sites(text: str) -> list[str]:
-    """What stands before the first `[[site]]`, then each with all that follows it."""
+    """Split a configuration into the text before the first `[[site]]` and one piece per site."""
     first, *others = f"\n{text}".split(_SITE_BEGINS)
     pieces = [f"{first}\n"[1:], *(f"{_SITE_BEGINS[1:]}{piece}\n" for piece in others)]
     pieces[-1] = pieces[-1][:-1]
@@ -50,12 +51,14 @@ def split_sites(text: str) -> list[str]:
 
 
 def parse_text(text: str) -> tuple[dict[str, Any], str]:
-    """The document of a configuration, and its text with empty lines for the sites that are read.
+    """Parse a configuration, reusing the `SiteConfig` of each site whose text is unchanged.
 
-    A site whose text is as it was before is not read again, and stays the same object.
+    Returns:
+        The TOML document, in which a site is either a `SiteConfig` or still a table, and the text
+        with each such `SiteConfig` replaced by blank lines.
 
     Raises:
-        TOMLDecodeError: it is no TOML.
+        TOMLDecodeError: The text is not valid TOML.
     """
     pieces = split_sites(text)
     known: list[SiteConfig | None] = [None]
@@ -69,7 +72,7 @@ def parse_text(text: str) -> tuple[dict[str, Any], str]:
         for piece, site in zip(pieces, known, strict=True)
     )
     try:
-        # A piece that is no TOML by itself may end within a string.
+        # A piece that is not valid TOML by itself may have been split inside a string.
         alone = [tomllib.loads(p) for p, site in zip(pieces, known, strict=True) if site is None]
         document = tomllib.loads(rest)
     except tomllib.TOMLDecodeError:
@@ -105,16 +108,17 @@ def _read_alone(text: str) -> tuple[SiteConfig | None, frozenset[str]]:
 
 @functools.lru_cache(maxsize=_RULES_KEPT)
 def _parse_rules(text: str) -> dict[str, Any]:
-    """A site by what follows its hosts and origins, which many have in common."""
+    """Parse the text after a site's `hosts` and `origins`, which many sites have in common."""
     return tomllib.loads(f"[[site]]\nhosts = []\norigins = []\n{text}")
 
 
 def read_sites(
     value: object, where: Where, locate: Locate
 ) -> tuple[tuple[SiteConfig, ...], list[str], dict[str, str]]:
-    """The sites of a file, its faults and warnings; with faults the sites are incomplete.
+    """Convert the `site` entry of a TOML document, and return (sites, errors, warnings).
 
-    Rules without any `[[site]]` above them make a site without origins: `origin.url` is to be that.
+    The sites are incomplete if there are errors. Rule tables without a `[[site]]` above them
+    produce one site without origins, which `join_sites` completes from `origin.url`.
     """
     reader = TableReader(where, locate)
     warnings = reader.diagnostics.warnings
@@ -131,7 +135,7 @@ def read_sites(
 def find_origin_conflicts(
     values: Mapping[str, Any], sites: tuple[SiteConfig, ...]
 ) -> Iterator[str]:
-    """Why `origin.url` and the sites do not go together: the option's path and the reason."""
+    """Yield an error message for each conflict between `origin.url` and the configured sites."""
     if _are_only_rules(sites):
         if values["origin.url"] is None:
             yield (
@@ -155,7 +159,7 @@ _DEFAULT_TITLE = "default"
 
 
 def join_sites(values: Mapping[str, Any], sites: tuple[SiteConfig, ...]) -> tuple[SiteConfig, ...]:
-    """The file's sites, and the default site that `origin.url` makes."""
+    """Return `sites` plus the default site that `origin.url` defines, if it is set."""
     url = values["origin.url"]
     if url is None:
         return sites
@@ -177,7 +181,7 @@ def _are_only_rules(sites: tuple[SiteConfig, ...]) -> bool:
 
 
 def describe_sites(sites: tuple[SiteConfig, ...]) -> dict[str, str]:
-    """Each key that differs from its default, as `site.NAME.key` and the value's text."""
+    """Return `{"site.NAME.key": formatted value}` for each key that differs from its default."""
     lines: dict[str, str] = {}
     for site in sites:
         lines.update(_describe(site, f"{SITES_KEY}.{site.title}"))
@@ -185,7 +189,10 @@ def describe_sites(sites: tuple[SiteConfig, ...]) -> dict[str, str]:
 
 
 def hide_credentials(path: str, text: str) -> str:
-    """A setting for other eyes than its owner's: origins are often sent a secret as a field."""
+    """Return the value `text` for display, or `(hidden)` if the setting may contain a secret.
+
+    Headers that are set on origin requests are hidden, because they often carry credentials.
+    """
     is_sent = path.startswith(f"{SITES_KEY}.") and ".request_headers[" in path
     return "(hidden)" if is_sent and path.endswith("].set") else text
 
@@ -205,7 +212,7 @@ def _describe(table: Any, path: str) -> Iterator[tuple[str, str]]:
 
 
 def render_tables(table_type: type[Any], path: str, *, is_array: bool) -> Iterator[str]:
-    """The reference of a table and of those inside it, in Markdown."""
+    """Yield the Markdown reference of a table and of its nested tables."""
     brackets = ("[[", "]]") if is_array else ("[", "]")
     yield f"### `{brackets[0]}{path}{brackets[1]}`\n\n{_paragraphs(table_type)}\n"
     rows = ["| Key | Description | Type | Default |", "|---|---|---|---|"]
@@ -225,7 +232,7 @@ def _describe_default(option: Option) -> str:
 
 
 def describe_values(kind: Kind, minimum: Any, maximum: Any) -> str:
-    """What an option takes, for a cell of a table."""
+    """Return the type and range, or the choices, of an option for the reference page."""
     if kind.choices:
         return ", ".join(f"`{name}`" for name in kind.choices)
     if minimum is None or maximum is None:
@@ -236,7 +243,7 @@ def describe_values(kind: Kind, minimum: Any, maximum: Any) -> str:
 def list_tables(
     table_type: type[Any], path: str, *, is_array: bool
 ) -> Iterator[tuple[str, str, list[str]]]:
-    """A table and those inside it: its head in the file, what it is for, and its keys."""
+    """Yield (TOML header, summary, keys) for a table and for each of its nested tables."""
     head = f"[[{path}]]" if is_array else f"[{path}]"
     yield head, _paragraphs(table_type).splitlines()[0].rstrip("."), [*keys_of(table_type)]
     for name, (inner, inner_is_array) in subtables_of(table_type).items():

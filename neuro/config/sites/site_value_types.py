@@ -1,7 +1,6 @@
-"""The kinds of values that only sites have: hosts, path patterns, statuses, networks, rates.
+"""Value types for site options: hosts, path patterns, statuses, networks, rates and arrays.
 
-Owns their grammar and the small typed values they become. Never knows key names, never matches
-anything against a request: neuro.rules.matchers does.
+This module only parses and formats values. `neuro.rules.matchers` matches them against requests.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from neuro.errors import UnitError
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 PATTERN_BYTES_MAX = 1_024
-PATTERN_STARS_MAX = 8  # each star may be tried at every place of a path
+PATTERN_STARS_MAX = 8  # Bounds the matching cost: each `*` may be tried at every position.
 _WEIGHT_MAX = 1_000
 _HOST = re.compile(r"(\*\.)?([a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?\.)*[a-z0-9_]([a-z0-9_-]{0,61})?")
 _TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,128}", re.ASCII)
@@ -32,15 +31,15 @@ _TARGET = re.compile(r"(https?://[A-Za-z0-9.:\[\]_-]+)?/[!-~]*")
 
 
 class OriginEntry(NamedTuple):
-    """One server behind a site; the share of requests it gets grows with its weight."""
+    """One origin server of a site. Its share of requests is proportional to `weight`."""
 
     url: str
-    weight: int = 1  # 0: not asked
-    backup: bool = False  # asked only while none of the others can be
+    weight: int = 1  # 0 disables the origin.
+    backup: bool = False  # A backup is used only while no other origin is available.
 
 
 class StatusRange(NamedTuple):
-    """Statuses from `low` to `high`, both included."""
+    """An inclusive range of HTTP status codes."""
 
     low: int
     high: int
@@ -50,7 +49,7 @@ class StatusRange(NamedTuple):
 
 
 class Rate(NamedTuple):
-    """So many events in a period."""
+    """A rate limit of `events` per `period_ms` milliseconds."""
 
     events: int
     period_ms: int
@@ -62,12 +61,11 @@ class Rate(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class MapKind(Kind):
-    """A TOML table of names and values; its value is a tuple of pairs in the file's order."""
+    """Value type for a TOML table. It is parsed into (name, value) pairs in file order."""
 
     value: Kind | None = None
 
     def parse_toml(self, value: object) -> Any:
-        """A tuple of (name, value)."""
         if not isinstance(value, dict):
             raise UnitError(f"expected {self.wants}, found {toml_name(value)}", text=str(value))
         value_kind: Any = self.value
@@ -78,10 +76,9 @@ class MapKind(Kind):
 
 @dataclass(frozen=True, slots=True)
 class OriginKind(Kind):
-    """A URL, or a table with a URL, a weight, and whether it is a backup."""
+    """Value type for an `OriginEntry`: a URL, or a table with `url`, `weight` and `backup`."""
 
     def parse_toml(self, value: object) -> Any:
-        """An OriginEntry."""
         if isinstance(value, str):
             return OriginEntry(ORIGIN_URL.parse(value))
         if not isinstance(value, dict):
@@ -105,7 +102,7 @@ class OriginKind(Kind):
 
 
 def array(item: Kind, *, plural: str) -> Kind:
-    """Any number of values of one kind."""
+    """Return the value type for an array of `item`. `plural` names the items in messages."""
     return ArrayKind(
         f"array of {plural}",
         f"an array of {plural}, each {item.wants}",
@@ -117,7 +114,7 @@ def array(item: Kind, *, plural: str) -> Kind:
 
 
 def mapping(name: Kind, value: Kind, *, plural: str) -> Kind:
-    """A table of names and values."""
+    """Return the value type for a TOML table with `name` keys and `value` values."""
     return MapKind(
         f"table of {plural}",
         f"a table of {plural}",
@@ -231,10 +228,9 @@ def _format_origin(entry: OriginEntry) -> str:
 
 @dataclass(frozen=True, slots=True)
 class StatusKind(Kind):
-    """A status as a number, or a class as a text."""
+    """Value type for a `StatusRange`: a status code such as 404, or a class such as `"4xx"`."""
 
     def parse_toml(self, value: object) -> Any:
-        """A StatusRange."""
         if type(value) is int:
             return self.parse(str(value))
         if isinstance(value, str):
