@@ -317,16 +317,16 @@ cdef class Engine:
 
         With `more` a `write` follows at once, and the head waits for it.
         """
-        cdef nc_answer answer
-        answer.fields = <const uint8_t *>PyBytes_AS_STRING(fields)
-        answer.fields_length = <uint32_t>PyBytes_GET_SIZE(fields)
-        answer.object = object_handle
-        answer.offset = offset
-        answer.length = NC_LENGTH_UNKNOWN if length is None else <uint64_t>length
-        answer.status = status
-        answer.outcome = outcome
-        answer.flags = (NC_ANSWER_CLOSE if close else 0) | (NC_ANSWER_MORE if more else 0)
-        return self.tell(api.answer(self.pointer, request, &answer), "answering")
+        cdef nc_response response
+        response.headers = <const uint8_t *>PyBytes_AS_STRING(fields)
+        response.headers_length = <uint32_t>PyBytes_GET_SIZE(fields)
+        response.object = object_handle
+        response.offset = offset
+        response.length = NC_LENGTH_UNKNOWN if length is None else <uint64_t>length
+        response.status = status
+        response.outcome = outcome
+        response.flags = (NC_RESPONSE_CLOSE if close else 0) | (NC_RESPONSE_MORE if more else 0)
+        return self.tell(api.respond(self.pointer, request, &response), "answering")
 
     def write(self, uint64_t request, data):
         """Queues a copy of a part of the body; False: the client has left."""
@@ -375,7 +375,7 @@ cdef class Engine:
 
     def command(self, uint64_t fetch, uint32_t verb, uint64_t number=0, bytes data not None=b"",
                 about=None):
-        """An NC_VERB_* for a fetch, `about` an Origin or a Connection; False: nothing runs."""
+        """An NC_FETCH_COMMAND_* for a fetch, `about` an Origin or a Connection; False: nothing runs."""
         cdef void *pointer = NULL
         if isinstance(about, Origin):
             pointer = (<Origin>about).pointer
@@ -389,8 +389,8 @@ cdef class Engine:
         return self.tell(status, "fetching")
 
     def say(self, uint32_t word, bytes key not None=b"", uint64_t number=0):
-        """An NC_WORD_*, and what it gives."""
-        return api.flights_say(self.pointer, word, number, <const uint8_t *>PyBytes_AS_STRING(key),
+        """An NC_CONTROL_*, and what it gives."""
+        return api.control(self.pointer, word, number, <const uint8_t *>PyBytes_AS_STRING(key),
                                <uint64_t>PyBytes_GET_SIZE(key))
 
     def notify_fill(self, uint64_t handle):
@@ -435,7 +435,7 @@ cdef class Engine:
             "hits_native": stats.hits_native,
             "hits_not_modified": stats.hits_not_modified,
             "hits_partial": stats.hits_partial,
-            "handed_over": stats.handed_over,
+            "handed_over": stats.slow_path,
             "shed": stats.shed,
             "bytes_received": stats.bytes_received,
             "bytes_sent": stats.bytes_sent,

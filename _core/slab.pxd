@@ -32,11 +32,11 @@ cdef extern from "neurocache.h" nogil:
         uint64_t scrub_bytes_per_s
         uint64_t memory_bytes
 
-    ctypedef struct nc_attachment:
+    ctypedef struct nc_recovery:
         uint64_t objects, bytes, torn, superseded, duration_us
         uint32_t previous, is_scanning
 
-    int NC_POLICY_COUNT, NC_SIMULATOR_LANES_MAX
+    int NC_POLICY_COUNT, NC_SIMULATOR_CACHES_MAX
     ctypedef struct nc_simulator:
         pass
 
@@ -46,15 +46,13 @@ cdef extern from "neurocache.h" nogil:
         uint32_t small_permille
         uint32_t ghost_permille
         uint32_t promote_hits
-        uint32_t window_permille
-        uint32_t protected_permille
         uint32_t object_weight_permille
         uint32_t newcomer_permille
         uint32_t history_permille
         uint32_t admit_permille
         uint32_t goal_permille
 
-    ctypedef struct nc_simulator_figures:
+    ctypedef struct nc_simulator_stats:
         uint64_t requests
         uint64_t hits
         uint64_t bytes
@@ -70,13 +68,13 @@ cdef extern from "neurocache.h" nogil:
 
     ctypedef struct nc_fill_spec:
         const uint8_t *key
-        const uint8_t *fields
-        const uint8_t *fields_304
+        const uint8_t *headers
+        const uint8_t *headers_304
         const uint8_t *meta
         uint64_t body_length
         uint32_t key_length
-        uint32_t fields_length
-        uint32_t fields_304_length
+        uint32_t headers_length
+        uint32_t headers_304_length
         uint32_t meta_length
         uint32_t etag_offset
         uint32_t etag_length
@@ -90,14 +88,14 @@ cdef extern from "neurocache.h" nogil:
 
     ctypedef struct nc_object_info:
         const uint8_t *key
-        const uint8_t *fields
-        const uint8_t *fields_304
+        const uint8_t *headers
+        const uint8_t *headers_304
         const uint8_t *meta
         uint64_t body_length
         uint64_t filled
         uint32_t key_length
-        uint32_t fields_length
-        uint32_t fields_304_length
+        uint32_t headers_length
+        uint32_t headers_304_length
         uint32_t meta_length
         uint32_t etag_offset
         uint32_t etag_length

@@ -48,7 +48,7 @@ cdef extern from "neurocache.h" nogil:
     nc_status nc_object_set_prefetched(nc_slab *, nc_object) noexcept
     nc_status nc_object_confirm(nc_slab *, nc_object) noexcept
     nc_status nc_slab_flush(nc_slab *) noexcept
-    void nc_slab_read_attachment(nc_slab *, nc_attachment *) noexcept
+    void nc_slab_read_recovery(nc_slab *, nc_recovery *) noexcept
     nc_status nc_slab_scan(nc_slab *, uint64_t *, nc_object *) noexcept
     nc_status nc_slab_sync(nc_slab *) noexcept
     nc_status nc_slab_watch(nc_slab *, uint32_t) noexcept
@@ -72,7 +72,7 @@ cdef extern from "neurocache.h" nogil:
     uint32_t nc_simulator_holds(const nc_simulator *, uint32_t, uint64_t, uint32_t) noexcept
     nc_status nc_simulator_run(
         nc_simulator *, const uint64_t *, const uint64_t *, const uint64_t *, const uint64_t *,
-        uint64_t, uint64_t, nc_simulator_figures *, uint64_t) noexcept
+        uint64_t, uint64_t, nc_simulator_stats *, uint64_t) noexcept
     const nc_engine_api *nc_engine_get_api() noexcept
 
 
@@ -131,7 +131,7 @@ cdef tuple PREVIOUS = (
 )
 
 
-cdef dict attachment_dict(const nc_attachment *attachment):
+cdef dict attachment_dict(const nc_recovery *attachment):
     cdef dict result = attachment[0]
     result["previous"] = PREVIOUS[attachment.previous]
     result["is_scanning"] = attachment.is_scanning != 0
@@ -237,13 +237,13 @@ cdef class Slab:
         if status < 100 or status > 599:
             raise InvalidArgument(f"status {status} is not from 100 to 599", argument="status")
         spec.key = bytes_of(key)
-        spec.fields = bytes_of(fields)
-        spec.fields_304 = bytes_of(fields_304)
+        spec.headers = bytes_of(fields)
+        spec.headers_304 = bytes_of(fields_304)
         spec.meta = bytes_of(meta)
         spec.body_length = NC_LENGTH_UNKNOWN if body_length is None else body_length
         spec.key_length = PyBytes_GET_SIZE(key)
-        spec.fields_length = PyBytes_GET_SIZE(fields)
-        spec.fields_304_length = PyBytes_GET_SIZE(fields_304)
+        spec.headers_length = PyBytes_GET_SIZE(fields)
+        spec.headers_304_length = PyBytes_GET_SIZE(fields_304)
         spec.meta_length = PyBytes_GET_SIZE(meta)
         spec.etag_offset = etag_offset
         spec.etag_length = etag_length
@@ -287,8 +287,8 @@ cdef class Slab:
         check_status(status, "flush")
 
     def attachment(self):
-        cdef nc_attachment attachment
-        nc_slab_read_attachment(self.open_pointer(), &attachment)
+        cdef nc_recovery attachment
+        nc_slab_read_recovery(self.open_pointer(), &attachment)
         return attachment_dict(&attachment)
 
     def scan(self, uint64_t cursor):

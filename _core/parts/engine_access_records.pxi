@@ -54,7 +54,7 @@ def pick_visits(bytes records not None, uint64_t seed, uint64_t share, uint32_t 
 
 cdef inline Kind judge_visit(const nc_access *record, bint with_cookies) noexcept nogil:
     if not record.flags & NC_ACCESS_OPEN:
-        return OF_ROBOT if record.flags & NC_ACCESS_ROBOT else NOT_OPEN
+        return OF_ROBOT if record.flags & NC_ACCESS_BOT else NOT_OPEN
     if record.flags & NC_ACCESS_COOKIE and not with_cookies:
         return WITH_COOKIE
     if record.object == 0 or (record.status != 200 and record.status != 304):

@@ -4,15 +4,15 @@
 cdef extern from "neurocache.h" nogil:
     enum:
         NC_EVENT_REQUEST, NC_EVENT_BODY, NC_EVENT_WRITABLE, NC_EVENT_CLOSED
-        NC_EVENT_NEWS, NC_EVENT_REPORT, NC_EVENT_EXTRA_BYTES
+        NC_EVENT_FETCH, NC_EVENT_REPORT, NC_EVENT_EXTRA_BYTES
         NC_EVENT_LAST, NC_EVENT_OBJECT_API, NC_EVENT_HAS_BODY, NC_EVENT_EXPECTS_100
         NC_EVENT_STALE_HIT, NC_EVENT_PEER_LOOPBACK, NC_EVENT_UPGRADE, NC_EVENT_RELAYED
         NC_SCHEME_HTTPS
         NC_OUTCOME_HIT, NC_OUTCOME_MISS, NC_OUTCOME_REVALIDATED, NC_OUTCOME_STALE
         NC_OUTCOME_COLLAPSED, NC_OUTCOME_BYPASS, NC_OUTCOME_ERROR, NC_OUTCOME_OBJECT_API
         NC_OUTCOME_PREFETCHED, NC_OUTCOME_COUNT
-        NC_DURATION_BUCKETS, NC_WRITE_HIGH_BYTES, NC_ANSWER_CLOSE, NC_ANSWER_MORE
-        NC_ACCESS_HEAD, NC_ACCESS_OPEN, NC_ACCESS_COOKIE, NC_ACCESS_ROBOT
+        NC_DURATION_BUCKETS, NC_WRITE_HIGH_BYTES, NC_RESPONSE_CLOSE, NC_RESPONSE_MORE
+        NC_ACCESS_HEAD, NC_ACCESS_OPEN, NC_ACCESS_COOKIE, NC_ACCESS_BOT
 
     ctypedef struct nc_engine:
         pass
@@ -27,15 +27,15 @@ cdef extern from "neurocache.h" nogil:
         uint32_t alt_svc_port
         uint64_t buffer_bytes_max
 
-    ctypedef struct nc_field:
+    ctypedef struct nc_header:
         uint32_t name_offset, name_length, value_offset, value_length
 
     ctypedef struct nc_event:
         nc_request request
         const uint8_t *data
-        const nc_field *fields
+        const nc_header *headers
         uint64_t data_length, content_length, received_ms, serial
-        uint32_t field_count, method_offset, method_length, target_offset, target_length
+        uint32_t header_count, method_offset, method_length, target_offset, target_length
         uint32_t authority_offset, authority_length, key_offset, key_length
         uint16_t kind, flags
         int16_t status
@@ -44,14 +44,14 @@ cdef extern from "neurocache.h" nogil:
         uint16_t peer_port
         uint8_t scheme, client_family
         uint8_t client_address[16]
-        uint64_t fetch, note_length
-        const uint8_t *note
+        uint64_t fetch, payload_length
+        const uint8_t *payload
 
-    ctypedef struct nc_answer:
-        const uint8_t *fields
+    ctypedef struct nc_response:
+        const uint8_t *headers
         nc_object object
         uint64_t offset, length
-        uint32_t fields_length
+        uint32_t headers_length
         uint16_t status
         uint8_t outcome, flags
 
@@ -63,7 +63,7 @@ cdef extern from "neurocache.h" nogil:
 
     ctypedef struct nc_engine_stats:
         uint64_t connections_accepted, connections_open, connections_refused, requests
-        uint64_t hits_native, hits_not_modified, hits_partial, handed_over, shed
+        uint64_t hits_native, hits_not_modified, hits_partial, slow_path, shed
         uint64_t bytes_received, bytes_sent
         uint64_t rejected_400, rejected_408, rejected_414, rejected_431, rejected_501, rejected_505
         uint64_t buffer_bytes, buffer_pressure, buffer_drops
@@ -92,7 +92,10 @@ cdef extern from "neurocache.h" nogil:
 
     ctypedef struct nc_origin_stats:
         uint64_t connections_open, connections_idle, connects, reused, retries, unsolicited
-        uint64_t taken_from_clients, bytes_sent, bytes_received, alone
+        uint64_t bytes_sent, bytes_received
+        # The Cython names become dictionary keys.
+        uint64_t taken_from_clients "connections_preempted"
+        uint64_t alone "fast_path_responses"
         uint64_t first_byte_sum_us
         uint64_t status_class[6]
         uint64_t first_byte[27]
@@ -111,7 +114,7 @@ cdef extern from "neurocache.h" nogil:
         nc_status (*inform)(
             nc_engine *, nc_request, uint16_t, const uint8_t *, uint32_t) noexcept nogil
         nc_status (*read)(nc_engine *, nc_request, uint64_t) noexcept nogil
-        nc_status (*answer)(nc_engine *, nc_request, const nc_answer *) noexcept nogil
+        nc_status (*respond)(nc_engine *, nc_request, const nc_response *) noexcept nogil
         nc_status (*write)(nc_engine *, nc_request, const uint8_t *, uint64_t) noexcept nogil
         nc_status (*finish)(nc_engine *, nc_request) noexcept nogil
         nc_status (*abort)(nc_engine *, nc_request) noexcept nogil
@@ -138,10 +141,10 @@ cdef extern from "neurocache.h" nogil:
         void (*origin_read_stats)(const nc_origin *, nc_origin_stats *) noexcept nogil
         nc_connection *(*connection_create)(
             nc_engine *, nc_origin *, int32_t, uint8_t, const char *) noexcept nogil
-        int32_t (*connection_shake)(nc_connection *, uint8_t *, uint32_t *) noexcept nogil
+        int32_t (*connection_handshake)(nc_connection *, uint8_t *, uint32_t *) noexcept nogil
         void (*connection_destroy)(nc_engine *, nc_connection *) noexcept nogil
         nc_status (*fetch_command)(
             nc_engine *, nc_fetch, uint32_t, uint64_t, void *, const uint8_t *, uint64_t) noexcept nogil
-        int64_t (*flights_say)(
+        int64_t (*control)(
             nc_engine *, uint32_t, uint64_t, const uint8_t *, uint64_t) noexcept nogil
         void (*read_site_counts)(nc_engine *, nc_site_counts *, uint32_t) noexcept nogil

@@ -83,7 +83,7 @@ cdef class ClosedEvent:
 
 
 cdef class NewsEvent:
-    """What has become of a fetch, or what else a thread has to say: NC_NEWS_* in neurocache.h."""
+    """What has become of a fetch, or what else a thread has to say: NC_FETCH_EVENT_* in neurocache.h."""
 
     cdef readonly int news
     cdef readonly uint64_t fetch
@@ -104,7 +104,7 @@ cdef NewsEvent news_event(const nc_event *event):
     self.number = event.serial
     self.length = None if event.content_length == NC_LENGTH_UNKNOWN else event.content_length
     self.minor_version = event.minor_version
-    self.note = slice_of(event.note, 0, event.note_length)
+    self.note = slice_of(event.payload, 0, event.payload_length)
     self.data = slice_of(event.data, 0, event.data_length)
     self.is_last = event.flags & NC_EVENT_LAST != 0
     self.has_socket = event.flags & NC_EVENT_UPGRADE != 0
@@ -115,7 +115,7 @@ cdef NewsEvent news_event(const nc_event *event):
 cdef RequestEvent request_event(const nc_event *event):
     cdef RequestEvent self = RequestEvent.__new__(RequestEvent)
     cdef const uint8_t *data = event.data
-    cdef const nc_field *field
+    cdef const nc_header *field
     cdef uint32_t i
     self.request = event.request
     self.method = slice_of(data, event.method_offset, event.method_length)
@@ -123,8 +123,8 @@ cdef RequestEvent request_event(const nc_event *event):
     self.authority = slice_of(data, event.authority_offset, event.authority_length)
     self.key = slice_of(data, event.key_offset, event.key_length)
     self.fields = []
-    for i in range(event.field_count):
-        field = &event.fields[i]
+    for i in range(event.header_count):
+        field = &event.headers[i]
         self.fields.append((
             slice_of(data, field.name_offset, field.name_length),
             slice_of(data, field.value_offset, field.value_length),
@@ -147,7 +147,7 @@ cdef RequestEvent request_event(const nc_event *event):
     self.serial = event.serial
     self.is_report = event.kind == NC_EVENT_REPORT
     self.fetch = event.fetch
-    self.note = slice_of(event.note, 0, event.note_length)
+    self.note = slice_of(event.payload, 0, event.payload_length)
     self.families[0] = event.peer_family
     self.families[1] = event.client_family
     memcpy(self.peer, event.peer_address, 16)
@@ -161,7 +161,7 @@ cdef object event_object(const nc_event *event):
     cdef ClosedEvent closed
     if event.kind == NC_EVENT_REQUEST or event.kind == NC_EVENT_REPORT:
         return request_event(event)
-    if event.kind == NC_EVENT_NEWS:
+    if event.kind == NC_EVENT_FETCH:
         return news_event(event)
     if event.kind == NC_EVENT_BODY:
         body = BodyEvent.__new__(BodyEvent)

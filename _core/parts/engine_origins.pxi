@@ -66,12 +66,12 @@ cdef class Connection:
             api.connection_destroy(self.origin.engine.pointer, self.pointer)
 
     def shake(self):
-        """A step of TLS: an NC_SHAKE_*, and the other end's certificate or why it has failed."""
+        """A step of TLS: an NC_HANDSHAKE_*, and the other end's certificate or why it has failed."""
         cdef uint8_t said[SHAKE_BYTES_MAX]
         cdef uint32_t length = SHAKE_BYTES_MAX
         if self.pointer == NULL:
             raise ValueError("the connection is closed")
-        cdef int32_t shaken = api.connection_shake(self.pointer, said, &length)
+        cdef int32_t shaken = api.connection_handshake(self.pointer, said, &length)
         return shaken, slice_of(said, 0, length)
 
     def close(self):

@@ -58,12 +58,12 @@ cdef class Object:
     @property
     def fields(self):
         cdef nc_object_info info = self.describe()
-        return PyBytes_FromStringAndSize(<const char *>info.fields, info.fields_length)
+        return PyBytes_FromStringAndSize(<const char *>info.headers, info.headers_length)
 
     @property
     def fields_304(self):
         cdef nc_object_info info = self.describe()
-        return PyBytes_FromStringAndSize(<const char *>info.fields_304, info.fields_304_length)
+        return PyBytes_FromStringAndSize(<const char *>info.headers_304, info.headers_304_length)
 
     @property
     def meta(self):
@@ -74,7 +74,7 @@ cdef class Object:
     def etag(self):
         cdef nc_object_info info = self.describe()
         return PyBytes_FromStringAndSize(
-            <const char *>info.fields + info.etag_offset, info.etag_length)
+            <const char *>info.headers + info.etag_offset, info.etag_length)
 
     @property
     def status(self):

@@ -4,7 +4,9 @@
 
 from libc.stdlib cimport calloc, free
 
-POLICIES = ("adaptive", "sieve", "s3-fifo", "gdsf", "lru", "w-tinylfu")
+cdef dict POLICY_NAMES = {0: "adaptive", 2: "s3-fifo", 3: "gdsf", 4: "lru"}  # By NC_POLICY_* id.
+cdef dict POLICY_IDS = dict(zip(POLICY_NAMES.values(), POLICY_NAMES))
+POLICIES = tuple(POLICY_IDS)
 
 
 cdef int read_policy(object settings, nc_policy *out) except -1:
@@ -13,7 +15,7 @@ cdef int read_policy(object settings, nc_policy *out) except -1:
     name = given.pop("policy", POLICIES[0])
     if name not in POLICIES:
         raise InvalidArgument(f"unknown policy `{name}`: expected one of {', '.join(POLICIES)}")
-    check_status(nc_policy_defaults(POLICIES.index(name), out), "policy")
+    check_status(nc_policy_defaults(POLICY_IDS[name], out), "policy")
     cdef dict known = out[0]
     for field in given:
         if field not in known or field == "kind":
@@ -27,7 +29,7 @@ cdef int read_policy(object settings, nc_policy *out) except -1:
 
 cdef dict show_policy(const nc_policy *policy):
     cdef dict shown = policy[0]
-    return {"policy": POLICIES[shown.pop("kind")], **shown}
+    return {"policy": POLICY_NAMES[shown.pop("kind")], **shown}
 
 
 def policy_defaults(str policy not None):
@@ -50,8 +52,8 @@ cdef class Simulator:
         cdef uint64_t *capacities
         cdef list given = list(lanes)
         cdef nc_status status
-        if self.pointer != NULL or not 0 < len(given) <= NC_SIMULATOR_LANES_MAX:
-            raise InvalidArgument(f"initialize once, with 1 to {NC_SIMULATOR_LANES_MAX} caches")
+        if self.pointer != NULL or not 0 < len(given) <= NC_SIMULATOR_CACHES_MAX:
+            raise InvalidArgument(f"initialize once, with 1 to {NC_SIMULATOR_CACHES_MAX} caches")
         self.lane_count = len(given)
         policies = <nc_policy *>calloc(len(given), sizeof(nc_policy))
         capacities = <uint64_t *>calloc(len(given), sizeof(uint64_t))
@@ -95,7 +97,7 @@ cdef class Simulator:
         cdef uint64_t count = hashes.shape[0]
         cdef uint64_t windows = 1 if window == 0 else (count + window - 1) // window
         cdef uint64_t out_count = windows * self.lane_count
-        cdef nc_simulator_figures *out
+        cdef nc_simulator_stats *out
         cdef nc_status status
         if (<uint64_t>sizes.shape[0] != count
                 or times is not None and <uint64_t>times.shape[0] != count
@@ -106,7 +108,7 @@ cdef class Simulator:
         self.start()
         cdef const uint64_t *time_data = &times[0] if times is not None else NULL
         cdef const uint64_t *ttl_data = &ttls[0] if ttls is not None else NULL
-        out = <nc_simulator_figures *>calloc(out_count, sizeof(nc_simulator_figures))
+        out = <nc_simulator_stats *>calloc(out_count, sizeof(nc_simulator_stats))
         try:
             if out == NULL:
                 raise MemoryError("simulator")

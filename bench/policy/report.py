@@ -11,11 +11,9 @@ from typing import Any
 from neuro.tuning.core.controller import WINDOW_S
 
 PEER_OF = {
-    "SIEVE": "Sieve",
     "S3-FIFO": "S3FIFO",
     "GDSF": "GDSF",
     "LRU": "LRU",
-    "W-TinyLFU": "WTinyLFU",
 }
 AGREEMENT_POINTS = 0.2
 BAR_POINTS = 0.5
@@ -33,17 +31,11 @@ _AGREEMENT = """## Agreement with libcachesim
 
 The table shows the hit ratio of NeuroCache's policies minus that of libcachesim's, in
 percentage points. The simulator uses libcachesim's definitions here (`flags`: eager, rigid).
-Differences above 0.2 are bold. SIEVE, S3-FIFO and LRU have the same definition in both. Two
-policies differ:
+Differences above 0.2 are bold. S3-FIFO and LRU have the same definition in both.
 
-- **GDSF with unit sizes**: priorities are small integers, so ties are common. libcachesim
-  breaks a tie by evicting the least recently used object. NeuroCache evicts the least
-  frequently used one, whose queue comes first. If sizes vary, ties are rare and the results
-  agree.
-- **W-TinyLFU**: libcachesim counts frequencies in a filter with 14.4 counters per *unit* of
-  capacity. With unit sizes and more objects than capacity, hash collisions determine admission.
-  NeuroCache has the same number of counters but a different hash function, and therefore
-  different collisions.
+GDSF differs with unit sizes: priorities are small integers, so ties are common. libcachesim
+breaks a tie by evicting the least recently used object. NeuroCache evicts the least frequently
+used one, whose queue comes first. If sizes vary, ties are rare and the results agree.
 
 A dash means that libcachesim failed at this size (a queue smaller than one object) or took
 longer than 40 s.

@@ -23,11 +23,9 @@ from neuro._core.slab import Simulator
 SHARES = (0.001, 0.01, 0.1)
 """Cache sizes as shares of the bytes of all objects."""
 OWN = {
-    "SIEVE": "sieve",
     "S3-FIFO": "s3-fifo",
     "GDSF": "gdsf",
     "LRU": "lru",
-    "W-TinyLFU": "w-tinylfu",
 }
 _EAGER_AND_RIGID = 3
 _HASH_FACTOR = 0x9E3779B97F4A7C15

@@ -31,7 +31,7 @@ GENERATED = ("zipf", "shift", "churn")
 GENERATED_COUNTS = (120_000, 20_000)
 """Requests and objects; about 600 MB of them."""
 PUBLIC = ("nasa", "epa", "cran")
-POLICIES = ("adaptive", "gdsf", "sieve", "s3-fifo")
+POLICIES = ("adaptive", "gdsf", "s3-fifo")
 _ZEROS = memoryview(bytes(MIB))
 _HASH_FACTOR = 0x9E3779B97F4A7C15
 _MASK = (1 << 64) - 1

@@ -39,7 +39,10 @@ FORMER: Final = {
     "site.cache.request_directives": "cache.request_directives",
 }
 """Removed keys, each with the closest remaining setting, if there is one."""
-REMOVED_VALUES: Final[set[tuple[str, str]]] = set()
+REMOVED_VALUES: Final[set[tuple[str, str]]] = {
+    ("cache.eviction_policy", "sieve"),
+    ("cache.eviction_policy", "w-tinylfu"),
+}
 """Removed values, as (path, value). The key falls back to its default, so do not list values of
 required keys.
 """

@@ -1,6 +1,6 @@
-"""Imports of Zig run one way between the rooms of zig/src, and each room is small enough to know.
+"""Imports between the directories of zig/src follow the layering, and each directory stays small.
 
-Source: ARCHITECTURE.md, section "Packages and their rooms".
+Source: ARCHITECTURE.md.
 """
 
 from __future__ import annotations
@@ -15,30 +15,32 @@ from tests.lint.repository import ROOT, sources
 
 SOURCE = ROOT / "zig" / "src"
 ENTRY = "root.zig"
-"""It gathers what leaves the library, so it stands above all rooms."""
-GROUND = ""
-"""The room of the other files that lie in no folder."""
+"""The library's root file. It collects the exports, so it is above every directory."""
+BASE = ""
+"""The pseudo-directory of all other files directly in zig/src."""
 
 LAYERS = (
     ({ENTRY},),
     ({"engine"},),
     ({"http3"},),
     ({"http2"},),
-    ({"misses"},),
-    ({"edge"},),
-    ({"origin"},),
-    ({"answers"}, {"tls"}),
-    ({"bridge"},),
+    ({"fastpath"},),
+    ({"downstream"},),
+    ({"upstream"},),
+    ({"proxy"}, {"tls"}),
+    ({"shared", "rules"},),
     ({"net"},),
-    ({"http"}, {"slab", "arena", "eviction", "disk"}),
-    ({GROUND},),
+    ({"http"}, {"slab", "slab/maintenance"}),
+    ({"arena"},),
+    ({"eviction"}, {"disk"}),
+    ({BASE},),
 )
-"""From the top. Rooms of one set may import each other; sets of one layer may not."""
+"""Top to bottom. Directories in one set may import each other; sets in one layer may not."""
 
-ROOM_FILES_MAX = 20
+DIRECTORY_FILES_MAX = 20
 
-PLACES = {
-    room: (depth, rooms) for depth, layer in enumerate(LAYERS) for rooms in layer for room in rooms
+POSITIONS = {
+    name: (depth, peers) for depth, layer in enumerate(LAYERS) for peers in layer for name in peers
 }
 FILES = {
     file.relative_to(SOURCE).as_posix(): file.read_text()
@@ -47,13 +49,13 @@ FILES = {
 }
 
 
-def room_of(name: str) -> str:
+def directory_of(name: str) -> str:
     return ENTRY if name == ENTRY else posixpath.dirname(name)
 
 
 def forbidden_imports(name: str, text: str) -> list[str]:
-    """The files that a file imports and that stand neither below it nor in its own set of rooms."""
-    depth, own = PLACES[room_of(name)]
+    """Return the file's imports that are neither in a lower layer nor in its own set."""
+    depth, own = POSITIONS[directory_of(name)]
     imported = (
         posixpath.normpath(posixpath.join(posixpath.dirname(name), path))
         for path in re.findall(r'@import\(\s*"([^"]+\.zig)"', text)
@@ -61,21 +63,21 @@ def forbidden_imports(name: str, text: str) -> list[str]:
     return [
         other
         for other in imported
-        if room_of(other) not in own and PLACES[room_of(other)][0] <= depth
+        if directory_of(other) not in own and POSITIONS[directory_of(other)][0] <= depth
     ]
 
 
-def test_every_room_has_a_layer() -> None:
-    assert {room_of(name) for name in FILES} == set(PLACES)
+def test_every_directory_has_a_layer() -> None:
+    assert {directory_of(name) for name in FILES} == set(POSITIONS)
 
 
-def test_imports_run_downwards() -> None:
+def test_imports_point_downward() -> None:
     upward = [
         f"{name} imports {other}"
         for name, text in FILES.items()
         for other in forbidden_imports(name, text)
     ]
-    assert not upward, "move what both need downwards, or let the upper one make the call"
+    assert not upward, "move the shared code to a lower layer, or call from the upper layer"
 
 
 @pytest.mark.parametrize(
@@ -83,20 +85,23 @@ def test_imports_run_downwards() -> None:
     [
         ("proxy/hit.zig", "../http/request_parser.zig", True),
         ("proxy/hit.zig", "read_while_write.zig", True),
-        ("slab/maintenance/reclaim.zig", "../slab/slab.zig", True),
-        ("slab/maintenance/thread.zig", "../sys.zig", True),
+        ("slab/maintenance/reclaim.zig", "../slab.zig", True),
+        ("slab/maintenance/thread.zig", "../../sys.zig", True),
         ("proxy/hit.zig", "../downstream/worker.zig", False),
         ("proxy/hit.zig", "../tls/channel.zig", False),
         ("http/request.zig", "../rules/sites.zig", False),
         ("slab/slab.zig", "../http/date.zig", False),
+        ("arena/arena.zig", "../slab/slab.zig", False),
         ("sys.zig", "net/remote_address.zig", False),
         ("engine/core.zig", "../root.zig", False),
     ],
 )
-def test_an_import_upwards_or_sideways_is_found(name: str, path: str, is_allowed: bool) -> None:
+def test_upward_or_sideways_import_is_reported(name: str, path: str, is_allowed: bool) -> None:
     assert (not forbidden_imports(name, f'const a = @import("{path}").A;')) == is_allowed
 
 
-def test_rooms_are_small() -> None:
-    counts = Counter(map(room_of, FILES))
-    assert not {room: count for room, count in counts.items() if count > ROOM_FILES_MAX}
+def test_directories_are_small() -> None:
+    counts = Counter(map(directory_of, FILES))
+    assert not {
+        directory: count for directory, count in counts.items() if count > DIRECTORY_FILES_MAX
+    }

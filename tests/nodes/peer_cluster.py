@@ -22,7 +22,7 @@ from neuro.peers.selection import SharingRules
 from neuro.peers.service import PeerContentParts
 
 SITE_KEY = b"http://site.test"
-HOLDING_COUNT = 4_194_304  # NC_HOLDING_COUNT
+HOLDING_COUNT = 4_194_304  # NC_DIRECTORY_COUNTER_COUNT
 
 
 def find_holding(key_hash: bytes) -> ctypes.c_uint8:

@@ -78,30 +78,6 @@ class LruTwin(Twin):
         return self.queue[0]
 
 
-class SieveTwin(LruTwin):
-    """The hand goes from the oldest to the newest and stays where it was; survivors keep their place."""
-
-    def __init__(self, capacity: int) -> None:
-        super().__init__(capacity)
-        self.hand = 0
-
-    def evicted(self, key: int) -> None:
-        at = self.queue.index(key)
-        del self.queue[at]
-        if self.hand > at:
-            self.hand -= 1
-        if self.hand >= len(self.queue):
-            self.hand = 0
-
-    def victim(self) -> int:
-        while True:
-            if self.hand >= len(self.queue):
-                self.hand = 0
-            if not self.take_marks(self.queue[self.hand]):
-                return self.queue[self.hand]
-            self.hand += 1
-
-
 class S3FifoTwin(Twin):
     """Small queue, main queue, and the keys of those that left the small one."""
 

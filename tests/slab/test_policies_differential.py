@@ -10,7 +10,7 @@ import pytest
 
 from neuro._core.slab import POLICIES, Simulator, Slab, policy_defaults
 from neuro.errors import InvalidArgument
-from tests.slab.reference_policies import LruTwin, RankedTwin, S3FifoTwin, SieveTwin, Twin
+from tests.slab.reference_policies import LruTwin, RankedTwin, S3FifoTwin, Twin
 from tests.slab.slab_driver import MIB, put
 
 MASK = (1 << 64) - 1
@@ -42,7 +42,6 @@ def hits_of(
 
 TWINS: list[tuple[str, dict[str, int], Callable[[int], Twin]]] = [
     ("lru", {}, LruTwin),
-    ("sieve", {}, SieveTwin),
     ("s3-fifo", {}, S3FifoTwin),
     ("gdsf", {}, RankedTwin),
     (
@@ -68,7 +67,7 @@ def test_every_request_ends_as_in_the_twin(
 ) -> None:
     keys, sizes = requests_of(seed, 1200, sized=sized)
     twin = twin_of(capacity)
-    if policy in {"lru", "sieve"}:
+    if policy == "lru":
         twin.mark_max = 1
     expected = [twin.access(key, size) for key, size in zip(keys, sizes, strict=True)]
     actual = hits_of(policy, capacity, keys, sizes, **settings)
@@ -111,7 +110,7 @@ def test_a_change_of_policy_keeps_the_contents(old: str, new: str) -> None:
 def test_expired_objects_are_misses_and_are_stored_anew() -> None:
     keys, sizes = array("Q", [1, 1, 1, 1]), array("Q", [5, 5, 5, 5])
     times, ttls = array("Q", [100, 109, 110, 119]), array("Q", [10, 10, 10, 0])
-    simulator = Simulator([({"policy": "sieve"}, 100)], object_count=4)
+    simulator = Simulator([({"policy": "lru"}, 100)], object_count=4)
     figures = simulator.run(keys, sizes, times=times, ttls=ttls)[-1][0]
     assert (figures["hits"], figures["expirations"], figures["objects"]) == (2, 1, 1)
 

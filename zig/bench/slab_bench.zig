@@ -1,10 +1,10 @@
-//! What bench/slab/run.py runs: allocate/free pairs against malloc, and lookups. One JSON line on stdout.
+//! Slab microbenchmarks, run by bench/slab/run.py. Each prints one line of JSON.
 //!
 //!   slab_bench pairs slab|malloc THREADS PAIRS_PER_THREAD ARENA_BYTES SIZE_MAX < sizes
 //!   slab_bench lookups OBJECTS THREADS LOOKUPS_PER_THREAD [PATTERN]
 //!   slab_bench fills THREADS FILLS_PER_THREAD
 //!
-//! `sizes` are lines "bytes weight". `malloc` is whatever LD_PRELOAD brings, glibc's otherwise.
+//! Each line of `sizes` is "bytes weight". `malloc` is glibc's unless LD_PRELOAD replaces it.
 
 const std = @import("std");
 const slab_api = @import("neurocache").slab;
@@ -27,13 +27,13 @@ pub fn threadCpuNs() u64 {
     return nowNs(.THREAD_CPUTIME_ID);
 }
 
-pub fn say(comptime format: []const u8, arguments: anytype) void {
+pub fn print(comptime format: []const u8, arguments: anytype) void {
     var buffer: [4096]u8 = undefined;
     const text = std.fmt.bufPrint(&buffer, format, arguments) catch unreachable;
     _ = std.c.write(1, text.ptr, text.len);
 }
 
-/// Threads start their timed part together.
+/// Barrier that starts the timed phase of all threads together.
 pub const Gate = struct {
     waiting: std.atomic.Value(u32) = .init(0),
     is_open: std.atomic.Value(bool) = .init(false),
@@ -68,15 +68,15 @@ fn number(arguments: []const [*:0]const u8, at: usize) u64 {
 pub fn main(init: std.process.Init.Minimal) void {
     const arguments = init.args.vector;
     if (arguments.len < 2) fail("which bench?");
-    const verb = std.mem.span(arguments[1]);
-    if (std.mem.eql(u8, verb, "pairs")) {
+    const command = std.mem.span(arguments[1]);
+    if (std.mem.eql(u8, command, "pairs")) {
         const is_slab = std.mem.eql(u8, std.mem.span(arguments[2]), "slab");
         pairs.run(is_slab, @intCast(number(arguments, 3)), number(arguments, 4), number(arguments, 5), number(arguments, 6));
-    } else if (std.mem.eql(u8, verb, "lookups")) {
+    } else if (std.mem.eql(u8, command, "lookups")) {
         const only = if (arguments.len < 6) null else std.meta.stringToEnum(lookups.Pattern, std.mem.span(arguments[5])) orelse
             fail("unknown pattern");
         lookups.run(@intCast(number(arguments, 2)), @intCast(number(arguments, 3)), number(arguments, 4), only);
-    } else if (std.mem.eql(u8, verb, "fills")) {
+    } else if (std.mem.eql(u8, command, "fills")) {
         lookups.runFills(@intCast(number(arguments, 2)), number(arguments, 3));
     } else fail("unknown bench");
 }

@@ -1,5 +1,6 @@
-//! Lookups by full key in a slab of many small objects, fills from several threads, and the memory's own
-//! latency, measured in the same process: no lookup that depends on the one before can be faster.
+//! Benchmarks of key lookups among many small objects, and of concurrent fills.
+//!
+//! Memory latency is measured in the same process, as the lower bound for dependent lookups.
 
 const std = @import("std");
 const bench = @import("slab_bench.zig");
@@ -10,8 +11,8 @@ const fill = slab_api.fill;
 
 const body_bytes = 32;
 const hot_count = 1000;
-/// Lookups between enter and leave: a turn of an engine thread.
-const turn_count = 32;
+/// Lookups per epoch, as in one event loop iteration of the engine.
+const batch_size = 32;
 const zipf_exponent = 0.99;
 const zipf_table_count = 1 << 21;
 const chase_bytes = 256 << 20;
@@ -30,20 +31,21 @@ const Key = struct {
 
 fn store(slab: *Slab, key: *const Key, body: []const u8) !void {
     const object = try fill.begin(slab, &.{ .key = &key.text, .body_length = body.len, .expires = 1 }, .waits);
-    const room = try fill.buffer(slab, object, .waits);
-    @memcpy(room[0..body.len], body);
+    const target = try fill.buffer(slab, object, .waits);
+    @memcpy(target[0..body.len], body);
     try fill.advance(slab, object, body.len);
     slab.unpin(try fill.publish(slab, object, null));
 }
 
-/// Nanoseconds of one dependent load from memory that no cache holds, in huge pages where allowed.
+/// Measure one dependent load that misses all CPU caches, in nanoseconds. Uses huge pages if
+/// allowed.
 fn memoryLatencyNs() f64 {
     var failpoint: slab_api.memory.Failpoint = .{};
     const Line = extern struct { next: u32 align(64) };
     var lines = slab_api.memory.Table(Line).init(&failpoint, chase_bytes / 64) catch bench.fail("memory");
     defer lines.deinit();
     var generator = std.Random.Xoroshiro128.init(5);
-    // Sattolo: one cycle through all lines.
+    // Sattolo's algorithm yields a single cycle through all lines.
     for (lines.items, 0..) |*line, at| line.next = @intCast(at);
     var at: usize = lines.items.len - 1;
     while (at > 0) : (at -= 1) {
@@ -58,8 +60,8 @@ fn memoryLatencyNs() f64 {
     return @as(f64, @floatFromInt(bench.threadCpuNs() - start)) / steps;
 }
 
-/// Nanoseconds of what no lookup among all objects can save: a line of the index and two of an object, at random,
-/// and none waits for another.
+/// Measure the unavoidable loads of a random lookup, in nanoseconds: one cache line of the index
+/// and two of an object, all independent.
 fn bareLoadsNs(slab: *Slab) f64 {
     var index: []const u8 = &.{};
     for (&slab.index.tables) |*table| index = table.memory.region orelse index;
@@ -90,7 +92,7 @@ const Reader = struct {
     lookups: u64,
     seed: u64,
     zipf: []const u32,
-    /// Batched: made before the clock starts, as a server has its keys before it looks them up.
+    /// Keys for the batched pattern, built before timing because a server already has its keys.
     keys: []Key = &.{},
     cpu_ns: u64 = 0,
     found: u64 = 0,
@@ -109,28 +111,28 @@ const Reader = struct {
         const reader = self.slab.registerReader() catch bench.fail("readers");
         defer self.slab.unregisterReader(reader);
         if (self.pattern == .batched) self.makeKeys();
-        self.turns(reader, self.lookups / 10 / turn_count);
+        self.runBatches(reader, self.lookups / 10 / batch_size);
         self.gate.wait();
         self.found = 0;
         const start = bench.threadCpuNs();
-        self.turns(reader, self.lookups / turn_count);
+        self.runBatches(reader, self.lookups / batch_size);
         self.cpu_ns = bench.threadCpuNs() - start;
     }
 
-    fn turns(self: *Reader, reader: u32, count: u64) void {
+    fn runBatches(self: *Reader, reader: u32, count: u64) void {
         var generator = std.Random.Xoroshiro128.init(self.seed);
-        for (0..count) |turn| {
+        for (0..count) |batch| {
             self.slab.enter(reader);
-            if (self.pattern == .batched) self.oneBatch(turn * turn_count) else self.oneTurn(&generator, turn * turn_count);
+            if (self.pattern == .batched) self.oneBatch(batch * batch_size) else self.lookUpEach(&generator, batch * batch_size);
             self.slab.leave(reader);
         }
     }
 
-    fn oneTurn(self: *Reader, generator: *std.Random.Xoroshiro128, first: u64) void {
+    fn lookUpEach(self: *Reader, generator: *std.Random.Xoroshiro128, first: u64) void {
         var key: Key = .{};
         var previous: u64 = 0;
-        for (0..turn_count) |at| {
-            // Dependent: which key comes next is known only when the object of the last one was read.
+        for (0..batch_size) |at| {
+            // In the dependent pattern, the next key depends on the object just read.
             const random = generator.next() ^ if (self.pattern == .dependent) previous >> 63 else 0;
             key.set(self.number(random, first + at));
             const object = self.slab.find(self.slab.hashKey(&key.text), &key.text) orelse continue;
@@ -149,8 +151,8 @@ const Reader = struct {
     }
 
     fn oneBatch(self: *Reader, first: u64) void {
-        var wanted: [turn_count]slab_api.Wanted = undefined;
-        for (self.keys[first..][0..turn_count], &wanted) |*key, *want| want.* = .{ .key = &key.text };
+        var wanted: [batch_size]slab_api.Wanted = undefined;
+        for (self.keys[first..][0..batch_size], &wanted) |*key, *want| want.* = .{ .key = &key.text };
         self.slab.findMany(&wanted);
         for (&wanted) |*want| self.found += @intFromBool(want.object != null);
     }
@@ -168,7 +170,7 @@ fn fillZipf(object_count: u32) []u32 {
     for (table) |*entry| {
         const u = generator.random().float(f64);
         const rank = if (u * zeta < 1) 0 else n * std.math.pow(f64, eta * u - eta + 1, alpha);
-        // Ranks are spread over the keys, so that hot objects are no neighbours.
+        // Scatter ranks over the keys, so that hot objects are not adjacent.
         const spread = @as(u64, @intFromFloat(@min(rank, n - 1))) *% 2_654_435_761 % object_count;
         entry.* = @intCast(spread);
     }
@@ -201,8 +203,8 @@ fn measure(slab: *Slab, pattern: Pattern, object_count: u32, thread_count: u32, 
         cpu_ns += reader.cpu_ns;
         found += reader.found;
     }
-    const all: f64 = @floatFromInt(lookups / turn_count * turn_count * thread_count);
-    bench.say(", \"{t}\": {{\"cpu_ns\": {d:.1}, \"wall_ns\": {d:.1}, \"found\": {d:.4}}}", .{
+    const all: f64 = @floatFromInt(lookups / batch_size * batch_size * thread_count);
+    bench.print(", \"{t}\": {{\"cpu_ns\": {d:.1}, \"wall_ns\": {d:.1}, \"found\": {d:.4}}}", .{
         pattern,                                @as(f64, @floatFromInt(cpu_ns)) / all,
         @as(f64, @floatFromInt(wall_ns)) / all, @as(f64, @floatFromInt(found)) / all,
     });
@@ -222,11 +224,11 @@ pub fn run(object_count: u32, thread_count: u32, lookups: u64, only: ?Pattern) v
     var stats: slab_api.stats.SlabStats = undefined;
     slab_api.stats.read(slab, &stats);
     const n: f64 = @floatFromInt(object_count);
-    bench.say("{{\"objects\": {d}, \"threads\": {d}, \"memory_latency_ns\": {d:.1}, \"fill_cpu_ns\": {d:.1}", .{
+    bench.print("{{\"objects\": {d}, \"threads\": {d}, \"memory_latency_ns\": {d:.1}, \"fill_cpu_ns\": {d:.1}", .{
         stats.objects_live, thread_count, memoryLatencyNs(), @as(f64, @floatFromInt(fill_ns)) / n,
     });
-    bench.say(", \"bare_loads_ns\": {d:.1}", .{bareLoadsNs(slab)});
-    bench.say(", \"header_bytes\": {d}, \"index_bytes\": {d:.2}, \"side_bytes\": {d:.2}", .{
+    bench.print(", \"bare_loads_ns\": {d:.1}", .{bareLoadsNs(slab)});
+    bench.print(", \"header_bytes\": {d}, \"index_bytes\": {d:.2}, \"side_bytes\": {d:.2}", .{
         slab_api.object.header_bytes,
         @as(f64, @floatFromInt(slab.index.byteCount())) / n,
         @as(f64, @floatFromInt(slab.sideBytes() - slab.index.byteCount())) / n,
@@ -234,7 +236,7 @@ pub fn run(object_count: u32, thread_count: u32, lookups: u64, only: ?Pattern) v
     for (std.enums.values(Pattern)) |pattern| {
         if (only == null or only == pattern) measure(slab, pattern, object_count, thread_count, lookups, zipf);
     }
-    bench.say("}}\n", .{});
+    bench.print("}}\n", .{});
 }
 
 const Filler = struct {
@@ -257,7 +259,7 @@ const Filler = struct {
     }
 };
 
-/// Small objects stored by several threads at once: what the one lock of the write side costs.
+/// Measure contention on the slab lock by storing small objects from several threads.
 pub fn runFills(thread_count: u32, count: u64) void {
     const slab = bench.openSlab(256 << 20);
     var gate: bench.Gate = .{};
@@ -274,7 +276,7 @@ pub fn runFills(thread_count: u32, count: u64) void {
     var cpu_ns: u64 = 0;
     for (fillers[0..thread_count]) |*filler| cpu_ns += filler.cpu_ns;
     const all: f64 = @floatFromInt(count * thread_count);
-    bench.say("{{\"threads\": {d}, \"wall_ns_per_fill\": {d:.1}, \"cpu_ns_per_fill\": {d:.1}}}\n", .{
+    bench.print("{{\"threads\": {d}, \"wall_ns_per_fill\": {d:.1}, \"cpu_ns_per_fill\": {d:.1}}}\n", .{
         thread_count, @as(f64, @floatFromInt(wall_ns)) / all, @as(f64, @floatFromInt(cpu_ns)) / all,
     });
 }

@@ -1,9 +1,9 @@
-//! Allocate/free pairs in memory that is 70 % full of a fixed mix of sizes.
+//! Benchmark of allocate/free pairs with memory 70% full of a fixed size distribution.
 //!
-//! Each thread owns its share of the memory and replaces an object at random at each step, so slots are given
-//! back in no order. The new object has the size of the one that went a step before: the mix and the bytes in use
-//! stay what they were, where sizes drawn anew would let a few large objects fill the memory by chance.
-//! The slab runs the very functions that fills and evictions run.
+//! At each step, each thread replaces a random object in its share of the memory, so frees are
+//! unordered. The new object takes the size of the one freed a step earlier. That keeps the
+//! distribution and total constant, whereas resampling could let a few large objects fill the
+//! memory. The slab runs the same functions as real fills and evictions.
 
 const std = @import("std");
 const bench = @import("slab_bench.zig");
@@ -14,11 +14,11 @@ const fill = slab_api.fill;
 const size_class = slab_api.size_class;
 
 const fill_ratio_percent = 70;
-/// Header, key and field lines of one object: asked for with each body, from malloc as from the slab.
+/// Object header, key and response headers, added to every body for both allocators.
 const head_bytes = 448;
 const size_table_count = 1 << 16;
 const refs_max = 12;
-/// Times that every object was replaced before the steady state is timed.
+/// Warm-up: the average number of times each object is replaced before timing starts.
 const rounds_before = 2;
 
 var sizes: [size_table_count]u32 = undefined;
@@ -51,7 +51,7 @@ fn readSizes(size_max: u64) void {
         var point = random.random().float(f64) * total;
         var at: usize = 0;
         while (at + 1 < count and point >= weights[at]) : (at += 1) point -= weights[at];
-        // Anything between this bucket's size and the one below: real sizes are not round.
+        // Pick a size anywhere within the bucket, because real sizes are not round.
         const below = if (at == 0) bytes[at] / 2 else bytes[at - 1];
         size.* = below + random.random().uintAtMost(u32, bytes[at] - below) + head_bytes;
     }
@@ -67,7 +67,7 @@ const Entry = struct {
 const Worker = struct {
     slab: ?*Slab,
     gate: *bench.Gate,
-    /// Bytes that this thread's objects take together, as near as whole objects come.
+    /// Approximate total size of this thread's objects.
     share_bytes: u64,
     entries: []Entry = &.{},
     steps: u64,
@@ -101,7 +101,7 @@ const Worker = struct {
         touch(slab.pages.object(ref));
     }
 
-    /// As the writer of an object would: its first words. What was there is gone.
+    /// Overwrite the first word, as the writer of an object would.
     fn touch(pointer: *anyopaque) void {
         const word: *volatile u64 = @ptrCast(@alignCast(pointer));
         word.* = 0;
@@ -148,7 +148,7 @@ const Worker = struct {
 pub fn run(is_slab: bool, thread_count: u32, steps: u64, arena_bytes: u64, size_max: u64) void {
     readSizes(size_max);
     const slab: ?*Slab = if (is_slab) bench.openSlab(arena_bytes) else null;
-    // A node's arena is reserved once and lives long: its first page faults are not what is timed.
+    // Prefault the arena. It is long-lived, so first-touch page faults should not be timed.
     if (slab) |one| {
         var at: usize = size_class.page_bytes;
         while (at < one.arena.bytes.len) : (at += 4096) one.arena.bytes[at] = 0;
@@ -179,7 +179,7 @@ pub fn run(is_slab: bool, thread_count: u32, steps: u64, arena_bytes: u64, size_
         refused += worker.refused;
     }
     const all: f64 = @floatFromInt(steps * thread_count);
-    bench.say(
+    bench.print(
         "{{\"threads\": {d}, \"objects\": {d}, \"wall_ns_per_pair\": {d:.2}, " ++
             "\"cpu_ns_per_pair\": {d:.2}, \"refused\": {d}}}\n",
         .{

@@ -1,6 +1,4 @@
-//! The payload: a tar archive (ustar), packed by zstd, written below a folder as it is read.
-//!
-//! Owns: decompression, the format, checks of both. Never: where the folder is, locks, messages.
+//! Streaming extraction of the launcher's payload, a zstd-compressed ustar archive.
 
 const std = @import("std");
 const libc = @import("libc.zig");
@@ -12,35 +10,35 @@ extern "c" fn ZSTD_decompressStream(context: *anyopaque, to: *Out, from: *In) us
 extern "c" fn ZSTD_isError(code: usize) c_uint;
 
 pub const Error = error{
-    /// The archive is not what the build wrote.
+    /// The archive is corrupt or truncated.
     Damaged,
-    /// A file cannot be written; `errno` says why.
+    /// A file could not be written; see `errno`.
     Unwritable,
 };
 
 const block_bytes = 512;
 
-/// Writes the archive in `[offset, offset + size)` of a file below `folder`.
-pub fn unpack(fd: c_int, offset: u64, size: u64, folder: [:0]const u8) Error!void {
+/// Extract the archive at `[offset, offset + size)` of `fd` into `directory`.
+pub fn unpack(fd: c_int, offset: u64, size: u64, directory: [:0]const u8) Error!void {
     const context = ZSTD_createDCtx() orelse return Error.Damaged;
-    const room = struct {
+    const buffer = struct {
         var packed_bytes: [256 << 10]u8 = undefined;
         var plain: [1 << 20]u8 = undefined;
     };
-    var reader: Reader = .{ .folder = folder };
+    var reader: Reader = .{ .directory = directory };
     var taken: u64 = 0;
-    var hint: usize = 1; // 0 when a frame has ended, its checksum included
+    var hint: usize = 1; // 0 once a frame and its checksum are complete.
     while (taken < size) {
-        const wanted = @min(room.packed_bytes.len, size - taken);
-        const count = libc.pread(fd, &room.packed_bytes, wanted, @intCast(offset + taken));
+        const wanted = @min(buffer.packed_bytes.len, size - taken);
+        const count = libc.pread(fd, &buffer.packed_bytes, wanted, @intCast(offset + taken));
         if (count <= 0) return Error.Damaged;
         taken += @intCast(count);
-        var in: In = .{ .bytes = &room.packed_bytes, .size = @intCast(count), .position = 0 };
+        var in: In = .{ .bytes = &buffer.packed_bytes, .size = @intCast(count), .position = 0 };
         while (true) {
-            var out: Out = .{ .bytes = &room.plain, .size = room.plain.len, .position = 0 };
+            var out: Out = .{ .bytes = &buffer.plain, .size = buffer.plain.len, .position = 0 };
             hint = ZSTD_decompressStream(context, &out, &in);
             if (ZSTD_isError(hint) != 0) return Error.Damaged;
-            try reader.feed(room.plain[0..out.position]);
+            try reader.feed(buffer.plain[0..out.position]);
             if (in.position == in.size and out.position < out.size) break;
         }
     }
@@ -48,7 +46,7 @@ pub fn unpack(fd: c_int, offset: u64, size: u64, folder: [:0]const u8) Error!voi
 }
 
 const Reader = struct {
-    folder: [:0]const u8,
+    directory: [:0]const u8,
     header: [block_bytes]u8 = undefined,
     header_bytes: usize = 0,
     file: c_int = -1,
@@ -90,9 +88,9 @@ const Reader = struct {
         const name = text(self.header[0..100]);
         const prefix = text(self.header[345..500]);
         if (!isInside(name) or !isInside(prefix)) return Error.Damaged;
-        var room: libc.Path = undefined;
+        var buffer: libc.Path = undefined;
         const between = if (prefix.len > 0) "/" else "";
-        const path = libc.join(&room, "{s}/{s}{s}{s}", .{ self.folder, prefix, between, name });
+        const path = libc.join(&buffer, "{s}/{s}{s}{s}", .{ self.directory, prefix, between, name });
         const mode = try octal(self.header[100..108]);
         const size = try octal(self.header[124..136]);
         const is_done = switch (self.header[156]) {
@@ -117,7 +115,7 @@ const Reader = struct {
     }
 
     fn endFile(self: *Reader) Error!void {
-        const status = libc.close(self.file); // some file systems tell of a full disk here
+        const status = libc.close(self.file); // Some file systems report a full disk here.
         self.file = -1;
         if (status != 0) return Error.Unwritable;
     }

@@ -1,78 +1,78 @@
-//! Whose a folder is: programs are run only from where nobody else can put any.
+//! Creates and checks private directories, so that programs run only from where no other user can
+//! write.
 //!
-//! Owns: that question, and the making of folders for which the answer is yes. Never: which folder is wanted.
-//! Whoever may write to one of the folders above can put another in the place of ours, so each of them counts,
-//! with all links resolved.
+//! Anyone who can write to an ancestor could replace the directory, so every ancestor is checked
+//! too, with symbolic links resolved.
 
 const std = @import("std");
 const libc = @import("libc.zig");
 const linux = std.os.linux;
 
 pub const Error = error{
-    /// Somebody else may write there.
+    /// Another user can write to the directory.
     Shared,
-    /// It cannot be made or read; `errno` says why.
+    /// The directory could not be created or read; see `errno`.
     Unusable,
 };
 
-/// What a folder has to be. Above ours others may add theirs, as in /tmp, where they cannot rename what is ours.
+/// Which rules apply to a directory. An ancestor may be shared if it is sticky, like /tmp.
 const Place = enum { above, ours };
 
-/// The real path of a folder, made where it is missing, if it is this user's alone.
-pub fn settle(path: [:0]const u8, room: *libc.Path) Error![:0]const u8 {
-    const real = try find(path, room);
-    try checkWay(real, .ours);
+/// Create a directory if needed, check that it is private, and return its real path.
+pub fn ensurePrivate(path: [:0]const u8, buffer: *libc.Path) Error![:0]const u8 {
+    const real = try find(path, buffer);
+    try checkPath(real, .ours);
     return real;
 }
 
-fn find(path: [:0]const u8, room: *libc.Path) Error![:0]const u8 {
-    if (libc.realpath(path, room)) |real| return std.mem.span(real);
+fn find(path: [:0]const u8, buffer: *libc.Path) Error![:0]const u8 {
+    if (libc.realpath(path, buffer)) |real| return std.mem.span(real);
     if (libc.errno() != libc.ENOENT) return error.Unusable;
     const slash = std.mem.lastIndexOfScalar(u8, std.mem.trimEnd(u8, path, "/"), '/');
     var above: libc.Path = undefined;
     const parent = if (slash) |at| path[0..@max(at, 1)] else ".";
-    try checkWay(try find(libc.join(&above, "{s}", .{parent}), room), .above);
+    try checkPath(try find(libc.join(&above, "{s}", .{parent}), buffer), .above);
     if (libc.mkdir(path, 0o700) != 0 and libc.errno() != libc.EEXIST) return error.Unusable;
-    return std.mem.span(libc.realpath(path, room) orelse return error.Unusable);
+    return std.mem.span(libc.realpath(path, buffer) orelse return error.Unusable);
 }
 
-fn checkWay(real: [:0]const u8, place: Place) Error!void {
-    var room: libc.Path = undefined;
+fn checkPath(real: [:0]const u8, place: Place) Error!void {
+    var buffer: libc.Path = undefined;
     var at: usize = 0;
     while (std.mem.indexOfScalarPos(u8, real, at, '/')) |slash| : (at = slash + 1) {
-        if (real.len > 1) try check(libc.join(&room, "{s}", .{real[0..@max(slash, 1)]}), .above);
+        if (real.len > 1) try check(libc.join(&buffer, "{s}", .{real[0..@max(slash, 1)]}), .above);
     }
     try check(real, place);
 }
 
-/// Looks at one folder alone.
+/// Check the owner and permissions of one directory, without its ancestors.
 pub fn check(path: [:0]const u8, place: Place) Error!void {
-    const facts = try look(path);
-    if (facts.mode & linux.S.IFMT != linux.S.IFDIR) {
+    const info = try stat(path);
+    if (info.mode & linux.S.IFMT != linux.S.IFDIR) {
         libc.setErrno(libc.ENOTDIR);
         return error.Unusable;
     }
-    // Root may do everything anyway. Above ours so may whoever owns `/`: in a container root can have another number,
-    // and all whom it does not know have the same.
-    const is_known = facts.uid == libc.geteuid() or facts.uid == 0;
-    if (!is_known and (place == .ours or facts.uid != (try look("/")).uid)) return error.Shared;
-    const is_sticky = facts.mode & linux.S.ISVTX != 0;
+    // Root is always trusted. For ancestors, so is the owner of `/`: in a container root may have
+    // another uid, and all unmapped users share one.
+    const is_known = info.uid == libc.geteuid() or info.uid == 0;
+    if (!is_known and (place == .ours or info.uid != (try stat("/")).uid)) return error.Shared;
+    const is_sticky = info.mode & linux.S.ISVTX != 0;
     if (place == .above and is_sticky) return;
-    // Where each user has a group of his own, of the same number, that may write as a matter of course.
-    const is_group_shared = facts.mode & linux.S.IWGRP != 0 and facts.gid != facts.uid;
-    if (is_group_shared or facts.mode & linux.S.IWOTH != 0) return error.Shared;
+    // Group write access is fine for a user private group, whose gid equals the uid.
+    const is_group_shared = info.mode & linux.S.IWGRP != 0 and info.gid != info.uid;
+    if (is_group_shared or info.mode & linux.S.IWOTH != 0) return error.Shared;
 }
 
-fn look(path: [:0]const u8) Error!linux.Statx {
-    var facts: linux.Statx = undefined;
+fn stat(path: [:0]const u8) Error!linux.Statx {
+    var info: linux.Statx = undefined;
     const wanted: linux.STATX = .{ .TYPE = true, .MODE = true, .UID = true, .GID = true };
-    const status = linux.statx(linux.AT.FDCWD, path, linux.AT.SYMLINK_NOFOLLOW, wanted, &facts);
-    if (status == 0) return facts;
+    const status = linux.statx(linux.AT.FDCWD, path, linux.AT.SYMLINK_NOFOLLOW, wanted, &info);
+    if (status == 0) return info;
     libc.setErrno(@intCast(@backingInt(linux.errno(status))));
     return error.Unusable;
 }
 
-/// The home that this user has by the system's word, whatever the environment says.
+/// Return the user's home directory from the password database, ignoring $HOME.
 pub fn findHome() ?[]const u8 {
     const entry = std.c.getpwuid(libc.geteuid()) orelse return null;
     return std.mem.span(entry.dir orelse return null);

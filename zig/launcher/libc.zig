@@ -1,8 +1,7 @@
-//! The few libc calls of the launcher, and how it ends with a message.
+//! The launcher's libc bindings, path formatting and fatal errors.
 //!
-//! Owns: declarations, formatted paths, texts for people. Never: what is unpacked where.
-//! Linked with glibc, which the program behind it needs as well; the build has a static one made
-//! of a thousand files otherwise.
+//! The launcher links glibc dynamically. The program that it starts needs glibc anyway, and a
+//! static build would compile a thousand files.
 
 const std = @import("std");
 
@@ -59,8 +58,8 @@ extern "c" fn exit(status: c_int) noreturn;
 
 pub const Path = [4096]u8;
 
-/// A variable of the environment; an empty one counts as missing.
-pub fn setting(name: [*:0]const u8) ?[]const u8 {
+/// Return an environment variable, or null if it is unset or empty.
+pub fn getEnv(name: [*:0]const u8) ?[]const u8 {
     const value = std.mem.span(getenv(name) orelse return null);
     return if (value.len > 0) value else null;
 }
@@ -73,15 +72,15 @@ pub fn setErrno(code: c_int) void {
     __errno_location().* = code;
 }
 
-/// A path in the caller's room.
-pub fn join(room: *Path, comptime format: []const u8, parts: anytype) [:0]const u8 {
-    const path = std.fmt.bufPrint(room[0 .. room.len - 1], format, parts) catch
-        fail("a path is longer than {d} bytes", .{room.len}, "");
-    room[path.len] = 0;
-    return room[0..path.len :0];
+/// Format a NUL-terminated path into `buffer`. Exits if it does not fit.
+pub fn join(buffer: *Path, comptime format: []const u8, parts: anytype) [:0]const u8 {
+    const path = std.fmt.bufPrint(buffer[0 .. buffer.len - 1], format, parts) catch
+        fail("a path is longer than {d} bytes", .{buffer.len}, "");
+    buffer[path.len] = 0;
+    return buffer[0..path.len :0];
 }
 
-/// All of it, or false with `errno` set.
+/// Write all of `bytes`. Returns false and sets `errno` on failure.
 pub fn writeAll(fd: c_int, bytes: []const u8) bool {
     var rest = bytes;
     while (rest.len > 0) {
@@ -95,16 +94,16 @@ pub fn writeAll(fd: c_int, bytes: []const u8) bool {
     return true;
 }
 
-pub fn say(comptime format: []const u8, facts: anytype) void {
+pub fn print(comptime format: []const u8, arguments: anytype) void {
     var line: [6000]u8 = undefined;
-    _ = writeAll(2, std.fmt.bufPrint(&line, "neurocache: " ++ format ++ "\n", facts) catch return);
+    _ = writeAll(2, std.fmt.bufPrint(&line, "neurocache: " ++ format ++ "\n", arguments) catch return);
 }
 
-/// Ends the process: what is wrong, and on a line of its own what mends it.
-pub fn fail(comptime format: []const u8, facts: anytype, remedy: []const u8) noreturn {
-    say(format, facts);
-    if (remedy.len > 0) {
-        _ = writeAll(2, remedy);
+/// Print an error, followed by `hint` on its own line, and exit with status 1.
+pub fn fail(comptime format: []const u8, arguments: anytype, hint: []const u8) noreturn {
+    print(format, arguments);
+    if (hint.len > 0) {
+        _ = writeAll(2, hint);
         _ = writeAll(2, "\n");
     }
     exit(1);

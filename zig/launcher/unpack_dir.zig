@@ -1,122 +1,122 @@
-//! The cache folder: one folder for each build, named by its content, shared by all who run it.
+//! The launcher's cache directory, with one content-addressed subdirectory per build.
 //!
-//! Owns: which folder, its locks, leftovers, older builds. Never: the archive's format.
-//!
-//! A running program holds a shared lock on its build's folder, by a descriptor that it inherits and
-//! never looks at; who cleans up takes only folders that it can lock alone.
+//! A running program holds a shared lock on its build's directory through an inherited descriptor.
+//! Cleanup removes only directories that it can lock exclusively.
 
 const std = @import("std");
 const libc = @import("libc.zig");
 const archive = @import("archive.zig");
-const own = @import("dir_ownership.zig");
+const ownership = @import("dir_ownership.zig");
 
-pub const choose = "Name a folder that can be written and executed: NEUROCACHE_CACHE_DIR=/path neurocache ...";
+pub const directory_hint = "Name a folder that can be written and executed: NEUROCACHE_CACHE_DIR=/path neurocache ...";
 
 extern "c" fn opendir(path: [*:0]const u8) ?*anyopaque;
 extern "c" fn closedir(directory: *anyopaque) c_int;
 extern "c" fn readdir(directory: *anyopaque) ?*std.c.dirent;
 extern "c" fn fstat(fd: c_int, to: *anyopaque) c_int;
 
-/// Where builds lie: in the folder that was named; else below the environment's cache or home, below this user's
-/// own home, or in /var/tmp, the first that is his alone. Root may run with the HOME of somebody else.
-pub fn chooseRoot(room: *libc.Path) [:0]const u8 {
+/// Return the cache directory: the configured one, or else the first private one under
+/// $XDG_CACHE_HOME or $HOME, the user's own home, and /var/tmp. Root may be running with another
+/// user's $HOME.
+pub fn chooseRoot(buffer: *libc.Path) [:0]const u8 {
     var wanted: libc.Path = undefined;
-    // systemd.exec(5): several are parted by colons.
-    const of_systemd = if (libc.setting("CACHE_DIRECTORY")) |paths| std.mem.sliceTo(paths, ':') else null;
-    if (libc.setting("NEUROCACHE_CACHE_DIR") orelse of_systemd) |path| {
+    // This may be a colon-separated list; see systemd.exec(5).
+    const of_systemd = if (libc.getEnv("CACHE_DIRECTORY")) |paths| std.mem.sliceTo(paths, ':') else null;
+    if (libc.getEnv("NEUROCACHE_CACHE_DIR") orelse of_systemd) |path| {
         const named = libc.join(&wanted, "{s}", .{path});
-        if (own.settle(named, room)) |root| return root else |problem| {
-            if (problem != error.Shared) refuseRoot(named, problem);
-            return settleAmongOthers(named, room);
+        if (ownership.ensurePrivate(named, buffer)) |root| return root else |problem| {
+            if (problem != error.Shared) failRoot(named, problem);
+            return createInShared(named, buffer);
         }
     }
-    if (libc.setting("XDG_CACHE_HOME")) |path| {
-        if (own.settle(libc.join(&wanted, "{s}/neurocache", .{path}), room)) |root| return root else |_| {}
-    } else if (settleAtHome(libc.setting("HOME"), room)) |root| return root;
-    if (settleAtHome(own.findHome(), room)) |root| return root;
-    return settleAmongOthers("/var/tmp", room);
+    if (libc.getEnv("XDG_CACHE_HOME")) |path| {
+        if (ownership.ensurePrivate(libc.join(&wanted, "{s}/neurocache", .{path}), buffer)) |root| return root else |_| {}
+    } else if (createInHome(libc.getEnv("HOME"), buffer)) |root| return root;
+    if (createInHome(ownership.findHome(), buffer)) |root| return root;
+    return createInShared("/var/tmp", buffer);
 }
 
-/// In a folder where everybody keeps his own, as /tmp or the tmpfs of a container.
-fn settleAmongOthers(shared: []const u8, room: *libc.Path) [:0]const u8 {
+/// Create a per-user directory inside a shared one, such as /tmp or a container's tmpfs.
+fn createInShared(shared: []const u8, buffer: *libc.Path) [:0]const u8 {
     var wanted: libc.Path = undefined;
     const path = libc.join(&wanted, "{s}/neurocache-{d}", .{ shared, libc.geteuid() });
-    return own.settle(path, room) catch |problem| refuseRoot(path, problem);
+    return ownership.ensurePrivate(path, buffer) catch |problem| failRoot(path, problem);
 }
 
-fn settleAtHome(home: ?[]const u8, room: *libc.Path) ?[:0]const u8 {
+fn createInHome(home: ?[]const u8, buffer: *libc.Path) ?[:0]const u8 {
     var wanted: libc.Path = undefined;
     const path = libc.join(&wanted, "{s}", .{home orelse return null});
-    if (libc.access(path, libc.X_OK) != 0) return null; // nobody's home is made here
-    return own.settle(libc.join(&wanted, "{s}/.cache/neurocache", .{home.?}), room) catch null;
+    if (libc.access(path, libc.X_OK) != 0) return null; // Never create a home directory.
+    return ownership.ensurePrivate(libc.join(&wanted, "{s}/.cache/neurocache", .{home.?}), buffer) catch null;
 }
 
-fn refuseRoot(root: [:0]const u8, problem: own.Error) noreturn {
+fn failRoot(root: [:0]const u8, problem: ownership.Error) noreturn {
     switch (problem) {
-        error.Unusable => refuse(root, libc.errno()),
-        error.Shared => libc.fail("{s} is not this user's alone: others may write there or above it", .{root}, choose),
+        error.Unusable => failUnpack(root, libc.errno()),
+        error.Shared => libc.fail("{s} is not this user's alone: others may write there or above it", .{root}, directory_hint),
     }
 }
 
-/// A descriptor of the build's folder with a shared lock, or null where it is not there.
+/// Open a build's directory with a shared lock, or return null if it does not exist.
 pub fn hold(path: [:0]const u8) ?c_int {
     const fd = libc.open(path, libc.O_RDONLY | libc.O_DIRECTORY);
     if (fd < 0) {
         const code = libc.errno();
         if (code == libc.ENOENT) return null;
-        libc.fail("cannot open {s}: {s}", .{ path, libc.reason(code) }, choose);
+        libc.fail("cannot open {s}: {s}", .{ path, libc.reason(code) }, directory_hint);
     }
     _ = libc.flock(fd, libc.LOCK_SH);
-    _ = libc.futimens(fd, null); // last use; a folder that cannot be written is never cleaned
+    _ = libc.futimens(fd, null); // Record the last use. A read-only cache is never cleaned up.
     return fd;
 }
 
-/// Unpacks once, whoever comes first; the others wait.
+/// Unpack a build under an exclusive lock. Concurrent launchers wait and reuse the result.
 pub fn make(root: [:0]const u8, id: []const u8, file: c_int, offset: u64, size: u64) void {
-    var room: [3]libc.Path = undefined;
-    const lock_path = libc.join(&room[0], "{s}/lock", .{root});
+    var buffer: [3]libc.Path = undefined;
+    const lock_path = libc.join(&buffer[0], "{s}/lock", .{root});
     const flags = libc.O_RDWR | libc.O_CREAT | libc.O_CLOEXEC;
     const lock = libc.open(lock_path, flags, @as(c_uint, 0o600));
-    if (lock < 0) refuse(root, libc.errno());
+    if (lock < 0) failUnpack(root, libc.errno());
     while (libc.flock(lock, libc.LOCK_EX) != 0 and libc.errno() == libc.EINTR) {}
     defer _ = libc.close(lock);
-    const path = libc.join(&room[1], "{s}/{s}", .{ root, id });
+    const path = libc.join(&buffer[1], "{s}/{s}", .{ root, id });
     if (libc.access(path, libc.X_OK) == 0) return;
-    const staging = libc.join(&room[2], "{s}/new", .{root});
+    const staging = libc.join(&buffer[2], "{s}/new", .{root});
     removeTree(staging);
-    if (libc.mkdir(staging, 0o755) != 0) refuse(root, libc.errno());
-    if (libc.isatty(2) != 0) libc.say("first start of this build, unpacking into {s}", .{path});
+    if (libc.mkdir(staging, 0o755) != 0) failUnpack(root, libc.errno());
+    if (libc.isatty(2) != 0) libc.print("first start of this build, unpacking into {s}", .{path});
     archive.unpack(file, offset, size, staging) catch |problem| {
         const code = libc.errno();
         removeTree(staging);
         switch (problem) {
             error.Damaged => libc.fail("this file is damaged", .{}, "Download it again"),
-            error.Unwritable => refuse(root, code),
+            error.Unwritable => failUnpack(root, code),
         }
     };
-    // Durable before it has its name: a folder with a name is whole, also after a power cut.
+    // Sync before the rename, so that a named directory is complete even after a power failure.
     const fd = libc.open(staging, libc.O_RDONLY | libc.O_DIRECTORY | libc.O_CLOEXEC);
     if (fd < 0 or libc.syncfs(fd) != 0 or libc.rename(staging, path) != 0) {
         const code = libc.errno();
         removeTree(staging);
-        refuse(root, code);
+        failUnpack(root, code);
     }
     _ = libc.close(fd);
     removeOlder(root, id);
 }
 
-fn refuse(root: [:0]const u8, code: c_int) noreturn {
-    libc.fail("cannot unpack into {s}: {s}", .{ root, libc.reason(code) }, choose);
+fn failUnpack(root: [:0]const u8, code: c_int) noreturn {
+    libc.fail("cannot unpack into {s}: {s}", .{ root, libc.reason(code) }, directory_hint);
 }
 
-/// Ends the process where a build is somebody else's: he may have put it there before the folder was closed.
+/// Exit if a build's directory is not private. Another user may have planted it before the cache
+/// directory was secured.
 pub fn check(path: [:0]const u8) void {
-    own.check(path, .ours) catch |problem| refuseRoot(path, problem);
+    ownership.check(path, .ours) catch |problem| failRoot(path, problem);
 }
 
-/// Keeps the build that was used last beside this one, and all that somebody runs.
+/// Remove other builds, except the most recently used one and any that are running.
 fn removeOlder(root: [:0]const u8, id: []const u8) void {
-    var room: [2]libc.Path = undefined;
+    var buffer: [2]libc.Path = undefined;
     var newest: [32]u8 = undefined;
     var newest_at: i64 = -1;
     for ([_]bool{ false, true }) |is_second| {
@@ -125,7 +125,7 @@ fn removeOlder(root: [:0]const u8, id: []const u8) void {
         while (readdir(directory)) |entry| {
             const name = std.mem.sliceTo(@as([*:0]const u8, @ptrCast(&entry.name)), 0);
             if (name.len != 32 or std.mem.eql(u8, name, id)) continue;
-            const path = libc.join(&room[0], "{s}/{s}", .{ root, name });
+            const path = libc.join(&buffer[0], "{s}/{s}", .{ root, name });
             const flags = libc.O_RDONLY | libc.O_DIRECTORY | libc.O_CLOEXEC;
             const fd = libc.open(path, flags);
             if (fd < 0) continue;
@@ -137,20 +137,20 @@ fn removeOlder(root: [:0]const u8, id: []const u8) void {
                 newest_at = used_at;
                 @memcpy(&newest, name);
             } else if (!std.mem.eql(u8, name, &newest)) {
-                // Under another name first: nobody may start a program that is half gone.
-                const old = libc.join(&room[1], "{s}/new", .{root});
+                // Rename first, so that nobody starts a partly deleted program.
+                const old = libc.join(&buffer[1], "{s}/new", .{root});
                 if (libc.rename(path, old) == 0) removeTree(old);
             }
         }
     }
 }
 
-/// In nanoseconds: two builds may be started within a second.
+/// Return the modification time in nanoseconds, since two builds may start within a second.
 fn modifiedAt(path: [:0]const u8) i64 {
-    var facts: std.os.linux.Statx = undefined;
+    var info: std.os.linux.Statx = undefined;
     const linux = std.os.linux;
-    const status = linux.statx(linux.AT.FDCWD, path, 0, .{ .MTIME = true }, &facts);
-    return if (status == 0) facts.mtime.sec * std.time.ns_per_s + facts.mtime.nsec else 0;
+    const status = linux.statx(linux.AT.FDCWD, path, 0, .{ .MTIME = true }, &info);
+    return if (status == 0) info.mtime.sec * std.time.ns_per_s + info.mtime.nsec else 0;
 }
 
 fn removeTree(path: [:0]const u8) void {

@@ -1,7 +1,7 @@
-//! CRC-32C (Castagnoli) of header and body bytes.
+//! CRC-32C (Castagnoli), with an SSE4.2 implementation and a table-based fallback.
 //!
-//! Owns: the hardware path (SSE4.2, asked for at run time, since the build is for the baseline CPU) and
-//! the table path. Never: decides what is covered.
+//! SSE4.2 is detected at run time, because the build targets the baseline CPU.
+//!
 //! Source: RFC 3720 appendix B.4 (polynomial and test vectors).
 
 const std = @import("std");
@@ -24,12 +24,12 @@ const table = blk: {
     break :blk rows;
 };
 
-/// Bytes of each of the three runs that the hardware path reads side by side: the instruction answers after
-/// three cycles, and one can begin in each.
+/// Bytes in each of three interleaved streams. The CRC32 instruction has a latency of three cycles
+/// and a throughput of one per cycle.
 const lane_bytes = 128;
 
-/// What `lane_bytes` zeros do to a state: one row for each of its bytes. The effect is linear, so it follows
-/// from that on each bit.
+/// Advances a CRC state over `lane_bytes` zero bytes, with one row per state byte. The operation is
+/// linear, so the table is built from its effect on each bit.
 const skip_table = blk: {
     @setEvalBranchQuota(40_000);
     var bits: [32]u32 = undefined;
@@ -49,7 +49,7 @@ fn skipLane(state: u32) u32 {
         skip_table[2][state >> 16 & 0xff] ^ skip_table[3][state >> 24];
 }
 
-/// 0: not asked yet, 1: no, 2: yes.
+/// Cached CPUID result: 0 is unknown, 1 unsupported, 2 supported.
 var hardware_known: Atomic(u8) = .init(0);
 
 fn hasHardware() bool {
@@ -118,12 +118,12 @@ fn updateTable(start: u32, bytes: []const u8) u32 {
     return state;
 }
 
-/// Continues a checksum: extend(extend(0, a), b) == of(a ++ b).
+/// Continue a checksum, so that extend(extend(0, a), b) == of(a ++ b).
 pub fn extend(checksum: u32, bytes: []const u8) u32 {
     return if (hasHardware()) ~updateHardware(~checksum, bytes) else extendByTable(checksum, bytes);
 }
 
-/// The same without the hardware: what other CPUs run.
+/// Continue a checksum without hardware support.
 pub fn extendByTable(checksum: u32, bytes: []const u8) u32 {
     return ~updateTable(~checksum, bytes);
 }

@@ -1,7 +1,6 @@
-//! Memory of the slab's own bookkeeping, and the switch that makes the n-th allocation fail.
+//! Anonymous mappings for the slab's bookkeeping, with fault injection.
 //!
-//! Owns: mapping and unmapping of zeroed pages. Never: the arena's file. Exists so that every internal
-//! allocation passes one place that tests can make fail.
+//! Every internal allocation goes through this file, so tests can make any of them fail.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -11,7 +10,7 @@ pub const os_page_bytes = std.heap.page_size_min;
 pub const Error = error{NoMemory};
 pub const Region = []align(os_page_bytes) u8;
 
-/// Counts allocations; the n-th one fails, once.
+/// Fails allocation number `fail_at`, once. 0 disables it.
 pub const Failpoint = struct {
     fail_at: u32 = 0,
     count: Atomic(u32) = .init(0),
@@ -22,14 +21,14 @@ pub const Failpoint = struct {
     }
 };
 
-/// Zeroed anonymous memory, in huge pages where the system allows it (random access gains most).
+/// Map zeroed memory, with huge pages if it is large, which speeds up random access.
 pub fn map(failpoint: *Failpoint, bytes: usize) Error!Region {
     const region = try mapSparse(failpoint, bytes);
     if (region.len >= 4 << 20) _ = c.madvise(@ptrCast(region.ptr), region.len, c.MADV.HUGEPAGE);
     return region;
 }
 
-/// Zeroed anonymous memory of which small parts may be used: it costs what is touched.
+/// Map zeroed memory for sparse use. Only touched pages consume memory.
 pub fn mapSparse(failpoint: *Failpoint, bytes: usize) Error!Region {
     if (!failpoint.passes()) return error.NoMemory;
     const length = std.mem.alignForward(usize, @max(bytes, 1), os_page_bytes);
@@ -43,7 +42,7 @@ pub fn unmap(region: Region) void {
     _ = c.munmap(@ptrCast(region.ptr), region.len);
 }
 
-/// A table of `count` zeroed items that lives as long as its region.
+/// A zero-initialized array of `T` in its own mapping.
 pub fn Table(comptime T: type) type {
     return struct {
         items: []T = &.{},

@@ -1,8 +1,7 @@
-//! Panic policy of the native library: one line on stderr, then abort.
+//! Panic handler of the native library: print one line to stderr, then abort.
 //!
-//! Owns: what a failed safety check or an explicit @panic does inside a host process.
-//! Never: unwinding, stack traces, allocation. The default handler pulls a DWARF reader and a symbolizer into
-//! the archive (megabytes that the system linker refuses); abort leaves a core dump and a debugger knows more.
+//! It does not unwind, allocate or print a stack trace. The default handler would link megabytes of
+//! DWARF reader and symbolizer, which the system linker rejects. Use the core dump instead.
 
 const std = @import("std");
 

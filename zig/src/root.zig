@@ -1,6 +1,4 @@
-//! Root of the native library: gathers what leaves it through the C ABI.
-//!
-//! Owns: the list of exported modules and the panic policy. Never: logic.
+//! Root of the native library: lists the modules that export the C ABI and sets the panic handler.
 
 const builtin = @import("builtin");
 
@@ -11,7 +9,7 @@ export fn nc_abi_version() u32 {
     return abi_version;
 }
 
-/// The slab's parts, for the tests in zig/test.
+/// Slab internals, exposed for zig/test.
 pub const slab = struct {
     pub const catalog = @import("slab/catalog.zig");
     pub const crc32c = @import("crc32c.zig");
@@ -35,7 +33,7 @@ pub const slab = struct {
     pub const Wanted = @import("slab/lookups.zig").Wanted;
 };
 
-/// The request parser, for the tests in zig/test.
+/// The HTTP/1 request parser, exposed for zig/test.
 pub const http1 = struct {
     pub const body = @import("http/body.zig");
     pub const conditional = @import("http/conditional.zig");
@@ -44,7 +42,7 @@ pub const http1 = struct {
     pub const request = @import("http/request.zig");
 };
 
-/// The engine's queues and sites, for the tests in zig/test.
+/// The engine's queue and site types, exposed for zig/test.
 pub const engine = struct {
     pub const queue = @import("shared/queue.zig");
     pub const Site = @import("rules/sites.zig").Site;
@@ -52,7 +50,7 @@ pub const engine = struct {
 
 comptime {
     _ = @import("static_libraries.zig");
-    // For the race tests and the slab's bench only what they call is compiled: the rest costs the compiler a minute.
+    // Race tests and the slab benchmark skip the exports, which take a minute to compile.
     const is_bench = builtin.output_mode == .Exe and !builtin.is_test;
     if (!builtin.sanitize_thread and !is_bench) {
         _ = @import("slab/slab_abi.zig");

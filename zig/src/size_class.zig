@@ -1,9 +1,9 @@
-//! Size classes: which slot sizes exist and which one a request gets.
+//! Slot size classes of the slab.
 //!
-//! Owns: the two families of classes. Head classes (about 1.25 apart, 256 bytes to 256 KiB) hold a
-//! header, its strings and a body that fits; extent classes (powers of two, 16 KiB to a page) hold only
-//! body bytes. Never: state. The families never share a page, so the start of a head slot is always a
-//! header and a stale handle can be checked without reading body bytes as if they were one.
+//! Head classes (256 bytes to 256 KiB, growth factor about 1.25) hold an object header, its
+//! strings, and the body if it fits. Extent classes (powers of two, 16 KiB to one page) hold only
+//! body bytes. The two kinds never share a page, so a head slot always starts with a header, and
+//! checking a stale handle cannot mistake body bytes for one.
 
 const std = @import("std");
 
@@ -20,7 +20,7 @@ const head_table = blk: {
     var length: usize = 0;
     var want: usize = slot_bytes_min;
     while (want < head_bytes_largest * 9 / 10) {
-        // Few large slots leave room for the nearest count; many small ones must not fall below `want`.
+        // Large slots round to the nearest count per page. Small ones must not fall below `want`.
         const slots = if (want > 64 * 1024) (page_bytes + want / 2) / want else page_bytes / want;
         const bytes = page_bytes / slots / 64 * 64;
         found[length] = @intCast(bytes);
@@ -41,7 +41,7 @@ pub const count: u8 = head_table.len + extent_table.len;
 pub const page_class: u8 = count - 1;
 const sizes = head_table ++ extent_table;
 
-/// Granules of extent pages: the smallest extent slot.
+/// Size of a granule, which is the smallest extent slot.
 pub const granule_bytes = extent_bytes_smallest;
 pub const granules_per_page = page_bytes / granule_bytes;
 
@@ -59,7 +59,7 @@ pub fn isHead(class: u8) bool {
     return class < head_count;
 }
 
-/// The smallest head class for each number of 64 bytes, as all slots are multiples of that.
+/// Smallest head class by size in 64-byte units. All slot sizes are multiples of 64.
 const head_of_units = blk: {
     @setEvalBranchQuota(20_000);
     var table: [head_bytes_largest / 64 + 1]u8 = undefined;
@@ -75,8 +75,8 @@ fn smallestHead(bytes: usize) u8 {
     return if (bytes > head_bytes_largest) none else head_of_units[(bytes + 63) / 64];
 }
 
-/// Which classes an arena uses. A small one skips classes: each class wants a page of its own, and an
-/// arena with fewer pages than classes would do little but move pages between them.
+/// The subset of size classes that an arena uses. A small arena skips classes, because each class
+/// needs its own page, and too few pages would cause constant rebalancing.
 pub const Grain = struct {
     step: u8,
 
@@ -84,21 +84,21 @@ pub const Grain = struct {
         return .{ .step = if (page_count >= 128) 1 else if (page_count >= 48) 2 else 3 };
     }
 
-    /// Smallest head class of at least so many bytes; none above head_bytes_max.
+    /// Return the smallest head class that holds `bytes`, or `none` above `head_bytes_max`.
     pub fn headFor(self: Grain, bytes: usize) u8 {
         const class = smallestHead(bytes);
         if (class == none or self.step == 1) return class;
         return class + (head_count - 1 - class) % self.step;
     }
 
-    /// Largest extent class that so many bytes fill, or the smallest one.
+    /// Return the largest extent class that `bytes` fills, or else the smallest class.
     pub fn extentFor(self: Grain, bytes: u64) u8 {
         var class: u8 = page_class;
         while (class >= head_count + self.step and sizes[class] > bytes) class -= self.step;
         return class;
     }
 
-    /// Smallest extent class of at least so many bytes, a page at most.
+    /// Return the smallest extent class that holds `bytes`, or else the full-page class.
     pub fn extentAtLeast(self: Grain, bytes: u64) u8 {
         var class: u8 = page_class;
         while (class >= head_count + self.step and sizes[class - self.step] >= bytes) class -= self.step;

@@ -1,8 +1,8 @@
-//! What Debian's static libraries need to become part of a shared one.
+//! A hidden `stderr` symbol that lets Debian's static libraries link into a shared library.
 //!
-//! Owns: a `stderr` of our own. Their code is compiled for programs, and a shared library may not reach data of
-//! libc the way a program does. Only functions that print tables for their developers use it, and nobody calls them.
-//! It is hidden: libc's own stays what everybody else sees.
+//! They are compiled for executables, and reference libc data in a way that a shared library
+//! cannot. Only debug printing functions that are never called use the symbol. All other code still
+//! sees libc's `stderr`.
 
 const builtin = @import("builtin");
 

@@ -1,7 +1,7 @@
-//! The few libc calls the engine makes, and its view of the clocks.
+//! Thin libc bindings for the engine: sockets, epoll and clocks.
 //!
-//! Owns: declarations with the engine's own names for constants. Never: policy, retries.
-//! Why not std.posix: its wrappers turn EAGAIN into error sets and cost branches on the hit path.
+//! std.posix is avoided because its wrappers turn EAGAIN into error sets, which adds branches to
+//! the hit path.
 
 const std = @import("std");
 const linux = std.os.linux;
@@ -70,13 +70,13 @@ pub const errno_interrupted = 4;
 const SIOCOUTQ = 0x5411;
 const SIOCINQ = 0x541b;
 
-/// Bytes that the kernel holds because the client has not acknowledged them.
+/// Return the bytes in the socket's send queue that the peer has not acknowledged.
 pub fn unacknowledgedBytes(fd: c_int) u64 {
     var count: c_int = 0;
     return if (ioctl(fd, SIOCOUTQ, &count) == 0) @intCast(@max(count, 0)) else 0;
 }
 
-/// Bytes that have arrived and were not received.
+/// Return the bytes waiting in the socket's receive queue.
 pub fn unreadBytes(fd: c_int) u64 {
     var count: c_int = 0;
     return if (ioctl(fd, SIOCINQ, &count) == 0) @intCast(@max(count, 0)) else 0;
@@ -92,7 +92,8 @@ pub const QueuedMemory = struct {
     }
 };
 
-/// Source: SO_MEMINFO, whose fields sock_diag(7) describes. If it is unsupported, the queue lengths are used.
+/// Return a socket's kernel memory use from SO_MEMINFO (see sock_diag(7)), or its queue lengths if
+/// that is unsupported.
 pub fn queuedMemory(fd: c_int) QueuedMemory {
     const SO_MEMINFO = 55;
     var info: extern struct { rmem_alloc: u32, rcvbuf: u32, wmem_alloc: u32, sndbuf: u32, fwd_alloc: u32, wmem_queued: u32 } = undefined;
@@ -102,7 +103,7 @@ pub fn queuedMemory(fd: c_int) QueuedMemory {
     return .{ .receive_bytes = info.rmem_alloc, .send_bytes = @max(info.wmem_queued, info.wmem_alloc) };
 }
 
-/// A socket may be closed with this much in its send queue. The kernel keeps that data outside the buffer budget.
+/// Largest send queue with which a socket is closed. The kernel keeps it outside the buffer budget.
 pub const orphan_bytes_max = 32768;
 
 /// Whether close() would leave more than `orphan_bytes_max` in the kernel.
@@ -110,7 +111,7 @@ pub fn hasLongSendQueue(fd: c_int) bool {
     return queuedMemory(fd).send_bytes > orphan_bytes_max;
 }
 
-/// Limit the bytes that the kernel accepts before it can send them; 0 restores the system default.
+/// Limit the unsent bytes that the kernel accepts. 0 restores the system default.
 pub fn limitUnsentBytes(fd: c_int, count: c_int) void {
     _ = setsockopt(fd, 6, 25, &count, 4); // IPPROTO_TCP, TCP_NOTSENT_LOWAT
 }
@@ -129,26 +130,26 @@ pub fn errno() i32 {
     return __errno_location().*;
 }
 
-/// Errors of accept after which trying again at once would only spin.
+/// Whether an accept error means resource exhaustion, so that an immediate retry would spin.
 pub fn isExhausted(code: i32) bool {
     return code == 23 or code == 24 or code == 105 or code == 12; // ENFILE EMFILE ENOBUFS ENOMEM
 }
 
-/// Microseconds of the wall clock since 1970.
+/// Return the wall-clock time in microseconds since the Unix epoch.
 pub fn wallMicroseconds() u64 {
     var now: Timespec = undefined;
     _ = clock_gettime(0, &now);
     return @as(u64, @intCast(now.seconds)) * 1_000_000 + @as(u64, @intCast(now.nanoseconds)) / 1000;
 }
 
-/// Microseconds of a clock that never jumps.
-pub fn steadyMicroseconds() u64 {
+/// Return CLOCK_MONOTONIC in microseconds.
+pub fn monotonicMicroseconds() u64 {
     var now: Timespec = undefined;
     _ = clock_gettime(1, &now);
     return @as(u64, @intCast(now.seconds)) * 1_000_000 + @as(u64, @intCast(now.nanoseconds)) / 1000;
 }
 
-/// As the steady clock, and it runs on while the machine sleeps.
+/// Return CLOCK_BOOTTIME in microseconds, which keeps running during suspend.
 pub fn bootMicroseconds() u64 {
     var now: Timespec = undefined;
     _ = clock_gettime(7, &now);
@@ -173,8 +174,8 @@ pub fn unwatch(epoll: c_int, fd: c_int) void {
     _ = epoll_ctl(epoll, EPOLL_CTL_DEL, fd, null);
 }
 
-// Not by the C library's functions of these names: in a process with threads each is a point of cancellation, which
-// costs two atomic operations.
+// These use raw system calls. In a threaded process the libc wrappers are cancellation points,
+// which cost two atomic operations per call.
 extern "c" fn syscall(number: usize, ...) isize;
 
 fn recv(fd: isize, to: [*]u8, count: usize, flags: isize) isize {
@@ -193,7 +194,7 @@ pub fn receive(fd: c_int, to: []u8) isize {
     return recv(fd, to.ptr, to.len, MSG_DONTWAIT);
 }
 
-/// What came of asking a transport for bytes.
+/// Result of a nonblocking read from a transport.
 pub const Received = union(enum) { bytes: usize, nothing, end, failed };
 
 pub fn take(fd: c_int, to: []u8) Received {
@@ -215,7 +216,7 @@ pub fn sendVectors(fd: c_int, vectors: []const Vector) isize {
     return sendmsg(fd, &message, flags);
 }
 
-/// How many bytes the kernel took; null: the other end is gone.
+/// Send without blocking. Returns the bytes accepted, or null if the connection has failed.
 pub fn give(fd: c_int, vectors: []const Vector) ?usize {
     while (true) {
         const result = sendVectors(fd, vectors);
@@ -231,7 +232,7 @@ pub fn waitReadable(fd: c_int, timeout_ms: c_int) bool {
 }
 
 pub const Address = extern struct {
-    /// sockaddr_in or sockaddr_in6 as the kernel has it.
+    /// A raw sockaddr_in or sockaddr_in6.
     bytes: [28]u8 align(8) = @splat(0),
     length: u32 = 28,
 
@@ -250,7 +251,7 @@ pub const Address = extern struct {
         return address;
     }
 
-    /// From the 4 or 16 bytes of an address in network order.
+    /// Build an address from 4 or 16 bytes in network order.
     pub fn of(raw: []const u8) Address {
         var address = Address{};
         const is_old = raw.len == 4;
@@ -267,7 +268,8 @@ pub const Address = extern struct {
         return std.mem.readInt(u16, self.bytes[2..4], .big);
     }
 
-    /// 4 or 6; a mapped IPv4 address counts as 4.
+    /// Copy the IP address to `out` and return its version, 4 or 6. IPv4-mapped addresses count as
+    /// 4.
     pub fn copyTo(self: *const Address, out: *[16]u8) u8 {
         out.* = @splat(0);
         if (self.family() == family_inet) {
@@ -286,7 +288,7 @@ pub const Address = extern struct {
 
 pub const address_text_bytes = 46;
 
-/// `family` is 4 or 6. Of the first libc makes a call of sprintf.
+/// Format an IP address. `family` is 4 or 6. IPv4 is formatted by hand, because libc uses sprintf.
 pub fn writeAddress(family: u8, address: *const [16]u8, out: *[address_text_bytes]u8) []const u8 {
     if (family == 6) return std.mem.span(inet_ntop(Address.family_inet6, address, out, out.len));
     var at: usize = 0;
@@ -312,10 +314,10 @@ pub fn accept(listener: c_int, address: *Address) c_int {
 }
 
 const Linger = extern struct { is_on: c_int, seconds: c_int };
-/// Of SOL_SOCKET, which is 1.
+/// An option at level SOL_SOCKET (1).
 const SO_LINGER = 13;
 
-/// close() drops what the kernel still holds for a client that does not take it, and says so by a reset.
+/// Make close() discard unsent data and reset the connection.
 pub fn dropOnClose(fd: c_int) void {
     const linger = Linger{ .is_on = 1, .seconds = 0 };
     _ = setsockopt(fd, 1, SO_LINGER, @ptrCast(&linger), @sizeOf(Linger));
@@ -326,7 +328,8 @@ pub fn sendWithoutDelay(fd: c_int) void {
     _ = setsockopt(fd, 6, 1, &on, 4); // IPPROTO_TCP, TCP_NODELAY
 }
 
-/// A listening socket, or -1 with errno set. `address` gets the port that the kernel chose.
+/// Open a listening socket and write the bound port to `address`. Returns -1 and sets errno on
+/// failure.
 pub fn listenOn(address: *Address) c_int {
     const fd = socket(address.family(), SOCK_STREAM_FLAGS, 0);
     if (fd < 0) return -1;

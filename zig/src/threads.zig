@@ -1,17 +1,15 @@
-//! Threads of the library: how one begins, and its lock.
-//!
-//! Owns: what all of them share. Never: their work.
+//! Thread creation and the mutex used throughout the native library.
 const std = @import("std");
 const c = std.c;
 
-/// Of each thread in the background. Static thread-local data of the whole process comes out of it.
+/// Stack size of background threads. It also has to hold the process's static thread-local data.
 const stack_bytes = 1 << 20;
 
 pub fn spawn(comptime function: anytype, arguments: anytype) std.Thread.SpawnError!std.Thread {
     return std.Thread.spawn(.{ .stack_size = stack_bytes }, function, arguments);
 }
 
-/// The first step of a thread: it has this name in `top -H` and /proc, and leaves signals to Python's threads.
+/// Name the calling thread for `top -H`, and block all signals so that Python's threads get them.
 pub fn begin(comptime name: [:0]const u8) void {
     comptime std.debug.assert(name.len < 16);
     const every: SignalSet = .{ .words = @splat(std.math.maxInt(u64)) };

@@ -1,8 +1,8 @@
-/* abi_check.c: what C makes of neurocache.h, and one round through the library.
+/*
+ * Checks the slab's C ABI from C.
  *
- * Owns: static asserts on every structure that crosses the border (the same figures stand in Zig's comptime
- * asserts) and a main that stores, finds and deletes through the C ABI alone.
- * Never: tests of behaviour beyond that.
+ * Static asserts verify the layout of each shared struct; Zig asserts the same values at compile
+ * time. `main` then stores, finds and deletes objects through the ABI as a smoke test.
  */
 #define _POSIX_C_SOURCE 200809L
 #include <neurocache.h>
@@ -17,7 +17,7 @@
 SIZE(nc_status, 4);
 SIZE(nc_object, 8);
 SIZE(nc_slab_options, 64);
-SIZE(nc_attachment, 48);
+SIZE(nc_recovery, 48);
 OFFSET(nc_slab_options, hash_key, 24);
 OFFSET(nc_slab_options, fail_allocation, 44);
 SIZE(nc_fill_spec, 96);
@@ -36,14 +36,14 @@ SIZE(nc_size_class_stats, 48);
 SIZE(nc_slab_stats, 312 + 48 * NC_SIZE_CLASS_COUNT_MAX);
 OFFSET(nc_slab_stats, size_class_count, 304);
 OFFSET(nc_slab_stats, size_class, 312);
-SIZE(nc_policy, 48);
-OFFSET(nc_policy, goal_permille, 44);
-SIZE(nc_simulator_figures, 96);
-OFFSET(nc_simulator_figures, object_weight_permille, 88);
+SIZE(nc_policy, 40);
+OFFSET(nc_policy, goal_permille, 36);
+SIZE(nc_simulator_stats, 96);
+OFFSET(nc_simulator_stats, object_weight_permille, 88);
 SIZE(nc_page_info, 8);
 OFFSET(nc_page_info, size_class, 4);
 SIZE(nc_access, 64);
-SIZE(nc_field, 16);
+SIZE(nc_header, 16);
 
 static int failed_line;
 #define EXPECT(condition) \
@@ -52,19 +52,19 @@ static int failed_line;
     } while (0)
 
 static void store(nc_slab *slab, const char *key, const char *body, uint64_t length) {
-    const char *fields = "ETag: \"x\"\r\n";
+    const char *headers = "ETag: \"x\"\r\n";
     nc_fill_spec spec = {
         .key = (const uint8_t *)key, .key_length = (uint32_t)strlen(key),
-        .fields = (const uint8_t *)fields, .fields_length = (uint32_t)strlen(fields),
+        .headers = (const uint8_t *)headers, .headers_length = (uint32_t)strlen(headers),
         .body_length = length, .etag_offset = 6, .etag_length = 3, .born = 1, .expires = 2, .status = 200,
     };
     nc_object fill = 0, stored = 0;
-    uint8_t *room = NULL;
-    uint64_t room_length = 0;
+    uint8_t *buffer = NULL;
+    uint64_t buffer_length = 0;
     EXPECT(nc_fill_begin(slab, &spec, 1, &fill) == NC_OK);
-    EXPECT(nc_fill_buffer(slab, fill, &room, &room_length) == NC_OK);
-    EXPECT(room_length >= strlen(body));
-    memcpy(room, body, strlen(body));
+    EXPECT(nc_fill_buffer(slab, fill, &buffer, &buffer_length) == NC_OK);
+    EXPECT(buffer_length >= strlen(body));
+    memcpy(buffer, body, strlen(body));
     EXPECT(nc_fill_advance(slab, fill, strlen(body)) == NC_OK);
     nc_object copy = 0;
     EXPECT(nc_fill_compact(slab, fill, 1, &copy) == NC_OK);
@@ -83,7 +83,7 @@ static void check_stored(nc_slab *slab, const char *key, const char *body) {
     EXPECT(info.status == 200 && info.state == NC_STATE_LIVE && info.pins == 1);
     EXPECT(info.body_length == strlen(body) && info.filled == info.body_length);
     EXPECT(info.key_length == strlen(key) && memcmp(info.key, key, info.key_length) == 0);
-    EXPECT(memcmp(info.fields + info.etag_offset, "\"x\"", info.etag_length) == 0);
+    EXPECT(memcmp(info.headers + info.etag_offset, "\"x\"", info.etag_length) == 0);
     EXPECT(nc_object_chunk(slab, object, 0, &chunk, &length) == NC_OK);
     EXPECT(length == strlen(body) && memcmp(chunk, body, length) == 0);
     EXPECT(nc_slab_close(slab) == NC_BUSY);
@@ -92,7 +92,7 @@ static void check_stored(nc_slab *slab, const char *key, const char *body) {
     EXPECT(nc_object_delete(slab, (const uint8_t *)key, strlen(key)) == NC_NOT_FOUND);
     nc_slab_reclaim(slab);
     EXPECT(nc_crc32c(0, (const uint8_t *)"123456789", 9) == 0xE3069283u);
-    /* The generation has passed: refused, never misread. */
+    /* A stale handle must be rejected, and must never resolve to another object. */
     EXPECT(nc_object_pin(slab, object) == NC_NOT_FOUND);
     EXPECT(nc_object_describe(slab, object, &info) == NC_NOT_FOUND);
     EXPECT(nc_object_pin(slab, object ^ (1ull << 40)) == NC_NOT_FOUND);
@@ -115,7 +115,7 @@ int main(void) {
     EXPECT(stats.objects_live == 0 && stats.fills == 2 && stats.deletes == 2 && stats.lookups == 2);
     EXPECT(stats.size_class_count <= NC_SIZE_CLASS_COUNT_MAX);
     EXPECT(nc_slab_close(slab) == NC_OK);
-    // Not `stderr`: the archive has one of its own (zig/src/static_libraries.zig).
+    // Avoid `stderr`: the archive defines its own (zig/src/static_libraries.zig).
     if (failed_line != 0) dprintf(2, "abi_check.c:%d: expectation failed\n", failed_line);
     return failed_line != 0;
 }

@@ -1,21 +1,24 @@
-/* The engine's structures as C lays them out; zig/src/shared/abi_types.zig asserts the same figures.
+/*
+ * Checks the C layout of the engine's structs. zig/src/shared/abi_types.zig asserts the same
+ * values.
  *
- * Owns: nothing at run time. Compiled with -fsyntax-only by `python build/zig_archive.py abi-check`. */
+ * `python build/zig_archive.py abi-check` compiles this file with -fsyntax-only.
+ */
 #include "neurocache.h"
 
 #include <assert.h>
 
 static_assert(sizeof(nc_engine_options) == 80, "nc_engine_options");
-static_assert(sizeof(nc_field) == 16, "nc_field");
+static_assert(sizeof(nc_header) == 16, "nc_header");
 static_assert(sizeof(nc_event) == 176, "nc_event");
 static_assert(offsetof(nc_event, hash) == 56, "nc_event.hash");
-static_assert(offsetof(nc_event, field_count) == 72, "nc_event.field_count");
+static_assert(offsetof(nc_event, header_count) == 72, "nc_event.header_count");
 static_assert(offsetof(nc_event, kind) == 108, "nc_event.kind");
 static_assert(offsetof(nc_event, peer_address) == 116, "nc_event.peer_address");
 static_assert(offsetof(nc_event, peer_port) == 132, "nc_event.peer_port");
 static_assert(offsetof(nc_event, client_address) == 136, "nc_event.client_address");
-static_assert(sizeof(nc_answer) == 40, "nc_answer");
-static_assert(offsetof(nc_answer, status) == 36, "nc_answer.status");
+static_assert(sizeof(nc_response) == 40, "nc_response");
+static_assert(offsetof(nc_response, status) == 36, "nc_response.status");
 static_assert(sizeof(nc_access) == 64, "nc_access");
 static_assert(offsetof(nc_access, status) == 52, "nc_access.status");
 static_assert(sizeof(nc_access_text) == 48, "nc_access_text");

@@ -1,5 +1,6 @@
-//! Producers on several threads and one sleeping consumer on the queue between engine and Python. Run
-//! under the thread sanitizer: a torn list shows as a race, a lost wake-up as a wait that times out.
+//! Race test of the queue between the engine and Python, with several producers and one consumer.
+//!
+//! Runs under ThreadSanitizer. A corrupted list shows up as a race, and a lost wakeup as a timeout.
 
 const std = @import("std");
 const queue_of = @import("neurocache").engine.queue;
@@ -38,7 +39,7 @@ test "nothing is lost or reordered between several producers and a sleeping cons
         }
         queue.unsignal();
         if (!queue.isEmpty()) continue;
-        // Sleeps as the event loop does: a lost wake-up would hang here, so the wait is bounded.
+        // Sleep like the event loop, but with a timeout, because a lost wakeup would hang here.
         try std.testing.expect(queue_of.waitReadable(queue.event_fd, 60_000));
     }
     for (threads) |thread| thread.join();

@@ -1,4 +1,4 @@
-//! The request-head parser against itself: one result for the same bytes however they arrive.
+//! Tests that the HTTP/1 request parser gives the same result however its input is split.
 
 const std = @import("std");
 const http1 = @import("neurocache").http1;
@@ -16,12 +16,12 @@ const limits = http1.head.Limits{
     .field_count_max = 4,
 };
 
-fn parse(bytes: []const u8, head: *http1.head.Head, table: []http1.head.Field) http1.head.Result {
+fn parse(bytes: []const u8, head: *http1.head.Head, table: []http1.head.Header) http1.head.Result {
     return http1.head.parse(bytes, limits, table, head);
 }
 
-/// The first final result when the bytes come one at a time.
-fn parseByByte(bytes: []const u8, head: *http1.head.Head, table: []http1.head.Field) http1.head.Result {
+/// Feed the input one byte at a time, and return the first final result.
+fn parseByByte(bytes: []const u8, head: *http1.head.Head, table: []http1.head.Header) http1.head.Result {
     for (1..bytes.len + 1) |length| {
         const result = parse(bytes[0..length], head, table);
         if (result != .incomplete) return result;
@@ -30,7 +30,7 @@ fn parseByByte(bytes: []const u8, head: *http1.head.Head, table: []http1.head.Fi
 }
 
 test "a head parses into its parts" {
-    var table: [8]http1.head.Field = undefined;
+    var table: [8]http1.head.Header = undefined;
     var request = http1.request.Request{};
     try testing.expect(parse(good[1], &request.head, &table) == .complete);
     try testing.expectEqual(0, http1.request.interpret(&request));
@@ -46,8 +46,8 @@ test "a head parses into its parts" {
     try testing.expectEqual(null, site.writeKey(&request, key[0 .. length - 1]));
 }
 
-test "repeated fields are walked in order" {
-    var table: [8]http1.head.Field = undefined;
+test "repeated headers are iterated in order" {
+    var table: [8]http1.head.Header = undefined;
     var request = http1.request.Request{};
     try testing.expect(parse(good[2], &request.head, &table) == .complete);
     try testing.expectEqual(0, http1.request.interpret(&request));
@@ -57,13 +57,13 @@ test "repeated fields are walked in order" {
     try testing.expectEqual(null, values.next());
 }
 
-test "mutated heads give one result, whole or byte by byte, and all slices lie inside" {
+test "mutated heads parse the same at once and byte by byte, with slices in bounds" {
     var generator = std.Random.DefaultPrng.init(20260722);
     const random = generator.random();
     const alphabet = "\r\n\t :;,/#%*[]@\x00\x7f\xff09azAZ-_+";
     var buffer: [512]u8 = undefined;
-    var table: [8]http1.head.Field = undefined;
-    var other_table: [8]http1.head.Field = undefined;
+    var table: [8]http1.head.Header = undefined;
+    var other_table: [8]http1.head.Header = undefined;
     var accepted: usize = 0;
     for (0..20_000) |_| {
         const seed = good[random.uintLessThan(usize, good.len)];
@@ -81,31 +81,31 @@ test "mutated heads give one result, whole or byte by byte, and all slices lie i
             }
         }
         if (random.uintLessThan(u8, 8) == 0) {
-            // Long lines, so that the limits are met as well.
+            // Insert a long run, to exercise the size limits too.
             const at = random.uintLessThan(usize, length);
             const count = random.uintLessThan(usize, 200);
             std.mem.copyBackwards(u8, buffer[at + count .. length + count], buffer[at..length]);
             @memset(buffer[at..][0..count], 'a');
             length += count;
         }
-        var whole = http1.request.Request{};
+        var at_once = http1.request.Request{};
         var pieces = http1.request.Request{};
         const bytes = buffer[0..length];
-        const result = parse(bytes, &whole.head, &table);
+        const result = parse(bytes, &at_once.head, &table);
         try testing.expectEqualDeep(result, parseByByte(bytes, &pieces.head, &other_table));
         if (result != .complete) continue;
         accepted += 1;
-        try testing.expectEqualStrings(whole.head.bytes, pieces.head.bytes);
-        for (whole.head.fields, pieces.head.fields) |a, b| {
+        try testing.expectEqualStrings(at_once.head.bytes, pieces.head.bytes);
+        for (at_once.head.headers, pieces.head.headers) |a, b| {
             try testing.expectEqual(a, b);
-            try testing.expect(a.value_offset + a.value_length <= whole.head.bytes.len);
-            const value = a.value(whole.head.bytes);
+            try testing.expect(a.value_offset + a.value_length <= at_once.head.bytes.len);
+            const value = a.value(at_once.head.bytes);
             try testing.expectEqual(null, std.mem.indexOfAny(u8, value, "\r\n\x00"));
             try testing.expect(a.name_length > 0);
         }
-        const status = http1.request.interpret(&whole);
+        const status = http1.request.interpret(&at_once);
         try testing.expectEqual(status, http1.request.interpret(&pieces));
-        if (status == 0) try testing.expectEqualStrings(whole.target, pieces.target);
+        if (status == 0) try testing.expectEqualStrings(at_once.target, pieces.target);
     }
     try testing.expect(accepted > 1000);
 }

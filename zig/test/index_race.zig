@@ -1,5 +1,6 @@
-//! An index grows under readers: what is in it is found at every moment, and what was taken out is not
-//! found again. Run under the thread sanitizer.
+//! Race test of index growth: present keys are always found, and removed keys never are.
+//!
+//! Runs under ThreadSanitizer.
 
 const std = @import("std");
 const slab = @import("neurocache").slab;
@@ -47,11 +48,11 @@ fn read(shared: *Shared, seed: u64) void {
     }
 }
 
-/// The writer of an index whose lock it holds for ever.
+/// Insert an entry. There is only one writer, so no lock is needed.
 fn put(shared: *Shared, hash: u64, ref: u32) !void {
     var failpoint: slab.memory.Failpoint = .{};
     try testing.expectEqual(null, shared.index.insert(&failpoint, shared.epochs.now(), hash, ref));
-    // A table grows only when the one before it is unmapped: wait for readers that were put to sleep inside.
+    // The table cannot grow until the old one is unmapped, so wait for preempted readers.
     while (shared.index.hasEmptied()) {
         if (shared.epochs.tryAdvance()) _ = shared.epochs.tryAdvance();
         shared.index.reclaim(shared.epochs.now());
@@ -59,7 +60,7 @@ fn put(shared: *Shared, hash: u64, ref: u32) !void {
     }
 }
 
-test "no reader misses a word while tables grow and words move" {
+test "no reader misses an entry while the table grows and entries move" {
     for (0..rounds) |round| {
         var failpoint: slab.memory.Failpoint = .{};
         const shared = try testing.allocator.create(Shared);

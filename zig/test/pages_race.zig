@@ -1,5 +1,6 @@
-//! Threads take and give slots of all classes while pages are drained and change their class: no slot has two
-//! owners, and in the end every page is found again. Run under the thread sanitizer.
+//! Race test of the slot allocator while pages drain and change class.
+//!
+//! No slot may have two owners, and no page may leak. Runs under ThreadSanitizer.
 
 const std = @import("std");
 const slab = @import("neurocache").slab;
@@ -16,7 +17,7 @@ const held_max = 60;
 const Shared = struct {
     arena: slab.arena.Arena,
     pages: Pages,
-    /// For each 64 bytes of the arena: who has the slot that starts there.
+    /// Per 64 bytes of the arena, the thread that owns the slot starting there.
     owners: []Atomic(u32),
     lock_word: std.c.pthread_mutex_t = .{},
     epoch: u64 = 0,
@@ -52,7 +53,7 @@ fn work(shared: *Shared, seed: u64) void {
     var count: usize = 0;
     for (0..steps) |_| {
         if (count < held_max and random.boolean()) {
-            // Few classes with few slots, so that pages empty and change.
+            // Use a few classes with large slots, so that pages often empty and change class.
             const class = size_class.count - 1 - random.uintLessThan(u8, 12);
             const ref = takeOne(shared, class) orelse continue;
             if (shared.owners[ref].swap(@intCast(seed + 1), .acq_rel) != 0) _ = shared.faults.fetchAdd(1, .monotonic);
@@ -108,7 +109,7 @@ test "slots have one owner and no page is lost while pages change their class" {
     defer shared.arena.close();
     shared.pages = try Pages.init(&shared.arena, &failpoint);
     defer shared.pages.deinit();
-    // As in an arena of a gigabyte.
+    // Shard like a 1 GiB arena.
     shared.pages.shard_mask = 3;
     @memset(&shared.pages.magazine_capacity, 3);
     var threads: [worker_count]std.Thread = undefined;

@@ -1,7 +1,8 @@
-/* protocols_abi_check.c: what C makes of the headers of libnghttp2, libngtcp2 and libnghttp3.
+/*
+ * Checks the struct layouts of libnghttp2, libngtcp2 and libnghttp3.
  *
- * Owns: the figures that the declarations in zig/src must agree with; the same ones stand in Zig's comptime
- * asserts at the end of each file. A newer library that changes one fails here, not in production.
+ * zig/src declares these structs by hand and asserts the same values at the end of each file. A
+ * library upgrade that changes a layout fails here instead of in production.
  */
 #include <nghttp2/nghttp2.h>
 #include <nghttp3/nghttp3.h>

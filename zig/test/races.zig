@@ -1,4 +1,4 @@
-//! Every race test as one program: the library is compiled under the thread sanitizer once, not once a file.
+//! Collects all race tests in one program, so that the ThreadSanitizer build happens only once.
 
 test {
     _ = @import("engine_queue_race.zig");

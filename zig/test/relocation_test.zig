@@ -1,5 +1,5 @@
-//! Objects whose page is emptied: every step of a copy as a process that dies there leaves it, and what
-//! readers, pins, purges and refreshes see meanwhile.
+//! Tests of object relocation: a crash at each step, and concurrent readers, purges and
+//! revalidations.
 
 const std = @import("std");
 const slab_api = @import("neurocache").slab;
@@ -26,12 +26,12 @@ const Key = struct {
     }
 };
 
-/// One in `large_every` is in extents.
+/// Return an object's body length. One object in `large_every` needs extents.
 fn lengthOf(number: u32) u64 {
     return if (number % large_every == 0) 270_000 + 16_000 * @as(u64, number % 7) else 400 + number % 300;
 }
 
-/// Every other one is for any client: a flag that stands beside the others.
+/// Give every other object `flag_any_cookie`, which is stored apart from the other flags.
 fn flagsOf(number: u32) u16 {
     return if (number % 2 == 0) 0 else slab_api.object.flag_any_cookie;
 }
@@ -46,15 +46,15 @@ fn store(slab: *Slab, number: u32, version: u8) !void {
     const object = try fill.begin(slab, &.{ .key = &key.text, .body_length = length, .born = version, .expires = 9000, .flags = flagsOf(number) }, .waits);
     var offset: u64 = 0;
     while (offset < length) {
-        const room = try fill.buffer(slab, object, .waits);
-        for (room, 0..) |*byte, at| byte.* = byteAt(number, version, offset + at);
-        try fill.advance(slab, object, room.len);
-        offset += room.len;
+        const target = try fill.buffer(slab, object, .waits);
+        for (target, 0..) |*byte, at| byte.* = byteAt(number, version, offset + at);
+        try fill.advance(slab, object, target.len);
+        offset += target.len;
     }
     slab.unpin(try fill.publish(slab, object, null));
 }
 
-fn isWhole(slab: *Slab, object: *Object, number: u32) bool {
+fn isIntact(slab: *Slab, object: *Object, number: u32) bool {
     const version: u8 = @intCast(object.born());
     if (object.bodyLength() != lengthOf(number) or object.flags() != flagsOf(number)) return false;
     var offset: u64 = 0;
@@ -78,7 +78,7 @@ fn open(path: ?[*:0]const u8) !*Slab {
     return Slab.open(.{ .path = path, .arena_bytes = arena_bytes, .hash_key = .{ 3, 4 } }, &errno);
 }
 
-/// Empties every page of a class once; what moved has settled when it returns.
+/// Empty every assigned page once, and let each move finish.
 fn moveAll(slab: *Slab) void {
     for (1..slab.arena.pageCount()) |index| {
         slab.lock();
@@ -97,7 +97,7 @@ fn counted(slab: *Slab) slab_api.stats.SlabStats {
     return stats;
 }
 
-/// What a process that dies in the midst of a copy leaves, many times over.
+/// Snapshots of the arena in the middle of copies, as a crash would leave it.
 const Images = struct {
     var steps: u32 = 0;
     var count: u32 = 0;
@@ -105,7 +105,7 @@ const Images = struct {
 
     fn take(slab: *Slab) void {
         steps += 1;
-        // Four steps to a copy: all four of them come up, far apart.
+        // A copy has four steps. An odd interval samples all of them, far apart.
         if (steps % 53 != 0 or count == images_max) return;
         for (&present[count], 0..) |*is_there, number| is_there.* = peek(slab, @intCast(number)) != null;
         const file = c.open(pathOf(count).ptr, .{ .ACCMODE = .WRONLY, .CREAT = true, .TRUNC = true }, @as(c.mode_t, 0o600));
@@ -124,28 +124,28 @@ const Images = struct {
 fn checkImage(at: u32) !void {
     defer _ = c.unlink(Images.pathOf(at).ptr);
     const slab = try open(Images.pathOf(at).ptr);
-    while (!slab.attach.is_done.load(.acquire)) _ = c.sched_yield();
+    while (!slab.recovery.is_done.load(.acquire)) _ = c.sched_yield();
     var live: u64 = 0;
     for (Images.present[at], 0..) |is_there, number| {
         const object = peek(slab, @intCast(number));
         try testing.expectEqual(is_there, object != null);
         live += @intFromBool(is_there);
-        if (object) |found| try testing.expect(isWhole(slab, found, @intCast(number)));
+        if (object) |found| try testing.expect(isIntact(slab, found, @intCast(number)));
     }
     try testing.expectEqual(live, counted(slab).objects_live);
     try testing.expectEqual(0, counted(slab).objects_torn);
-    // Its slots are those of one copy: all of it can be moved again, and removed.
+    // Only one copy may own the slots, so everything can be moved again and deleted.
     moveAll(slab);
     for (0..key_count) |number| catalog.delete(slab, &Key.of(@intCast(number)).text) catch {};
     try slab.close();
 }
 
-test "a process that dies in the midst of a copy leaves one valid object, and no removed one" {
+test "a crash during a copy leaves one valid object and resurrects none" {
     const path = Images.pathOf(images_max);
     defer _ = c.unlink(Images.pathOf(images_max).ptr);
     const slab = try open(path.ptr);
     for (0..key_count) |number| try store(slab, @intCast(number), 1);
-    // Replaced and removed ones: the journal speaks of them.
+    // Replace and delete some objects, so that the journal has records for them.
     for (0..key_count / 5) |number| try store(slab, @intCast(5 * number), 2);
     for (0..key_count / 7) |number| catalog.delete(slab, &Key.of(@intCast(7 * number)).text) catch {};
     slab.mover.watch = Images.take;
@@ -155,14 +155,14 @@ test "a process that dies in the midst of a copy leaves one valid object, and no
     try testing.expect(stats.objects_relocated > 300);
     try testing.expectEqual(stats.objects_live, stats.index_used);
     for (0..key_count) |number| {
-        if (peek(slab, @intCast(number))) |object| try testing.expect(isWhole(slab, object, @intCast(number)));
+        if (peek(slab, @intCast(number))) |object| try testing.expect(isIntact(slab, object, @intCast(number)));
     }
     slab.mover.watch = null;
     try slab.close();
     for (0..images_max) |at| try checkImage(@intCast(at));
 }
 
-test "a copy keeps its generation, so that a purge of what was there reaches it" {
+test "a copy keeps its generation, so an earlier purge still applies" {
     const slab = try open(null);
     for (0..key_count) |number| try store(slab, @intCast(number), 1);
     const reach = slab.generation.load(.monotonic);
@@ -177,7 +177,7 @@ test "a copy keeps its generation, so that a purge of what was there reaches it"
     try slab.close();
 }
 
-test "nothing is copied while somebody walks all objects" {
+test "nothing is copied during a scan of all objects" {
     const slab = try open(null);
     for (0..key_count) |number| try store(slab, @intCast(number), 1);
     slab.mover.walks = 1;
@@ -203,7 +203,7 @@ test "a pinned object keeps its page, and one pinned during the switch keeps its
         slab.unpin(pinned);
         for (0..key_count) |at| if (at != number) try store(slab, @intCast(at), 1);
         try store(slab, number, 1);
-        // Found before the switch, pinned after it: what a reader in the midst of its turn does.
+        // Like a reader inside an epoch, find the object before the switch and pin it after.
         slab.enter(reader);
         const found = peek(slab, number).?;
         moveAll(slab);
@@ -211,7 +211,7 @@ test "a pinned object keeps its page, and one pinned during the switch keeps its
         slab.pin(found);
         slab.leave(reader);
         for (0..2000) |at| try store(slab, @intCast(key_count + at), 3);
-        try testing.expect(isWhole(slab, found, number));
+        try testing.expect(isIntact(slab, found, number));
         if (copy != null and copy != found and copy == peek(slab, number)) {
             catalog.refresh(slab, found, 1, 7777, 0, 0);
             try testing.expectEqual(7777, copy.?.expires());

@@ -1,4 +1,4 @@
-//! The slab's parts, each by itself: checksums, epochs, index, size classes.
+//! Unit tests of the slab's checksums, epochs, index and size classes.
 
 const std = @import("std");
 const slab = @import("neurocache").slab;
@@ -23,7 +23,7 @@ test "checksums match RFC 3720 appendix B.4, and both paths agree at every lengt
     }
 }
 
-test "a reader inside holds the epoch after one step, a guest too" {
+test "an active reader or guest lets the epoch advance only once" {
     var readers: [2]slab.epoch.Reader = undefined;
     var epochs = slab.epoch.Epochs.init(&readers);
     const reader = try epochs.register();
@@ -55,7 +55,7 @@ fn collect(index: *slab.index.Index, stored: []?u64, random: std.Random) !usize 
         }
         index.reclaim(ref);
         stored[ref] = hash;
-        // What went in long ago is found at every stage of a growth.
+        // Old entries must be found at every stage of growth.
         const earlier = random.intRangeAtMost(usize, 1, ref);
         if (stored[earlier]) |old| try expect(index.findRef(old, @intCast(earlier)) != null);
     }
@@ -77,7 +77,7 @@ fn emptyOut(index: *slab.index.Index, stored: []const ?u64) !void {
     try expectEqual(0, index.used.load(.monotonic));
 }
 
-test "the index takes far more than it may hold and loses nothing it did not give up" {
+test "an overfilled index loses only the entries that it evicts" {
     var failpoint: slab.memory.Failpoint = .{};
     var index = try slab.index.Index.init(&failpoint, 64 * 1024);
     defer index.deinit();
@@ -88,7 +88,7 @@ test "the index takes far more than it may hold and loses nothing it did not giv
     try emptyOut(&index, &stored);
 }
 
-test "the index grows with its objects, and gives none up for it" {
+test "the index grows without evicting entries" {
     var failpoint: slab.memory.Failpoint = .{};
     var index = try slab.index.Index.init(&failpoint, 64 << 20);
     defer index.deinit();
@@ -99,12 +99,12 @@ test "the index grows with its objects, and gives none up for it" {
     const before = index.capacity();
     try expectEqual(0, try collect(&index, stored, seed.random()));
     try expect(index.capacity() >= 200_000 and before < 8192);
-    // 9.8 to 19.7 bytes an entry, and half as much again while it grows.
+    // An entry costs 9.8 to 19.7 bytes, and 50% more during growth.
     try expect(index.byteCount() <= 200_000 * 28);
     try emptyOut(&index, stored);
 }
 
-test "without memory the index stays as it is and gives up occupants" {
+test "an index that cannot grow evicts entries" {
     var failpoint: slab.memory.Failpoint = .{};
     var index = try slab.index.Index.init(&failpoint, 64 << 20);
     defer index.deinit();

@@ -1,5 +1,6 @@
-//! Eight threads hit, fill, evict, delete and follow in one small arena; every byte is checked against
-//! its key. Run under the thread sanitizer; NEUROCACHE_RACE_FILLS sets the length in cache fills.
+//! Race test: eight threads read, fill, evict and delete in one small arena, checking every byte.
+//!
+//! Runs under ThreadSanitizer. NEUROCACHE_RACE_FILLS sets the duration, in cache fills.
 
 const std = @import("std");
 const slab_api = @import("neurocache").slab;
@@ -16,7 +17,7 @@ const fills_default = 20_000;
 const Shared = struct {
     slab: *Slab,
     stop: Atomic(bool) = .init(false),
-    /// Handles of fills under way, for followers; 0: none.
+    /// Handles of the fills in progress, for readers to follow. 0 means none.
     offers: [thread_count]Atomic(u64) = @splat(.init(0)),
     hits: Atomic(u64) = .init(0),
     fills: Atomic(u64) = .init(0),
@@ -25,7 +26,7 @@ const Shared = struct {
     faults: Atomic(u64) = .init(0),
 };
 
-/// A body tells its key, its length and each byte's place.
+/// Body bytes are a function of the key, the length and the offset.
 fn byteAt(number: u64, length: u64, offset: u64) u8 {
     const block = (offset / 8) *% 0x9e37_79b9_7f4a_7c15 ^ number *% 0xff51_afd7_ed55_8ccd ^ length;
     return @truncate((block >> 29) +% offset);
@@ -60,7 +61,7 @@ fn numberOf(key: []const u8) u64 {
     return std.fmt.parseInt(u64, key[4..], 10) catch std.math.maxInt(u64);
 }
 
-/// Meta holds the length, so that a body of unknown length can be checked while it comes.
+/// The metadata holds the length, so that a body of unknown length can be checked during its fill.
 fn checkRange(shared: *Shared, object: *Object, from: u64, to: u64) void {
     const number = numberOf(object.key());
     const length = std.mem.readInt(u64, object.meta()[0..8], .little);
@@ -68,7 +69,7 @@ fn checkRange(shared: *Shared, object: *Object, from: u64, to: u64) void {
     while (offset < to) {
         const chunk = shared.slab.chunkAt(object, offset);
         if (chunk.len == 0) return fault(shared);
-        // Samples of a long chunk, ends included: the sanitizer makes each byte dear.
+        // Check only samples of a long chunk, including its ends, because the sanitizer is slow.
         const step = @max(1, chunk.len / 64);
         var at: usize = 0;
         while (at < chunk.len) : (at += step) {
@@ -100,7 +101,7 @@ fn readOne(shared: *Shared, reader: u32, random: std.Random) void {
             shared.slab.pin(object);
             pinned = object;
         } else {
-            // Others run while this reader is inside: only the epoch protects what it looks at.
+            // Let other threads run while only the epoch protects this reader's object.
             if (random.int(u8) < 40) _ = std.c.sched_yield();
             if (numberOf(object.key()) != number) fault(shared);
             checkRange(shared, object, 0, object.filled());

@@ -1,4 +1,4 @@
-//! Every test file as one program: the library is compiled once, not once a file.
+//! Collects all test files in one program, so that the library is compiled only once.
 
 test {
     _ = @import("eviction_test.zig");

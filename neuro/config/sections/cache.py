@@ -31,7 +31,7 @@ class CacheConfig:
         derive=lambda values: int(values["node.cache_size"]) // 4,
     )
     eviction_policy: str = option(
-        choice("adaptive", "sieve", "s3-fifo", "gdsf", "lru", "w-tinylfu"),
+        choice("adaptive", "s3-fifo", "gdsf", "lru"),
         "Algorithm that selects which objects to evict when the cache is full",
         reason="it beats every fixed policy on most traces and adapts when traffic changes",
         default="adaptive",

@@ -1,8 +1,8 @@
-//! The arena: one mapping of memory or of a file, cut into pages of 1 MiB.
+//! The arena: one anonymous or file-backed mapping, divided into 1 MiB slab pages.
 //!
-//! Owns: the mapping, the file and its lock, page 0 (superblock, class of every page, removal journal).
-//! Never: what stands in the other pages. A file that cannot be used again is emptied before it is used
-//! anew, so that nothing in it ever comes back.
+//! This file manages the mapping, the cache file and its lock, and page 0, which holds the
+//! superblock, the size class of every page and the removal journal. A file that cannot be reused
+//! is truncated first, so that none of its old contents can reappear.
 
 const std = @import("std");
 const memory = @import("../memory.zig");
@@ -23,14 +23,15 @@ pub const Arena = struct {
     bytes: memory.Region,
     file: c.fd_t,
     block: superblock.Superblock,
-    /// What the file was when it was opened.
-    previous: superblock.Previous,
-    /// Set up by `manageMemory`.
+    /// State in which the file was found when it was opened.
+    previous: superblock.PreviousState,
+    /// Initialized by `manageMemory`.
     residency: Residency = .{},
 
     pub const OpenError = memory.Error || error{System};
 
-    /// `errno` gets the reason of error.System; EWOULDBLOCK when another process holds the file.
+    /// Map the file at `path`, or anonymous memory if it is null. On error.System, `errno` receives
+    /// the cause, which is EWOULDBLOCK if another process has locked the file.
     pub fn open(
         failpoint: *memory.Failpoint,
         path: ?[*:0]const u8,
@@ -54,19 +55,20 @@ pub const Arena = struct {
         if (self.file < 0) return fail(errno);
         errdefer _ = c.close(self.file);
         if (c.flock(self.file, c.LOCK.EX | c.LOCK.NB) != 0) return fail(errno);
-        self.judge(length);
-        if (!self.previous.isKept() and c.ftruncate(self.file, 0) != 0) return fail(errno);
+        self.classify(length);
+        if (!self.previous.isReusable() and c.ftruncate(self.file, 0) != 0) return fail(errno);
         try self.mapFile(length, errno);
         errdefer memory.unmap(self.bytes);
-        if (self.previous.isKept()) self.block.takeOver(self.previous);
-        // Both copies: the one of an orderly end must not be what is left when the other is lost.
+        if (self.previous.isReusable()) self.block.takeOver(self.previous);
+        // Write both copies, so that a stale clean-shutdown copy cannot be the only survivor.
         self.heartbeat(self.block.generation);
         try self.commit(errno);
         return self;
     }
 
-    /// Reads the superblock, by calls: a mapping of a file that is too short would end the process.
-    fn judge(self: *Arena, length: u64) void {
+    /// Read the superblock and set `previous`. Uses pread, because touching the mapping of a
+    /// truncated file would raise SIGBUS.
+    fn classify(self: *Arena, length: u64) void {
         var area: [superblock.area_bytes]u8 = @splat(0);
         const size: u64 = @intCast(@max(0, c.lseek(self.file, 0, c.SEEK.END)));
         if (size == 0) return;
@@ -80,18 +82,18 @@ pub const Arena = struct {
         }
         var shift: superblock.Shift = .{};
         const found = superblock.Superblock.read(&area, &shift) orelse return;
-        self.previous = found.judge(length, shift);
-        if (self.previous.isKept() and size != length) self.previous = .damaged;
-        if (self.previous.isKept()) self.block = found;
+        self.previous = found.classify(length, shift);
+        if (self.previous.isReusable() and size != length) self.previous = .damaged;
+        if (self.previous.isReusable()) self.block = found;
     }
 
     fn mapFile(self: *Arena, length: u64, errno: *i32) OpenError!void {
         if (c.ftruncate(self.file, @intCast(length)) != 0) return fail(errno);
-        // Reserved now: a full disk must be an error here, not SIGBUS in the middle of a store.
+        // Preallocate, so that a full disk is an error here and not SIGBUS during a write.
         const reserved = posix_fallocate(self.file, 0, @intCast(length));
         if (reserved != 0) {
-            // What was reserved before the disk was full would keep it full, for every other program too.
-            if (!self.previous.isKept()) _ = c.ftruncate(self.file, 0);
+            // Release the partial allocation, which would keep the disk full for everyone.
+            if (!self.previous.isReusable()) _ = c.ftruncate(self.file, 0);
             errno.* = reserved;
             return error.System;
         }
@@ -106,13 +108,14 @@ pub const Arena = struct {
         return error.System;
     }
 
-    /// For an arena with a file, which must not move afterwards: so many of its bytes may be in memory; 0: all.
+    /// Start residency tracking and the I/O threads for a file-backed arena, which must not move
+    /// afterward. `memory_bytes` limits how much of the file is in memory; 0 means no limit.
     pub fn manageMemory(self: *Arena, failpoint: *memory.Failpoint, path: [*:0]const u8, memory_bytes: u64, errno: *i32) OpenError!void {
         const descriptor = c.open(path, .{ .ACCMODE = .RDWR, .CLOEXEC = true });
         if (descriptor < 0) return fail(errno);
         try self.residency.init(failpoint, path, .{ .descriptor = descriptor, .bytes = self.bytes }, memory_bytes);
         if (!self.residency.hold(self.pageBytes(0))) return fail(errno);
-        self.residency.loaders.start(&self.residency) catch return error.NoMemory;
+        self.residency.io_threads.start(&self.residency) catch return error.NoMemory;
     }
 
     pub fn close(self: *Arena) void {
@@ -125,19 +128,19 @@ pub const Arena = struct {
         return self.file >= 0;
     }
 
-    /// Writes the superblock to the mapping: what a process that is killed leaves.
+    /// Write the superblock to the mapping without syncing. This survives a process crash.
     pub fn heartbeat(self: *Arena, generation: u32) void {
         self.block.generation = generation;
         self.block.commit(self.bytes[0..superblock.area_bytes]);
     }
 
-    /// Writes the superblock, durably.
+    /// Write the superblock and sync it to disk.
     pub fn commit(self: *Arena, errno: *i32) error{System}!void {
         self.block.commit(self.bytes[0..superblock.area_bytes]);
         if (msync(self.bytes.ptr, superblock.area_bytes, ms_sync) != 0) return fail(errno);
     }
 
-    /// Everything written so far is durable.
+    /// Make all earlier writes durable.
     pub fn sync(self: *Arena) error{System}!void {
         if (c.fdatasync(self.file) != 0) return error.System;
     }
@@ -154,26 +157,27 @@ pub const Arena = struct {
         return self.bytes[@as(usize, page) * page_bytes ..][0..page_bytes];
     }
 
-    /// Heads stay in memory, so they may have half of it where it is scarce.
+    /// Return the page limit for object heads. Heads are never paged out, so they get at most half
+    /// of the memory budget if the file is larger than memory.
     pub fn headPagesMax(self: *const Arena) u32 {
-        return if (self.residency.is_scarce) @intCast(self.residency.bytes_max / page_bytes / 2) else self.pageCount();
+        return if (self.residency.is_memory_limited) @intCast(self.residency.bytes_max / page_bytes / 2) else self.pageCount();
     }
 
-    /// `soil` for all that is in memory: of the rest there is nothing to write.
-    pub fn soilPresent(self: *Arena) void {
+    /// Mark every resident part of the arena dirty. The rest has nothing to write back.
+    pub fn markResidentDirty(self: *Arena) void {
         for (0..self.pageCount()) |page| {
             var present: Span = .{ .page = @intCast(page), .mask = self.residency.file.present(@intCast(page)) };
-            while (present.takeRun()) |run| soil(self.bytes[run.offset..][0..run.length]);
+            while (present.takeRun()) |run| markDirty(self.bytes[run.offset..][0..run.length]);
         }
     }
 
-    /// Written beside each change of a page's class, so that an attach can find the headers.
+    /// Persist a page's size class, so that the recovery scan can find its object headers.
     pub fn recordClass(self: *Arena, page: u32, class: u8) void {
         self.bytes[class_map_offset + page] = class +% 1;
-        if (class == size_class.none) self.residency.letGo(self.pageBytes(page));
+        if (class == size_class.none) self.residency.releaseHold(self.pageBytes(page));
     }
 
-    /// What recordClass has written; size_class.none for anything that is no class.
+    /// Return a page's persisted size class, or `size_class.none` if the value is invalid.
     pub fn recordedClass(self: *const Arena, page: u32) u8 {
         const class = self.bytes[class_map_offset + page] -% 1;
         return if (class < size_class.count) class else size_class.none;
@@ -185,14 +189,14 @@ pub const Arena = struct {
     }
 };
 
-/// Has the system write every page again at the next sync, whatever it believes; their bytes stay, also
-/// while others write them.
-pub fn soil(bytes: []u8) void {
+/// Mark pages dirty so that the next sync rewrites them, even if the kernel considers them clean.
+/// The contents do not change, so concurrent writers are safe.
+pub fn markDirty(bytes: []u8) void {
     var at: usize = 0;
     while (at < bytes.len) : (at += memory.os_page_bytes) _ = @atomicRmw(u8, &bytes[at], .Or, 0, .monotonic);
 }
 
-/// Durable when it returns without error. `part` starts at a page of the system.
+/// Sync part of the mapping to disk. `part` must start at an OS page boundary.
 pub fn syncPart(part: []align(memory.os_page_bytes) u8) error{System}!void {
     if (msync(part.ptr, part.len, ms_sync) != 0) return error.System;
 }

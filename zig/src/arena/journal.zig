@@ -1,21 +1,22 @@
-//! The removal journal: what must not come back when the machine dies.
+//! Removal journal: keeps removed objects from reappearing after a host crash.
 //!
-//! Owns: two halves of page 0 with records of 24 bytes, the table that finds the newest record of a hash,
-//! and their way to the disk. Never: rules of prefixes or tags (neuro.storage keeps those).
+//! A removed object's header is marked in memory immediately, which is enough if only the process
+//! dies. After a host crash, the header on disk may be any older version. Each removal therefore
+//! also appends a 24-byte record: `remove` (no object with this hash is valid), `keep` (only this
+//! object is valid; written for a replacement) or `stale` (this object is valid but stale). A
+//! removal is acknowledged only after `flush` has made its record durable. Prefix and tag purges
+//! are persisted by neuro.storage, not here.
 //!
-//! A removed object's header is marked in memory at once, which is enough when only the process dies. After
-//! a machine crash the header on the disk may be any older version of itself, so each removal also leaves a
-//! record here: "nothing of this hash" (remove), "of this hash only that object" (keep: a replacement), or
-//! "that object, but stale". `flush` makes the records durable; a removal is acknowledged after it. When a
-//! half is full the other one goes on, and once the whole arena has been synced (checkpoint) the records of
-//! the full half say nothing that the headers do not say, and the half is free again. When both are full
-//! the journal says so durably, and after a machine crash nothing is taken over: it fails closed.
+//! The journal consists of two halves in page 0. When one is full, appends continue in the other. A
+//! checkpoint syncs the whole arena, which makes the full half redundant and frees it. If both
+//! halves fill up, the overflow is recorded durably and the journal fails closed: no object is
+//! recovered after a host crash.
 //!
-//! A record says of which epoch it is and lies within one sector, so a crash leaves it whole, older or blank.
-//! One that is none of these was damaged later, and may have been a removal that was acknowledged: that, too,
-//! fails closed after a machine crash.
+//! Each record carries its epoch and lies within one sector, so a crash leaves it intact, outdated
+//! or blank. Any other record was corrupted later and may have been an acknowledged removal, so it
+//! also fails closed.
 //!
-//! Appends and lookups under the slab's lock; flush without it.
+//! Appends and lookups require the slab lock; `flush` does not.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -26,7 +27,7 @@ const c = std.c;
 
 pub const half_bytes = 95 * 4096;
 pub const area_bytes = 2 * half_bytes;
-/// What a disk writes as a whole; the head of a half has one to itself.
+/// Unit of atomic disk writes. The header of each half has its own sector.
 const sector_bytes = 512;
 const records_per_sector = sector_bytes / @sizeOf(Record);
 pub const capacity = (half_bytes / sector_bytes - 1) * records_per_sector;
@@ -36,7 +37,7 @@ pub const Kind = enum(u2) { none = 0, remove = 1, keep = 2, stale = 3 };
 
 const Mark = packed struct(u32) {
     kind: Kind,
-    /// The lower bits of the half's epoch.
+    /// Low bits of the epoch of the record's half.
     epoch: u30,
 };
 
@@ -55,14 +56,14 @@ pub const Record = extern struct {
         return std.mem.allEqual(u8, std.mem.asBytes(self), 0);
     }
 
-    /// Whole, and not what the half held before.
+    /// Whether the record is intact and belongs to `epoch`, not to an earlier use of the half.
     fn isOf(self: *const Record, epoch: u64, at: u32) bool {
         return self.mark.kind != .none and self.mark.epoch == @as(u30, @truncate(epoch)) and self.crc32c == self.checksum(at);
     }
 };
 
 const Head = extern struct {
-    /// Grows by one at each switch; its lowest bit is the half. 0: the half is free.
+    /// Incremented at each switch of halves; the lowest bit is the half. 0 marks a free half.
     epoch: u64,
     is_overflowed: u32,
     crc32c: u32,
@@ -71,47 +72,48 @@ const Head = extern struct {
         return crc32c.extend(0x6e63, std.mem.asBytes(self)[0..@offsetOf(Head, "crc32c")]);
     }
 
-    fn seal(self: *Head) void {
+    fn updateChecksum(self: *Head) void {
         self.crc32c = self.checksum();
     }
 };
 
-/// What the journal says of a hash.
-pub const Verdict = union(enum) { nothing, remove, keep: struct { ref: u32, generation: u32, is_stale: bool } };
+/// Result of looking up a hash in the journal.
+pub const Decision = union(enum) { nothing, remove, keep: struct { ref: u32, generation: u32, is_stale: bool } };
 
-/// Hashes of objects that have left the index since the arena was last synced, and some more: their headers on the disk
-/// may still be whole. Written under the slab's lock, and read without it.
-pub const Departed = struct {
+/// Bloom filter of hashes removed from the index since the last arena sync, whose headers may still
+/// be valid on disk. Written under the slab lock and read without it.
+pub const RemovedFilter = struct {
     const word_count = 1 << 14;
-    /// Of so many, one hash in some thousands is taken for one of them.
+    /// At this many entries, the false positive rate is one in a few thousand.
     const crowd_count = word_count / 2;
-    /// Since the last checkpoint began, and before that, until it has ended.
+    /// `newer` covers removals since the last checkpoint began, and `older` covers earlier ones
+    /// until that checkpoint finishes.
     words: [word_count]struct { newer: Atomic(u64) = .init(0), older: Atomic(u64) = .init(0) } = @splat(.{}),
     count: u64 = 0,
 
-    /// Whether a checkpoint would help those who ask.
-    pub fn isCrowded(self: *const Departed) bool {
+    /// Whether the filter is full enough to warrant a checkpoint.
+    pub fn isCrowded(self: *const RemovedFilter) bool {
         return self.count >= crowd_count;
     }
 
-    pub fn note(self: *Departed, hash: u64) void {
+    pub fn add(self: *RemovedFilter, hash: u64) void {
         self.count += 1;
         const word = &self.words[hash % word_count].newer;
         word.store(word.raw | bitsOf(hash), .release);
     }
 
-    pub fn mayHave(self: *const Departed, hash: u64) bool {
+    pub fn mayContain(self: *const RemovedFilter, hash: u64) bool {
         const word = &self.words[hash % word_count];
         return (word.newer.load(.acquire) | word.older.load(.acquire)) & bitsOf(hash) == bitsOf(hash);
     }
 
-    /// A process that was killed has left changes that nobody knows.
-    pub fn noteAll(self: *Departed) void {
+    /// Match every hash. Used after a process crash, which leaves unknown unsynced changes.
+    pub fn recordAll(self: *RemovedFilter) void {
         for (&self.words) |*word| word.older.store(std.math.maxInt(u64), .release);
         self.count = crowd_count;
     }
 
-    pub fn beginCheckpoint(self: *Departed) void {
+    pub fn beginCheckpoint(self: *RemovedFilter) void {
         self.count = 0;
         for (&self.words) |*word| {
             word.older.store(word.older.raw | word.newer.raw, .release);
@@ -119,7 +121,7 @@ pub const Departed = struct {
         }
     }
 
-    pub fn finishCheckpoint(self: *Departed) void {
+    pub fn finishCheckpoint(self: *RemovedFilter) void {
         for (&self.words) |*word| word.older.store(0, .release);
     }
 
@@ -130,29 +132,29 @@ pub const Departed = struct {
 };
 
 pub const Journal = struct {
-    departed: Departed = .{},
-    /// Empty: memory without a file, nothing to be kept.
+    removed: RemovedFilter = .{},
+    /// Empty for an anonymous arena, which needs no journal.
     area: []align(memory.os_page_bytes) u8 = &.{},
-    /// Number of the newest record of a hash, plus 1; linear probing.
+    /// Linear-probing table from hash to the number of its newest record, plus 1.
     table: memory.Table(u32) = .{},
     epoch: u64 = 0,
-    /// Records in the half of the epoch.
+    /// Number of records in the current half.
     count: u32 = 0,
     is_other_free: bool = true,
-    /// Records were lost; with `overflowed_at`, what was appended until then.
+    /// Whether records were dropped. `overflowed_at` is the value of `appended` at the last drop.
     is_overflowed: bool = false,
     overflowed_at: u64 = 0,
-    /// A head or a record could not be read.
+    /// Whether a header or record failed its checksum.
     is_damaged: bool = false,
     appended: Atomic(u64) = .init(0),
     synced: Atomic(u64) = .init(0),
     is_checkpoint_due: Atomic(bool) = .init(false),
-    /// The disk refused. What a later sync would say of the pages that were lost is not known, so nothing is
-    /// durable any more until all of them were written again (thread.zig).
+    /// Whether a sync failed. Later syncs may not report the lost pages, so nothing counts as
+    /// durable until all pages have been rewritten (see slab/maintenance/thread.zig).
     has_failed: Atomic(bool) = .init(false),
     sync_word: c.pthread_mutex_t = .{},
 
-    /// Goes on with what the area holds; an area of zeros is an empty journal.
+    /// Load the journal from `area`. An all-zero area is an empty journal.
     pub fn open(failpoint: *memory.Failpoint, area: []align(memory.os_page_bytes) u8) memory.Error!Journal {
         var self: Journal = .{ .area = area };
         self.table = try memory.Table(u32).init(failpoint, table_slots);
@@ -160,10 +162,10 @@ pub const Journal = struct {
         for (0..2) |half| {
             const head = self.headOf(half);
             const is_blank = std.mem.allEqual(u8, std.mem.asBytes(head), 0);
-            const is_whole = head.crc32c == head.checksum() and (head.epoch == 0 or head.epoch % 2 == half);
-            if (!is_blank and !is_whole) self.is_damaged = true;
-            epochs[half] = if (is_whole) head.epoch else 0;
-            if (is_whole and head.is_overflowed != 0) self.is_overflowed = true;
+            const is_intact = head.crc32c == head.checksum() and (head.epoch == 0 or head.epoch % 2 == half);
+            if (!is_blank and !is_intact) self.is_damaged = true;
+            epochs[half] = if (is_intact) head.epoch else 0;
+            if (is_intact and head.is_overflowed != 0) self.is_overflowed = true;
         }
         const newer: usize = if (epochs[1] > epochs[0]) 1 else 0;
         self.epoch = epochs[newer];
@@ -184,7 +186,7 @@ pub const Journal = struct {
         return @ptrCast(@alignCast(self.area[half * half_bytes ..].ptr));
     }
 
-    /// Records are numbered through both halves.
+    /// Return a record by its number. Numbers run through both halves.
     fn record(self: *Journal, number: u32) *Record {
         const half = number / capacity;
         const at = number % capacity;
@@ -193,7 +195,8 @@ pub const Journal = struct {
         return @ptrCast(@alignCast(self.area[offset..].ptr));
     }
 
-    /// Takes in the records of a half. Gaps are possible: of what was not flushed, any sector may be missing.
+    /// Index the records of one half and return the position after the last. Gaps are allowed,
+    /// because any unflushed sector may be missing.
     fn load(self: *Journal, half: usize, epoch: u64) u32 {
         var end: u32 = 0;
         for (0..capacity) |place| {
@@ -205,7 +208,7 @@ pub const Journal = struct {
             } else if (entry.isBlank() or entry.crc32c == entry.checksum(at)) {
                 continue;
             } else {
-                // It keeps its place until a checkpoint makes up for it.
+                // The corrupt record keeps its position until a checkpoint makes it redundant.
                 self.is_damaged = true;
             }
             end = at + 1;
@@ -220,7 +223,7 @@ pub const Journal = struct {
         @memset(self.area[half * half_bytes ..][0..half_bytes], 0);
         const head = self.headOf(half);
         head.* = .{ .epoch = epoch, .is_overflowed = @intFromBool(self.is_overflowed), .crc32c = 0 };
-        head.seal();
+        head.updateChecksum();
     }
 
     fn slotFor(self: *Journal, hash: u64) *u32 {
@@ -235,8 +238,8 @@ pub const Journal = struct {
         self.slotFor(hash).* = number + 1;
     }
 
-    /// Locked.
-    pub fn find(self: *Journal, hash: u64) Verdict {
+    /// Return what the newest record for `hash` requires. Requires the slab lock.
+    pub fn find(self: *Journal, hash: u64) Decision {
         if (self.area.len == 0) return .nothing;
         const number = self.slotFor(hash).*;
         if (number == 0) return .nothing;
@@ -251,7 +254,7 @@ pub const Journal = struct {
         };
     }
 
-    /// Locked. Nothing to do when the newest record of the hash says the same.
+    /// Append a record, unless it repeats the newest one for `hash`. Requires the slab lock.
     pub fn append(self: *Journal, kind: Kind, hash: u64, ref: u32, generation: u32) void {
         if (self.area.len == 0) return;
         const known = self.slotFor(hash).*;
@@ -292,27 +295,27 @@ pub const Journal = struct {
         self.is_overflowed = true;
         const head = self.headOf(@intCast(self.epoch % 2));
         head.is_overflowed = 1;
-        head.seal();
+        head.updateChecksum();
     }
 
-    /// Locked. Everything appended up to `appended_before` shows in headers that are durable: the older half
-    /// is free. After an overflow the records of both halves are covered when none came in meanwhile.
+    /// Free the older half, once all removals up to `appended_before` are durable in object
+    /// headers. Also clears an overflow if no record was dropped since. Requires the slab lock.
     pub fn finishCheckpoint(self: *Journal, appended_before: u64) void {
         self.is_checkpoint_due.store(false, .release);
         if (self.is_overflowed and self.overflowed_at <= appended_before) {
             self.is_overflowed = false;
             const head = self.headOf(@intCast(self.epoch % 2));
             head.is_overflowed = 0;
-            head.seal();
+            head.updateChecksum();
         }
         if (self.is_overflowed) self.is_checkpoint_due.store(true, .release);
-        // No switch can have come between: it needs the other half, which is free only from here on.
+        // The halves cannot have switched meanwhile: that needs the other half, freed only here.
         if (self.is_other_free and !self.is_damaged) return;
         if (self.is_damaged) self.dropDamaged();
         const other: usize = @intCast((self.epoch + 1) % 2);
         const head = self.headOf(other);
         head.* = .{ .epoch = 0, .is_overflowed = 0, .crc32c = 0 };
-        head.seal();
+        head.updateChecksum();
         self.is_other_free = true;
         @memset(self.table.items, 0);
         const half: u32 = @intCast(self.epoch % 2);
@@ -324,7 +327,7 @@ pub const Journal = struct {
         }
     }
 
-    /// Headers say by now what these records said.
+    /// Erase corrupt records. After a checkpoint the object headers carry the same information.
     fn dropDamaged(self: *Journal) void {
         const half: u32 = @intCast(self.epoch % 2);
         for (0..self.count) |place| {
@@ -335,32 +338,33 @@ pub const Journal = struct {
         self.is_damaged = false;
     }
 
-    /// Locked, nothing runs beside it, and the whole arena has been synced: starts empty.
+    /// Empty the journal. Requires the slab lock, no concurrent use, and a fully synced arena.
     pub fn reset(self: *Journal) void {
         if (self.area.len == 0) return;
         self.is_overflowed = false;
         const other = self.headOf(@intCast(self.epoch % 2));
         self.begin(self.epoch + 1);
         other.* = .{ .epoch = 0, .is_overflowed = 0, .crc32c = 0 };
-        other.seal();
+        other.updateChecksum();
         self.is_other_free = true;
         @memset(self.table.items, 0);
     }
 
-    /// Locked. Whether records are missing that headers do not make up for: those lost in this process, and
-    /// after a machine crash those lost before it.
+    /// Whether removals may be missing from both the journal and the headers. Losses in this
+    /// process always count; earlier ones only after a host crash. Requires the slab lock.
     pub fn hasLostSince(self: *const Journal, is_crash: bool) bool {
         return self.overflowed_at != 0 or (is_crash and (self.is_overflowed or self.is_damaged));
     }
 
-    /// Every page of the journal once more. Durable when it returns without error.
+    /// Rewrite and sync every page of the journal.
     pub fn rewrite(self: *Journal) error{System}!void {
-        arena.soil(self.area);
+        arena.markDirty(self.area);
         return arena.syncPart(self.area);
     }
 
-    /// All of the arena was written since so many records had been appended: ends a failure.
-    pub fn trust(self: *Journal, appended: u64) void {
+    /// Clear the failure state after the whole arena was rewritten. `appended` is the record count
+    /// from before the rewrite.
+    pub fn clearFailure(self: *Journal, appended: u64) void {
         _ = c.pthread_mutex_lock(&self.sync_word);
         defer _ = c.pthread_mutex_unlock(&self.sync_word);
         self.synced.store(appended, .release);
@@ -371,8 +375,7 @@ pub const Journal = struct {
         return self.synced.load(.acquire) != self.appended.load(.acquire);
     }
 
-    /// What was appended before the call is durable when it returns. Callers at the same time share one
-    /// write: who waits for the lock finds its records written by the one before.
+    /// Make all records appended so far durable. Concurrent callers share one sync (group commit).
     pub fn flush(self: *Journal) error{System}!void {
         const wanted = self.appended.load(.acquire);
         if (self.synced.load(.acquire) >= wanted) return;

@@ -1,9 +1,9 @@
-//! A magazine: slots of one class that a thread gave back and will probably take again soon.
+//! Magazine: a small per-thread cache of recently freed slots of one size class.
 //!
-//! Owns: a bounded stack of references and the flag of whoever works on it. Never: waits; a magazine that
-//! another thread works on is passed by. It saves the two atomic operations on a page's bitmap, which is
-//! cold where objects die in no order. What lies here is withheld from other threads, so `pages.zig` bounds
-//! it by a share of the arena and empties all magazines before anything is evicted.
+//! It saves two atomic operations on the page bitmap, which is usually not in the CPU cache when
+//! objects are freed in random order. A magazine in use by another thread is skipped, never waited
+//! for. Its slots are unavailable to other threads, so pages.zig limits it to a share of the arena
+//! and empties all magazines before any eviction.
 
 const Atomic = @import("std").atomic.Value;
 
@@ -23,7 +23,7 @@ pub const Magazine = struct {
     }
 
     pub inline fn pop(self: *Magazine) ?u32 {
-        // count is at most refs_max: push sees to it.
+        // `push` keeps the count at or below refs_max.
         @setRuntimeSafety(false);
         if (self.count.load(.monotonic) == 0 or !self.tryEnter()) return null;
         defer self.leave();
@@ -33,7 +33,7 @@ pub const Magazine = struct {
         return self.refs[count - 1];
     }
 
-    /// False when there are `capacity` already.
+    /// Add a slot. Returns false if the magazine is busy or already holds `capacity` slots.
     pub inline fn push(self: *Magazine, ref: u32, capacity: u32) bool {
         @setRuntimeSafety(false);
         if (self.count.load(.monotonic) >= capacity or !self.tryEnter()) return false;

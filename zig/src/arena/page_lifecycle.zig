@@ -1,7 +1,7 @@
-//! The life of a page: from the pool to a class, through a drain, and back when its last slot is free.
+//! Page state transitions: from the free pool to a size class, through draining, and back.
 //!
-//! Owns: the steps in which a page changes its class. Never: takes or gives slots for others (pages.zig).
-//! All of it is called under the slab's lock, while threads go on taking and giving without it.
+//! Everything here requires the slab lock, while other threads keep allocating and freeing slots
+//! lock-free through pages.zig.
 
 const std = @import("std");
 const size_class = @import("../size_class.zig");
@@ -13,7 +13,8 @@ const fullWord = pages_module.fullWord;
 const refOf = pages_module.refOf;
 const none = pages_module.none;
 
-/// Locked. A slot from any page of the class, else from a page of the pool: for heads only one that is in memory.
+/// Allocate a slot from a page of the class, or else from a new pool page, which must be resident
+/// for a head class. Returns null if neither is available.
 pub fn take(self: *Pages, class: u8) ?u32 {
     if (self.tryTake(class)) |ref| return ref;
     const index = takeFromPool(self, class) orelse return null;
@@ -28,7 +29,7 @@ pub fn take(self: *Pages, class: u8) ?u32 {
     return refOf(index, class, 0);
 }
 
-/// Locked. The page that the class would get next; null: there is none, or it may have no more.
+/// Pop a free page for the class. Returns null if the pool is empty or the class is at its limit.
 pub fn takeFromPool(self: *Pages, class: u8) ?u32 {
     const count = self.pool_count.load(.monotonic);
     if (count == 0 or isAtBound(self, class)) return null;
@@ -36,17 +37,18 @@ pub fn takeFromPool(self: *Pages, class: u8) ?u32 {
     return self.pool.items[count - 1];
 }
 
-/// Locked.
+/// Push a page onto the free pool.
 pub fn giveToPool(self: *Pages, index: u32) void {
     const count = self.pool_count.load(.monotonic);
     self.pool.items[count] = index;
     self.pool_count.store(count + 1, .monotonic);
 }
 
-/// Whether this is a class of heads, and those have all the memory that they may have. A class gets its first page
-/// beyond that: one pin keeps a page from changing its class, so a few clients could keep all of them.
+/// Whether this is a head class and heads have used up their memory budget. A class may exceed it
+/// for its first page: one pin keeps a page in its class, so a few clients could otherwise hold all
+/// pages.
 pub fn isAtBound(self: *const Pages, class: u8) bool {
-    if (!self.arena.residency.is_scarce or !size_class.isHead(class)) return false;
+    if (!self.arena.residency.is_memory_limited or !size_class.isHead(class)) return false;
     const bound = self.arena.headPagesMax();
     return headPageCount(self) >= if (self.page_counts[class].load(.monotonic) == 0) bound + bound / 2 else bound;
 }
@@ -57,11 +59,11 @@ pub fn headPageCount(self: *const Pages) u32 {
     return count;
 }
 
-/// The page's slots are free, but for the first, which is the caller's.
+/// Assign a page to a class. The first slot goes to the caller, and the others are free.
 fn assign(self: *Pages, index: u32, class: u8) void {
     const page = &self.table.items[index];
     if (size_class.isHead(class)) {
-        // Whoever holds a stale handle may look here: each slot start must be a header.
+        // A stale handle may point here, so every slot must start with a valid header.
         for (0..geometry[class].slots) |slot| self.object(refOf(index, class, @intCast(slot))).format();
     }
     self.arena.recordClass(index, class);
@@ -77,8 +79,7 @@ fn assign(self: *Pages, index: u32, class: u8) void {
     }
 }
 
-/// Locked. Stops offering the page's slots. It ends by cancelDrain, or by itself when the last slot is
-/// given back.
+/// Stop allocating from a page. Draining ends with `cancelDrain` or when the last slot is freed.
 pub fn beginDrain(self: *Pages, index: u32) void {
     const page = &self.table.items[index];
     page.draining.store(true, .seq_cst);
@@ -86,7 +87,7 @@ pub fn beginDrain(self: *Pages, index: u32) void {
     self.draining_first = index;
 }
 
-/// Locked. The page serves its class again.
+/// Resume allocating from a draining page.
 pub fn cancelDrain(self: *Pages, index: u32) void {
     var link = &self.draining_first;
     while (link.* != index) link = &self.table.items[link.*].next_idle;
@@ -102,8 +103,8 @@ fn endDrain(self: *Pages, index: u32) void {
     if (!seen.is_placed and self.hasFree(index, class)) self.offer(index, class, seen);
 }
 
-/// Locked. An empty page waits for readers, then joins the pool. False when it is not quite empty: a
-/// slot is taken, or somebody is just about to put the page in a bin.
+/// Retire an empty page, which joins the pool once readers have left. Returns false if a slot is in
+/// use or another thread is about to put the page in a bin.
 fn tryRetire(self: *Pages, index: u32, epoch: u64) bool {
     const page = &self.table.items[index];
     const class = page.class.load(.monotonic);
@@ -132,10 +133,10 @@ fn tryRetire(self: *Pages, index: u32, epoch: u64) bool {
     return true;
 }
 
-/// Locked. Takes the page out of its bin, wherever that is; true when it stands in none any more.
+/// Remove a page from its bin. Returns true if it is now in no bin.
 fn withdraw(self: *Pages, index: u32, class: u8) bool {
     const page = &self.table.items[index];
-    // All its bits are with the caller, so nobody places it anew, except who decided to before.
+    // The caller holds all free bits, so only a thread that already decided to can place it.
     if (!page.placed().is_placed) {
         const from: Placement = page.placed();
         const to: Placement = .{ .is_placed = true, .retired_count = from.retired_count };
@@ -150,7 +151,7 @@ fn withdraw(self: *Pages, index: u32, class: u8) bool {
     return false;
 }
 
-/// Whether some shard takes from this page just now.
+/// Whether any shard is currently allocating from this page.
 fn isCurrent(self: *const Pages, index: u32, class: u8) bool {
     for (self.bins[0 .. self.shard_mask + 1]) |*row| {
         if (row[class].current.load(.monotonic) == index) return true;
@@ -166,11 +167,11 @@ fn retireIfEmpty(self: *Pages, index: u32, epoch: u64) bool {
     page.draining.store(true, .seq_cst);
     if (tryRetire(self, index, epoch)) return true;
     endDrain(self, index);
-    self.note(index); // once more at the next reclaim
+    self.markEmpty(index); // Retry at the next reclaim.
     return false;
 }
 
-/// Locked. Retires the empty pages from which threads take just now; true when there was one.
+/// Retire the empty pages that shards are allocating from. Returns true if there were any.
 pub fn retireIdle(self: *Pages, epoch: u64) bool {
     var found = false;
     for (self.bins[0 .. self.shard_mask + 1]) |*row| {
@@ -182,14 +183,14 @@ pub fn retireIdle(self: *Pages, epoch: u64) bool {
     return found;
 }
 
-/// Locked. Retires pages that emptied. Retired ones whose grace has passed join the pool: until then a
-/// reader that checks a stale handle may still look at the headers of their old class.
+/// Retire pages that became empty, and return retired pages to the pool after their grace period.
+/// Until then, a reader checking a stale handle may still read their old headers.
 pub fn reclaim(self: *Pages, epoch: u64) void {
-    var index = self.noted.takeAll();
+    var index = self.emptied.takeAll();
     while (index != none) {
         const page = &self.table.items[index];
-        const next = page.next_noted.load(.monotonic);
-        page.is_noted.store(false, .seq_cst);
+        const next = page.next_emptied.load(.monotonic);
+        page.is_emptied.store(false, .seq_cst);
         const class = page.class.load(.monotonic);
         if (class != size_class.none and !isCurrent(self, index, class)) _ = retireIfEmpty(self, index, epoch);
         index = next;
@@ -209,7 +210,7 @@ pub fn reclaim(self: *Pages, epoch: u64) void {
     }
 }
 
-/// True while a page waits for readers: waiting helps.
+/// Whether a retired page is waiting for readers, so that waiting will free memory.
 pub fn hasRetired(self: *const Pages) bool {
     return self.retired_first != none;
 }

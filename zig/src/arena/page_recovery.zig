@@ -1,14 +1,14 @@
-//! Pages that an earlier process had given to size classes.
+//! Returns the pages of a reopened cache file to their size classes or to the free pool.
 //!
-//! Owns: how they come back to their classes or to the pool. Never: looks into slots (see recovery_scan.zig). Apart
-//! from pages.zig because only an attach needs it.
+//! Only the recovery scan (slab/maintenance/recovery_scan.zig) uses this file. The scan reads the
+//! slots.
 
 const size_class = @import("../size_class.zig");
 const pages_module = @import("pages.zig");
 const Pages = pages_module.Pages;
 
-/// Before anybody uses the pages: those of a class leave the pool. Pages of extents get their class at once,
-/// without free slots; head pages wait for `adopt`.
+/// Rebuild the pool from unassigned pages, before any other use. Extent pages get their class
+/// immediately but no free slots. Head pages wait for `adopt`.
 pub fn prepare(pages: *Pages) void {
     var free: u32 = 0;
     var index = pages.arena.pageCount();
@@ -26,7 +26,8 @@ pub fn prepare(pages: *Pages) void {
     pages.pool_count.store(free, .release);
 }
 
-/// Locked. A head page that was read serves its class; `taken` are the slots that hold objects.
+/// Return a scanned head page to its class. `taken` is the bitmap of slots that hold objects.
+/// Requires the slab lock.
 pub fn adopt(pages: *Pages, index: u32, class: u8, taken: []const u64) void {
     const page = &pages.table.items[index];
     page.class.store(class, .release);
@@ -37,14 +38,14 @@ pub fn adopt(pages: *Pages, index: u32, class: u8, taken: []const u64) void {
     if (pages.hasFree(index, class)) pages.offer(index, class, page.placed());
 }
 
-/// Locked. A head page in which nothing was found joins the pool.
+/// Return a scanned head page without objects to the pool. Requires the slab lock.
 pub fn adoptEmpty(pages: *Pages, index: u32) void {
     pages.arena.recordClass(index, size_class.none);
     pages.giveToPool(index);
 }
 
-/// Locked. All objects are known: what none has claimed of a page of extents is free. A page that was claimed
-/// whole may have come to another class since; until here no other could.
+/// Free the slots of an extent page that no object claimed, once the scan is complete. Only a fully
+/// claimed page can have changed class in the meantime. Requires the slab lock.
 pub fn offerUnclaimed(pages: *Pages, index: u32, class: u8, claimed: u64) void {
     if (class == size_class.none or size_class.isHead(class)) return;
     const page = &pages.table.items[index];
@@ -53,5 +54,5 @@ pub fn offerUnclaimed(pages: *Pages, index: u32, class: u8, claimed: u64) void {
     const seen = page.placed();
     _ = pages.wordOf(index, 0).fetchOr(unclaimed, .seq_cst);
     if (!seen.is_placed) pages.offer(index, class, seen);
-    if (pages.freeCount(index, class) == size_class.slotCount(class)) pages.note(index);
+    if (pages.freeCount(index, class) == size_class.slotCount(class)) pages.markEmpty(index);
 }

@@ -1,7 +1,7 @@
-//! A lock-free stack of pages, linked through one of the pages' own words.
+//! Lock-free intrusive stack of pages (Treiber stack).
 //!
-//! Owns: the head (page number and a tag that makes each change of it unique, so there is no ABA). Never:
-//! which page may stand in which stack; a page stands in one stack of a kind at most (see pages.zig).
+//! The head holds a page number and a version tag, which prevents ABA. The caller ensures that a
+//! page is in at most one stack per link field (see pages.zig).
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -9,7 +9,7 @@ const Page = @import("pages.zig").Page;
 const none = @import("pages.zig").none;
 
 const Head = packed struct(u64) { index: u32, tag: u32 };
-const Link = enum { next, next_noted };
+const Link = enum { next, next_emptied };
 
 pub const Stack = struct {
     head: Atomic(u64) = .init(@bitCast(Head{ .index = none, .tag = 0 })),
@@ -39,13 +39,13 @@ pub const Stack = struct {
         while (true) {
             const head = self.top();
             if (head.index == none) return null;
-            // Another pop may have taken this page: then the link is stale, and so is the tag.
+            // If another thread popped this page, the link is stale, and the tag check fails.
             const following = linkOf(&pages[head.index], link).load(.acquire);
             if (self.swapHead(head, following)) return head.index;
         }
     }
 
-    /// Empties the stack; gives the first page of the chain that was in it, or none.
+    /// Empty the stack and return the first page of its chain, or `none`.
     pub fn takeAll(self: *Stack) u32 {
         while (true) {
             const head = self.top();
@@ -54,8 +54,8 @@ pub const Stack = struct {
         }
     }
 
-    /// Removes one page from the midst (linked by `next`), in time proportional to the stack. Meanwhile the
-    /// others in it look as if they were gone.
+    /// Remove one page from a stack linked by `next`, in linear time, and return whether it was
+    /// there. Other threads briefly see the remaining pages as absent.
     pub fn withdraw(self: *Stack, pages: []Page, wanted: u32) bool {
         var found = false;
         var index = self.takeAll();

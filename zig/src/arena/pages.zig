@@ -1,17 +1,14 @@
-//! Pages and the free slots in them.
+//! Lock-free slot allocator: per-page free bitmaps, bins of partly free pages, and the free pool.
 //!
-//! Owns: the bitmap of free slots of each page, the bins in which pages with free slots are offered, the
-//! pool of free pages. Never: looks into slots.
+//! Free slots are tracked in bitmaps outside the arena, not in free lists. Allocating or freeing is
+//! one atomic AND or OR, which touches no cached data and has no ABA problem. For each size class,
+//! each shard of threads has a current page and a stack of other pages with free slots, so threads
+//! rarely contend for a bitmap. Per-thread magazines sit in front of the bins. Changing a page's
+//! class needs the slab lock and is in page_lifecycle.zig.
 //!
-//! Free slots are bits in side memory rather than links in the slots. Taking or giving one is one atomic
-//! AND or OR without a lock, touches no cached byte, knows no ABA, and nothing can be torn. Each shard of
-//! threads has for each class a current page, from which it takes, and a stack of further pages with free
-//! slots; so threads rarely meet on one bitmap. In front of that, a thread keeps a magazine of slots it gave
-//! back. What needs the whole picture (a page changes its class) is in page_lifecycle.zig, under the slab's lock.
-//!
-//! A page is *placed* while it is current or in a stack; `placement` says so and counts how often the page
-//! was retired, so that a late giver cannot place a page that has meanwhile gone to another class. A page is
-//! retired only when all its bits were collected and it was withdrawn from its bin.
+//! A page is *placed* while it is current or in a stack. `placement` also counts how often the page
+//! was retired, so that a delayed free cannot place a page that has moved to another class. A page
+//! is retired only after all its free bits were collected and it was removed from its bin.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -19,7 +16,7 @@ const memory = @import("../memory.zig");
 const size_class = @import("../size_class.zig");
 const stack_module = @import("page_stack.zig");
 const magazine_module = @import("magazine.zig");
-const life = @import("page_lifecycle.zig");
+const lifecycle = @import("page_lifecycle.zig");
 const Arena = @import("arena.zig").Arena;
 const Object = @import("object.zig").Object;
 const Stack = stack_module.Stack;
@@ -29,14 +26,14 @@ pub const none: u32 = std.math.maxInt(u32);
 const unit_bytes = @import("object.zig").unit_bytes;
 const page_units: u32 = size_class.page_bytes / unit_bytes;
 const word_count_max = 64;
-/// Words beside the page's state; the rest, used by slots below 2 KiB only, stands apart.
+/// Bitmap words stored inline in `Page`. Only slots under 2 KiB need the rest, stored apart.
 const near_word_count = 8;
 const far_word_count = word_count_max - near_word_count;
-/// A shard of threads for so many pages: each current page withholds some free slots from the others.
+/// Arena pages per shard. Shards are limited because each current page ties up free slots.
 const pages_per_shard = 256;
 const shard_count_max = 8;
 const magazine_count = 8;
-/// A magazine holds this share of the arena at most.
+/// A magazine holds at most 1/magazine_share of the arena.
 const magazine_share = 4096;
 
 pub const Placement = packed struct(u32) { is_placed: bool, retired_count: u31 };
@@ -44,16 +41,16 @@ pub const Placement = packed struct(u32) { is_placed: bool, retired_count: u31 }
 pub const Page = struct {
     near: [near_word_count]Atomic(u64) align(64),
     class: Atomic(u8),
-    /// Word where the last free slot was found.
+    /// Bitmap word in which the last free slot was found.
     hint: Atomic(u8),
-    /// On its way to the pool: its free slots are not taken any more.
+    /// The page is being emptied for the pool, so its free slots are not allocated.
     draining: Atomic(bool),
-    /// In the stack of pages that were seen empty.
-    is_noted: Atomic(bool),
+    /// The page is in the stack of pages that were seen empty.
+    is_emptied: Atomic(bool),
     placement: Atomic(u32),
     next: Atomic(u32),
-    next_noted: Atomic(u32),
-    /// List of draining, or of retired pages.
+    next_emptied: Atomic(u32),
+    /// Link in the list of draining pages or of retired pages.
     next_idle: u32,
     retired_at: u64,
 
@@ -62,15 +59,15 @@ pub const Page = struct {
     }
 };
 
-/// Where one shard of threads finds the free slots of one class.
+/// The pages from which one shard allocates slots of one class.
 const Bin = struct { current: Atomic(u32) = .init(none), offered: Stack = .{} };
 
-/// What a slot's place is computed from.
+/// Precomputed slot layout of a size class.
 const Geometry = struct {
     units: u32,
     slots: u32,
     words: u32,
-    /// offset * reciprocal >> 32 is offset / units, exact for offsets within a page.
+    /// offset * reciprocal >> 32 equals offset / units for every offset within a page.
     reciprocal: u64,
 };
 
@@ -105,14 +102,14 @@ pub fn refOf(page: u32, class: u8, slot: u32) u32 {
     return page * page_units + slot * geometry[class].units;
 }
 
-/// Slot index of a reference, or null when it is not the start of a slot of this class.
+/// Return the slot index of a reference, or null if it is not the start of a slot of this class.
 pub fn slotOf(ref: u32, class: u8) ?u32 {
     const offset = ref % page_units;
     const slot: u32 = @intCast(offset * geometry[class].reciprocal >> 32);
     return if (slot * geometry[class].units == offset and slot < geometry[class].slots) slot else null;
 }
 
-/// A word of the bitmap when all its slots are free.
+/// Return the value of bitmap word `at` when all of its slots are free.
 pub fn fullWord(class: u8, at: usize) u64 {
     const slots = geometry[class].slots -| at * 64;
     return if (slots >= 64) ~@as(u64, 0) else (@as(u64, 1) << @intCast(slots)) - 1;
@@ -130,12 +127,12 @@ pub const Pages = struct {
     shard_mask: u32,
     magazines: [magazine_count][size_class.count]Magazine = @splat(@splat(.{})),
     magazine_capacity: [size_class.count]u32,
-    /// Pages that somebody saw empty after giving a slot back.
-    noted: Stack = .{},
+    /// Pages that were seen empty after a free, and are candidates for retirement.
+    emptied: Stack = .{},
     draining_first: u32 = none,
     retired_first: u32 = none,
     retired_last: u32 = none,
-    /// Bits collected from the page that is being retired.
+    /// Scratch copy of the bitmap of the page being retired.
     saved: [word_count_max]u64 = @splat(0),
 
     pub fn init(arena: *Arena, failpoint: *memory.Failpoint) memory.Error!Pages {
@@ -146,7 +143,7 @@ pub const Pages = struct {
         errdefer far.deinit();
         var pool = try memory.Table(u32).init(failpoint, count);
         for (table.items) |*page| page.class = .init(size_class.none);
-        // Page 0 holds the superblock; low pages are handed out first.
+        // Page 0 holds the superblock. Low pages are allocated first.
         for (1..count) |index| pool.items[count - 1 - index] = @intCast(index);
         var capacity: [size_class.count]u32 = undefined;
         for (&capacity, 0..) |*refs, class| {
@@ -171,7 +168,7 @@ pub const Pages = struct {
         self.pool.deinit();
     }
 
-    /// Bytes of side memory, as far as it is used.
+    /// Return the bytes of bookkeeping memory in use outside the arena.
     pub fn byteCount(self: *const Pages) u64 {
         var bytes: u64 = self.table.items.len * (@sizeOf(Page) + @sizeOf(u32));
         for (&self.page_counts, geometry) |*pages, place| {
@@ -189,7 +186,7 @@ pub const Pages = struct {
     }
 
     pub inline fn wordOf(self: *Pages, index: u32, at: usize) *Atomic(u64) {
-        // Callers take `index` from a bin or a checked reference, and `at` from the class's geometry.
+        // `index` comes from a bin or a checked reference, and `at` from the class geometry.
         @setRuntimeSafety(false);
         if (at < near_word_count) return &self.table.items[index].near[at];
         return &self.far.items[index][at - near_word_count];
@@ -206,7 +203,7 @@ pub const Pages = struct {
         return false;
     }
 
-    /// A free slot of the class: from the thread's magazine, else from any bin, its own first. Lock-free.
+    /// Allocate a slot lock-free: from the thread's magazine, then its own bin, then other bins.
     pub fn tryTake(self: *Pages, class: u8) ?u32 {
         const own = threadNumber();
         if (self.magazines[own % magazine_count][class].pop()) |ref| return ref;
@@ -234,7 +231,7 @@ pub const Pages = struct {
     }
 
     fn takeFrom(self: *Pages, index: u32, class: u8) ?u32 {
-        // The page comes from a bin, the class from size_class: in bounds by construction.
+        // The page comes from a bin and the class from size_class, so both are in bounds.
         @setRuntimeSafety(false);
         const page = &self.table.items[index];
         if (page.draining.load(.monotonic)) return null;
@@ -251,8 +248,8 @@ pub const Pages = struct {
                     value = before;
                     continue;
                 }
-                // The page may have changed its class since the bin was read (bits of the new class were
-                // released after the class), or may be draining: then the bit goes back unused.
+                // The page may be draining, or may have changed class since the bin was read (the
+                // new bits are published after the class). If so, put the bit back.
                 if (page.class.load(.acquire) != class or page.draining.load(.seq_cst)) {
                     _ = word.fetchOr(mask, .seq_cst);
                     return null;
@@ -265,17 +262,18 @@ pub const Pages = struct {
         return null;
     }
 
-    /// The caller has taken a page out of its bin, found it exhausted, and leaves it to the next giver.
+    /// Mark a full page that the caller removed from its bin as unplaced. The next free places it
+    /// again.
     pub fn unplace(self: *Pages, index: u32, class: u8) void {
         const page = &self.table.items[index];
         var placement = page.placed();
         placement.is_placed = false;
         page.placement.store(@bitCast(placement), .seq_cst);
-        // A slot given back before the store found the page still placed.
+        // A slot freed before the store above saw the page as still placed.
         if (!page.draining.load(.seq_cst) and self.hasFree(index, class)) self.offer(index, class, placement);
     }
 
-    /// Places a page unless it is placed, or was retired since `seen`.
+    /// Put a page in a bin, unless it is already placed or was retired since `seen`.
     pub fn offer(self: *Pages, index: u32, class: u8, seen: Placement) void {
         const page = &self.table.items[index];
         const from: Placement = .{ .is_placed = false, .retired_count = seen.retired_count };
@@ -284,7 +282,7 @@ pub const Pages = struct {
         self.bins[threadNumber() & self.shard_mask][class].offered.push(self.table.items, .next, index);
     }
 
-    /// Gives a slot back. Lock-free.
+    /// Free a slot. Lock-free.
     pub fn give(self: *Pages, ref: u32) void {
         const page = &self.table.items[pageOf(ref)];
         const class = page.class.load(.monotonic);
@@ -293,7 +291,7 @@ pub const Pages = struct {
         self.giveToPage(ref);
     }
 
-    /// Empties all magazines; true when there was something in them. Lock-free.
+    /// Return all magazine slots to their pages, and report whether there were any. Lock-free.
     pub fn emptyMagazines(self: *Pages) bool {
         var found = false;
         for (&self.magazines) |*row| {
@@ -310,7 +308,7 @@ pub const Pages = struct {
     fn giveToPage(self: *Pages, ref: u32) void {
         const index = pageOf(ref);
         const page = &self.table.items[index];
-        // The slot is still held: neither class nor retired_count can change before the bit is set.
+        // The slot is still held, so class and retired_count are stable until the bit is set.
         const class = page.class.load(.monotonic);
         const seen = page.placed();
         const slot = slotOf(ref, class).?;
@@ -318,30 +316,30 @@ pub const Pages = struct {
         const before = self.wordOf(index, slot / 64).fetchOr(mask, .seq_cst);
         if (before & mask != 0) @panic("double free of a slot");
         if (!page.placed().is_placed and !page.draining.load(.seq_cst)) self.offer(index, class, seen);
-        // The other words are worth a look only when this one became full.
+        // The page can only be empty if this word just became all free.
         if ((before | mask) != fullWord(class, slot / 64)) return;
-        if (self.freeCount(index, class) == geometry[class].slots) self.note(index);
+        if (self.freeCount(index, class) == geometry[class].slots) self.markEmpty(index);
     }
 
-    pub fn note(self: *Pages, index: u32) void {
+    pub fn markEmpty(self: *Pages, index: u32) void {
         const page = &self.table.items[index];
-        if (page.is_noted.swap(true, .acq_rel)) return;
-        self.noted.push(self.table.items, .next_noted, index);
+        if (page.is_emptied.swap(true, .acq_rel)) return;
+        self.emptied.push(self.table.items, .next_emptied, index);
     }
 
-    // Under the lock: see page_lifecycle.zig.
-    pub const take = life.take;
-    pub const takeFromPool = life.takeFromPool;
-    pub const giveToPool = life.giveToPool;
-    pub const isAtBound = life.isAtBound;
-    pub const headPageCount = life.headPageCount;
-    pub const beginDrain = life.beginDrain;
-    pub const cancelDrain = life.cancelDrain;
-    pub const retireIdle = life.retireIdle;
-    pub const reclaim = life.reclaim;
-    pub const hasRetired = life.hasRetired;
+    // These require the slab lock; see page_lifecycle.zig.
+    pub const take = lifecycle.take;
+    pub const takeFromPool = lifecycle.takeFromPool;
+    pub const giveToPool = lifecycle.giveToPool;
+    pub const isAtBound = lifecycle.isAtBound;
+    pub const headPageCount = lifecycle.headPageCount;
+    pub const beginDrain = lifecycle.beginDrain;
+    pub const cancelDrain = lifecycle.cancelDrain;
+    pub const retireIdle = lifecycle.retireIdle;
+    pub const reclaim = lifecycle.reclaim;
+    pub const hasRetired = lifecycle.hasRetired;
 
-    /// Whether the slot holds something or is being filled, as far as the free bits say.
+    /// Whether the bitmap shows the slot as allocated.
     pub fn isTaken(self: *Pages, index: u32, slot: u32) bool {
         return self.wordOf(index, slot / 64).load(.seq_cst) >> @intCast(slot % 64) & 1 == 0;
     }

@@ -1,40 +1,40 @@
-//! The superblock: what must be known about an arena file before a byte of it is believed.
+//! Superblock of a cache file, which determines whether the file's contents can be reused.
 //!
-//! Owns: its layout, the choice between its two copies and the judgement on what was found. Never: the
-//! mapping (arena.zig) or objects. Written alternately to A and B, each with its checksum: a process that
-//! dies while it writes one leaves the other.
+//! Two checksummed copies are written alternately, so a crash during a write leaves the other
+//! intact.
 
 const std = @import("std");
 const crc32c = @import("../crc32c.zig");
 const size_class = @import("../size_class.zig");
 const Object = @import("object.zig").Object;
-const steady = @import("../monotonic_clock.zig");
+const monotonic_clock = @import("../monotonic_clock.zig");
 const c = std.c;
 
 const magic: u64 = 0x314245_4152434e; // "NCRAEB1" in memory order
 const schema: u32 = 5;
 pub const spacing = 4096;
 pub const area_bytes = 2 * spacing;
-/// A clock that stands further back than this makes expired objects fresh again: they are dropped.
+/// If the clock went back further than this, expired objects would be fresh, so all are dropped.
 const clock_tolerance_s = 60;
-/// A file whose reading ends the process again and again (a bad sector, a fault of ours) is given up.
+/// A file is discarded after this many unfinished recovery scans (a bad sector or a bug).
 const attempts_max = 5;
-/// Fills between two heartbeats are fewer than this; a machine crash loses about 30 s of heartbeats.
+/// Generation increments at startup. The first exceeds the fills between two heartbeats; the second
+/// covers a host crash, which loses about 30 s of heartbeats.
 const generation_step_killed: u32 = 1 << 20;
 const generation_step_crashed: u32 = 1 << 26;
 
 pub const State = enum(u32) {
-    /// A process has the arena, or died with it.
+    /// The file is in use, or its process died.
     running = 0,
-    /// Closed; the system may not have written everything to the disk yet.
+    /// Closed, but possibly not yet written to disk.
     closed = 1,
-    /// Closed, and on the disk.
+    /// Closed and synced to disk.
     synced = 2,
 };
 
-/// NC_ATTACH_*: what was found when the arena was opened.
-pub const Previous = enum(u32) {
-    /// A new file, or memory without one.
+/// State in which the cache file was found when it was opened. Mirrored in neurocache.h.
+pub const PreviousState = enum(u32) {
+    /// A new file or an anonymous arena.
     none = 0,
     clean = 1,
     killed = 2,
@@ -46,7 +46,7 @@ pub const Previous = enum(u32) {
     clock_back = 8,
     gave_up = 9,
 
-    pub fn isKept(self: Previous) bool {
+    pub fn isReusable(self: PreviousState) bool {
         return self == .clean or self == .killed or self == .crashed;
     }
 };
@@ -59,14 +59,14 @@ pub const Superblock = extern struct {
     hash_key: [2]u64,
     boot_id: [2]u64,
     sequence: u64 = 0,
-    /// Wall clock of the last heartbeat.
+    /// Wall-clock time of the last heartbeat, in seconds.
     written_s: u64,
     /// Generation of the newest object at the last heartbeat.
     generation: u32 = 0,
     state: u32 = @backingInt(State.running),
-    /// Since a machine crash not every object has been marked as unverified.
+    /// Set after a host crash, until every object has been marked unverified.
     is_suspect: u16 = 0,
-    /// Scans that were begun since one has ended.
+    /// Number of recovery scans started since the last one finished.
     attempts: u16 = 0,
     crc32c: u32 = 0,
 
@@ -84,18 +84,18 @@ pub const Superblock = extern struct {
         return crc32c.of(std.mem.asBytes(self)[0..@offsetOf(Superblock, "crc32c")]);
     }
 
-    /// Writes the copy whose turn it is.
+    /// Write the superblock over the older of the two copies in `area`.
     pub fn commit(self: *Superblock, area: []u8) void {
         self.sequence += 1;
         self.written_s = wallSeconds();
         self.crc32c = self.checksum();
         const offset: usize = if (self.sequence % 2 == 0) 0 else spacing;
         @memcpy(area[offset..][0..@sizeOf(Superblock)], std.mem.asBytes(self));
-        const shift = Shift.init(steady.current());
+        const shift = Shift.init(monotonic_clock.current());
         @memcpy(area[offset + @sizeOf(Superblock) ..][0..@sizeOf(Shift)], std.mem.asBytes(&shift));
     }
 
-    /// The newer of the copies that are whole; null when none is.
+    /// Return the newest intact copy and set `shift` from it, or return null if both are corrupt.
     pub fn read(area: []const u8, shift: *Shift) ?Superblock {
         var best: ?Superblock = null;
         for (0..2) |copy| {
@@ -109,12 +109,12 @@ pub const Superblock = extern struct {
         return best;
     }
 
-    /// What the arena is to a process that starts now with so many bytes.
-    pub fn judge(self: *const Superblock, arena_bytes: u64, shift: Shift) Previous {
+    /// Classify the file for a process that starts now with an arena of `arena_bytes`.
+    pub fn classify(self: *const Superblock, arena_bytes: u64, shift: Shift) PreviousState {
         if (self.schema != schema) return .other_schema;
         if (self.layout != layoutChecksum()) return .other_layout;
         if (self.arena_bytes != arena_bytes) return .other_size;
-        if (self.written_s > wallSeconds() + clock_tolerance_s or !steady.adopt(shift.read())) return .clock_back;
+        if (self.written_s > wallSeconds() + clock_tolerance_s or !monotonic_clock.adopt(shift.read())) return .clock_back;
         if (self.attempts >= attempts_max) return .gave_up;
         if (self.is_suspect != 0) return .crashed;
         const boot_id = bootId();
@@ -124,8 +124,8 @@ pub const Superblock = extern struct {
         return if (self.state == @backingInt(State.closed)) .clean else .killed;
     }
 
-    /// Takes over what was found: a running arena of this process.
-    pub fn takeOver(self: *Superblock, previous: Previous) void {
+    /// Mark the file as in use by this process, and skip generations that may have been used.
+    pub fn takeOver(self: *Superblock, previous: PreviousState) void {
         self.boot_id = bootId();
         self.state = @backingInt(State.running);
         self.is_suspect = @intFromBool(previous == .crashed);
@@ -133,7 +133,7 @@ pub const Superblock = extern struct {
     }
 };
 
-/// Behind each copy: what the moments in objects lack to those of the wall clock (monotonic_clock.zig).
+/// Offset from stored timestamps to wall-clock time (monotonic_clock.zig). Follows each copy.
 pub const Shift = extern struct {
     seconds: i64 = 0,
     crc32c: u32 = 0,
@@ -143,13 +143,13 @@ pub const Shift = extern struct {
         return .{ .seconds = seconds, .crc32c = crc32c.of(std.mem.asBytes(&seconds)) };
     }
 
-    /// None where none was written.
+    /// Return the offset in seconds, or 0 if none was written.
     fn read(self: *const Shift) i64 {
         return if (self.crc32c == crc32c.of(std.mem.asBytes(&self.seconds))) self.seconds else 0;
     }
 };
 
-/// Of everything that must be equal for old bytes to mean the same: size classes and header fields.
+/// Return a checksum of the on-disk layout: the size classes and the object header fields.
 fn layoutChecksum() u32 {
     var sum = crc32c.of(&.{ size_class.head_count, size_class.count });
     for (0..size_class.count) |class| {
@@ -163,7 +163,7 @@ fn layoutChecksum() u32 {
     return sum;
 }
 
-/// Differs after each start of the machine; zero when the system does not tell.
+/// Return a hash of the kernel's boot id, or zeros if it is unavailable.
 fn bootId() [2]u64 {
     const file = c.open("/proc/sys/kernel/random/boot_id", .{ .ACCMODE = .RDONLY, .CLOEXEC = true });
     if (file < 0) return .{ 0, 0 };

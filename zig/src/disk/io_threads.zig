@@ -1,22 +1,23 @@
-//! Loaders: the threads that wait for the disk in place of those that serve.
+//! I/O threads, which perform blocking disk reads on behalf of the serving threads.
 //!
-//! Owns: the queue of passages and of pages of which something is wanted, its threads, and who is told when bytes have come. Never:
-//! objects. A wish names granules and pins nothing: to load what has another owner by then does no harm.
+//! A job is a slab page with requested granules, or a direct I/O buffer. Requests pin no object,
+//! because loading a granule that has since been reused is harmless.
 const std = @import("std");
 const granules = @import("residency_bitmap.zig");
-const passages = @import("direct_io.zig");
+const direct_io = @import("direct_io.zig");
 const threads = @import("../threads.zig");
 const Residency = @import("residency.zig").Residency;
 
-/// Reads at once: what an SSD or a few disks need to be busy.
+/// Maximum concurrent reads, which is enough to saturate an SSD or a few disks.
 const count_max = 16;
-/// A cache that fits into memory is read once, after the machine has started.
+/// Threads for a cache that fits in memory, which is read only once after boot.
 const count_min = 2;
 
-/// Is told, on a loader's thread, which job is done, well or not: the number of a page, or behind those of a passage.
-pub const Listener = struct { tell: *const fn (*Listener, job: u32) void, next: ?*Listener = null };
+/// Callback invoked on an I/O thread when a job ends, successfully or not. `job` is a page number,
+/// or the page count plus the index of a direct I/O buffer.
+pub const Listener = struct { notify: *const fn (*Listener, job: u32) void, next: ?*Listener = null };
 
-pub const Loaders = struct {
+pub const IoThreads = struct {
     mutex: threads.Mutex = .{},
     has_work: std.c.pthread_cond_t = .{},
     queue: granules.Queue = .{},
@@ -25,15 +26,15 @@ pub const Loaders = struct {
     listeners_mutex: threads.Mutex = .{},
     listeners: ?*Listener = null,
 
-    /// The residency must not move afterwards.
-    pub fn start(self: *Loaders, residency: *Residency) error{System}!void {
+    /// Start the threads. `residency` must not move afterward.
+    pub fn start(self: *IoThreads, residency: *Residency) error{System}!void {
         errdefer self.stop();
-        for (self.running[0..if (residency.is_scarce) count_max else count_min]) |*thread| {
+        for (self.running[0..if (residency.is_memory_limited) count_max else count_min]) |*thread| {
             thread.* = threads.spawn(run, .{ self, residency }) catch return error.System;
         }
     }
 
-    pub fn stop(self: *Loaders) void {
+    pub fn stop(self: *IoThreads) void {
         self.mutex.lock();
         self.is_stopping = true;
         _ = std.c.pthread_cond_broadcast(&self.has_work);
@@ -42,20 +43,21 @@ pub const Loaders = struct {
         self.running = @splat(null);
     }
 
-    /// Any thread. A page stands in the queue, or is being loaded, exactly while something of it is wanted.
-    pub fn ask(self: *Loaders, pages: []granules.Page, span: granules.Span) void {
+    /// Request a load of `span`. Thread-safe. A page is queued or being loaded exactly while its
+    /// `wanted` mask is nonzero.
+    pub fn request(self: *IoThreads, pages: []granules.Page, span: granules.Span) void {
         if (pages[span.page].wanted.fetchOr(span.mask, .seq_cst) == 0) self.push(span.page);
     }
 
-    pub fn addListener(self: *Loaders, listener: *Listener) void {
+    pub fn addListener(self: *IoThreads, listener: *Listener) void {
         self.listeners_mutex.lock();
         defer self.listeners_mutex.unlock();
         listener.next = self.listeners;
         self.listeners = listener;
     }
 
-    /// It is told nothing once this has returned. Idempotent.
-    pub fn removeListener(self: *Loaders, listener: *Listener) void {
+    /// Unregister a listener, which gets no calls after this returns. Idempotent.
+    pub fn removeListener(self: *IoThreads, listener: *Listener) void {
         self.listeners_mutex.lock();
         defer self.listeners_mutex.unlock();
         var link = &self.listeners;
@@ -65,15 +67,15 @@ pub const Loaders = struct {
         };
     }
 
-    /// Any thread.
-    pub fn push(self: *Loaders, job: u32) void {
+    /// Queue a job. Thread-safe.
+    pub fn push(self: *IoThreads, job: u32) void {
         self.mutex.lock();
         self.queue.push(job);
         self.mutex.unlock();
         _ = std.c.pthread_cond_signal(&self.has_work);
     }
 
-    fn pop(self: *Loaders) ?u32 {
+    fn pop(self: *IoThreads) ?u32 {
         self.mutex.lock();
         defer self.mutex.unlock();
         while (!self.is_stopping) {
@@ -83,30 +85,30 @@ pub const Loaders = struct {
         return null;
     }
 
-    fn run(self: *Loaders, residency: *Residency) void {
+    fn run(self: *IoThreads, residency: *Residency) void {
         threads.begin("nc-loader");
-        var reader: passages.Reader = .{};
+        var reader: direct_io.Reader = .{};
         defer reader.deinit();
         while (self.pop()) |page| {
             if (page >= residency.pages.items.len) {
-                residency.readPassage(&reader, page);
-                self.tell(page);
+                residency.readDirect(&reader, page);
+                self.notify(page);
                 continue;
             }
             const wanted = &residency.pages.items[page].wanted;
             const mask = wanted.load(.seq_cst);
-            _ = residency.bring(.{ .page = page, .mask = mask });
+            _ = residency.loadSpan(.{ .page = page, .mask = mask });
             if (wanted.fetchAnd(~mask, .seq_cst) != mask) self.push(page);
-            self.tell(page);
-            // Afterwards: nobody waits for it then.
+            self.notify(page);
+            // Trim after notifying, so that no client waits for it.
             residency.trim();
         }
     }
 
-    fn tell(self: *Loaders, page: u32) void {
+    fn notify(self: *IoThreads, page: u32) void {
         self.listeners_mutex.lock();
         defer self.listeners_mutex.unlock();
         var next = self.listeners;
-        while (next) |listener| : (next = listener.next) listener.tell(listener, page);
+        while (next) |listener| : (next = listener.next) listener.notify(listener, page);
     }
 };

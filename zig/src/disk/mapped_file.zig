@@ -1,30 +1,30 @@
-//! A mapped file, as the kernel is told what to do with its pages.
+//! System calls that read, write back and drop ranges of the memory-mapped cache file.
 //!
-//! Owns: the system calls that bring bytes into memory, write them, and let them go. Never: which bytes, or when.
-//! All of them but `present` may wait for the disk, so no thread that serves makes one.
+//! All functions except `present` may block on the disk, so serving threads must not call them.
 const std = @import("std");
 const size_class = @import("../size_class.zig");
 
 const c = std.c;
 const granule_bytes = size_class.granule_bytes;
-/// One piece of advice reads no more than the device's read-ahead, which is this much or more.
+/// Bytes per fadvise call. One call reads at most the device's read-ahead, which is at least this.
 const advice_bytes = 128 << 10;
 const zeros: [granule_bytes]u8 = @splat(0);
 
 pub const File = struct {
-    /// Opened for this alone: an error of writing is told once to each open file, and the arena's own must hear it too.
+    /// A dedicated descriptor. The kernel reports a write error once per open file, and the arena's
+    /// own descriptor must see it too.
     descriptor: c.fd_t = -1,
     bytes: []u8 = &.{},
 
-    /// In memory and mapped when this returns. False: the disk cannot read them.
+    /// Read a range into memory and map it. Returns false on a disk error.
     pub fn read(self: *const File, offset: u64, length: u64) bool {
-        // Page faults would ask for a part at a time, and wait for each.
+        // Start read-ahead, because page faults would read the range piece by piece.
         self.advise(offset, length, advice_will_need);
         var at: u64 = advice_bytes;
         while (at < length) : (at += advice_bytes) self.advise(offset + at, @min(advice_bytes, length - at), advice_will_need);
         if (madvise(self.bytes.ptr + offset, length, advice_populate_read) == 0) return true;
         if (c._errno().* == @backingInt(c.E.FAULT) or c._errno().* == @backingInt(c.E.HWPOISON)) return false;
-        // Before Linux 5.14, or short of memory.
+        // Fall back to touching each page: Linux is older than 5.14, or memory is short.
         at = 0;
         while (at < length) : (at += std.heap.page_size_min) {
             const byte: *const volatile u8 = &self.bytes[offset + at];
@@ -33,7 +33,8 @@ pub const File = struct {
         return true;
     }
 
-    /// Writes, and zeros up to the end of the last granule: a page that is written in part would have to be read first.
+    /// Write `data`, zero-padded to a granule boundary so that the kernel need not read a partial
+    /// page first. Returns false on error.
     pub fn write(self: *const File, offset: u64, data: []const u8) bool {
         const padding = zeros[0 .. std.mem.alignForward(u64, offset + data.len, granule_bytes) - offset - data.len];
         return self.writeAll(offset, data) and self.writeAll(offset + data.len, padding);
@@ -49,28 +50,29 @@ pub const File = struct {
         return true;
     }
 
-    /// Sends what has changed on its way to the disk. It waits only where the disk has too much to do already.
+    /// Start write-back of a range. Blocks only if the disk queue is full.
     pub fn writeBehind(self: *const File, offset: u64, length: u64) void {
         _ = sync_file_range(self.descriptor, @intCast(offset), @intCast(length), range_write);
     }
 
-    /// The first of three steps that give memory back: what has changed in it is on its way to the disk.
+    /// Unmap a range and start its write-back. This is step 1 of 3 in releasing memory.
     pub fn unmap(self: *const File, offset: u64, length: u64) void {
         _ = madvise(self.bytes.ptr + offset, length, advice_dont_need);
         self.writeBehind(offset, length);
     }
 
-    /// The second. False: the disk has refused these or other bytes, which is said to one caller only.
+    /// Wait for write-back (step 2). Returns false if any write to the file failed, which only one
+    /// caller is told.
     pub fn waitForDisk(self: *const File, offset: u64, length: u64) bool {
         return sync_file_range(self.descriptor, @intCast(offset), @intCast(length), range_write | range_wait) == 0;
     }
 
-    /// The third.
+    /// Drop a range from the page cache (step 3).
     pub fn discard(self: *const File, offset: u64, length: u64) void {
         self.advise(offset, length, advice_dont_need);
     }
 
-    /// The granules of a page of the arena that the kernel has in memory now.
+    /// Return the mask of a slab page's granules that are in the page cache.
     pub fn present(self: *const File, page: u32) u64 {
         var states: [size_class.page_bytes / 4096]u8 = undefined;
         if (mincore(self.bytes.ptr + @as(u64, page) * size_class.page_bytes, size_class.page_bytes, &states) != 0) return 0;
@@ -94,7 +96,7 @@ const advice_will_need = 3;
 const advice_dont_need = 4;
 const advice_populate_read = 22;
 const range_write = 2;
-/// Before and after.
+/// SYNC_FILE_RANGE_WAIT_BEFORE | SYNC_FILE_RANGE_WAIT_AFTER.
 const range_wait = 1 | 4;
 
 extern "c" fn getpagesize() c_int;

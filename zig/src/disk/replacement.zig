@@ -1,13 +1,13 @@
-//! Which bytes of an arena file leave memory when others have to come.
+//! Replacement policy that selects which granules of the cache file to drop from memory.
 //!
-//! Owns: that choice. Never: system calls; residency.zig carries it out.
+//! Newly loaded granules are *young* and enter a FIFO queue, which gets at least a quarter of the
+//! memory. Those that reach its end without another access are dropped. The others stay as long as
+//! they are accessed once per CLOCK revolution, so a large scan does not displace the working set.
+//! A granule dropped from the queue keeps its access bit until the hand passes, and skips the queue
+//! if it is reloaded before that. residency.zig carries out the decisions.
 //!
-//! What comes is *young* and stands in a queue, which has a quarter of the memory at least. Who reaches its end without
-//! having been asked for again leaves; the others stay for as long as they are used once in each round of a clock's
-//! hand. So a download of everything passes through the queue and leaves the rest alone. A granule that leaves the queue
-//! keeps its mark of use until the hand comes by: if it is loaded again before that, it is not young.
-//!
-//! Source: S3-FIFO (Yang et al., SOSP 2023), with a clock as its main queue and that mark as its ghost.
+//! Source: S3-FIFO (Yang et al., SOSP 2023), with CLOCK as the main queue and the access bit as the
+//! ghost queue.
 const std = @import("std");
 const granules = @import("residency_bitmap.zig");
 const Mutex = @import("../threads.zig").Mutex;
@@ -15,7 +15,8 @@ const Page = granules.Page;
 const Span = granules.Span;
 
 const young_share = 4;
-/// So many stay, should heads have left no room for them: what is loaded must last until it is sent.
+/// Young granules kept even if heads use all the memory, so that loaded data lasts until it is
+/// sent.
 const young_count_min = (2 << 20) / granules.bytes;
 
 pub const Victim = struct { span: Span, is_young: bool };
@@ -26,7 +27,7 @@ pub const Replacement = struct {
     young_count: u64 = 0,
     hand: u32 = 0,
 
-    /// These have come into memory.
+    /// Record that `span` was loaded into memory.
     pub fn admit(self: *Replacement, pages: []Page, span: Span) void {
         const page = &pages[span.page];
         self.mutex.lock();
@@ -39,7 +40,7 @@ pub const Replacement = struct {
         self.queue.push(span.page);
     }
 
-    /// These have left it; `is_remembered`: it counts as a use when they come back soon.
+    /// Record that `span` left memory. With `is_remembered`, a prompt reload counts as a reuse.
     pub fn remove(self: *Replacement, pages: []Page, span: Span, is_remembered: bool) void {
         const page = &pages[span.page];
         self.mutex.lock();
@@ -48,7 +49,7 @@ pub const Replacement = struct {
         if (is_remembered) _ = page.used.fetchOr(span.mask, .monotonic);
     }
 
-    /// What is to leave next, where memory has room for so many granules; null: nothing can.
+    /// Return the next granules to drop, given a budget of `count_max`, or null if none can be.
     pub fn choose(self: *Replacement, pages: []Page, count_max: u64) ?Victim {
         self.mutex.lock();
         defer self.mutex.unlock();

@@ -1,6 +1,6 @@
-//! Granules: the 16 KiB in which memory is given to an arena file, 64 to a page, and so a bit each in a word.
+//! Bitmaps of granules, the 16 KiB units in which the cache file is loaded into memory.
 //!
-//! Owns: what is known of those of one page, and the way from bytes to bits and back. Never: changes any of it.
+//! A slab page has 64 granules, so each per-page set is one word.
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const memory = @import("../memory.zig");
@@ -10,26 +10,26 @@ pub const bytes = size_class.granule_bytes;
 pub const all: u64 = std.math.maxInt(u64);
 
 pub const Page = struct {
-    /// In memory: reading them waits for nothing.
+    /// In memory, and so readable without blocking.
     resident: Atomic(u64),
-    /// Asked for, and not loaded yet.
+    /// Requested but not yet loaded.
     wanted: Atomic(u64),
-    /// They stay in memory: heads, tables of extents, the superblock.
+    /// Never dropped from memory: heads, extent tables and the superblock.
     held: Atomic(u64),
-    /// The disk could not read them the last time, and they were not written since.
+    /// The last read failed, and there has been no write since.
     unreadable: Atomic(u64),
-    /// Of replacement.zig.
+    /// This and the following fields belong to replacement.zig.
     young: Atomic(u64),
     used: Atomic(u64),
     is_queued: bool,
 };
 
-/// Some granules of one page.
+/// A set of granules within one page.
 pub const Span = struct {
     page: u32,
     mask: u64,
 
-    /// Those that bytes of one page lie in, 1 or more.
+    /// Return the granules that overlap a nonempty byte range within one page.
     pub fn of(offset: u64, length: u64) Span {
         const within = offset % size_class.page_bytes;
         const first: u6 = @intCast(within / bytes);
@@ -41,7 +41,7 @@ pub const Span = struct {
         return .{ .page = self.page, .mask = self.mask & mask };
     }
 
-    /// Takes the first granules that lie side by side.
+    /// Remove and return the first run of adjacent granules.
     pub fn takeRun(self: *Span) ?Run {
         if (self.mask == 0) return null;
         const first: u6 = @intCast(@ctz(self.mask));
@@ -55,7 +55,7 @@ pub const Span = struct {
 
 pub const Run = struct { offset: u64, length: u64, mask: u64 };
 
-/// Numbers of pages or jobs, first in, first out. Whoever uses it locks, and sees to it that none stands in it twice.
+/// FIFO of page or job numbers. The caller provides locking and prevents duplicates.
 pub const Queue = struct {
     places: memory.Table(u32) = .{},
     first: usize = 0,
@@ -75,14 +75,14 @@ pub const Queue = struct {
     }
 };
 
-test "bytes lie in every granule that they touch" {
+test "a span covers every granule that its range overlaps" {
     try std.testing.expectEqual(Span{ .page = 0, .mask = 1 }, Span.of(0, bytes));
     try std.testing.expectEqual(Span{ .page = 0, .mask = 3 }, Span.of(bytes - 1, 2));
     try std.testing.expectEqual(Span{ .page = 2, .mask = all }, Span.of(2 << 20, 1 << 20));
     try std.testing.expectEqual(Span{ .page = 2, .mask = 1 << 63 }, Span.of((3 << 20) - 1, 1));
 }
 
-test "runs are the granules that lie side by side" {
+test "takeRun returns runs of adjacent granules" {
     var span: Span = .{ .page = 1, .mask = 0b110 | 1 << 63 };
     try std.testing.expectEqual(Run{ .offset = (1 << 20) + bytes, .length = 2 * bytes, .mask = 0b110 }, span.takeRun());
     try std.testing.expectEqual(Run{ .offset = (2 << 20) - bytes, .length = bytes, .mask = 1 << 63 }, span.takeRun());

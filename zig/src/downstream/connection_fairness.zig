@@ -1,38 +1,37 @@
-//! Who gives way when connections or streams are scarce: the client that has most of them.
+//! Fair eviction at the connection or stream limit: the client that holds the most slots loses one.
 //!
-//! Owns: finding that client, and which of its own is to be closed for somebody else's. Never: the bounds, nor any
-//! work while there is room. A proxy that all others come through only takes from itself; proxies that are trusted
-//! are left out.
+//! This module only chooses what to close, and does no work below the limit. If all traffic comes
+//! through one untrusted proxy, that proxy only competes with itself. Trusted proxies are exempt.
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
-const peer_of = @import("../net/remote_address.zig");
-const Table = @import("record_pool.zig").Table;
-const Turn = @import("../proxy/loop_context.zig").Turn;
+const remote_address = @import("../net/remote_address.zig");
+const RecordPool = @import("record_pool.zig").RecordPool;
+const LoopContext = @import("../proxy/loop_context.zig").LoopContext;
 
-/// A look costs a walk over all connections.
-const look_interval_ms = 200;
-/// Nobody gives way who has no more than this part of the places, or no more than a browser opens, unless that is
-/// half of all: then there are simply too many visitors.
-const modest_part = 32;
-const modest_count = 8;
+/// Minimum time between scans, each of which visits every connection.
+const scan_interval_ms = 200;
+/// A client with at most 1/32 of the used slots, or at most as many as a browser opens, is not
+/// evicted unless it holds more than half of them. In that case there are simply too many clients.
+const exempt_divisor = 32;
+const exempt_count = 8;
 
-/// Of sockets, or of streams.
-pub fn Share(comptime Record: type) type {
+/// Return the eviction state type for a pool of sockets or streams.
+pub fn Fairness(comptime Record: type) type {
     return struct {
         const Self = @This();
 
-        /// Has most of the places, and more than is modest; 0: nobody does.
+        /// The client with the most slots, or 0 if no client is above the exemption threshold.
         client: u64 = 0,
-        /// Places by a hash of their clients, as of the last look and what was freed since.
+        /// Slots per client hash at the last scan, adjusted for evictions since.
         counts: [1024]u32 = @splat(0),
-        next_look_ms: u64 = 0,
+        next_scan_ms: u64 = 0,
         cursor: u32 = 0,
 
-        /// What the caller closes to have a place for a client; null: nobody has too many, or the client has half as
-        /// many itself.
-        pub fn pickFor(self: *Self, turn: *Turn, table: *const Table(Record), newcomer: u64) ?*Record {
-            if (turn.now_ms >= self.next_look_ms) self.look(turn, table);
+        /// Choose a record for the caller to close so that `newcomer` gets a slot. Returns null if
+        /// no client holds too many, or if the newcomer already holds half as many as the heaviest.
+        pub fn pickVictim(self: *Self, turn: *LoopContext, table: *const RecordPool(Record), newcomer: u64) ?*Record {
+            if (turn.now_ms >= self.next_scan_ms) self.scan(turn, table);
             if (self.client == 0 or self.client == newcomer) return null;
             const most = self.countOf(turn, self.client);
             const own = self.countOf(turn, newcomer);
@@ -46,24 +45,25 @@ pub fn Share(comptime Record: type) type {
                 own.* += 1;
                 return record;
             }
-            self.client = 0; // it has nothing left
+            self.client = 0; // It holds no more slots.
             return null;
         }
 
-        /// Whatever the connection speaks: of HTTP/2 only the requests say whom they are relayed for. Null: it is free,
-        /// or a trusted proxy's.
-        fn clientOf(turn: *const Turn, record: *const Record) ?u64 {
+        /// Return the network of a record's peer, or null for a free record or a trusted proxy. The
+        /// peer address is used for every protocol, because in HTTP/2 only requests name the
+        /// forwarded client.
+        fn clientOf(turn: *const LoopContext, record: *const Record) ?u64 {
             const address = &(record.holder() orelse return null).client.address;
-            return if (peer_of.isTrusted(turn.sites.trusted, address)) null else address.network();
+            return if (remote_address.isTrusted(turn.sites.trusted, address)) null else address.network();
         }
 
-        fn countOf(self: *Self, turn: *const Turn, client: u64) *u32 {
+        fn countOf(self: *Self, turn: *const LoopContext, client: u64) *u32 {
             return &self.counts[turn.slab.hashKey(std.mem.asBytes(&client)).lo % self.counts.len];
         }
 
-        /// The hashes name a client that has about most; then it is counted exactly.
-        fn look(self: *Self, turn: *const Turn, table: *const Table(Record)) void {
-            self.next_look_ms = turn.now_ms + look_interval_ms;
+        /// Find the heaviest client approximately by hash, and then count its slots exactly.
+        fn scan(self: *Self, turn: *const LoopContext, table: *const RecordPool(Record)) void {
+            self.next_scan_ms = turn.now_ms + scan_interval_ms;
             self.counts = @splat(0);
             var most: u32 = 0;
             for (0..table.used) |index| {
@@ -79,7 +79,7 @@ pub fn Share(comptime Record: type) type {
                 held += @intFromBool(table.at(index).holder() != null);
                 own += @intFromBool(clientOf(turn, table.at(index)) == self.client);
             }
-            if (own * 2 <= held and own <= @max(modest_count, held / modest_part)) self.client = 0;
+            if (own * 2 <= held and own <= @max(exempt_count, held / exempt_divisor)) self.client = 0;
         }
     };
 }

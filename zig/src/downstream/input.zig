@@ -1,58 +1,58 @@
-//! From the socket to requests: receiving.
+//! Receive path for client sockets: input buffering and half-close handling.
 //!
-//! Owns: where received bytes wait, and what follows when a client shuts its side. Never: what a request means
-//! (http/request.zig) or how it is answered. Bytes after a body are the next request, never body, and never the other
-//! way round.
+//! Requests are interpreted in http/request.zig. Bytes that follow a body always belong to the next
+//! request, and body bytes are never parsed as a request.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
 const channel_of = @import("../tls/channel.zig");
-const body = @import("request_body.zig");
-const ending = @import("teardown.zig");
+const request_body = @import("request_body.zig");
+const teardown = @import("teardown.zig");
 const output = @import("output.zig");
 const pipeline = @import("pipeline.zig");
 const Input = @import("../net/buffers.zig").Input;
 const Socket = @import("socket.zig").Socket;
 const Worker = @import("worker.zig").Worker;
 
-/// An unfinished head is parsed again when it has a new line end or grew by this much.
+/// An incomplete message head is parsed again after a new line ending or this many new bytes.
 const reparse_bytes = 256;
 
-/// A socket of HTTP/1.1 is readable.
+/// Read from a readable HTTP/1.1 socket and process the bytes.
 pub fn receive(worker: *Worker, socket: *Socket) void {
     take(worker, socket, read(worker, socket));
 }
 
-/// Adds to the socket's input; 0 bytes: none are wanted now. They lie in the thread's inbox until they are kept.
+/// Read into the socket's input buffer. A result of 0 bytes means that no input is wanted now. The
+/// bytes may be in the thread's shared inbox, so any that remain must be copied out afterward.
 pub inline fn read(worker: *Worker, socket: *Socket) sys.Received {
-    const room = makeRoom(worker, socket) orelse return .failed;
-    const limit = body.receiveLimit(socket.exchange.?, room.len);
+    const space = reserveInput(worker, socket) orelse return .failed;
+    const limit = request_body.receiveLimit(socket.exchange.?, space.len);
     if (limit == 0) return .{ .bytes = 0 };
-    const received = socket.receive(room, limit, &worker.turn.stats);
+    const received = socket.receive(space, limit, &worker.turn.stats);
     if (received == .bytes) socket.link.input.end += @intCast(received.bytes);
     return received;
 }
 
-/// Goes on with what `read` has given.
+/// Process the result of `read`: parse requests, deliver body bytes, or handle EOF and errors.
 pub inline fn take(worker: *Worker, socket: *Socket, received: sys.Received) void {
     const count = switch (received) {
         .bytes => |count| count,
-        .nothing => return keepRest(worker, socket),
-        .end => return reachEnd(worker, socket),
-        .failed => return ending.closeSocket(worker, socket),
+        .nothing => return saveLeftover(worker, socket),
+        .end => return handleEof(worker, socket),
+        .failed => return teardown.closeSocket(worker, socket),
     };
     if (count == 0) return output.proceed(worker, socket);
     const exchange = socket.exchange.?;
     if (exchange.state == .head) {
-        // Still the same unfinished line; only the buffer grew.
-        if (!isWorthParsing(socket, count)) return keepRest(worker, socket);
-        _ = pipeline.takeRequests(worker, socket);
-    } else if (exchange.isBodyOpen()) body.deliver(worker, exchange);
+        // The same line is still incomplete, so parsing again would be wasted.
+        if (!isWorthParsing(socket, count)) return saveLeftover(worker, socket);
+        _ = pipeline.serveRequests(worker, socket);
+    } else if (exchange.isBodyOpen()) request_body.deliver(worker, exchange);
     if (socket.isOpen()) output.proceed(worker, socket);
 }
 
-fn keepRest(worker: *Worker, socket: *Socket) void {
-    if (!worker.buffers.keepRest(&socket.link.input)) ending.closeSocket(worker, socket);
+fn saveLeftover(worker: *Worker, socket: *Socket) void {
+    if (!worker.buffers.saveLeftover(&socket.link.input)) teardown.closeSocket(worker, socket);
 }
 
 fn isWorthParsing(socket: *const Socket, count: usize) bool {
@@ -61,8 +61,8 @@ fn isWorthParsing(socket: *const Socket, count: usize) bool {
     return bytes.len >= socket.parsed_length + reparse_bytes;
 }
 
-/// Where the next received bytes go: the thread's inbox for a connection that holds nothing.
-inline fn makeRoom(worker: *Worker, socket: *Socket) ?[]u8 {
+/// Return the space for the next read. A connection with no buffered input uses the thread's inbox.
+inline fn reserveInput(worker: *Worker, socket: *Socket) ?[]u8 {
     const in = &socket.link.input;
     if (in.length() == 0) {
         if (in.is_owned) worker.buffers.give(in.buffer);
@@ -70,7 +70,7 @@ inline fn makeRoom(worker: *Worker, socket: *Socket) ?[]u8 {
         return worker.inbox;
     }
     std.debug.assert(in.is_owned);
-    if (socket.tls != null) return makeRoomForRecords(worker, in);
+    if (socket.tls != null) return reserveTlsInput(worker, in);
     if (in.end < in.buffer.len) return in.buffer[in.end..];
     const held = in.length();
     if (in.start > 0) {
@@ -87,8 +87,9 @@ inline fn makeRoom(worker: *Worker, socket: *Socket) ?[]u8 {
     return in.buffer[held..];
 }
 
-/// TLS gives whole records, so it always gets the thread's inbox, behind what waits.
-fn makeRoomForRecords(worker: *Worker, in: *Input) []u8 {
+/// Move buffered input to the thread's inbox and return the space after it. TLS decrypts whole
+/// records, so it needs that much space.
+fn reserveTlsInput(worker: *Worker, in: *Input) []u8 {
     const held = in.length();
     if (held + channel_of.receive_bytes > worker.inbox.len) return in.buffer[0..0];
     @memcpy(worker.inbox[0..held], in.slice());
@@ -97,21 +98,21 @@ fn makeRoomForRecords(worker: *Worker, in: *Input) []u8 {
     return worker.inbox[held..];
 }
 
-/// The client has shut its side, or is gone: TCP does not tell which.
-fn reachEnd(worker: *Worker, socket: *Socket) void {
+/// Handle EOF. TCP does not show whether the client has half-closed or disconnected.
+fn handleEof(worker: *Worker, socket: *Socket) void {
     socket.inflow = .ended;
     const exchange = socket.exchange.?;
-    // Without the rest of its request an answer is worth nothing.
-    if (exchange.state == .head or exchange.isBodyOpen()) return ending.closeSocket(worker, socket);
-    // Once an answer has begun, the kernel will say so when nobody takes its bytes.
-    if (exchange.state == .handed_over) output.sendAhead(worker, socket) else output.proceed(worker, socket);
+    // An incomplete request cannot be served.
+    if (exchange.state == .head or exchange.isBodyOpen()) return teardown.closeSocket(worker, socket);
+    // Once the response has started, a failing send reveals a client that has disconnected.
+    if (exchange.state == .dispatched) output.sendProbe(worker, socket) else output.proceed(worker, socket);
 }
 
-/// The client has shut its side while nobody reads: its request is broken off, unless what is unread may be all
-/// that it had to say.
-pub fn noticeEnd(worker: *Worker, socket: *Socket) void {
-    if (!socket.exchange.?.isBodyOpen()) return reachEnd(worker, socket);
-    if (!body.mayEnd(socket)) return ending.closeSocket(worker, socket);
+/// Handle a half-close (EPOLLRDHUP) while the socket is not being read. The request is aborted
+/// unless the unread bytes could complete it.
+pub fn handleHalfClose(worker: *Worker, socket: *Socket) void {
+    if (!socket.exchange.?.isBodyOpen()) return handleEof(worker, socket);
+    if (!request_body.mayEnd(socket)) return teardown.closeSocket(worker, socket);
     if (socket.inflow == .open) socket.inflow = .shut;
     output.updateInterest(worker, socket);
 }

@@ -1,34 +1,36 @@
-//! The least pace of clients: who takes or sends a byte now and then does not hold a connection for ever.
+//! Minimum data rate for clients, so that trickling bytes cannot hold a connection open forever.
 //!
-//! Owns: the window in which a client has to move its bytes. Never: the deadlines themselves, which the
-//! thread scans. What counts as taken is what the client has acknowledged: the kernel's queue is not progress.
+//! A client must transfer enough bytes in each time window; engine/deadlines.zig scans for expired
+//! windows. Only acknowledged bytes count as progress, not those in the kernel's send queue.
 
 const types = @import("../shared/abi_types.zig");
-const ending = @import("teardown.zig");
+const teardown = @import("teardown.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/link.zig").Link;
 const Socket = @import("socket.zig").Socket;
 const Stream = @import("session.zig").Stream;
 const Worker = @import("worker.zig").Worker;
 
-/// A link begins to wait for its client: to take bytes, or to send some.
+/// Start a window of `window_ms` in which the client must read or send data.
 pub fn begin(worker: *Worker, link: *Link, window_ms: u64) void {
     link.deadline_ms = worker.turn.now_ms + window_ms;
     link.window_ms = window_ms;
     link.window_start = moved(link);
 }
 
-/// There is more of an answer than the client takes. `moves`: it has taken some in this turn.
+/// Mark a link as blocked on sending, and start its send timeout. If `moves` is set, the client
+/// made progress in this iteration and the timeout restarts.
 pub fn block(worker: *Worker, link: *Link, moves: bool) void {
     const is_new = !link.is_blocked;
     link.is_blocked = true;
     if (is_new or moves) begin(worker, link, worker.options.send_timeout_ms);
     if (!is_new) return;
-    link.waits_since_ms = worker.turn.now_ms;
-    link.waits_from = link.window_start;
+    link.blocked_since_ms = worker.turn.now_ms;
+    link.blocked_start_bytes = link.window_start;
 }
 
-/// Nothing waits to be sent: the time that runs is nobody's, or the client's that has a body to send.
+/// Set the deadline of a link with nothing to send: the body timeout if request body bytes are
+/// expected, otherwise none.
 pub fn awaitBody(worker: *Worker, exchange: *const Exchange) void {
     const link = exchange.link;
     const options = &worker.options;
@@ -39,9 +41,9 @@ pub fn awaitBody(worker: *Worker, exchange: *const Exchange) void {
     link.awaited = if (is_waiting) .body else .nothing;
 }
 
-/// Whether the window that a client had, to take bytes or to send a body, may be followed by another one, which then
-/// runs.
-pub fn goesOn(worker: *Worker, link: *Link) bool {
+/// Start another window if the client met the minimum rate in the last one, and return whether it
+/// did.
+pub fn renewWindow(worker: *Worker, link: *Link) bool {
     const rate = worker.options.client_bytes_per_s_min;
     if (rate == 0 and link.carrier == .socket) return false;
     const wanted = @max(1, rate *| link.window_ms / 1000);
@@ -50,16 +52,17 @@ pub fn goesOn(worker: *Worker, link: *Link) bool {
     return true;
 }
 
-/// The client takes nothing, or too little: what the kernel holds for it goes too.
-pub fn cut(worker: *Worker, link: *Link) void {
+/// Drop a client that reads too slowly. A socket is reset, which also frees its kernel buffers.
+pub fn dropClient(worker: *Worker, link: *Link) void {
     types.bump(&worker.turn.stats.timeouts_send, 1);
-    if (Socket.of(link)) |socket| return ending.resetSocket(worker, socket);
-    ending.close(worker, link);
+    if (Socket.of(link)) |socket| return teardown.resetSocket(worker, socket);
+    teardown.close(worker, link);
 }
 
-/// In both directions: who sends a body while its answer waits is not idle, nor the other way round.
+/// Return the bytes transferred in both directions, since progress in either one counts as
+/// activity.
 pub fn moved(link: *Link) u64 {
     if (Socket.of(link)) |socket| return socket.descriptor.moved();
-    // Streams wait for each other: of two downloads the second may begin when the first is over.
+    // Count the whole session, because a stream may have to wait until another has finished.
     return Stream.of(link).?.parent.?.moved;
 }

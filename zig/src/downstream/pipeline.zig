@@ -1,40 +1,39 @@
-//! The requests of HTTP/1.1 that wait in a socket's input, one after the other.
+//! HTTP/1.1 pipelining: parses and serves the requests in a socket's input buffer, in order.
 //!
-//! Owns: where one head ends and the next begins, and how many are answered before a send. Never: receiving or
-//! sending.
+//! This module finds request boundaries and limits the batch size. It does no I/O.
 
-const head_of = @import("../http/request_parser.zig");
+const request_parser = @import("../http/request_parser.zig");
 const request_of = @import("../http/request.zig");
 const hit = @import("../proxy/hit.zig");
-const body = @import("request_body.zig");
+const request_body = @import("request_body.zig");
 const Socket = @import("socket.zig").Socket;
 const Worker = @import("worker.zig").Worker;
 
-/// Parses and answers requests until one has to wait or the batch is full.
-/// True: something was taken, so that there may be something to send.
-pub fn takeRequests(worker: *Worker, socket: *Socket) bool {
+/// Parse and serve requests until one has to wait or the batch is full. Returns whether any request
+/// was consumed, in which case there may be output to send.
+pub fn serveRequests(worker: *Worker, socket: *Socket) bool {
     if (socket.phase != .http1) return false;
     const turn = &worker.turn;
     const link = &socket.link;
     const exchange = socket.exchange.?;
     const request = &worker.request;
     var is_taken = false;
-    while (exchange.state == .head and !exchange.sequel.isEnd() and link.input.length() > 0 and !turn.isBatchFull()) {
+    while (exchange.state == .head and !exchange.disposition.isEnd() and link.input.length() > 0 and !turn.isBatchFull()) {
         const bytes = link.input.slice();
-        switch (head_of.parse(bytes, worker.limits, &worker.fields, &request.head)) {
+        switch (request_parser.parse(bytes, worker.limits, &worker.headers, &request.head)) {
             .incomplete => {
                 socket.parsed_length = @intCast(bytes.len);
                 break;
             },
-            .rejected => |status| hit.refuse(turn, exchange, status),
+            .rejected => |status| hit.reject(turn, exchange, status),
             .complete => |length| {
                 socket.parsed_length = 0;
                 link.awaited = .nothing;
                 const status = request_of.interpret(request);
                 link.input.skip(length);
-                if (status != 0) hit.refuse(turn, exchange, status) else hit.answerRequest(turn, exchange, request);
-                // A short body is wanted at once, and mostly came with its head.
-                if (exchange.isBodyWanted()) body.deliver(worker, exchange);
+                if (status != 0) hit.reject(turn, exchange, status) else hit.handleRequest(turn, exchange, request);
+                // Short bodies are read eagerly and usually arrive together with the headers.
+                if (exchange.isBodyWanted()) request_body.deliver(worker, exchange);
             },
         }
         is_taken = true;

@@ -1,15 +1,16 @@
-//! The records of one kind that a thread has: sockets, streams or exchanges.
+//! Per-thread object pool for sockets, streams or exchanges.
 //!
-//! Owns: their memory, in chunks that never move, so that Python's thread may look at an exchange and a late event of
-//! epoll at a socket. Never: what is in them.
+//! Records live in chunks that never move, so Python's thread can safely inspect an exchange and a
+//! late epoll event can safely refer to a socket.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
 
 const Atomic = std.atomic.Value;
 
-/// `Record` has a field `next` for the free list, and `clear`; one with a field `index` is told its place.
-pub fn Table(comptime Record: type) type {
+/// Return a pool type for `Record`, which needs a `next` field for the free list and a `clear`
+/// method. If it has an `index` field, the pool stores the record's index there.
+pub fn RecordPool(comptime Record: type) type {
     return struct {
         const Self = @This();
         const chunk_length = 256;
@@ -34,14 +35,14 @@ pub fn Table(comptime Record: type) type {
             self.* = .{};
         }
 
-        /// Any thread, any index.
+        /// Return the record at `index`, or null if its chunk is not allocated. Safe on any thread.
         pub fn find(self: *const Self, index: usize) ?*Record {
             if (index / chunk_length >= self.chunks.len) return null;
             const chunk = self.chunks[index / chunk_length].load(.acquire) orelse return null;
             return &chunk[index % chunk_length];
         }
 
-        /// Below `used`; it may be free.
+        /// Return the record at `index`, which must be less than `used`. The record may be free.
         pub fn at(self: *const Self, index: usize) *Record {
             return self.find(index).?;
         }

@@ -1,8 +1,8 @@
-//! The body of a request on its way to Python, before its answer begins and while it streams.
+//! Streams request bodies to Python under credit-based flow control.
 //!
-//! Owns: how much of a body is read and when, and what becomes of the rest when the answer is over. Never:
-//! where a body ends (http/body.zig). An answer does not end its request: an origin may answer while it
-//! still reads, so both directions go on side by side, each at the pace of who takes its bytes.
+//! Body framing is decoded in http/body.zig. A response does not end its request: an origin may
+//! respond while it is still reading, so both directions run concurrently, each with its own
+//! backpressure.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -10,26 +10,27 @@ const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/events.zig");
 const exchange_of = @import("../proxy/exchange.zig");
 const hit = @import("../proxy/hit.zig");
-const ending = @import("teardown.zig");
+const teardown = @import("teardown.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Socket = @import("socket.zig").Socket;
 const Stream = @import("session.zig").Stream;
 const Worker = @import("worker.zig").Worker;
 
-/// Bytes to ask for. A body by length never pulls the next request into our memory before its time.
-pub fn receiveLimit(exchange: *const Exchange, room: usize) usize {
-    if (!exchange.isBodyOpen()) return room;
+/// Return how many bytes to read next. With Content-Length, reads never extend into the next
+/// request.
+pub fn receiveLimit(exchange: *const Exchange, space: usize) usize {
+    if (!exchange.isBodyOpen()) return space;
     if (exchange.decoder.state == .length) {
-        return @intCast(@min(room, exchange.decoder.remaining, exchange.credit));
+        return @intCast(@min(space, exchange.decoder.remaining, exchange.credit));
     }
-    // Chunk headers come on top of the credit; what is too much waits in the buffer.
-    return @intCast(@min(room, exchange.credit +| 64));
+    // Allow extra bytes for chunk headers. Any excess stays in the buffer.
+    return @intCast(@min(space, exchange.credit +| 64));
 }
 
-/// Turns buffered input into BODY events as far as Python's credit goes.
+/// Convert buffered input into BODY events, up to the credit that Python has granted.
 pub fn deliver(worker: *Worker, exchange: *Exchange) void {
     while (exchange.request != 0 and exchange.upload != .delivered) {
-        // That a stream's body is over may be all that is left to say, and nobody would come back for it.
+        // Always deliver a bare end of body, because nothing would trigger a retry.
         const is_over = exchange.decoder.isDone();
         if (!is_over and exchange.seen.bodies_out.load(.seq_cst) >= exchange_of.bodies_out_max) return;
         const capacity: usize = @intCast(@min(
@@ -37,12 +38,12 @@ pub fn deliver(worker: *Worker, exchange: *Exchange) void {
             exchange.link.input.length(),
             types.body_chunk_bytes_max,
         ));
-        var builder = events.BodyBuilder.begin(exchange, capacity) orelse return ending.close(worker, exchange.link);
+        var builder = events.BodyBuilder.begin(exchange, capacity) orelse return teardown.close(worker, exchange.link);
         while (exchange.link.input.length() > 0) {
-            const room = capacity - builder.length;
-            const step = exchange.decoder.next(exchange.link.input.slice(), room) catch {
+            const space = capacity - builder.length;
+            const step = exchange.decoder.next(exchange.link.input.slice(), space) catch {
                 builder.drop();
-                return refuse(worker, exchange);
+                return reject(worker, exchange);
             };
             if (step.consumed == 0) break;
             builder.append(step.data);
@@ -62,30 +63,30 @@ pub fn deliver(worker: *Worker, exchange: *Exchange) void {
     }
 }
 
-/// The body is malformed: whoever reads it must not take it for whole.
-fn refuse(worker: *Worker, exchange: *Exchange) void {
-    if (exchange.isAnswering()) return ending.close(worker, exchange.link);
+/// Fail a request with a malformed body, so that its reader cannot mistake it for complete.
+fn reject(worker: *Worker, exchange: *Exchange) void {
+    if (exchange.isResponding()) return teardown.close(worker, exchange.link);
     events.endRequest(&worker.turn, exchange, -1);
-    hit.refuse(&worker.turn, exchange, 400);
+    hit.reject(&worker.turn, exchange, 400);
 }
 
-/// Whether all that is missing has arrived, so that the next request can be found.
+/// Whether the rest of the request body is buffered, so that the next request can be located.
 pub fn hasArrived(exchange: *const Exchange) bool {
     var decoder = exchange.decoder;
     var rest: []const u8 = exchange.link.input.slice();
-    return takeRest(&decoder, &rest);
+    return consumeRest(&decoder, &rest);
 }
 
-/// The answer is over: takes away what has arrived; true when no byte of the body is missing.
+/// Discard the buffered request body after the response has ended. Returns whether it was complete.
 pub fn drop(exchange: *Exchange) bool {
     var rest: []const u8 = exchange.link.input.slice();
-    const is_whole = takeRest(&exchange.decoder, &rest);
-    exchange.link.input.skip(exchange.link.input.length() - if (is_whole) rest.len else 0);
+    const is_complete = consumeRest(&exchange.decoder, &rest);
+    exchange.link.input.skip(exchange.link.input.length() - if (is_complete) rest.len else 0);
     exchange.decoder = .{};
-    return is_whole;
+    return is_complete;
 }
 
-fn takeRest(decoder: anytype, rest: *[]const u8) bool {
+fn consumeRest(decoder: anytype, rest: *[]const u8) bool {
     while (!decoder.isDone() and rest.len > 0) {
         const step = decoder.next(rest.*, std.math.maxInt(u64)) catch return false;
         if (step.consumed == 0) return false;
@@ -94,8 +95,8 @@ fn takeRest(decoder: anytype, rest: *[]const u8) bool {
     return decoder.isDone();
 }
 
-/// Whether a body can still become whole although the client has shut its side.
+/// Whether the buffered and unread bytes of a half-closed socket could complete the request body.
 pub fn mayEnd(socket: *const Socket) bool {
     const present = socket.link.input.length() + sys.unreadBytes(socket.descriptor.fd);
-    return present >= socket.exchange.?.decoder.leastRest();
+    return present >= socket.exchange.?.decoder.remainingMin();
 }

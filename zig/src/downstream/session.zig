@@ -1,9 +1,10 @@
-//! A session and its streams, as far as they are the same for HTTP/2 and HTTP/3.
+//! Session and stream state shared by HTTP/2 and HTTP/3.
 //!
-//! Owns: both records, what a session does for its streams, and which sessions have something to say. Never: frames,
-//! packets, windows, which the session has; nor what goes through a stream: that is stream_input.zig and stream_output.zig.
+//! Each protocol implements `Operations` and handles its own frames, packets and flow control.
+//! Stream data passes through stream_input.zig and stream_output.zig.
 //!
-//! Nothing here sends. What a turn has to say leaves in `flush`, once for each session, at the turn's end.
+//! Nothing here sends. Each session with pending output is flushed once, at the end of the event
+//! loop iteration.
 
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/link.zig").Link;
@@ -11,73 +12,76 @@ const Pair = @import("../http/header_list.zig").Pair;
 const Peer = @import("../net/remote_address.zig").Peer;
 const Worker = @import("worker.zig").Worker;
 
-/// Body bytes of a request that may arrive before anybody reads them, and while somebody does. What arrived and was
-/// not credited takes memory. The window of the connection opens on arrival: an upload that nobody takes any further
-/// stops itself, and no other one beside it.
+/// Stream receive windows, before and after a reader starts to consume the request body. They bound
+/// the memory held by uncredited bytes. The connection window is replenished on arrival, so a
+/// stalled upload blocks only its own stream.
 pub const window_bytes = 65535;
 pub const reading_window_bytes = 1 << 19;
-/// Uploads of a thread that have the large one, 64 MiB in all; the others are slower over a long way.
+/// Uploads per thread that get the large window, 64 MiB in total. Others are slower at high
+/// latency.
 const wide_max = 128;
 
 pub const Reset = enum { internal, refused, cancelled };
 
-/// What a session does for one of its streams. Each may be called from inside of the session's own callbacks.
+/// The interface that a protocol provides to its streams. Each function may be called from within
+/// the session's own callbacks.
 pub const Operations = struct {
-    /// A head, interim (1xx) or final; the first pair is `:status`. All bytes are gone when this returns.
-    /// `is_end`: no body follows, and the record is gone too.
-    respond: *const fn (*Parent, *Stream, status: u16, pairs: []const Pair, is_end: bool) void,
-    /// `pull` has something to give.
-    wake: *const fn (*Parent, *Stream) void,
-    /// The engine gives the stream up; the record is gone when this returns.
-    reset: *const fn (*Parent, *Stream, Reset) void,
-    /// So many more bytes of the request's body may come.
-    credit: *const fn (*Parent, *Stream, usize) void,
-    /// From now on `reading_window_bytes` may be under way.
-    widen: *const fn (*Parent, *Stream) void,
-    /// The turn ends, and `makeDue` was called in it.
-    flush: *const fn (*Parent) void,
-    /// Its socket is closed, if it has one of its own: the session and all its streams are gone when this returns.
-    destroy: ?*const fn (*Parent) void = null,
+    /// Submit interim (1xx) or final response headers; the first pair is `:status`. The bytes are
+    /// valid only during the call. If `is_end` is set, no body follows and the stream record is
+    /// freed afterward.
+    respond: *const fn (*BaseSession, *Stream, status: u16, pairs: []const Pair, is_end: bool) void,
+    /// Signal that `pull` has data to return.
+    wake: *const fn (*BaseSession, *Stream) void,
+    /// Reset the stream. The stream record is freed after this returns.
+    reset: *const fn (*BaseSession, *Stream, Reset) void,
+    /// Extend the stream's receive window by this many bytes.
+    credit: *const fn (*BaseSession, *Stream, usize) void,
+    /// Enlarge the stream's receive window to `reading_window_bytes`.
+    widen: *const fn (*BaseSession, *Stream) void,
+    /// Send pending output. Called at the end of an iteration in which `scheduleFlush` was called.
+    flush: *const fn (*BaseSession) void,
+    /// Free the session and all its streams because its TCP socket has closed. Null for HTTP/3.
+    destroy: ?*const fn (*BaseSession) void = null,
 };
 
-/// What a session gets when it asks for the body of an answer.
-pub const Pulled = union(enum) {
-    /// Bytes were copied, and more may follow.
+/// The result of a session's request for more response body bytes.
+pub const PullResult = union(enum) {
+    /// This many bytes were copied, and more may follow.
     bytes: usize,
-    /// The body is over behind these bytes, and the record is gone.
+    /// These bytes end the body. The stream record has been freed.
     last: usize,
-    /// Nothing for now; `wake` follows.
+    /// No bytes are available yet; `wake` will be called.
     waiting,
-    /// The rest of the body will never come; the record is gone.
+    /// The body cannot be completed. The stream record has been freed.
     failed,
 };
 
-/// The part of a session that streams know.
-pub const Parent = struct {
+/// The protocol-independent part of a session, to which its streams point.
+pub const BaseSession = struct {
     operations: *const Operations,
     worker: *Worker,
     peer: Peer,
     streams: ?*Stream = null,
     stream_count: u32 = 0,
-    /// Body bytes of all streams, in both directions; see min_data_rate.zig.
+    /// Body bytes transferred on all streams, in both directions; see min_data_rate.zig.
     moved: u64 = 0,
     is_due: bool = false,
-    next_due: ?*Parent = null,
+    next_due: ?*BaseSession = null,
 
-    pub fn makeDue(self: *Parent) void {
+    pub fn scheduleFlush(self: *BaseSession) void {
         if (self.is_due) return;
         self.is_due = true;
         self.next_due = self.worker.due;
         self.worker.due = self;
     }
 
-    /// Before a session is freed.
-    pub fn undue(self: *Parent) void {
+    /// Remove the session from the flush list. Must be called before the session is freed.
+    pub fn cancelFlush(self: *BaseSession) void {
         if (!self.is_due) return;
         self.is_due = false;
-        var place = &self.worker.due;
-        while (place.*) |one| : (place = &one.next_due) if (one == self) {
-            place.* = self.next_due;
+        var slot = &self.worker.due;
+        while (slot.*) |one| : (slot = &one.next_due) if (one == self) {
+            slot.* = self.next_due;
             return;
         };
     }
@@ -92,26 +96,26 @@ pub fn flushNext(worker: *Worker) bool {
     return true;
 }
 
-/// What carries one exchange of a session.
+/// An HTTP/2 or HTTP/3 stream, which carries one exchange.
 pub const Stream = struct {
-    /// Null: a record for the next one.
-    parent: ?*Parent = null,
+    /// Null while the record is free.
+    parent: ?*BaseSession = null,
     id: i64 = 0,
-    /// What its session remembers of it.
+    /// Protocol-specific state that the session keeps for this stream.
     attachment: ?*anyopaque = null,
     exchange: *Exchange = undefined,
     link: Link = .{ .carrier = .stream },
-    /// The session's other streams, or the free list of the table.
+    /// Links the session's streams, or the pool's free list.
     next: ?*Stream = null,
     previous: ?*Stream = null,
-    /// Body bytes that its session still has to hear of.
+    /// Received body bytes that have not yet been returned to the flow control window.
     uncredited: u32 = 0,
-    /// The head of the answer has left, so that its body may.
+    /// Whether the final response headers have been submitted, so that the body may follow.
     has_head: bool = false,
-    /// Its client may send far ahead.
+    /// Whether the stream has the large receive window.
     is_wide: bool = false,
 
-    /// Null: the link is a socket's.
+    /// Return the stream that contains `link`, or null if the link belongs to a socket.
     pub fn of(link: *Link) ?*Stream {
         return if (link.carrier == .stream) @fieldParentPtr("link", link) else null;
     }
@@ -124,12 +128,12 @@ pub const Stream = struct {
         return self.parent != null;
     }
 
-    /// Whose it is; null: it is free.
+    /// Return the peer that holds this stream, or null if the record is free.
     pub fn holder(self: *const Stream) ?*const Peer {
         return &(self.parent orelse return null).peer;
     }
 
-    /// So many bytes of the body were taken: the client may send as many more.
+    /// Return `count` consumed body bytes to the client's flow control window.
     pub fn credit(self: *Stream, count: usize) void {
         const parent = self.parent.?;
         self.uncredited -= @intCast(count);
@@ -137,12 +141,13 @@ pub const Stream = struct {
         const worker = parent.worker;
         const may_widen = worker.wide_count < wide_max and !worker.turn.shared.buffer_budget.isUnderPressure();
         if (!self.is_wide and self.exchange.isBodyOpen() and may_widen) {
-            // Somebody reads: from now on a long way to the client does not slow its upload down.
+            // The body has a reader, so enlarge the window to keep latency from limiting the
+            // upload.
             self.is_wide = true;
             worker.wide_count += 1;
             parent.operations.widen(parent, self);
         }
         parent.operations.credit(parent, self, count);
-        parent.makeDue();
+        parent.scheduleFlush();
     }
 };

@@ -1,7 +1,6 @@
-//! One TCP connection of a client: what a thread remembers of it between two turns.
+//! State and I/O of one client TCP connection, with or without TLS.
 //!
-//! Owns: the record, and bytes in and out with or without TLS. Never: requests and answers; those are the exchange that
-//! it carries, or those of its session's streams.
+//! Request state lives in the socket's exchange or, for HTTP/2, in the exchanges of its streams.
 
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
@@ -9,58 +8,59 @@ const Channel = @import("../tls/channel.zig").Channel;
 const Descriptor = @import("../net/descriptor.zig").Descriptor;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/link.zig").Link;
-const Parent = @import("session.zig").Parent;
+const BaseSession = @import("session.zig").BaseSession;
 const Peer = @import("../net/remote_address.zig").Peer;
 const Usage = @import("../net/usage.zig").Usage;
 
-/// In the order in which they come; each but `fresh` may be left out.
+/// Connection phases, in order. Any phase but `fresh` may be skipped.
 pub const Phase = enum(u8) {
-    /// A record for the next client.
+    /// The record is unused.
     free,
-    /// The peer has yet to say for whom it speaks. See net/proxy_protocol.zig.
-    preface,
-    /// Nobody has looked at its first bytes, which tell TLS from HTTP.
+    /// Waiting for the PROXY protocol header; see net/proxy_protocol.zig.
+    proxy_header,
+    /// Waiting for the first bytes, which distinguish TLS from plaintext HTTP.
     fresh,
     handshake,
     http1,
-    /// It carries a session, and has no exchange of its own any more.
+    /// The socket carries a session and no longer has its own exchange.
     http2,
-    /// Our side is shut; input is read and dropped so that the client gets to see the last answer. It carries nothing.
+    /// Lingering close: our side is shut down, and input is discarded so that the client receives
+    /// the last response.
     lingering,
     /// Closed for everything but the buffer budget: the kernel still holds a response that the client has not read.
     closing,
 };
 
-/// The client's side of the connection.
+/// State of the client's sending direction.
 pub const Inflow = enum(u8) {
     open,
-    /// It is shut, but what was sent before is not received yet.
+    /// The client has half-closed, but unread data remains.
     shut,
-    /// It is shut, and all that was sent was received.
+    /// The client has half-closed, and all its data has been read.
     ended,
 };
 
 pub const Socket = struct {
     descriptor: Descriptor = .{},
-    /// Events of epoll.
+    /// The registered epoll event mask.
     watched: u32 = 0,
     phase: Phase = .free,
     inflow: Inflow = .open,
-    /// The first byte of the next answer was sent ahead of it (output.sendAhead).
-    is_byte_ahead: bool = false,
-    /// Bytes of an unfinished head that the parser has seen.
+    /// Whether the first byte of the next response was already sent as a probe; see output.zig.
+    is_probe_sent: bool = false,
+    /// Bytes of an incomplete message head that the parser has already seen.
     parsed_length: u32 = 0,
-    sent_in_turn: u32 = 0,
+    sent_in_iteration: u32 = 0,
     tls: ?*Channel = null,
     link: Link = .{ .carrier = .socket },
     peer: Peer = .{},
-    /// From its first moment, so that it can be refused before it is known what it speaks.
+    /// Allocated on accept, so that an error response can be sent before the protocol is known.
     exchange: ?*Exchange = null,
-    session: ?*Parent = null,
+    session: ?*BaseSession = null,
     next: ?*Socket = null,
     usage: Usage = .{},
 
-    /// Null: the link is a stream's.
+    /// Return the socket that contains `link`, or null if the link belongs to a stream.
     pub fn of(link: *Link) ?*Socket {
         return if (link.carrier == .socket) @fieldParentPtr("link", link) else null;
     }
@@ -73,23 +73,25 @@ pub const Socket = struct {
         return self.phase != .free and self.phase != .closing;
     }
 
-    /// Whose it is; null: it is free.
+    /// Return the peer that holds this socket, or null if the record is free.
     pub fn holder(self: *const Socket) ?*const Peer {
         return if (self.phase != .free) &self.peer else null;
     }
 
-    /// Whether encrypted bytes wait for the kernel, so that nothing else can be sent.
-    pub fn isHeldBack(self: *const Socket) bool {
-        return if (self.tls) |channel| channel.isHeldBack() else false;
+    /// Whether encrypted bytes are waiting for the kernel, so that nothing else can be sent.
+    pub fn hasPendingCiphertext(self: *const Socket) bool {
+        return if (self.tls) |channel| channel.hasPendingCiphertext() else false;
     }
 
-    /// At most `wanted` bytes; but TLS gives whole records, as many as there is room for.
-    pub inline fn receive(self: *Socket, room: []u8, wanted: usize, stats: *types.Stats) sys.Received {
-        if (self.tls) |channel| return channel.receive(room);
-        return self.descriptor.take(room[0..wanted], &stats.bytes_received);
+    /// Read at most `wanted` bytes. TLS ignores that limit and returns as many whole records as
+    /// fit.
+    pub inline fn receive(self: *Socket, buffer: []u8, wanted: usize, stats: *types.Stats) sys.Received {
+        if (self.tls) |channel| return channel.receive(buffer);
+        return self.descriptor.take(buffer[0..wanted], &stats.bytes_received);
     }
 
-    /// How many bytes were taken; null: the client is gone.
+    /// Send `vectors`, and return the number of bytes accepted, or null if the connection is
+    /// broken.
     pub inline fn send(self: *Socket, vectors: []const sys.Vector, stats: *types.Stats) ?usize {
         if (self.tls) |channel| return channel.send(vectors);
         return self.descriptor.give(vectors, &stats.bytes_sent);

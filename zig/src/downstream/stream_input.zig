@@ -1,32 +1,33 @@
-//! Requests on their way in by a stream of HTTP/2 or HTTP/3: from the text of a head to the code that answers.
+//! Receive path for HTTP/2 and HTTP/3 streams: opens them, dispatches requests and buffers bodies.
 //!
-//! Owns: the begin of a stream, whether its request has a body, which the head does not always tell, and where the
-//! bytes of one wait. Never: how many of them are read (request_body.zig).
+//! Flow control toward Python is in request_body.zig.
 //!
-//! Some clients end every request in a frame of its own. A GET would then pass for one with a body: no hit, and an
-//! origin that is sent chunks. So one that names no length waits for the first byte of its body, or its end.
+//! Some clients send the end of every stream in a separate frame. A GET would then appear to have a
+//! body, miss the cache and reach the origin chunked. So a GET or HEAD without Content-Length is
+//! held until its first body byte or the end of the stream.
 
 const types = @import("../shared/abi_types.zig");
 const hit = @import("../proxy/hit.zig");
-const head_of = @import("../http/request_parser.zig");
+const request_parser = @import("../http/request_parser.zig");
 const request_of = @import("../http/request.zig");
 const session_of = @import("session.zig");
-const body = @import("request_body.zig");
-const ending = @import("teardown.zig");
-const streams = @import("stream_output.zig");
+const request_body = @import("request_body.zig");
+const teardown = @import("teardown.zig");
+const stream_output = @import("stream_output.zig");
 const tunnel = @import("tunnel.zig");
-const HeadText = @import("../http/header_list.zig").HeadText;
+const HeadBuilder = @import("../http/header_list.zig").HeadBuilder;
 const Input = @import("../net/buffers.zig").Input;
-const Parent = @import("session.zig").Parent;
+const BaseSession = @import("session.zig").BaseSession;
 const Stream = @import("session.zig").Stream;
 const Worker = @import("worker.zig").Worker;
 
-/// A stream with its exchange; null: there is no room.
-pub fn open(parent: *Parent, id: i64) ?*Stream {
+/// Allocate a stream and its exchange, evicting another if necessary. Returns null if no slot is
+/// available.
+pub fn open(parent: *BaseSession, id: i64) ?*Stream {
     const worker = parent.worker;
     if (worker.stream_count >= worker.streams.capacity) {
         const newcomer = parent.peer.client.address.network();
-        ending.abandonStream(worker, worker.stream_share.pickFor(&worker.turn, &worker.streams, newcomer) orelse return null);
+        teardown.resetStream(worker, worker.stream_fairness.pickVictim(&worker.turn, &worker.streams, newcomer) orelse return null);
     }
     const stream = worker.streams.take() orelse return null;
     stream.exchange = worker.exchanges.take() orelse {
@@ -44,39 +45,39 @@ pub fn open(parent: *Parent, id: i64) ?*Stream {
     return stream;
 }
 
-/// The request's head is whole. `is_ended`: it has no body.
-pub fn begin(stream: *Stream, head: *HeadText, is_ended: bool) void {
+/// Dispatch a request whose headers are complete. `is_ended` means that it has no body.
+pub fn begin(stream: *Stream, head: *HeadBuilder, is_ended: bool) void {
     const worker = stream.parent.?.worker;
-    const text = head.finish() orelse return refuse(worker, stream, head.status);
+    const text = head.finish() orelse return reject(worker, stream, head.status);
     const status = read(worker, text, is_ended);
-    if (status != 0) return refuse(worker, stream, status);
-    if (mayBeOver(&worker.request) and hold(worker, stream, text)) return;
-    answer(worker, stream, is_ended);
+    if (status != 0) return reject(worker, stream, status);
+    if (mayHaveNoBody(&worker.request) and hold(worker, stream, text)) return;
+    dispatch(worker, stream, is_ended);
 }
 
-fn refuse(worker: *Worker, stream: *Stream, status: u16) void {
-    hit.refuse(&worker.turn, stream.exchange, status);
-    streams.proceed(worker, stream);
+fn reject(worker: *Worker, stream: *Stream, status: u16) void {
+    hit.reject(&worker.turn, stream.exchange, status);
+    stream_output.proceed(worker, stream);
 }
 
-fn answer(worker: *Worker, stream: *Stream, is_ended: bool) void {
-    hit.answerRequest(&worker.turn, stream.exchange, &worker.request);
-    // Where such a body ends is said by the session, and not by a field.
-    if (stream.exchange.state == .handed_over and !is_ended) stream.exchange.decoder = .initLength(types.length_unknown);
-    streams.proceed(worker, stream);
+fn dispatch(worker: *Worker, stream: *Stream, is_ended: bool) void {
+    hit.handleRequest(&worker.turn, stream.exchange, &worker.request);
+    // The end of the stream delimits this body, not a header.
+    if (stream.exchange.state == .dispatched and !is_ended) stream.exchange.decoder = .initLength(types.length_unknown);
+    stream_output.proceed(worker, stream);
 }
 
-/// Fills the worker's request; 0, or the status to refuse with.
+/// Parse `text` into the worker's request. Returns 0, or the HTTP status to reject it with.
 fn read(worker: *Worker, text: []const u8, is_ended: bool) u16 {
     const request = &worker.request;
-    switch (head_of.parse(text, worker.limits, &worker.fields, &request.head)) {
+    switch (request_parser.parse(text, worker.limits, &worker.headers, &request.head)) {
         .incomplete => return 400,
         .rejected => |status| return status,
         .complete => |length| if (length != text.len) return 400,
     }
     const status = request_of.interpret(request);
     if (status != 0) return status;
-    // What follows such a request are the bytes of another protocol, and no body.
+    // An upgrade request is followed by bytes of another protocol, not by a body.
     if (request.is_upgrade) return 0;
     if (is_ended) return if (request.content_length != 0) 400 else 0;
     if (!request.has(.content_length)) {
@@ -87,15 +88,15 @@ fn read(worker: *Worker, text: []const u8, is_ended: bool) u16 {
     return 0;
 }
 
-// ---------------------------------------------------------------- heads that wait
+// ---------------------------------------------------------------- held requests
 
-fn mayBeOver(request: *const request_of.Request) bool {
+fn mayHaveNoBody(request: *const request_of.Request) bool {
     const is_reading = request.method == .get or request.method == .head;
-    // Who expects to be told to go on sends nothing before.
+    // A client that expects 100 Continue sends nothing until it gets one.
     return is_reading and request.is_chunked and !request.expects_continue;
 }
 
-/// Keeps the head where a body would wait; false: out of memory.
+/// Save the message head in the stream's input buffer. Returns false if out of memory.
 fn hold(worker: *Worker, stream: *Stream, text: []const u8) bool {
     const own = worker.buffers.take(text.len) orelse return false;
     @memcpy(own[0..text.len], text);
@@ -109,7 +110,7 @@ fn isHeld(stream: *const Stream) bool {
     return stream.link.awaited == .head;
 }
 
-/// The stream may be gone when this returns.
+/// Dispatch a held request. The stream may be freed by the time this returns.
 fn resumeHeld(stream: *Stream, is_ended: bool) void {
     const worker = stream.parent.?.worker;
     const held = stream.link.input;
@@ -118,13 +119,13 @@ fn resumeHeld(stream: *Stream, is_ended: bool) void {
     stream.link.awaited = .nothing;
     stream.link.deadline_ms = 0;
     const status = read(worker, held.slice(), is_ended);
-    if (status != 0) return refuse(worker, stream, status);
-    answer(worker, stream, is_ended);
+    if (status != 0) return reject(worker, stream, status);
+    dispatch(worker, stream, is_ended);
 }
 
 // ---------------------------------------------------------------- bodies
 
-/// Bytes of the request's body, as many as the session's window allows.
+/// Accept request body bytes from the session, whose flow control bounds their number.
 pub fn takeBody(stream: *Stream, bytes: []const u8) void {
     const parent = stream.parent.?;
     const worker = parent.worker;
@@ -140,11 +141,11 @@ pub fn takeBody(stream: *Stream, bytes: []const u8) void {
     const in = &stream.link.input;
     if (in.length() == 0) {
         worker.buffers.clear(in);
-        // Only read from, and copied below if anything is left.
+        // The bytes are only read, and any leftover is copied below.
         in.* = .{ .buffer = @constCast(bytes), .end = @intCast(bytes.len) };
-    } else if (!appendInput(worker, in, bytes)) return ending.abandonStream(worker, stream);
-    body.deliver(worker, exchange);
-    if (stream.isOpen()) streams.settle(worker, stream);
+    } else if (!appendInput(worker, in, bytes)) return teardown.resetStream(worker, stream);
+    request_body.deliver(worker, exchange);
+    if (stream.isOpen()) stream_output.settle(worker, stream);
 }
 
 fn appendInput(worker: *Worker, in: *Input, bytes: []const u8) bool {
@@ -161,7 +162,7 @@ fn appendInput(worker: *Worker, in: *Input, bytes: []const u8) bool {
     return true;
 }
 
-/// The request's body is whole.
+/// Handle the end of a stream's request body.
 pub fn endBody(stream: *Stream) void {
     const worker = stream.parent.?.worker;
     const exchange = stream.exchange;
@@ -169,6 +170,6 @@ pub fn endBody(stream: *Stream) void {
     if (exchange.tunnel != null) return tunnel.endInput(worker, stream);
     if (!exchange.isBodyOpen()) return;
     exchange.decoder = .initLength(stream.link.input.length());
-    body.deliver(worker, exchange);
-    if (stream.isOpen()) streams.settle(worker, stream);
+    request_body.deliver(worker, exchange);
+    if (stream.isOpen()) stream_output.settle(worker, stream);
 }

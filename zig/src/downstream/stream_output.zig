@@ -1,43 +1,44 @@
-//! Answers on their way out by a stream of HTTP/2 or HTTP/3: the twin of output.zig.
+//! Send path for HTTP/2 and HTTP/3 streams, the counterpart of output.zig.
 //!
-//! Owns: an answer's head as a field list, and its body when the session can send. Never: frames, packets, windows;
-//! the session has those. Nothing here sends.
+//! It converts response heads to header lists and supplies body bytes on demand. The session does
+//! the framing, flow control and sending.
 
-const account = @import("../proxy/accounting.zig");
+const accounting = @import("../proxy/accounting.zig");
 const events = @import("../proxy/events.zig");
-const source_of = @import("../proxy/body_source.zig");
-const fields_of = @import("../http/header_list.zig");
+const body_source = @import("../proxy/body_source.zig");
+const header_list = @import("../http/header_list.zig");
 const session_of = @import("session.zig");
-const ending = @import("teardown.zig");
-const pace = @import("min_data_rate.zig");
+const teardown = @import("teardown.zig");
+const min_data_rate = @import("min_data_rate.zig");
 const tunnel = @import("tunnel.zig");
 const Stream = @import("session.zig").Stream;
 const Worker = @import("worker.zig").Worker;
 
-/// Whatever has happened to a stream, this is what its session hears of it.
+/// Advance a stream after any event: submit new response headers, and wake its session if a body
+/// follows.
 pub fn proceed(worker: *Worker, stream: *Stream) void {
     worker.followers.remove(stream.exchange);
     const parent = stream.parent.?;
-    account.recordBatch(&worker.turn);
+    accounting.recordBatch(&worker.turn);
     if (!stream.has_head) {
         if (stream.link.is_broken or !sendHeads(worker, stream)) {
-            // What is there of its head must not reach the next client.
+            // A partial response head must not leak to the next client.
             worker.turn.out_length = 0;
-            return ending.abandonStream(worker, stream);
+            return teardown.resetStream(worker, stream);
         }
         if (!stream.isOpen()) return;
     }
     if (stream.has_head) {
         if (!stream.link.is_blocked) {
-            // The turn may end before its bytes are asked for.
+            // The body may not be pulled until a later event loop iteration.
             stream.exchange.source.pin(worker.turn.slab);
-            pace.block(worker, &stream.link, false);
+            min_data_rate.block(worker, &stream.link, false);
         }
         parent.operations.wake(parent, stream);
     } else settle(worker, stream);
 }
 
-/// Gives the heads that were written to the session; what stands behind the final one is the body's begin.
+/// Submit the buffered response heads to the session. Bytes after the final head start the body.
 fn sendHeads(worker: *Worker, stream: *Stream) bool {
     const parent = stream.parent.?;
     const is_kept = stream.link.pending.slice().len > 0;
@@ -46,13 +47,13 @@ fn sendHeads(worker: *Worker, stream: *Stream) bool {
     worker.turn.out_length = 0;
     var at: usize = 0;
     while (at < text.len and !stream.has_head) {
-        const head = fields_of.readResponse(text[at..], &worker.pairs) orelse return false;
+        const head = header_list.readResponse(text[at..], &worker.pairs) orelse return false;
         at += head.length;
         stream.has_head = head.status >= 200;
         const is_end = stream.has_head and stream.exchange.source.kind == .none and stream.exchange.tunnel == null and at == text.len;
         parent.operations.respond(parent, stream, head.status, head.pairs, is_end);
         if (is_end) {
-            ending.finishStream(worker, stream);
+            teardown.finishStream(worker, stream);
             return true;
         }
     }
@@ -61,20 +62,20 @@ fn sendHeads(worker: *Worker, stream: *Stream) bool {
     return true;
 }
 
-/// Copies the next bytes of the answer's body.
-pub fn pull(stream: *Stream, out: []u8) session_of.Pulled {
+/// Copy the next bytes of the response body into `out`.
+pub fn pull(stream: *Stream, out: []u8) session_of.PullResult {
     const worker = stream.parent.?.worker;
     const exchange = stream.exchange;
     if (exchange.tunnel != null) return tunnel.pull(worker, stream, out);
     worker.followers.remove(exchange);
     var count: usize = 0;
-    const state: source_of.State = while (count < out.len) {
-        var vectors = source_of.Vectors{};
+    const state: body_source.State = while (count < out.len) {
+        var vectors = body_source.Vectors{};
         vectors.add(stream.link.pending.slice());
         const state = if (exchange.source.kind == .none) .finished else exchange.source.gather(worker.turn.slab, &vectors, out.len - count);
         if (vectors.count == 0) {
             if (state != .starved) break state;
-            if (exchange.source.isFollowing() and !worker.followers.park(worker.turn.slab, exchange)) continue;
+            if (exchange.source.isAwaitingData() and !worker.followers.park(worker.turn.slab, exchange)) continue;
             break state;
         }
         count += take(worker, stream, &vectors, out[count..]);
@@ -82,10 +83,10 @@ pub fn pull(stream: *Stream, out: []u8) session_of.Pulled {
     stream.parent.?.moved += count;
     if (exchange.source.takeWritable() and !events.pushWritable(&worker.turn, exchange)) return fail(stream);
     switch (state) {
-        // What came before is sent first.
+        // Send the bytes copied so far before failing.
         .failed => if (count == 0) return fail(stream),
         .finished => {
-            ending.finishStream(worker, stream);
+            teardown.finishStream(worker, stream);
             return .{ .last = count };
         },
         .starved => if (count == 0) {
@@ -96,12 +97,12 @@ pub fn pull(stream: *Stream, out: []u8) session_of.Pulled {
         },
         .more => {},
     }
-    if (worker.options.client_bytes_per_s_min == 0) pace.begin(worker, &stream.link, worker.options.send_timeout_ms);
+    if (worker.options.client_bytes_per_s_min == 0) min_data_rate.begin(worker, &stream.link, worker.options.send_timeout_ms);
     return .{ .bytes = count };
 }
 
-/// Copies what was gathered as far as it fits, and takes it off the stream.
-fn take(worker: *Worker, stream: *Stream, vectors: *const source_of.Vectors, out: []u8) usize {
+/// Copy as much of `vectors` as fits into `out`, and consume it from the stream.
+fn take(worker: *Worker, stream: *Stream, vectors: *const body_source.Vectors, out: []u8) usize {
     var count: usize = 0;
     for (vectors.items[0..vectors.count]) |vector| {
         const part = vector.base[0..@min(vector.length, out.len - count)];
@@ -114,7 +115,7 @@ fn take(worker: *Worker, stream: *Stream, vectors: *const source_of.Vectors, out
     return count;
 }
 
-/// Whether the end is known behind the last byte, so that it can be told with it.
+/// Whether the body is known to be exhausted, so that the last frame can also end the stream.
 fn isOver(stream: *const Stream) bool {
     const source = &stream.exchange.source;
     if (stream.link.pending.slice().len > 0) return false;
@@ -125,13 +126,13 @@ fn isOver(stream: *const Stream) bool {
     };
 }
 
-fn fail(stream: *Stream) session_of.Pulled {
-    ending.leaveStream(stream);
+fn fail(stream: *Stream) session_of.PullResult {
+    teardown.cancelStream(stream);
     return .failed;
 }
 
-/// Ownership of leftover input, and whose time runs.
+/// Prepare a stream to wait: save leftover input and set its deadline.
 pub fn settle(worker: *Worker, stream: *Stream) void {
-    if (!worker.buffers.keepRest(&stream.link.input)) return ending.abandonStream(worker, stream);
-    if (!stream.link.is_blocked) pace.awaitBody(worker, stream.exchange);
+    if (!worker.buffers.saveLeftover(&stream.link.input)) return teardown.resetStream(worker, stream);
+    if (!stream.link.is_blocked) min_data_rate.awaitBody(worker, stream.exchange);
 }

@@ -1,11 +1,11 @@
-//! How sockets, streams and exchanges end, and what each gives back.
+//! Closes sockets, streams and exchanges and returns them to their pools.
 //!
-//! Owns: every way back into the tables, and the last seconds of a socket. Never: the reason. A record that has ended
-//! stays readable, and says that it is not open: whoever may have ended one asks before he goes on.
+//! A released record stays readable and reports that it is not open. After any call that may close
+//! a record, check `isOpen` before using it.
 
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
-const account = @import("../proxy/accounting.zig");
+const accounting = @import("../proxy/accounting.zig");
 const events = @import("../proxy/events.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/link.zig").Link;
@@ -13,19 +13,19 @@ const Socket = @import("socket.zig").Socket;
 const Stream = @import("session.zig").Stream;
 const Worker = @import("worker.zig").Worker;
 
-/// How long a client that was answered may be silent, and how long it may go on talking.
+/// Limits of a lingering close: the time without input, and the total time.
 const linger_silence_ms = 2_000;
 const linger_total_ms = 30_000;
 
-/// The engine gives up whatever has this link.
+/// Close the socket, or reset the stream, that contains `link`.
 pub fn close(worker: *Worker, link: *Link) void {
     if (Socket.of(link)) |socket| return closeSocket(worker, socket);
-    abandonStream(worker, Stream.of(link).?);
+    resetStream(worker, Stream.of(link).?);
 }
 
 // ---------------------------------------------------------------- exchanges
 
-/// `status`: of the request's last event.
+/// Free an exchange. `status` is reported in the request's final event.
 fn releaseExchange(worker: *Worker, exchange: *Exchange, status: i16) void {
     worker.followers.remove(exchange);
     releaseTunnel(worker, exchange);
@@ -34,19 +34,19 @@ fn releaseExchange(worker: *Worker, exchange: *Exchange, status: i16) void {
     worker.exchanges.give(exchange);
 }
 
-/// The last step of every tunnel, however it ended.
+/// Free an exchange's tunnel, if any, and log it. Every tunnel ends here.
 fn releaseTunnel(worker: *Worker, exchange: *Exchange) void {
     const pipe = exchange.tunnel orelse return;
     for (&pipe.flows) |*flow| flow.pending.deinit();
     _ = sys.close(pipe.origin_fd);
-    account.recordEnd(&worker.turn, exchange, pipe.sent -| pipe.head_bytes);
+    accounting.recordEnd(&worker.turn, exchange, pipe.sent -| pipe.head_bytes);
     sys.free(pipe);
     events.endRequest(&worker.turn, exchange, 0);
 }
 
 // ---------------------------------------------------------------- sockets
 
-/// No more requests of HTTP/1.1 come by this socket.
+/// Free a socket's exchange once no more HTTP/1.1 requests will arrive on it.
 pub fn dropExchange(worker: *Worker, socket: *Socket) void {
     releaseExchange(worker, socket.exchange orelse return, -1);
     socket.exchange = null;
@@ -115,7 +115,8 @@ pub fn releaseSocket(worker: *Worker, socket: *Socket) void {
     worker.sockets.give(socket);
 }
 
-/// Shuts our side and reads on for a while: a reset on unread input would take the answer away.
+/// Start a lingering close: shut down our side and keep reading for a while. Closing with unread
+/// input would send a reset, which can discard the response.
 pub fn linger(worker: *Worker, socket: *Socket) void {
     dropExchange(worker, socket);
     socket.phase = .lingering;
@@ -128,8 +129,8 @@ pub fn linger(worker: *Worker, socket: *Socket) void {
     if (socket.isOpen()) socket.watch(worker.epoll, sys.EPOLLIN);
 }
 
-/// Reads and drops input after the last answer, within bounds of time: who sends a large body and only then
-/// reads would lose the answer to a reset.
+/// Read and discard input during a lingering close. Without this, a client that sends a large body
+/// before it reads would lose the response to a reset.
 pub fn discard(worker: *Worker, socket: *Socket) void {
     socket.link.deadline_ms = @min(worker.turn.now_ms + linger_silence_ms, socket.link.window_ms);
     const result = sys.receive(socket.descriptor.fd, worker.inbox);
@@ -139,20 +140,21 @@ pub fn discard(worker: *Worker, socket: *Socket) void {
 
 // ---------------------------------------------------------------- streams
 
-/// Its session has the last byte of the answer.
+/// Log and free a stream whose last response byte has been passed to the session.
 pub fn finishStream(worker: *Worker, stream: *Stream) void {
     const exchange = stream.exchange;
-    if (exchange.isAnswering() and exchange.tunnel == null) account.recordEnd(&worker.turn, exchange, exchange.source.sent);
+    if (exchange.isResponding() and exchange.tunnel == null) accounting.recordEnd(&worker.turn, exchange, exchange.source.sent);
     releaseStream(worker, stream, 0);
 }
 
-/// Its session knows that it is over: the client has reset it, the session ends, or the answer has broken off.
-pub fn leaveStream(stream: *Stream) void {
+/// Free a stream that its session already knows has ended, through a client reset, session shutdown
+/// or failed response.
+pub fn cancelStream(stream: *Stream) void {
     releaseStream(stream.parent.?.worker, stream, -1);
 }
 
-/// The engine gives the request up, and tells its session.
-pub fn abandonStream(worker: *Worker, stream: *Stream) void {
+/// Reset a stream with an internal error and free it.
+pub fn resetStream(worker: *Worker, stream: *Stream) void {
     const parent = stream.parent.?;
     parent.operations.reset(parent, stream, .internal);
     releaseStream(worker, stream, -1);

@@ -1,15 +1,16 @@
-//! A client and its origin as the two ends of one pipe, after both have agreed to leave HTTP.
+//! Bidirectional byte relay between a client and an origin after a protocol upgrade, such as
+//! WebSocket.
 //!
-//! Owns: moving the bytes of both ends (net/tunnel_state.zig has those that wait), and the limit on
-//! silence. Never: what the bytes mean, or how the agreement came about: Python asks the origin and
-//! hands its socket over. An end is not read while the other one has not taken what came before.
-//! The client may be a stream of HTTP/2 or HTTP/3 (RFC 8441, RFC 9220): then its session gives and takes the bytes.
+//! Python negotiates the upgrade and passes the origin socket to the engine. One side is not read
+//! until the other has accepted the previous bytes, which wait in net/tunnel_state.zig. The client
+//! may be an HTTP/2 or HTTP/3 stream (RFC 8441, RFC 9220), in which case its session does the
+//! client I/O.
 
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
-const text_of = @import("../proxy/head_writer.zig");
+const head_writer = @import("../proxy/head_writer.zig");
 const session_of = @import("session.zig");
-const ending = @import("teardown.zig");
+const teardown = @import("teardown.zig");
 const Command = @import("../shared/command.zig").Command;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Pending = @import("../net/buffers.zig").Pending;
@@ -19,31 +20,33 @@ const Socket = @import("socket.zig").Socket;
 const Stream = @import("session.zig").Stream;
 const Worker = @import("worker.zig").Worker;
 
-/// In the events of epoll it marks an exchange, whose origin is meant; records are aligned.
+/// Tag bit in epoll data, set on an (aligned) exchange pointer to denote the tunnel's origin
+/// socket.
 pub const origin_mark: u64 = 4;
-/// Read at once from one end, and so the most that waits for the other one.
+/// Largest read from one side, and so the most that is buffered for the other.
 const piece_bytes_max = 16384;
-/// When one end has finished, the other one may be as silent as this at most.
+/// Upper bound on the idle timeout once one side has closed.
 const half_closed_ms_max = 60_000;
 const status_line_bytes_max = 64;
 
-/// Carries out nc_request_tunnel: the head of the 101 and what the origin has said already wait for the client.
-/// False: the exchange has ended. Else `start` follows, for a stream when its session has the head.
+/// Execute `nc_request_tunnel`: queue the 101 response and any early origin bytes for the client.
+/// Returns false if the exchange has ended. Otherwise call `start` next; for a stream, do so after
+/// submitting the headers.
 pub fn prepare(worker: *Worker, exchange: *Exchange, command: *Command) bool {
     const link = exchange.link;
-    // Who has shut his side before the 101 has nothing to say in a tunnel.
+    // A client that half-closed before the 101 cannot use a tunnel.
     const is_shut = if (Socket.of(link)) |socket| socket.inflow == .ended else false;
-    const is_wanted = exchange.state == .handed_over and !is_shut;
+    const is_wanted = exchange.state == .dispatched and !is_shut;
     const raw = if (is_wanted) sys.malloc(@sizeOf(Pipe)) else null;
     const tunnel: *Pipe = @ptrCast(@alignCast(raw orelse {
         _ = sys.close(command.descriptor);
-        ending.close(worker, link);
+        teardown.close(worker, link);
         return false;
     }));
     tunnel.* = .{ .origin_fd = command.descriptor, .idle_ms = command.count };
     exchange.tunnel = tunnel;
-    exchange.move(.answer);
-    exchange.place.trade(&worker.turn.shared.answered);
+    exchange.move(.respond);
+    exchange.slot.trade(&worker.turn.shared.responding);
     const is_stream = link.carrier == .stream;
     exchange.decoder = .{};
     exchange.account.timed_as = .nothing;
@@ -52,20 +55,20 @@ pub fn prepare(worker: *Worker, exchange: *Exchange, command: *Command) bool {
     access.outcome = types.Outcome.bypass;
     access.flags &= ~types.AccessFlag.open;
     var line: [status_line_bytes_max]u8 = undefined;
-    var writer = text_of.Writer{ .buffer = &line };
+    var writer = head_writer.Writer{ .buffer = &line };
     writer.statusLine(access.status);
-    // The head of a stream is no part of what its session pulls.
+    // A stream's headers are not among the bytes that its session pulls.
     tunnel.head_bytes = if (is_stream) 0 else writer.length + command.offset;
     const to_client = if (is_stream) &link.pending else &tunnel.from(.origin).pending;
-    // What the client has sent behind its request goes on now, and not before.
+    // Bytes that the client sent after its request are forwarded only now.
     const to_origin = &tunnel.from(.client).pending;
     const is_kept = (is_stream or to_client.append(link.pending.slice())) and
         to_client.append(line[0..writer.length]) and to_client.append(command.data()) and
         to_origin.append(link.input.slice());
     if (!is_stream) link.pending.deinit();
     link.input.skip(link.input.length());
-    if (is_kept and !link.is_broken and worker.buffers.keepRest(&link.input)) return true;
-    ending.close(worker, link);
+    if (is_kept and !link.is_broken and worker.buffers.saveLeftover(&link.input)) return true;
+    teardown.close(worker, link);
     return false;
 }
 
@@ -77,7 +80,7 @@ pub fn start(worker: *Worker, exchange: *Exchange) void {
     settle(worker, exchange);
 }
 
-/// One end is readable, writable or gone.
+/// Handle an epoll event on one side of a tunnel.
 pub fn serve(worker: *Worker, exchange: *Exchange, ready: u32, side: Side) void {
     const tunnel = exchange.tunnel orelse return;
     const flow = tunnel.from(side);
@@ -88,22 +91,22 @@ pub fn serve(worker: *Worker, exchange: *Exchange, ready: u32, side: Side) void 
     settle(worker, exchange);
 }
 
-/// Says nothing new to either end: each gets what has arrived for it, and then the end.
+/// Close a tunnel gracefully: stop reading, and send each side its buffered bytes followed by EOF.
 pub fn end(worker: *Worker, exchange: *Exchange) void {
     for (&exchange.tunnel.?.flows) |*flow| flow.is_ended = true;
     renewDeadline(worker, exchange);
     settle(worker, exchange);
 }
 
-// ---------------------------------------------------------------- a client that is a stream
+// ---------------------------------------------------------------- HTTP/2 and HTTP/3 clients
 
-/// Bytes that its session has received for the origin.
+/// Forward bytes received on a stream to the origin.
 pub fn feed(worker: *Worker, stream: *Stream, bytes: []const u8) void {
     const exchange = stream.exchange;
     const flow = exchange.tunnel.?.from(.client);
     const is_waiting = flow.pending.slice().len > 0;
     const taken = if (is_waiting) 0 else send(worker, exchange, .origin, bytes) orelse bytes.len;
-    if (!flow.pending.append(bytes[taken..])) return ending.abandonStream(worker, stream);
+    if (!flow.pending.append(bytes[taken..])) return teardown.resetStream(worker, stream);
     stream.credit(taken);
     settle(worker, exchange);
 }
@@ -115,8 +118,8 @@ pub fn endInput(worker: *Worker, stream: *Stream) void {
     settle(worker, exchange);
 }
 
-/// Bytes of the origin for its session.
-pub fn pull(worker: *Worker, stream: *Stream, out: []u8) session_of.Pulled {
+/// Copy buffered origin bytes into `out` for the stream's session.
+pub fn pull(worker: *Worker, stream: *Stream, out: []u8) session_of.PullResult {
     const exchange = stream.exchange;
     const tunnel = exchange.tunnel.?;
     const flow = tunnel.from(.origin);
@@ -129,7 +132,7 @@ pub fn pull(worker: *Worker, stream: *Stream, out: []u8) session_of.Pulled {
     }
     tunnel.sent += count;
     if (flow.is_ended and stream.link.pending.slice().len == 0 and flow.pending.slice().len == 0) {
-        ending.finishStream(worker, stream);
+        teardown.finishStream(worker, stream);
         return .{ .last = count };
     }
     if (count == 0) return .waiting;
@@ -140,7 +143,7 @@ pub fn pull(worker: *Worker, stream: *Stream, out: []u8) session_of.Pulled {
 
 // ---------------------------------------------------------------- bytes
 
-/// Of that end; null: it is the origin, or a stream.
+/// Return the client's socket, or null if `side` is the origin or the client is a stream.
 fn socketOf(exchange: *const Exchange, side: Side) ?*Socket {
     return if (side == .client) Socket.of(exchange.link) else null;
 }
@@ -162,7 +165,7 @@ fn receive(worker: *Worker, exchange: *Exchange, side: Side) void {
         },
         .nothing => return,
         .end => {},
-        // A reset: who is gone reads nothing either.
+        // After a reset, the peer cannot receive either.
         .failed => exchange.tunnel.?.from(side.other()).drop(),
     }
     flow.is_ended = true;
@@ -170,7 +173,7 @@ fn receive(worker: *Worker, exchange: *Exchange, side: Side) void {
     renewDeadline(worker, exchange);
 }
 
-/// Sends what waits for that end.
+/// Send the bytes that are buffered for `side`.
 fn flush(worker: *Worker, exchange: *Exchange, side: Side) void {
     if (side == .client and exchange.link.carrier == .stream) return;
     if (socketOf(exchange, side)) |socket| if (socket.tls) |channel| if (!channel.push()) {
@@ -183,7 +186,8 @@ fn flush(worker: *Worker, exchange: *Exchange, side: Side) void {
     pending.skip(count);
 }
 
-/// How many bytes the kernel took for that end; null: it is gone, and what was for it too.
+/// Send to `side`, and return the bytes accepted. If it has disconnected, drop its data and return
+/// null.
 fn send(worker: *Worker, exchange: *Exchange, side: Side, bytes: []const u8) ?usize {
     const tunnel = exchange.tunnel.?;
     const vectors = [_]sys.Vector{.{ .base = bytes.ptr, .length = bytes.len }};
@@ -207,7 +211,8 @@ fn renewDeadline(worker: *Worker, exchange: *Exchange) void {
     exchange.link.deadline_ms = worker.turn.now_ms + limit_ms;
 }
 
-/// Passes ends on, and decides what to wait for; closes when nothing can come any more.
+/// Propagate half-closes and update epoll interest. Close the tunnel when both directions have
+/// ended.
 fn settle(worker: *Worker, exchange: *Exchange) void {
     const tunnel = exchange.tunnel.?;
     const client = Socket.of(exchange.link);
@@ -218,32 +223,33 @@ fn settle(worker: *Worker, exchange: *Exchange) void {
         to_origin.is_closed = true;
     }
     if (client) |socket| {
-        if (to_client.isEndDue() and !socket.isHeldBack()) {
+        if (to_client.isEndDue() and !socket.hasPendingCiphertext()) {
             if (socket.tls) |channel| channel.end();
             _ = sys.shutdown(socket.descriptor.fd, sys.SHUT_WR);
             to_client.is_closed = true;
         }
     } else if (to_client.is_ended or to_client.pending.slice().len > 0) {
-        // The end of what a session gets is told by `pull`.
+        // A stream's session gets EOF from `pull`.
         const stream = Stream.of(exchange.link).?;
         stream.parent.?.operations.wake(stream.parent.?, stream);
     }
     if (to_origin.is_closed and to_client.is_closed) {
         watch(worker, exchange, .client, sys.EPOLLIN);
-        return if (client) |socket| ending.linger(worker, socket) else ending.close(worker, exchange.link);
+        return if (client) |socket| teardown.linger(worker, socket) else teardown.close(worker, exchange.link);
     }
     inline for (.{ Side.client, Side.origin }) |side| {
         const flow = tunnel.from(side);
         const reads = !flow.is_ended and flow.pending.slice().len == 0;
         const writes = tunnel.from(side.other()).pending.slice().len > 0 or
-            (side == .client and client != null and client.?.isHeldBack());
+            (side == .client and client != null and client.?.hasPendingCiphertext());
         const read_bit: u32 = if (reads) sys.EPOLLIN else 0;
         const write_bit: u32 = if (writes) sys.EPOLLOUT else 0;
         watch(worker, exchange, side, read_bit | write_bit);
     }
 }
 
-/// An end that is not waited for leaves the set: epoll would tell of its reset in every turn.
+/// Update epoll interest for `side`. With no interest it is removed from the set, or epoll would
+/// report a reset in every iteration.
 fn watch(worker: *Worker, exchange: *Exchange, side: Side, wanted: u32) void {
     if (side == .client and exchange.link.carrier == .stream) return;
     const tunnel = exchange.tunnel.?;

@@ -1,61 +1,61 @@
-//! What one thread serves its clients with: its sockets, streams and exchanges, its buffers, its turn.
+//! Per-thread state for serving clients: sockets, streams, exchanges, buffers and the loop context.
 //!
-//! Owns: that memory. Never: the event loop (engine/thread.zig), or what is done to a client. Why one of everything for
-//! each thread: a hit then touches no memory that another thread writes, except the slab's.
+//! Each thread has its own copy of everything, so a cache hit touches no memory that another thread
+//! writes, except in the slab. The event loop is in engine/thread.zig.
 
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
-const head_of = @import("../http/request_parser.zig");
+const request_parser = @import("../http/request_parser.zig");
 const channel_of = @import("../tls/channel.zig");
 const Blocks = @import("../net/small_allocator.zig").Blocks;
 const Buffers = @import("../net/buffers.zig").Buffers;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
-const Followers = @import("../proxy/fill_waiters.zig").Followers;
+const FillWaiters = @import("../proxy/fill_waiters.zig").FillWaiters;
 const Pair = @import("../http/header_list.zig").Pair;
-const Parent = @import("session.zig").Parent;
+const BaseSession = @import("session.zig").BaseSession;
 const Request = @import("../http/request.zig").Request;
-const Share = @import("connection_fairness.zig").Share;
+const Fairness = @import("connection_fairness.zig").Fairness;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Slab = @import("../slab/slab.zig").Slab;
 const Socket = @import("socket.zig").Socket;
 const Stream = @import("session.zig").Stream;
-const Table = @import("record_pool.zig").Table;
-const Turn = @import("../proxy/loop_context.zig").Turn;
+const RecordPool = @import("record_pool.zig").RecordPool;
+const LoopContext = @import("../proxy/loop_context.zig").LoopContext;
 
 const inbox_bytes = 65536;
-/// Places for streams, where there are fewer for connections.
+/// Minimum number of stream slots, even if the connection limit is lower.
 const streams_min = 4096;
 
 pub const Worker = struct {
-    /// All that answers see of it.
-    turn: Turn,
+    /// The part of the worker that the proxy layer uses.
+    turn: LoopContext,
     options: types.Options,
-    limits: head_of.Limits,
+    limits: request_parser.Limits,
     epoll: i32 = -1,
 
-    sockets: Table(Socket) = .{},
-    streams: Table(Stream) = .{},
-    exchanges: Table(Exchange) = .{},
-    followers: Followers = .{},
+    sockets: RecordPool(Socket) = .{},
+    streams: RecordPool(Stream) = .{},
+    exchanges: RecordPool(Exchange) = .{},
+    followers: FillWaiters = .{},
     buffers: Buffers = .{},
     blocks: Blocks = .{},
-    /// Where received bytes land, of whichever client.
+    /// Receive buffer shared by all of this thread's clients.
     inbox: []u8 = &.{},
 
-    /// Sessions that have something to say at the end of the turn.
-    due: ?*Parent = null,
+    /// Sessions to flush at the end of the event loop iteration.
+    due: ?*BaseSession = null,
     stream_count: u32 = 0,
-    /// Uploads whose clients may send far ahead.
+    /// Number of uploads that have the large receive window.
     wide_count: u32 = 0,
-    stream_share: Share(Stream) = .{},
+    stream_fairness: Fairness(Stream) = .{},
 
-    /// The request that is being read, and the head of a stream that is being answered.
+    /// Scratch space for the request being parsed and for a stream's response headers.
     request: Request = .{},
-    fields: [head_of.field_count_ceiling]head_of.Field = undefined,
-    pairs: [head_of.field_count_ceiling]Pair = undefined,
-    tls: channel_of.Desk,
+    headers: [request_parser.header_count_ceiling]request_parser.Header = undefined,
+    pairs: [request_parser.header_count_ceiling]Pair = undefined,
+    tls: channel_of.ThreadState,
 
-    /// It must not move afterwards.
+    /// Initialize the worker in place. It must not be moved afterward.
     pub fn init(self: *Worker, slab: *Slab, shared: *Shared, number: u32) error{ System, NoMemory }!void {
         const options = &shared.options;
         self.* = .{
@@ -71,7 +71,7 @@ pub const Worker = struct {
         self.epoll = sys.createEpoll();
         if (self.epoll < 0) return error.System;
         errdefer self.deinit();
-        const streams_max = @min(@max(options.connections_max, streams_min), types.connections_ceiling - options.connections_max);
+        const streams_max = @min(@max(options.connections_max, streams_min), types.connections_limit - options.connections_max);
         try self.sockets.init(options.connections_max);
         try self.streams.init(streams_max);
         try self.exchanges.init(options.connections_max + streams_max);
@@ -81,7 +81,7 @@ pub const Worker = struct {
         try self.turn.makeRings();
     }
 
-    /// When no client is left.
+    /// Free the worker's memory. All clients must already be closed.
     pub fn deinit(self: *Worker) void {
         self.sockets.deinit();
         self.streams.deinit();

@@ -1,6 +1,6 @@
-//! The C ABI of the engine: nc_engine_*, nc_request_*, nc_event_* of neurocache.h.
+//! C ABI of the engine: `nc_engine_*`, `nc_request_*` and `nc_event_*`, documented in neurocache.h.
 //!
-//! Owns: translation of pointers and errors. Never: logic.
+//! These functions only translate pointers and errors.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -8,8 +8,8 @@ const site_counts = @import("../shared/site_counts.zig");
 const types = @import("../shared/abi_types.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 const Engine = @import("core.zig").Engine;
-const origins = @import("origins_abi.zig");
-const tables = @import("config_publish.zig");
+const origins_abi = @import("origins_abi.zig");
+const config_publish = @import("config_publish.zig");
 
 const Status = types.Status;
 
@@ -93,18 +93,18 @@ export fn nc_request_inform(
     engine: *Engine,
     request: u64,
     status: u16,
-    fields: ?[*]const u8,
-    fields_length: u32,
+    headers: ?[*]const u8,
+    headers_length: u32,
 ) Status {
-    return engine.inform(request, status, bytesOf(fields, fields_length));
+    return engine.inform(request, status, bytesOf(headers, headers_length));
 }
 
 export fn nc_request_read(engine: *Engine, request: u64, count: u64) Status {
     return engine.read(request, count);
 }
 
-export fn nc_request_answer(engine: *Engine, request: u64, answer: *const types.Answer) Status {
-    return engine.answer(request, answer);
+export fn nc_request_respond(engine: *Engine, request: u64, spec: *const types.Response) Status {
+    return engine.respond(request, spec);
 }
 
 export fn nc_request_write(engine: *Engine, request: u64, data: ?[*]const u8, length: u64) Status {
@@ -141,7 +141,7 @@ export fn nc_engine_notify_fill(engine: *Engine, fill: u64) Status {
 }
 
 export fn nc_engine_set_joinable(engine: *Engine, fill: u64, is_open: u8) Status {
-    engine.shared.joins.set(engine.slab, fill, is_open != 0);
+    engine.shared.active_fills.set(engine.slab, fill, is_open != 0);
     return types.ok;
 }
 
@@ -175,7 +175,7 @@ export fn nc_engine_poll_access_text(engine: *Engine, out: [*]u8, capacity: u64)
 }
 
 export fn nc_engine_set_sites(engine: *Engine, table: ?[*]const u8, length: u64) Status {
-    tables.setSites(engine, bytesOf(table, length)) catch |err| return switch (err) {
+    config_publish.setSites(engine, bytesOf(table, length)) catch |err| return switch (err) {
         error.Invalid => types.invalid,
         error.OutOfMemory => types.no_memory,
     };
@@ -183,7 +183,7 @@ export fn nc_engine_set_sites(engine: *Engine, table: ?[*]const u8, length: u64)
 }
 
 export fn nc_engine_set_credentials(engine: *Engine, table: ?[*]const u8, length: u64) Status {
-    tables.setCredentials(engine, bytesOf(table, length)) catch |err| return switch (err) {
+    config_publish.setCredentials(engine, bytesOf(table, length)) catch |err| return switch (err) {
         error.Invalid => types.invalid,
         error.OutOfMemory => types.no_memory,
     };
@@ -191,7 +191,7 @@ export fn nc_engine_set_credentials(engine: *Engine, table: ?[*]const u8, length
 }
 
 export fn nc_engine_sites_settled(engine: *Engine) Status {
-    return if (tables.areSitesSettled(engine)) types.ok else types.wrong_state;
+    return if (config_publish.areSitesSettled(engine)) types.ok else types.wrong_state;
 }
 
 const Api = extern struct {
@@ -206,7 +206,7 @@ const Api = extern struct {
     event_free: *const @TypeOf(nc_event_free) = nc_event_free,
     inform: *const @TypeOf(nc_request_inform) = nc_request_inform,
     read: *const @TypeOf(nc_request_read) = nc_request_read,
-    answer: *const @TypeOf(nc_request_answer) = nc_request_answer,
+    answer: *const @TypeOf(nc_request_respond) = nc_request_respond,
     write: *const @TypeOf(nc_request_write) = nc_request_write,
     finish: *const @TypeOf(nc_request_finish) = nc_request_finish,
     abort: *const @TypeOf(nc_request_abort) = nc_request_abort,
@@ -223,16 +223,16 @@ const Api = extern struct {
     tunnel: *const @TypeOf(nc_request_tunnel) = nc_request_tunnel,
     set_credentials: *const @TypeOf(nc_engine_set_credentials) = nc_engine_set_credentials,
     listen: *const @TypeOf(nc_engine_listen) = nc_engine_listen,
-    origin_create: *const @TypeOf(origins.nc_origin_create) = origins.nc_origin_create,
-    origin_secure: *const @TypeOf(origins.nc_origin_secure) = origins.nc_origin_secure,
-    origin_allow: *const @TypeOf(origins.nc_origin_allow) = origins.nc_origin_allow,
-    origin_close: *const @TypeOf(origins.nc_origin_close) = origins.nc_origin_close,
-    origin_read_stats: *const @TypeOf(origins.nc_origin_read_stats) = origins.nc_origin_read_stats,
-    connection_create: *const @TypeOf(origins.nc_connection_create) = origins.nc_connection_create,
-    connection_shake: *const @TypeOf(origins.nc_connection_shake) = origins.nc_connection_shake,
-    connection_destroy: *const @TypeOf(origins.nc_connection_destroy) = origins.nc_connection_destroy,
-    fetch_command: *const @TypeOf(origins.nc_fetch_command) = origins.nc_fetch_command,
-    flights_say: *const @TypeOf(origins.nc_flights_say) = origins.nc_flights_say,
+    origin_create: *const @TypeOf(origins_abi.nc_origin_create) = origins_abi.nc_origin_create,
+    origin_secure: *const @TypeOf(origins_abi.nc_origin_secure) = origins_abi.nc_origin_secure,
+    origin_allow: *const @TypeOf(origins_abi.nc_origin_allow) = origins_abi.nc_origin_allow,
+    origin_close: *const @TypeOf(origins_abi.nc_origin_close) = origins_abi.nc_origin_close,
+    origin_read_stats: *const @TypeOf(origins_abi.nc_origin_read_stats) = origins_abi.nc_origin_read_stats,
+    connection_create: *const @TypeOf(origins_abi.nc_connection_create) = origins_abi.nc_connection_create,
+    connection_handshake: *const @TypeOf(origins_abi.nc_connection_handshake) = origins_abi.nc_connection_handshake,
+    connection_destroy: *const @TypeOf(origins_abi.nc_connection_destroy) = origins_abi.nc_connection_destroy,
+    fetch_command: *const @TypeOf(origins_abi.nc_fetch_command) = origins_abi.nc_fetch_command,
+    control: *const @TypeOf(origins_abi.nc_engine_control) = origins_abi.nc_engine_control,
     read_site_counts: *const @TypeOf(nc_engine_read_site_counts) = nc_engine_read_site_counts,
 };
 

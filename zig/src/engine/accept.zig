@@ -1,64 +1,65 @@
-//! New clients of a thread: who gets a record, and who is turned away.
+//! Accepts client connections and enforces the connection limit.
 //!
-//! Owns: accepting, the bound on connections, and who gives way when it is reached. Never: what a client says.
+//! At the limit, the longest-idle connection is closed, or else one of the heaviest client's. If
+//! neither is possible, the new client gets a 503.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
-const peer_of = @import("../net/remote_address.zig");
+const remote_address = @import("../net/remote_address.zig");
 const hit = @import("../proxy/hit.zig");
-const ending = @import("../downstream/teardown.zig");
-const Doors = @import("listeners.zig").Doors;
-const Share = @import("../downstream/connection_fairness.zig").Share;
+const teardown = @import("../downstream/teardown.zig");
+const Listeners = @import("listeners.zig").Listeners;
+const Fairness = @import("../downstream/connection_fairness.zig").Fairness;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Worker = @import("../downstream/worker.zig").Worker;
 
-const accepts_per_turn_max = 64;
+const accepts_per_iteration_max = 64;
 const accept_pause_ms = 100;
-/// A look for idle connections costs a walk over all, so a vain one is not repeated at once.
-const look_pause_ms = 100;
+/// Pause after a scan that found no idle connection, since each scan visits all of them.
+const scan_pause_ms = 100;
 
-/// The clients of a thread that have been idle longest. Looked up only when there is no room, and many at a time:
-/// a list that is always right would cost every hit a write to two other records.
-const Idlest = struct {
+/// A thread's longest-idle connections, collected in batches and only at the connection limit. An
+/// exact LRU list would cost every cache hit writes to two other records.
+const IdleCandidates = struct {
     const count_max = 64;
     const Item = struct { socket: *Socket, deadline_ms: u64 };
 
-    /// The next one to go is the last.
+    /// Sorted so that the last item is closed first.
     items: [count_max]Item = undefined,
     count: usize = 0,
-    next_look_ms: u64 = 0,
+    next_scan_ms: u64 = 0,
 
-    /// Closes one; false: nobody is idle.
-    fn close(self: *Idlest, worker: *Worker) bool {
+    /// Close the longest-idle connection. Returns false if none is idle.
+    fn close(self: *IdleCandidates, worker: *Worker) bool {
         for (0..2) |_| {
             while (self.count > 0) {
                 self.count -= 1;
                 const item = self.items[self.count];
-                // It may have asked something since, or be about to.
+                // It may have sent a request since the scan, or have one waiting to be read.
                 const is_same = isIdle(item.socket) and item.socket.link.deadline_ms == item.deadline_ms;
                 if (!is_same or sys.hasBytes(item.socket.descriptor.fd)) continue;
                 types.bump(&worker.turn.stats.timeouts_idle, 1);
-                ending.closeSocket(worker, item.socket);
+                teardown.closeSocket(worker, item.socket);
                 // Its client is still reading the last response, so its slot is not free yet.
                 if (item.socket.phase == .closing) continue;
                 return true;
             }
-            if (worker.turn.now_ms < self.next_look_ms) return false;
+            if (worker.turn.now_ms < self.next_scan_ms) return false;
             self.find(worker);
-            if (self.count == 0) self.next_look_ms = worker.turn.now_ms + look_pause_ms;
+            if (self.count == 0) self.next_scan_ms = worker.turn.now_ms + scan_pause_ms;
         }
         return false;
     }
 
-    fn find(self: *Idlest, worker: *Worker) void {
+    fn find(self: *IdleCandidates, worker: *Worker) void {
         for (0..worker.sockets.used) |index| {
             const socket = worker.sockets.at(index);
             if (isIdle(socket)) self.insert(.{ .socket = socket, .deadline_ms = socket.link.deadline_ms });
         }
     }
 
-    fn insert(self: *Idlest, item: Item) void {
+    fn insert(self: *IdleCandidates, item: Item) void {
         var at = self.count;
         while (at > 0 and self.items[at - 1].deadline_ms < item.deadline_ms) at -= 1;
         if (self.count == count_max) {
@@ -76,7 +77,7 @@ const Idlest = struct {
 fn isIdle(socket: *const Socket) bool {
     const is_unused = switch (socket.phase) {
         .free, .handshake, .lingering, .closing => false,
-        .preface, .fresh, .http1 => socket.exchange.?.state == .head,
+        .proxy_header, .fresh, .http1 => socket.exchange.?.state == .head,
         .http2 => socket.session.?.stream_count == 0,
     };
     const link = &socket.link;
@@ -84,73 +85,74 @@ fn isIdle(socket: *const Socket) bool {
 }
 
 pub const Acceptor = struct {
-    doors: Doors = .{},
-    /// A listener is readable in this turn.
+    listeners: Listeners = .{},
+    /// Whether a listener is readable in this event loop iteration.
     is_due: bool = false,
-    /// When the listeners are looked at again; 0: there is no pause.
+    /// When accepting resumes, or 0 if it is not paused.
     resumes_ms: u64 = 0,
-    idlest: Idlest = .{},
-    share: Share(Socket) = .{},
+    idle_candidates: IdleCandidates = .{},
+    fairness: Fairness(Socket) = .{},
 
-    pub fn takeClients(self: *Acceptor, worker: *Worker) void {
+    pub fn acceptClients(self: *Acceptor, worker: *Worker) void {
         self.is_due = false;
-        for (0..accepts_per_turn_max) |_| if (!self.takeOne(worker)) return;
+        for (0..accepts_per_iteration_max) |_| if (!self.acceptOne(worker)) return;
     }
 
-    /// Clients that completed the handshake are served; the kernel resets those left in the backlog.
+    /// Accept the clients that have completed the TCP handshake, and then close the listeners. The
+    /// kernel resets any left in the backlog.
     pub fn drain(self: *Acceptor, worker: *Worker) void {
-        while (self.takeOne(worker)) {}
-        self.doors.close();
+        while (self.acceptOne(worker)) {}
+        self.listeners.close();
         self.resumes_ms = 0;
     }
 
-    /// Looks at the listeners again when the pause is over.
-    pub fn goOn(self: *Acceptor, worker: *Worker) void {
+    /// Watch the listeners again if the accept pause has ended.
+    pub fn resumeIfDue(self: *Acceptor, worker: *Worker) void {
         if (self.resumes_ms == 0 or worker.turn.now_ms < self.resumes_ms) return;
         self.resumes_ms = 0;
-        self.doors.rewatch(worker.epoll, sys.EPOLLIN);
+        self.listeners.rewatch(worker.epoll, sys.EPOLLIN);
     }
 
-    /// False: nobody waits, or nobody can be taken for now.
-    fn takeOne(self: *Acceptor, worker: *Worker) bool {
-        if (self.doors.first < 0) return false;
+    /// Accept one connection. Returns false if none is waiting or none can be accepted now.
+    fn acceptOne(self: *Acceptor, worker: *Worker) bool {
+        if (self.listeners.first < 0) return false;
         var address = sys.Address{};
-        const fd = self.doors.accept(&address);
+        const fd = self.listeners.accept(&address);
         if (fd < 0) {
             const code = sys.errno();
             if (!sys.isExhausted(code)) return code != sys.errno_again;
-            // Others than clients have taken the files.
-            if (self.idlest.close(worker)) return true;
-            // The listener stays readable, so look away for a while.
-            self.doors.rewatch(worker.epoll, 0);
+            // Something other than clients has used up the file descriptors.
+            if (self.idle_candidates.close(worker)) return true;
+            // The listener stays readable, so pause to avoid spinning.
+            self.listeners.rewatch(worker.epoll, 0);
             self.resumes_ms = worker.turn.now_ms + accept_pause_ms;
             return false;
         }
         types.bump(&worker.turn.stats.connections_accepted, 1);
-        const peer = peer_of.Peer{
+        const peer = remote_address.Peer{
             .client = .at(.from(&address), worker.turn.slab),
             .port = address.port(),
-            .is_beside_http3 = self.doors.was_first,
+            .is_beside_http3 = self.listeners.was_first,
         };
         const count = &worker.turn.shared.connection_count;
-        const has_room = count.fetchAdd(1, .monotonic) < worker.options.connections_max or self.makeRoom(worker, &peer);
-        if (has_room and adopt(worker, fd, &peer)) return true;
+        const has_slot = count.fetchAdd(1, .monotonic) < worker.options.connections_max or self.freeSlot(worker, &peer);
+        if (has_slot and adopt(worker, fd, &peer)) return true;
         _ = count.fetchSub(1, .monotonic);
-        turnAway(worker, fd);
+        shed(worker, fd);
         return true;
     }
 
-    fn makeRoom(self: *Acceptor, worker: *Worker, peer: *const peer_of.Peer) bool {
-        if (self.idlest.close(worker)) return true;
+    fn freeSlot(self: *Acceptor, worker: *Worker, peer: *const remote_address.Peer) bool {
+        if (self.idle_candidates.close(worker)) return true;
         const newcomer = peer.client.address.network();
-        const socket = self.share.pickFor(&worker.turn, &worker.sockets, newcomer) orelse return false;
-        ending.closeSocket(worker, socket);
-        if (socket.phase == .closing) ending.resetSocket(worker, socket);
+        const socket = self.fairness.pickVictim(&worker.turn, &worker.sockets, newcomer) orelse return false;
+        teardown.closeSocket(worker, socket);
+        if (socket.phase == .closing) teardown.resetSocket(worker, socket);
         return true;
     }
 };
 
-fn adopt(worker: *Worker, fd: i32, peer: *const peer_of.Peer) bool {
+fn adopt(worker: *Worker, fd: i32, peer: *const remote_address.Peer) bool {
     const socket = worker.sockets.take() orelse return false;
     const exchange = worker.exchanges.take();
     if (exchange == null or !sys.watch(worker.epoll, fd, sys.EPOLLIN, @intFromPtr(socket))) {
@@ -159,12 +161,12 @@ fn adopt(worker: *Worker, fd: i32, peer: *const peer_of.Peer) bool {
         return false;
     }
     sys.sendWithoutDelay(fd);
-    const is_preface_due = worker.options.proxy_protocol != 0 and
-        peer_of.isTrusted(worker.turn.sites.trusted, &peer.client.address);
+    const expects_proxy_header = worker.options.proxy_protocol != 0 and
+        remote_address.isTrusted(worker.turn.sites.trusted, &peer.client.address);
     socket.* = .{
         .descriptor = .{ .fd = fd },
         .watched = sys.EPOLLIN,
-        .phase = if (is_preface_due) .preface else .fresh,
+        .phase = if (expects_proxy_header) .proxy_header else .fresh,
         .peer = peer.*,
         .exchange = exchange,
     };
@@ -175,13 +177,13 @@ fn adopt(worker: *Worker, fd: i32, peer: *const peer_of.Peer) bool {
     return true;
 }
 
-fn turnAway(worker: *Worker, fd: i32) void {
+fn shed(worker: *Worker, fd: i32) void {
     types.bump(&worker.turn.stats.connections_refused, 1);
     types.bump(&worker.turn.stats.shed, 1);
-    const text = hit.refusalText(&worker.turn, 503, &worker.turn.out);
+    const text = hit.formatRejection(&worker.turn, 503, &worker.turn.out);
     _ = sys.sendVectors(fd, &.{.{ .base = text.ptr, .length = text.len }});
     _ = sys.shutdown(fd, sys.SHUT_WR);
-    // What has arrived is read, or closing would reset the connection under the answer.
+    // Read pending input, or close() would send a reset and discard the response.
     _ = sys.receive(fd, worker.inbox);
     _ = sys.close(fd);
 }

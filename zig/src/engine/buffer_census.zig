@@ -11,13 +11,13 @@
 const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
-const ending = @import("../downstream/teardown.zig");
+const teardown = @import("../downstream/teardown.zig");
 const Atomic = std.atomic.Value;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Http2Session = @import("../http2/session.zig").Session;
 const Http3Session = @import("../http3/session.zig").Session;
 const Link = @import("../net/link.zig").Link;
-const Parent = @import("../downstream/session.zig").Parent;
+const BaseSession = @import("../downstream/session.zig").BaseSession;
 const Sample = @import("../net/usage.zig").Sample;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Thread = @import("thread.zig").Thread;
@@ -172,7 +172,8 @@ pub const BufferCensus = struct {
     /// Close connections until all threads use `target` bytes, or this thread uses no more than its part of that.
     fn closeSlowest(self: *BufferCensus, thread: *Thread, used: u64, target: u64) void {
         const threads = thread.engine.threads;
-        // A fetch by Python does not know its client, so all requests are charged alike for fetches and compressors.
+        // A fetch by Python is not linked to a client, so all requests are charged equally for
+        // fetches and compressors.
         var shared_bytes = used;
         var request_count: u64 = 0;
         for (threads) |one| {
@@ -203,7 +204,7 @@ pub const BufferCensus = struct {
             self.releasing_bytes += candidate.bytes - candidate.connection.usage().sample.bytes();
             types.bump(&thread.worker.turn.stats.buffer_drops, 1);
             switch (candidate.connection) {
-                .tcp => |socket| ending.resetSocket(&thread.worker, socket),
+                .tcp => |socket| teardown.resetSocket(&thread.worker, socket),
                 .quic => |session| session.close(h3_excessive_load),
             }
         }
@@ -254,7 +255,7 @@ fn measureQuic(session: *Http3Session, now_ms: u64) void {
     session.usage.record(sample, session.parent.moved, now_ms);
 }
 
-fn addSession(sample: *Sample, parent: *const Parent, library_bytes: u64) void {
+fn addSession(sample: *Sample, parent: *const BaseSession, library_bytes: u64) void {
     sample.base_bytes += @min(library_bytes, library_base_bytes_max);
     sample.buffered_bytes += library_bytes -| library_base_bytes_max;
     var next = parent.streams;

@@ -1,7 +1,7 @@
-//! What Python tells all threads at once: its sites, and the certificates for their names.
+//! Publishes the site and certificate tables from Python to all engine threads (read-copy-update).
 //!
-//! Owns: publishing such a table, and freeing the one before when no thread looks at it any more. Never: their
-//! contents (rules/sites.zig, tls/credentials.zig).
+//! An old table is freed once no thread uses it. The tables are defined in rules/sites.zig and
+//! tls/credentials.zig.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -18,12 +18,14 @@ pub fn setSites(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory 
     _ = areSitesSettled(engine);
 }
 
-/// Also frees the tables that no thread looks at any more.
+/// Whether every thread uses the newest site table. Also frees the tables that are no longer in
+/// use.
 pub fn areSitesSettled(engine: *Engine) bool {
     return release(engine, &engine.sites, sitesSeenBy);
 }
 
-/// For handshakes from now on.
+/// Publish a serialized certificate table for future TLS handshakes. The first certificate enables
+/// HTTP/3.
 pub fn setCredentials(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory }!void {
     const former = engine.credentials.current.load(.monotonic);
     engine.credentials.publish(try credentials_of.Table.create(bytes, former));
@@ -32,28 +34,28 @@ pub fn setCredentials(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfM
     _ = release(engine, &engine.credentials, credentialsSeenBy);
 }
 
-/// A socket for each thread, on the UDP port of the same number as its listener. By Python's thread, once there is a
-/// certificate. Where another program has the port there is no HTTP/3, and clients are not told of any.
+/// Open one UDP socket per thread, on the port number of the primary listener. Runs on Python's
+/// thread. If the port is taken, HTTP/3 stays off and is not advertised.
 fn openHttp3(engine: *Engine) void {
     const memory = std.heap.c_allocator;
     const threads = engine.threads;
-    if (engine.life == .stopped or threads[0].quic.load(.monotonic) != null) return;
-    var address = datagrams.addressOf(threads[0].acceptor.doors.first) orelse return;
+    if (engine.state == .stopped or threads[0].quic.load(.monotonic) != null) return;
+    var address = datagrams.addressOf(threads[0].acceptor.listeners.first) orelse return;
     const made = memory.alloc(?*Endpoint, threads.len) catch return;
     defer memory.free(made);
     @memset(made, null);
-    for (threads, made) |thread, *place| {
+    for (threads, made) |thread, *slot| {
         const fd = datagrams.open(&address);
         if (fd < 0) break;
-        place.* = Endpoint.create(&thread.worker, fd, @intCast(threads.len)) catch {
+        slot.* = Endpoint.create(&thread.worker, fd, @intCast(threads.len)) catch {
             _ = sys.close(fd);
             break;
         };
     }
-    const is_whole = made[made.len - 1] != null and datagrams.steer(made[0].?.fd, @intCast(threads.len));
+    const is_complete = made[made.len - 1] != null and datagrams.steer(made[0].?.fd, @intCast(threads.len));
     for (threads, made) |thread, one| {
         const endpoint = one orelse continue;
-        if (is_whole) thread.quic.store(endpoint, .release) else endpoint.destroy();
+        if (is_complete) thread.quic.store(endpoint, .release) else endpoint.destroy();
     }
 }
 
@@ -64,7 +66,7 @@ fn wakeAll(engine: *Engine) void {
 fn release(engine: *Engine, tables: anytype, comptime seenBy: fn (*const Thread) u64) bool {
     const newest = tables.generation.load(.monotonic);
     var seen = newest;
-    if (engine.life == .running) for (engine.threads) |thread| {
+    if (engine.state == .running) for (engine.threads) |thread| {
         seen = @min(seen, seenBy(thread));
     };
     tables.release(seen);

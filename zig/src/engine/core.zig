@@ -1,14 +1,14 @@
-//! The engine as a whole: its threads, its queue of events, and Python's half of each request.
+//! The `Engine` object: thread lifecycle, the event queue to Python, and commands from Python.
 //!
-//! Owns: creation, start, drain, stop; the checks that Python's thread makes before a command goes to
-//! the exchange's thread. Never: sockets of clients.
+//! Commands are validated here on Python's thread, and then queued for the thread that owns the
+//! exchange. This module never touches client sockets.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const queue_of = @import("../shared/queue.zig");
-const head_of = @import("../http/request_parser.zig");
+const request_parser = @import("../http/request_parser.zig");
 const events = @import("../proxy/events.zig");
 const exchange_of = @import("../proxy/exchange.zig");
 const Slab = @import("../slab/slab.zig").Slab;
@@ -27,27 +27,27 @@ const Published = @import("../shared/rcu.zig").Published;
 const Command = @import("../shared/command.zig").Command;
 const CommandKind = @import("../shared/command.zig").Kind;
 
-/// Threads keep little on their stacks; the default of 16 MiB would only be address space.
+/// Threads use little stack, so the default of 16 MiB would waste address space.
 const thread_stack_bytes = 512 * 1024;
 const header_bytes_ceiling = 1 << 20;
 
 pub const CreateError = error{ Invalid, System, NoMemory, TooManyReaders };
 
-const Life = enum(u8) { created, running, stopped };
+const State = enum(u8) { created, running, stopped };
 
 pub const Engine = struct {
     slab: *Slab,
     shared: Shared,
     port: u16 = 0,
-    life: Life = .created,
+    state: State = .created,
     threads: []*Thread = &.{},
     sites: Published(sites_of.Table),
     credentials: Published(credentials_of.Table),
     pools: Pools = .{},
-    loads: Listener = .{ .tell = notifyLoad },
+    loads: Listener = .{ .notify = notifyLoad },
     is_stopping: Atomic(bool) align(64) = .init(false),
     is_draining: Atomic(bool) = .init(false),
-    /// Whoever gives commands says when the threads are to be woken.
+    /// Whether commands are queued without waking threads until the caller invokes `wake`.
     defers_wakes: bool align(64) = false,
 
     pub fn create(slab: *Slab, options: *const types.Options, errno: *i32) CreateError!*Engine {
@@ -112,31 +112,31 @@ pub const Engine = struct {
     fn areValid(options: *const types.Options) bool {
         return options.host != null and options.port <= 65535 and
             options.thread_count >= 1 and options.thread_count <= types.thread_count_max and
-            options.connections_max >= 1 and options.connections_max <= types.connections_ceiling and
+            options.connections_max >= 1 and options.connections_max <= types.connections_limit and
             options.requests_in_flight_max >= 1 and
-            options.requests_in_flight_max <= types.requests_in_flight_ceiling and
+            options.requests_in_flight_max <= types.requests_in_flight_limit and
             options.request_line_bytes_max >= 16 and options.request_line_bytes_max <= header_bytes_ceiling and
             options.header_bytes_max >= 16 and options.header_bytes_max <= header_bytes_ceiling and
-            options.field_count_max >= 1 and options.field_count_max <= head_of.field_count_ceiling and
+            options.field_count_max >= 1 and options.field_count_max <= request_parser.header_count_ceiling and
             options.header_timeout_ms > 0 and options.idle_timeout_ms > 0 and
             options.body_timeout_ms > 0 and options.send_timeout_ms > 0 and options.buffer_bytes_max > 0 and
             options.access_ring_count <= 1 << 24 and options.access_text_bytes <= 1 << 30 and
             (options.access_ring_count == 0 or std.math.isPowerOfTwo(options.access_ring_count));
     }
 
-    /// A further address, before the threads run: each gets a listener there.
+    /// Listen on an additional address, with one socket per thread. Must be called before `start`.
     pub fn listen(self: *Engine, host: [*:0]const u8, port: u16) error{ Invalid, WrongState, System }!void {
-        if (self.life != .created) return error.WrongState;
+        if (self.state != .created) return error.WrongState;
         for (self.threads) |thread| {
             var address = sys.Address.parse(host, port) orelse return error.Invalid;
-            try thread.acceptor.doors.open(thread.worker.epoll, &address);
+            try thread.acceptor.listeners.open(thread.worker.epoll, &address);
         }
     }
 
     pub fn start(self: *Engine) error{ WrongState, System }!void {
-        if (self.life != .created) return error.WrongState;
-        self.life = .running;
-        self.slab.arena.residency.loaders.addListener(&self.loads);
+        if (self.state != .created) return error.WrongState;
+        self.state = .running;
+        self.slab.arena.residency.io_threads.addListener(&self.loads);
         for (self.threads) |thread| {
             thread.handle = std.Thread.spawn(
                 .{ .stack_size = thread_stack_bytes },
@@ -154,7 +154,7 @@ pub const Engine = struct {
         for (self.threads) |thread| thread.commands.wake();
     }
 
-    /// Idempotent; returns when no thread runs any more.
+    /// Stop all threads and wait for them to exit. Idempotent.
     pub fn stop(self: *Engine) void {
         self.is_stopping.store(true, .release);
         for (self.threads) |thread| thread.commands.wake();
@@ -162,10 +162,10 @@ pub const Engine = struct {
             if (thread.handle) |handle| handle.join();
             thread.handle = null;
         }
-        if (self.life == .stopped) return;
-        self.life = .stopped;
-        self.slab.arena.residency.loaders.removeListener(&self.loads);
-        // From here on the slab may be closed: nothing of it is touched any more.
+        if (self.state == .stopped) return;
+        self.state = .stopped;
+        self.slab.arena.residency.io_threads.removeListener(&self.loads);
+        // Release everything in the slab now, because it may be closed after this returns.
         for (self.threads) |thread| {
             thread.closeAll();
             self.slab.unregisterReader(thread.reader);
@@ -200,7 +200,7 @@ pub const Engine = struct {
             out[count] = &@as(*events.Blob, @fieldParentPtr("node", node)).event;
             count += 1;
         }
-        // What was not taken must show on the descriptor, which unsignal may have cleared.
+        // Events may remain, and `unsignal` may have cleared the descriptor, so signal it again.
         if (count == out.len) self.shared.events.wake();
         return count;
     }
@@ -208,7 +208,7 @@ pub const Engine = struct {
     pub fn freeEvent(self: *Engine, event: *types.Event) void {
         const blob: *events.Blob = @fieldParentPtr("event", event);
         switch (event.kind) {
-            types.EventKind.closed => blob.place.giveBack(),
+            types.EventKind.closed => blob.slot.release(),
             types.EventKind.report => _ = self.shared.report_count.fetchSub(1, .monotonic),
             types.EventKind.body => if (blob.exchange) |exchange| {
                 const before = exchange.seen.bodies_out.fetchSub(1, .seq_cst);
@@ -249,7 +249,7 @@ pub const Engine = struct {
         }
     }
 
-    /// For the commands that were queued while wake-ups were deferred.
+    /// Wake the threads that received commands while wake-ups were deferred.
     pub fn wake(self: *Engine) void {
         for (self.threads) |thread| {
             if (thread.owes_wake) {
@@ -267,12 +267,12 @@ pub const Engine = struct {
         return types.ok;
     }
 
-    pub fn inform(self: *Engine, request: u64, status: u16, fields: []const u8) types.Status {
+    pub fn inform(self: *Engine, request: u64, status: u16, headers: []const u8) types.Status {
         if (status < 100 or status > 199 or status == 101) return types.invalid;
-        if (fields.len > types.answer_fields_bytes_max) return types.invalid;
+        if (headers.len > types.response_headers_bytes_max) return types.invalid;
         const exchange = self.exchangeOf(request) orelse return types.not_found;
-        if (exchange.seen.answered_request == request) return types.wrong_state;
-        return self.send(.inform, request, status, fields);
+        if (exchange.seen.responded_request == request) return types.wrong_state;
+        return self.send(.inform, request, status, headers);
     }
 
     pub fn read(self: *Engine, request: u64, count: u64) types.Status {
@@ -280,13 +280,13 @@ pub const Engine = struct {
         return self.send(.read, request, count, "");
     }
 
-    pub fn answer(self: *Engine, request: u64, spec: *const types.Answer) types.Status {
+    pub fn respond(self: *Engine, request: u64, spec: *const types.Response) types.Status {
         if (spec.status < 200 or spec.status > 599 or spec.outcome >= types.Outcome.count) return types.invalid;
-        if (spec.fields_length > types.answer_fields_bytes_max) return types.invalid;
+        if (spec.headers_length > types.response_headers_bytes_max) return types.invalid;
         const exchange = self.exchangeOf(request) orelse return types.not_found;
-        if (exchange.seen.answered_request == request) return types.wrong_state;
-        const fields: []const u8 = if (spec.fields) |pointer| pointer[0..spec.fields_length] else "";
-        const command = Command.create(.answer, request, fields) orelse return types.no_memory;
+        if (exchange.seen.responded_request == request) return types.wrong_state;
+        const headers: []const u8 = if (spec.fields) |pointer| pointer[0..spec.headers_length] else "";
+        const command = Command.create(.answer, request, headers) orelse return types.no_memory;
         command.answer = spec.*;
         if (spec.object != 0) {
             const object = self.slab.pinHandle(spec.object) orelse {
@@ -300,9 +300,9 @@ pub const Engine = struct {
             }
             command.object = object;
         }
-        exchange.seen.answered_request = request;
+        exchange.seen.responded_request = request;
         const thread = self.threadOf(request).?;
-        if (spec.flags & types.AnswerFlag.more != 0) {
+        if (spec.flags & types.ResponseFlag.more != 0) {
             thread.commands.pushQuietly(&command.node);
         } else {
             self.post(thread, &command.node);
@@ -312,15 +312,15 @@ pub const Engine = struct {
 
     pub fn write(self: *Engine, request: u64, bytes: []const u8) types.Status {
         const exchange = self.exchangeOf(request) orelse return types.not_found;
-        if (exchange.seen.answered_request != request) return types.wrong_state;
-        // An empty chunk would be the end of a chunked body.
+        if (exchange.seen.responded_request != request) return types.wrong_state;
+        // An empty chunk would terminate a chunked body.
         if (bytes.len == 0) return types.ok;
         return self.send(.write, request, 0, bytes);
     }
 
     pub fn writeObject(self: *Engine, request: u64, handle: u64, offset: u64, length: u64) types.Status {
         const exchange = self.exchangeOf(request) orelse return types.not_found;
-        if (exchange.seen.answered_request != request) return types.wrong_state;
+        if (exchange.seen.responded_request != request) return types.wrong_state;
         if (length == 0) return types.ok;
         const object = self.slab.pinHandle(handle) orelse return types.invalid;
         const command = if (isInside(object, offset, length)) Command.create(.write, request, "") else {
@@ -347,7 +347,7 @@ pub const Engine = struct {
 
     pub fn finish(self: *Engine, request: u64) types.Status {
         const exchange = self.exchangeOf(request) orelse return types.not_found;
-        if (exchange.seen.answered_request != request) return types.wrong_state;
+        if (exchange.seen.responded_request != request) return types.wrong_state;
         return self.send(.finish, request, 0, "");
     }
 
@@ -356,7 +356,8 @@ pub const Engine = struct {
         return self.send(.abort, request, 0, "");
     }
 
-    /// The engine owns the descriptor if this succeeds.
+    /// Turn a request into a tunnel to the origin socket `descriptor`, which the engine owns on
+    /// success.
     pub fn tunnel(
         self: *Engine,
         request: u64,
@@ -367,12 +368,12 @@ pub const Engine = struct {
     ) types.Status {
         if (descriptor < 0 or idle_ms == 0 or head_length > bytes.len) return types.invalid;
         const exchange = self.exchangeOf(request) orelse return types.not_found;
-        if (exchange.seen.answered_request == request) return types.wrong_state;
+        if (exchange.seen.responded_request == request) return types.wrong_state;
         const command = Command.create(.tunnel, request, bytes) orelse return types.no_memory;
         command.descriptor = descriptor;
         command.count = idle_ms;
         command.offset = head_length;
-        exchange.seen.answered_request = request;
+        exchange.seen.responded_request = request;
         self.post(self.threadOf(request).?, &command.node);
         return types.ok;
     }
@@ -386,7 +387,7 @@ pub const Engine = struct {
         self.notifyFill(job);
     }
 
-    // ------------------------------------------------------------ accounts
+    // ------------------------------------------------------------ access log and statistics
 
     pub fn pollAccess(self: *Engine, out: []types.Access) usize {
         var count: usize = 0;

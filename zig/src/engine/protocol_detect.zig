@@ -1,12 +1,11 @@
-//! The first bytes of a socket: for whom it speaks, whether by TLS, and which HTTP.
+//! Protocol detection on a new connection: PROXY protocol header, TLS, and HTTP/1.1 or HTTP/2.
 //!
-//! Owns: the phases of a socket before `http1` or `http2`. Never: a request. Why above the protocols: so that none of
-//! them has to know another one.
+//! It handles the socket phases before `http1` and `http2`, so that no protocol depends on another.
 
 const std = @import("std");
-const preface = @import("../net/proxy_protocol.zig");
+const proxy_protocol = @import("../net/proxy_protocol.zig");
 const hit = @import("../proxy/hit.zig");
-const ending = @import("../downstream/teardown.zig");
+const teardown = @import("../downstream/teardown.zig");
 const input = @import("../downstream/input.zig");
 const output = @import("../downstream/output.zig");
 const pipeline = @import("../downstream/pipeline.zig");
@@ -15,41 +14,41 @@ const Channel = @import("../tls/channel.zig").Channel;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Worker = @import("../downstream/worker.zig").Worker;
 
-/// Such a socket is readable.
+/// Read from a socket whose protocol is not yet known, and advance detection or the TLS handshake.
 pub fn receive(worker: *Worker, socket: *Socket) void {
-    if (worker.tls.isBusy()) return; // it stays readable
+    if (worker.tls.isBusy()) return; // The socket stays readable.
     const received = input.read(worker, socket);
     if (socket.phase == .handshake) {
         const channel = socket.tls.?;
-        if (received == .failed and channel.hasRefused()) return ending.linger(worker, socket);
+        if (received == .failed and channel.hasRejectedClient()) return teardown.linger(worker, socket);
         if (channel.is_established and (received == .bytes or received == .nothing)) {
             socket.link.awaited = .nothing;
             socket.link.deadline_ms = worker.turn.now_ms + worker.options.idle_timeout_ms;
-            if (channel.speaksHttp2()) return beginHttp2(worker, socket);
+            if (channel.isHttp2()) return beginHttp2(worker, socket);
             socket.phase = .http1;
         }
     } else if (received == .bytes) {
-        if (socket.phase == .preface) takePreface(worker, socket);
-        if (socket.phase == .fresh) switch (recognise(worker, socket.link.input.slice())) {
+        if (socket.phase == .proxy_header) parseProxyHeader(worker, socket);
+        if (socket.phase == .fresh) switch (detect(worker, socket.link.input.slice())) {
             .undecided => {},
             .http1 => socket.phase = .http1,
             .http2 => return beginHttp2(worker, socket),
-            .tls => if (!beginTls(worker, socket)) return ending.closeSocket(worker, socket),
+            .tls => if (!beginTls(worker, socket)) return teardown.closeSocket(worker, socket),
         };
-        _ = pipeline.takeRequests(worker, socket);
+        _ = pipeline.serveRequests(worker, socket);
         return output.proceed(worker, socket);
     }
     input.take(worker, socket, received);
 }
 
-/// The header of the PROXY protocol, which comes before anything else.
-fn takePreface(worker: *Worker, socket: *Socket) void {
+/// Parse the PROXY protocol header, which precedes all other bytes.
+fn parseProxyHeader(worker: *Worker, socket: *Socket) void {
     const exchange = socket.exchange.?;
-    switch (preface.parse(socket.link.input.slice())) {
+    switch (proxy_protocol.parse(socket.link.input.slice())) {
         .incomplete => {},
         .malformed => {
             socket.phase = .http1;
-            hit.refuse(&worker.turn, exchange, 400);
+            hit.reject(&worker.turn, exchange, 400);
         },
         .complete => |found| {
             socket.phase = .fresh;
@@ -63,10 +62,10 @@ fn takePreface(worker: *Worker, socket: *Socket) void {
     }
 }
 
-/// The first byte of a connection says whether it is TLS (RFC 8446 section 5.1: type 22, a handshake), which no
-/// method begins with; without a certificate it is a malformed request. HTTP/2 has a preface that no request of
-/// HTTP/1.1 begins with (RFC 9113 section 3.4).
-fn recognise(worker: *const Worker, bytes: []const u8) enum { undecided, http1, http2, tls } {
+/// Identify the protocol from the first bytes. TLS starts with record type 22 (RFC 8446 section
+/// 5.1), which starts no HTTP method; without a certificate, it is treated as a malformed request.
+/// No HTTP/1.1 request starts with the HTTP/2 connection preface (RFC 9113 section 3.4).
+fn detect(worker: *const Worker, bytes: []const u8) enum { undecided, http1, http2, tls } {
     if (std.mem.startsWith(u8, bytes, http2.preface)) return .http2;
     if (std.mem.startsWith(u8, http2.preface, bytes)) return .undecided;
     return if (bytes[0] == 22 and worker.tls.credentials.findFirstContext() != null) .tls else .http1;
@@ -78,7 +77,7 @@ fn beginTls(worker: *Worker, socket: *Socket) bool {
     socket.tls = channel;
     socket.phase = .handshake;
     socket.peer.scheme = .https;
-    // A slow handshake is a slow head.
+    // The header timeout also covers the handshake.
     link.awaited = .head;
     link.deadline_ms = worker.turn.now_ms + worker.options.header_timeout_ms;
     defer worker.buffers.clear(&link.input);
@@ -86,7 +85,7 @@ fn beginTls(worker: *Worker, socket: *Socket) bool {
 }
 
 fn beginHttp2(worker: *Worker, socket: *Socket) void {
-    if (!http2.Session.begin(worker, socket)) return ending.closeSocket(worker, socket);
+    if (!http2.Session.begin(worker, socket)) return teardown.closeSocket(worker, socket);
     const in = &socket.link.input;
     if (in.length() > 0) http2.Session.of(socket).take(in.slice());
     worker.buffers.clear(in);

@@ -1,17 +1,19 @@
-//! The adaptive policy's advisor: small simulated caches that show which knobs suit the traffic.
+//! Tuner of the `adaptive` eviction policy: picks GDSF parameters by miniature simulation.
 //!
-//! Owns: experts, each a lane of the simulator that runs the same accesses with other knobs, and the
-//! choice among them. Never: touches what is stored: it only names the knobs.
+//! Each expert is a simulated cache that replays the same accesses with different parameters. The
+//! tuner only reports parameters; it does not touch stored objects.
 //!
-//! No fixed choice wins object hits and byte hits at once, and the operator may care for either. So the
-//! experts' losses are weighed: for each expert, how many points of object hit ratio it is behind the
-//! best one for objects, how many points of byte hit ratio it is behind the best one for bytes, and the
-//! expert with the smallest larger loss (weighed by the goal) is followed. Where no expert is behind,
-//! as with equal sizes, nothing changes.
+//! No fixed setting maximizes both the object hit ratio and the byte hit ratio, and operators may
+//! care about either. Each expert therefore has two losses: how far it trails the best object hit
+//! ratio, and how far it trails the best byte hit ratio. The tuner weights both by the configured
+//! goal and follows the expert whose larger loss is smallest. If no expert trails, as when all
+//! objects have the same size, nothing changes.
 //!
-//! Large caches are simulated by a share of the keys, chosen by hash, in a cache of the same share
-//! (Waldspurger et al., "Cache Modeling and Optimization using Miniature Simulations", ATC 2017); small
-//! ones whole, because a sample of few objects says nothing.
+//! Large caches are simulated with a hash-based sample of the keys and a proportionally smaller
+//! capacity. Small caches are simulated in full, because a small sample is not representative.
+//!
+//! Source: Waldspurger et al., "Cache Modeling and Optimization using Miniature Simulations", ATC
+//! 2017.
 
 const std = @import("std");
 const memory = @import("../memory.zig");
@@ -22,11 +24,12 @@ const Simulator = @import("simulator.zig").Simulator;
 const Expert = struct {
     object_weight: u32,
     is_steep: bool = false,
-    /// Objects remembered, in permille of what the settings say.
+    /// Size of the ghost queue, in permille of the configured size.
     memory: u32 = 1000,
 };
-/// Object weights in permille, from hits only toward bytes only. Of the others some remember less, which
-/// suits traffic that changes, and some are steep and remember more, which suits traffic that does not.
+/// Candidate parameter sets. Object weights range from object hits only (1000) toward byte hits
+/// only. A short history suits changing traffic; steep priorities with a long history suit stable
+/// traffic.
 const experts = [_]Expert{
     .{ .object_weight = 1000 },
     .{ .object_weight = 990 },
@@ -45,28 +48,28 @@ const experts = [_]Expert{
 };
 const short_memory = 250;
 const long_memory = 5000;
-/// Objects that one expert holds at most; caches of more objects are sampled.
+/// Maximum number of objects per expert. Larger caches are sampled.
 const objects_max = 8192;
-/// Accesses between two choices, and how much of the past remains after each in permille.
+/// Accesses between two decisions, and the permille of past scores kept after each decision.
 const window_accesses = 512;
 const remain_permille = 970;
-/// Another expert is followed when it is better by so much: parts per million of a hit ratio.
+/// Hit ratio lead, in parts per million, that another expert needs to take over.
 const margin_ppm = 500;
 
 const Score = struct { requests: u64 = 0, hits: u64 = 0, bytes: u64 = 0, hit_bytes: u64 = 0 };
 
-pub const Advisor = struct {
+pub const Tuner = struct {
     simulator: *Simulator,
     scores: [experts.len + 1]Score,
-    /// Keys whose mixed hash has these bits 0 are simulated.
+    /// A key is sampled if these bits of its mixed hash are all 0.
     sample_mask: u64,
     accesses: u64,
-    followed: u32,
+    awaitedId: u32,
     history: u32,
     region: memory.Region,
 
-    pub fn create(failpoint: *memory.Failpoint, settings: eviction.Settings, capacity_bytes: u64, object_count: u64) memory.Error!*Advisor {
-        const region = try memory.map(failpoint, @sizeOf(Advisor));
+    pub fn create(failpoint: *memory.Failpoint, settings: eviction.Settings, capacity_bytes: u64, object_count: u64) memory.Error!*Tuner {
+        const region = try memory.map(failpoint, @sizeOf(Tuner));
         errdefer memory.unmap(region);
         var shift: u6 = 0;
         while (object_count >> shift > objects_max) shift += 1;
@@ -77,37 +80,37 @@ pub const Advisor = struct {
             var expert = settings;
             expert.kind = @backingInt(eviction.Kind.gdsf);
             expert.object_weight_permille = one.object_weight;
-            try simulator.addLane(failpoint, expert, capacity_bytes >> shift, 2 * held);
-            simulator.lanes[simulator.lane_count - 1].policy.follow(knobsOf(one, settings.history_permille));
+            try simulator.addCache(failpoint, expert, capacity_bytes >> shift, 2 * held);
+            simulator.caches[simulator.cache_count - 1].policy.follow(knobsOf(one, settings.history_permille));
         }
-        // Not to be followed, but to be measured against: what plain queues get in bytes.
-        try simulator.addLane(failpoint, eviction.Settings.of(.s3_fifo), capacity_bytes >> shift, held);
-        const self: *Advisor = @ptrCast(@alignCast(region.ptr));
+        // S3-FIFO is never followed. It is the baseline for the byte hit ratio.
+        try simulator.addCache(failpoint, eviction.Settings.of(.s3_fifo), capacity_bytes >> shift, held);
+        const self: *Tuner = @ptrCast(@alignCast(region.ptr));
         self.* = .{
             .simulator = simulator,
             .scores = @splat(.{}),
             .sample_mask = (@as(u64, 1) << shift) - 1,
             .accesses = 0,
-            .followed = 0,
+            .awaitedId = 0,
             .history = settings.history_permille,
             .region = region,
         };
         return self;
     }
 
-    pub fn destroy(self: *Advisor) void {
+    pub fn destroy(self: *Tuner) void {
         self.simulator.destroy();
         memory.unmap(self.region);
     }
 
     pub const mix = mixed;
 
-    pub fn isSampled(self: *const Advisor, hash: u64) bool {
+    pub fn isSampled(self: *const Tuner, hash: u64) bool {
         return mix(hash) & self.sample_mask == 0;
     }
 
-    /// One access to any key, stored or not. True: `knobs` may have changed.
-    pub fn observe(self: *Advisor, hash: u64, bytes: u64, goal_permille: u32) bool {
+    /// Record an access to any key, cached or not. Returns true if `knobs` may have changed.
+    pub fn observe(self: *Tuner, hash: u64, bytes: u64, goal_permille: u32) bool {
         if (!self.isSampled(hash)) return false;
         self.simulator.access(.{ .hash = hash, .bytes = bytes });
         self.accesses += 1;
@@ -117,22 +120,22 @@ pub const Advisor = struct {
         return true;
     }
 
-    pub fn knobs(self: *const Advisor) Knobs {
-        return knobsOf(experts[self.followed], self.history);
+    pub fn knobs(self: *const Tuner) Knobs {
+        return knobsOf(experts[self.awaitedId], self.history);
     }
 
-    fn collect(self: *Advisor) void {
-        for (&self.scores, self.simulator.lanes[0..self.simulator.lane_count]) |*score, *lane| {
-            const figures = &lane.figures;
+    fn collect(self: *Tuner) void {
+        for (&self.scores, self.simulator.caches[0..self.simulator.cache_count]) |*score, *cache| {
+            const stats = &cache.stats;
             inline for (.{ "requests", "hits", "bytes", "hit_bytes" }) |name| {
                 const before: u64 = @intCast(std.math.mulWide(u64, @field(score, name), remain_permille) / 1000);
-                @field(score, name) = before + @field(figures, name);
-                @field(figures, name) = 0;
+                @field(score, name) = before + @field(stats, name);
+                @field(stats, name) = 0;
             }
         }
     }
 
-    fn choose(self: *Advisor, goal_permille: u32) void {
+    fn choose(self: *Tuner, goal_permille: u32) void {
         var best_objects: u64 = 0;
         var best_bytes: u64 = 0;
         for (&self.scores) |*score| {
@@ -147,11 +150,11 @@ pub const Advisor = struct {
             const bytes = best_bytes - ratioPpm(score.hit_bytes, score.bytes);
             loss.* = @max(objects * object_share, bytes * byte_share) / 1000;
         }
-        var best = self.followed;
+        var best = self.awaitedId;
         for (losses, 0..) |loss, at| {
             if (loss < losses[best]) best = @intCast(at);
         }
-        if (losses[best] + margin_ppm < losses[self.followed]) self.followed = best;
+        if (losses[best] + margin_ppm < losses[self.awaitedId]) self.awaitedId = best;
     }
 };
 
@@ -163,11 +166,12 @@ fn knobsOf(expert: Expert, history: u32) Knobs {
     };
 }
 
-fn ratioPpm(part: u64, whole: u64) u64 {
-    return @intCast(std.math.mulWide(u64, part, 1_000_000) / @max(whole, 1));
+fn ratioPpm(part: u64, total: u64) u64 {
+    return @intCast(std.math.mulWide(u64, part, 1_000_000) / @max(total, 1));
 }
 
-/// Another mixture than the one the tables use: a sample must not be a run of their slots.
+/// Remix a hash for sampling. The mixer differs from that of the hash tables, so that sampled keys
+/// do not cluster in adjacent table slots.
 fn mixed(hash: u64) u64 {
     const folded = (hash ^ hash >> 31) *% 0xd6e8_feb8_6659_fd93;
     return folded ^ folded >> 32;

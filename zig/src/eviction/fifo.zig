@@ -1,50 +1,19 @@
-//! SIEVE and S3-FIFO: queues in the order of arrival, where a hit only counts.
+//! The S3-FIFO eviction policy: a small and a main FIFO queue, plus a ghost queue.
 //!
-//! Owns: their queues and hands. Never: moves an object on a hit; what was hit is seen when it comes up
-//! for eviction.
+//! A hit only increments a counter, which is examined when the object comes up for eviction. As in
+//! libCacheSim, objects inserted before the first eviction overflow from the small queue into the
+//! main queue.
 //!
-//! Sources: Zhang et al., "SIEVE is Simpler than LRU", NSDI 2024, algorithm 1; Yang et al., "FIFO queues
-//! are all you need for cache eviction", SOSP 2023, algorithm 1. As in libCacheSim, objects that arrive
-//! before the first eviction overflow from the small queue to the main one.
+//! Source: Yang et al., "FIFO queues are all you need for cache eviction", SOSP 2023, algorithm 1.
 
 const std = @import("std");
 const lists = @import("list.zig");
 const Ghost = @import("ghost.zig").Ghost;
 const List = lists.List;
 
-/// Objects looked at for one victim. Past it one goes though it was hit: a queue of nothing but hit
-/// objects must not hold the lock for a full round.
+/// Maximum number of objects examined to find one victim. Beyond it, an object is evicted even if
+/// it was hit, so that a queue of hot objects cannot hold the lock for a full pass.
 pub const steps_max = 4096;
-
-pub const Sieve = struct {
-    queue: List = .{},
-    /// Next to be looked at; 0: start at the oldest.
-    hand: u32 = 0,
-
-    pub fn insert(self: *Sieve, store: anytype, ref: u32) void {
-        self.queue.pushNewest(store, ref);
-    }
-
-    pub fn remove(self: *Sieve, store: anytype, ref: u32) void {
-        if (self.hand == ref) self.hand = store.node(ref).prev();
-        self.queue.remove(store, ref);
-    }
-
-    pub fn replace(self: *Sieve, store: anytype, from: u32, to: u32) void {
-        if (self.hand == from) self.hand = to;
-        self.queue.replace(store, from, to);
-    }
-
-    pub fn victim(self: *Sieve, store: anytype) u32 {
-        for (0..@min(steps_max, 2 * @as(u64, self.queue.count))) |_| {
-            const ref = if (self.hand != 0) self.hand else self.queue.oldest;
-            self.hand = ref;
-            if (!store.isPinned(ref) and lists.takeHits(store, ref) == 0) return ref;
-            self.hand = store.node(ref).prev();
-        }
-        return lists.firstFree(store, if (self.hand != 0) self.hand else self.queue.oldest);
-    }
-};
 
 const place_small = 0;
 const place_main = 1;
@@ -54,7 +23,7 @@ pub const S3Fifo = struct {
     main: List = .{},
     small_bytes_max: u64 = 0,
     main_bytes_max: u64 = 0,
-    /// Accesses while in the small queue that earn a place in the main one.
+    /// Hits in the small queue that promote an object to the main queue.
     promote_hits: u8 = 2,
     has_evicted: bool = false,
 
@@ -106,7 +75,7 @@ pub const S3Fifo = struct {
         return if (ref != 0) ref else lists.firstFree(store, self.main.oldest);
     }
 
-    /// What left the small queue without having earned more is remembered.
+    /// Add an object to the ghost queue if it is being evicted from the small queue.
     pub fn remember(store: anytype, ghost: *Ghost, ref: u32) void {
         if (isInMain(store, ref)) return;
         ghost.push(store.hash(ref), store.bytes(ref), store.node(ref).frequency);

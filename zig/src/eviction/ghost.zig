@@ -1,8 +1,8 @@
-//! The ghost queue: hashes of objects that were evicted, in order, without their bytes.
+//! Ghost queue: a FIFO of the hashes of recently evicted objects.
 //!
-//! Owns: a ring of entries, first in first out, bounded by bytes of the objects and by their number, and
-//! a hash table over it. Never: objects. A hash that is found is taken out of the queue; two keys with
-//! the same 64 bits count as one, which costs a wrong guess and nothing else.
+//! It is a ring buffer with a hash table over it, bounded by entry count and by the total size of
+//! the evicted objects. A hit removes the entry. Keys with the same 64-bit hash are treated as one,
+//! which can only cause a poor eviction decision.
 //!
 //! Source: Yang et al., "FIFO queues are all you need for cache eviction", SOSP 2023, section 4.
 
@@ -11,7 +11,7 @@ const memory = @import("../memory.zig");
 
 const Entry = extern struct { hash: u64, bytes: u64 };
 
-/// Of an entry's second word: 48 bits of size, 16 of frequency.
+/// `Entry.bytes` holds the size in its low 48 bits and the frequency in its high 16 bits.
 const bytes_mask: u64 = (1 << 48) - 1;
 
 pub const Ghost = struct {
@@ -47,7 +47,7 @@ pub const Ghost = struct {
         return @intCast((hash *% 0x9e37_79b9_7f4a_7c15) >> @intCast(64 - @ctz(self.table.items.len)));
     }
 
-    /// Slot of the table that names the entry of a hash.
+    /// Return the table slot that points to the entry for `hash`, or null.
     fn slotOf(self: *const Ghost, hash: u64) ?usize {
         const mask = self.table.items.len - 1;
         var slot = self.homeOf(hash);
@@ -57,7 +57,7 @@ pub const Ghost = struct {
         return null;
     }
 
-    /// Empties a slot and moves up what had to go past it.
+    /// Clear a table slot by backward-shift deletion.
     fn clearSlot(self: *Ghost, emptied: usize) void {
         const mask = self.table.items.len - 1;
         var hole = emptied;
@@ -73,7 +73,7 @@ pub const Ghost = struct {
 
     fn dropFirst(self: *Ghost) void {
         const entry = self.at(self.first);
-        // An entry that was taken out in between has no bytes and is in the table no more.
+        // An entry removed by `take` has size 0 and is no longer in the table.
         if (entry.bytes != 0) {
             self.bytes -= entry.bytes & bytes_mask;
             self.count -= 1;
@@ -82,12 +82,12 @@ pub const Ghost = struct {
         self.first += 1;
     }
 
-    /// Forgets the oldest until no more than so many bytes and entries are left.
+    /// Drop the oldest entries until both limits are met.
     pub fn shrink(self: *Ghost, bytes_max: u64, count_max: u64) void {
         while (self.bytes > bytes_max or self.end - self.first > count_max) self.dropFirst();
     }
 
-    /// Remembers an evicted object; one that is remembered already keeps its place.
+    /// Add an evicted object. If its hash is already present, the old entry keeps its position.
     pub fn push(self: *Ghost, hash: u64, bytes: u64, frequency: u16) void {
         const size = @max(bytes, 1);
         if (self.ring.items.len == 0 or size > self.bytes_max or self.slotOf(hash) != null) return;
@@ -103,14 +103,7 @@ pub const Ghost = struct {
         self.table.items[slot] = @intCast(index + 1);
     }
 
-    /// The frequency of a hash, which stays remembered.
-    pub fn peek(self: *const Ghost, hash: u64) ?u16 {
-        if (self.ring.items.len == 0) return null;
-        const slot = self.slotOf(hash) orelse return null;
-        return @intCast(self.ring.items[self.table.items[slot] - 1].bytes >> 48);
-    }
-
-    /// Forgets a hash and gives the frequency it was pushed with; null when it is not remembered.
+    /// Remove a hash and return the frequency stored with it, or null if it is absent.
     pub fn take(self: *Ghost, hash: u64) ?u16 {
         if (self.ring.items.len == 0) return null;
         const slot = self.slotOf(hash) orelse return null;

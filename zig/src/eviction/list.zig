@@ -1,37 +1,34 @@
-//! A queue of objects in the order in which they came, linked through their eviction nodes.
+//! Intrusive doubly linked queue of objects, shared by all eviction policies.
 //!
-//! Owns: the node that each object carries and the list that links them. Never: chooses a victim, and
-//! never knows where nodes live: a Store gives them by reference, so that the slab (nodes in object
-//! headers) and the simulator (nodes in a table) run the very same code.
-//!
-//! A Store has: node(ref) *Node, hits(ref) *Atomic(u8), bytes(ref) u64, hash(ref) u64 and
-//! isPinned(ref) bool. Reference 0 is none.
+//! Nodes are reached through a duck-typed `store`, so the slab (nodes in object headers) and the
+//! simulator (nodes in a table) run the same code. A store provides node(ref) *Node, hits(ref)
+//! *Atomic(u8), bytes(ref) u64, hash(ref) u64 and isPinned(ref) bool. Reference 0 means none.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
 
-/// What a policy keeps in each object. Only the write side touches it; the links are atomic because the
-/// slab's readers may look at them (they hold the promised length of an object that is being filled).
+/// Per-object state of an eviction policy. Only writers modify it. The links are atomic because
+/// slab readers load them: during a fill they hold the declared body length.
 pub const Node = extern struct {
     next_link: Atomic(u32) = .init(0),
     prev_link: Atomic(u32) = .init(0),
-    /// Low bits of the object's rank, see eviction/priority_queues.zig.
+    /// Low bits of the object's rank; see priority_queues.zig.
     priority: u16 = 0,
-    /// Which queue of the policy; the highest bit tells which of two policies during a change.
+    /// Queue number. During a policy switch, the top bit selects the old or the new policy.
     place: u16 = 0,
-    /// Accesses counted so far, saturating; 0: no policy has seen the object yet.
+    /// Saturating access count. 0 means that no policy has seen the object yet.
     frequency: u16 = 0,
 
     const side_bit: u16 = 1 << 15;
 
-    /// Toward older objects.
+    /// Return the next older object.
     pub inline fn next(self: *const Node) u32 {
         return self.next_link.load(.monotonic);
     }
     pub inline fn setNext(self: *Node, ref: u32) void {
         self.next_link.store(ref, .release);
     }
-    /// Toward newer objects.
+    /// Return the next newer object.
     pub inline fn prev(self: *const Node) u32 {
         return self.prev_link.load(.monotonic);
     }
@@ -82,7 +79,7 @@ pub const List = struct {
         self.bytes -= store.bytes(ref);
     }
 
-    /// `to` has a copy of the node of `from` and stands where it stood.
+    /// Link `to` in place of `from`. The node of `to` must already be a copy of that of `from`.
     pub fn replace(self: *List, store: anytype, from: u32, to: u32) void {
         const node = store.node(to);
         if (node.prev() != 0) store.node(node.prev()).setNext(to) else self.newest = to;
@@ -97,7 +94,7 @@ pub const List = struct {
     }
 };
 
-/// Takes the hits counted since the last call.
+/// Return an object's hit count and reset it to 0.
 pub fn takeHits(store: anytype, ref: u32) u8 {
     const hits = store.hits(ref);
     const count = hits.load(.monotonic);
@@ -105,10 +102,10 @@ pub fn takeHits(store: anytype, ref: u32) u8 {
     return count;
 }
 
-/// Objects passed over for being pinned before a search gives up.
+/// Maximum number of pinned objects that a search skips.
 const pinned_steps_max = 1024;
 
-/// The first object from `start` toward newer ones that is not pinned; 0 when there is none near.
+/// Return the oldest unpinned object from `start` on, or 0 if there is none within the limit.
 pub fn firstFree(store: anytype, start: u32) u32 {
     var ref = start;
     for (0..pinned_steps_max) |_| {

@@ -1,11 +1,11 @@
-//! Eviction and admission: one interface in front of every policy, chosen and tuned at run time.
+//! Common interface to the eviction policies, which can be selected and tuned at run time.
 //!
-//! Owns: the state of the policy in force and, during a change, of the one before it.
-//! Never: removes an object from an index or frees it; never knows where objects live (see Store in
-//! eviction/list.zig). Called by one thread at a time. A hit only counts in the object, from any thread.
+//! A policy only orders objects and names victims; the caller removes and frees them. Objects are
+//! reached through a store (see list.zig). Calls must be serialized, but any thread may increment
+//! an object's hit counter.
 //!
-//! A change of policy is no stop: objects move from the old queues to the new ones a few with each call,
-//! in the old order of eviction, and keep the frequency they have earned.
+//! Switching policies is incremental: each call migrates a few objects from the old queues to the
+//! new ones, in the old eviction order and with their frequencies.
 
 const std = @import("std");
 const memory = @import("../memory.zig");
@@ -13,30 +13,28 @@ const eviction_settings = @import("settings.zig");
 const lists = @import("list.zig");
 const fifo = @import("fifo.zig");
 const lru = @import("lru.zig");
-const Worth = @import("gdsf.zig").Worth;
+const Gdsf = @import("gdsf.zig").Gdsf;
 const Knobs = @import("gdsf.zig").Knobs;
 const Ghost = @import("ghost.zig").Ghost;
-const Sketch = @import("sketch.zig").Sketch;
-const Advisor = @import("adaptive.zig").Advisor;
+const Tuner = @import("adaptive.zig").Tuner;
 
 const Kind = eviction_settings.Kind;
 const Settings = eviction_settings.Settings;
 const flag_rigid = eviction_settings.flag_rigid;
 
-/// Queues of one policy.
+/// The queues of one policy. Two sets are in use during a switch.
 const State = struct {
-    kind: Kind = .sieve,
-    sieve: fifo.Sieve = .{},
+    kind: Kind = .lru,
     s3: fifo.S3Fifo = .{},
-    worth: Worth = .{},
+    gdsf: Gdsf = .{},
     lru: lru.Lru = .{},
-    tiny: lru.WTinyLfu = .{},
 };
 
-/// Of very popular objects; a higher bound would only make hits of several threads write to one line.
+/// Cap on the hit counter under GDSF. With a higher cap, hits on popular objects would only make
+/// threads contend for a cache line.
 const hits_max_ranked = 31;
 
-/// Objects that move to a new policy with each call.
+/// Objects migrated per call during a policy switch.
 const moves_per_call = 64;
 
 pub const Policy = struct {
@@ -44,14 +42,13 @@ pub const Policy = struct {
     capacity_bytes: u64,
     states: [2]State = .{ .{}, .{} },
     side: u1 = 0,
-    /// Objects that are still in the queues of the policy before.
+    /// Number of objects still in the previous policy's queues.
     moving: u64 = 0,
     count: u64 = 0,
     ghost: Ghost,
-    sketch: Sketch,
-    advisor: ?*Advisor = null,
+    tuner: ?*Tuner = null,
 
-    /// `object_count`: about how many objects the capacity holds; bounds what is remembered.
+    /// Create a policy. `object_count` estimates how many objects fit, and sizes the ghost queue.
     pub fn init(
         failpoint: *memory.Failpoint,
         settings: Settings,
@@ -62,31 +59,19 @@ pub const Policy = struct {
             .settings = settings,
             .capacity_bytes = capacity_bytes,
             .ghost = try Ghost.init(failpoint, 2 * object_count),
-            .sketch = .{},
         };
         errdefer self.ghost.deinit();
-        self.sketch = try Sketch.init(failpoint, self.counterCount(object_count));
-        errdefer self.sketch.deinit();
         if (self.kind() == .adaptive) {
-            self.advisor = try Advisor.create(failpoint, settings, capacity_bytes, object_count);
+            self.tuner = try Tuner.create(failpoint, settings, capacity_bytes, object_count);
         }
         self.tune(self.current());
         return self;
     }
 
-    /// libCacheSim's filter has 14.4 counters for each byte of the main part, also where bytes are objects.
-    fn counterCount(self: *const Policy, object_count: u64) u64 {
-        const plenty = 16 * object_count;
-        if (!self.has(flag_rigid)) return plenty;
-        const main = self.capacity_bytes - self.share(self.settings.window_permille);
-        return @min(plenty, (main *| 14_378 +| 999) / 1000);
-    }
-
     pub fn deinit(self: *Policy) void {
         self.ghost.deinit();
-        self.sketch.deinit();
-        if (self.advisor) |advisor| advisor.destroy();
-        self.advisor = null;
+        if (self.tuner) |tuner| tuner.destroy();
+        self.tuner = null;
     }
 
     fn current(self: *Policy) *State {
@@ -105,30 +90,21 @@ pub const Policy = struct {
         return @intCast(std.math.mulWide(u64, self.capacity_bytes, permille) / 1000);
     }
 
-    /// Applies the settings to a state; its queues stay as they are.
+    /// Apply the current settings to `state` without changing its queues.
     fn tune(self: *Policy, state: *State) void {
         const settings = &self.settings;
         state.kind = self.kind();
         state.s3.small_bytes_max = self.share(settings.small_permille);
-        // A small queue that rounds to nothing would send every newcomer straight out again.
+        // With a small queue of size 0, every new object would be evicted immediately.
         if (!self.has(flag_rigid)) state.s3.small_bytes_max = @max(1, state.s3.small_bytes_max);
         state.s3.main_bytes_max = self.capacity_bytes - @min(self.capacity_bytes, state.s3.small_bytes_max);
         state.s3.promote_hits = @intCast(settings.promote_hits);
-        state.worth.knobs = .{ .object_weight = settings.object_weight_permille, .history = settings.history_permille };
-        state.worth.newcomer = settings.newcomer_permille;
-        const window = self.share(settings.window_permille);
-        const main = self.capacity_bytes - window;
-        const protected: u64 = @intCast(std.math.mulWide(u64, main, settings.protected_permille) / 1000);
-        state.tiny.bytes_max = .{ window, main - protected, protected };
-        state.tiny.is_rigid = self.has(flag_rigid);
+        state.gdsf.knobs = .{ .object_weight = settings.object_weight_permille, .history = settings.history_permille };
+        state.gdsf.newcomer = settings.newcomer_permille;
         if (state.kind == .s3_fifo) self.ghost.bytes_max = self.share(settings.ghost_permille);
-        self.sketch.rows = if (state.tiny.is_rigid) 10 else 4;
-        self.sketch.ages_by_additions = !state.tiny.is_rigid;
-        self.sketch.is_conservative = true;
-        self.sketch.sample_max = if (state.tiny.is_rigid) 32 * main else 2 * self.sketch.counters.items.len;
     }
 
-    /// New settings, also of another kind. The capacity stays.
+    /// Apply new settings, which may select a different policy. The capacity is unchanged.
     pub fn change(self: *Policy, store: anytype, settings: Settings) void {
         const before = self.kind();
         while (settings.kind != self.settings.kind and self.moving != 0) self.moveSome(store);
@@ -147,9 +123,9 @@ pub const Policy = struct {
             }
         }
         self.tune(self.current());
-        if (self.kind() != .adaptive) if (self.advisor) |advisor| {
-            advisor.destroy();
-            self.advisor = null;
+        if (self.kind() != .adaptive) if (self.tuner) |tuner| {
+            tuner.destroy();
+            self.tuner = null;
         };
     }
 
@@ -157,7 +133,7 @@ pub const Policy = struct {
         const old = &self.states[1 - self.side];
         for (0..moves_per_call) |_| {
             if (self.moving == 0) return;
-            var ref = self.victimOf(old, store);
+            var ref = victimOf(old, store);
             if (ref == 0) ref = anyOf(old) orelse return;
             removeFrom(old, store, ref);
             self.moving -= 1;
@@ -165,12 +141,13 @@ pub const Policy = struct {
         }
     }
 
-    /// Some object of a state all of whose next victims are pinned.
+    /// Return any object in `state`. Used when all of its next victims are pinned.
     fn anyOf(state: *State) ?u32 {
         const candidates = [_]u32{
-            state.sieve.queue.oldest,      state.s3.small.oldest,         state.s3.main.oldest,
-            state.lru.queue.oldest,        state.tiny.segments[0].oldest, state.tiny.segments[1].oldest,
-            state.tiny.segments[2].oldest, state.worth.ranks.lowest(),
+            state.s3.small.oldest,
+            state.s3.main.oldest,
+            state.lru.queue.oldest,
+            state.gdsf.ranks.lowest(),
         };
         for (candidates) |ref| if (ref != 0) return ref;
         return null;
@@ -180,85 +157,80 @@ pub const Policy = struct {
         const state = self.current();
         store.node(ref).setSide(self.side);
         switch (state.kind) {
-            .sieve => state.sieve.insert(store, ref),
             .s3_fifo => state.s3.insert(store, &self.ghost, ref),
-            .gdsf, .adaptive => state.worth.insert(store, &self.ghost, ref),
+            .gdsf, .adaptive => state.gdsf.insert(store, &self.ghost, ref),
             .lru => state.lru.insert(store, ref),
-            .w_tinylfu => state.tiny.insert(store, &self.sketch, ref),
         }
         const node = store.node(ref);
         node.frequency = @max(node.frequency, 1);
     }
 
-    /// An object that is stored from now on. One that has a frequency keeps it (after a restart).
+    /// Add a newly stored object. An object recovered after a restart keeps its frequency.
     pub fn insert(self: *Policy, store: anytype, ref: u32) void {
         if (self.moving != 0) self.moveSome(store);
         self.count += 1;
         self.put(store, ref);
     }
 
-    /// One access to a stored object, in order. Only for `flag_eager`; others count in hits(ref).
+    /// Apply one hit immediately. Only for `flag_eager`; otherwise increment `store.hits(ref)`.
     pub fn hit(self: *Policy, store: anytype, ref: u32) void {
         const state = &self.states[store.node(ref).side()];
         switch (state.kind) {
-            .gdsf, .adaptive => state.worth.hit(store, ref, 1),
+            .gdsf, .adaptive => state.gdsf.hit(store, ref, 1),
             .lru => state.lru.hit(store, ref),
-            .w_tinylfu => state.tiny.hit(store, &self.sketch, ref, 1),
-            .sieve, .s3_fifo => {},
+            .s3_fifo => {},
         }
     }
 
-    /// Adaptive: one access to any key, stored or not, so that the advisor sees the traffic.
+    /// Report an access to any key, cached or not, to the adaptive policy's tuner.
     pub fn observe(self: *Policy, hash: u64, bytes: u64) void {
-        const advisor = self.advisor orelse return;
-        if (!advisor.observe(hash, bytes, self.settings.goal_permille)) return;
-        self.follow(advisor.knobs());
+        const tuner = self.tuner orelse return;
+        if (!tuner.observe(hash, bytes, self.settings.goal_permille)) return;
+        self.follow(tuner.knobs());
     }
 
-    /// Follows an advisor that is somebody else's.
+    /// Apply GDSF parameters chosen by a tuner, which may be shared with other policies.
     pub fn follow(self: *Policy, knobs: Knobs) void {
-        self.current().worth.knobs = knobs;
+        self.current().gdsf.knobs = knobs;
     }
 
-    /// The capacity of a class changes as pages move.
+    /// Set the capacity, which changes as pages move between size classes.
     pub fn resize(self: *Policy, capacity_bytes: u64) void {
         if (capacity_bytes == self.capacity_bytes) return;
-        const knobs = self.current().worth.knobs;
+        const knobs = self.current().gdsf.knobs;
         self.capacity_bytes = capacity_bytes;
         self.tune(self.current());
         self.follow(knobs);
     }
 
-    /// Of the objects in the ranked queues.
+    /// Return the mean size of the objects in the GDSF queues.
     pub fn meanBytes(self: *const Policy) u64 {
-        return self.states[self.side].worth.meanBytes();
+        return self.states[self.side].gdsf.meanBytes();
     }
 
-    /// How the ranked policies weigh object hits against byte hits at present.
+    /// Return the current weight of object hits against byte hits, in permille.
     pub fn objectWeight(self: *const Policy) u32 {
-        return self.states[self.side].worth.knobs.object_weight;
+        return self.states[self.side].gdsf.knobs.object_weight;
     }
 
-    /// The highest count of hits that an object keeps until it is looked at: beyond it a hit stores nothing.
+    /// Return the value at which an object's hit counter saturates. Further hits write nothing.
     pub fn hitsMax(self: *const Policy) u8 {
         return switch (self.kind()) {
-            .sieve, .lru => 1,
+            .lru => 1,
             .s3_fifo => @intCast(@max(3, self.settings.promote_hits)),
-            .gdsf, .adaptive, .w_tinylfu => hits_max_ranked,
+            .gdsf, .adaptive => hits_max_ranked,
         };
     }
 
     fn removeFrom(state: *State, store: anytype, ref: u32) void {
         switch (state.kind) {
-            .sieve => state.sieve.remove(store, ref),
             .s3_fifo => state.s3.remove(store, ref),
-            .gdsf, .adaptive => state.worth.remove(store, ref),
+            .gdsf, .adaptive => state.gdsf.remove(store, ref),
             .lru => state.lru.remove(store, ref),
-            .w_tinylfu => state.tiny.remove(store, ref),
         }
     }
 
-    /// An object that leaves for another reason than to make room.
+    /// Remove an object for a reason other than eviction.
     pub fn remove(self: *Policy, store: anytype, ref: u32) void {
         const side = store.node(ref).side();
         if (side != self.side) self.moving -= 1;
@@ -266,98 +238,80 @@ pub const Policy = struct {
         removeFrom(&self.states[side], store, ref);
     }
 
-    /// An object that leaves to make room: some policies remember it.
+    /// Remove an evicted object. Policies with a ghost queue record it there.
     pub fn evict(self: *Policy, store: anytype, ref: u32) void {
         const state = &self.states[store.node(ref).side()];
         if (state == self.current()) switch (state.kind) {
             .s3_fifo => fifo.S3Fifo.remember(store, &self.ghost, ref),
-            .gdsf, .adaptive => state.worth.remember(store, &self.ghost, ref),
+            .gdsf, .adaptive => state.gdsf.remember(store, &self.ghost, ref),
             else => {},
         };
         self.remove(store, ref);
     }
 
-    fn victimOf(self: *Policy, state: *State, store: anytype) u32 {
+    fn victimOf(state: *State, store: anytype) u32 {
         return switch (state.kind) {
-            .sieve => state.sieve.victim(store),
             .s3_fifo => state.s3.victim(store),
-            .gdsf, .adaptive => state.worth.victim(store),
+            .gdsf, .adaptive => state.gdsf.victim(store),
             .lru => state.lru.victim(store),
-            .w_tinylfu => state.tiny.victim(store, &self.sketch),
         };
     }
 
-    /// The object to evict next, which stays until evict(); 0 when each one looked at is pinned.
+    /// Return the next object to evict, without removing it, or 0 if all candidates are pinned.
     pub fn victim(self: *Policy, store: anytype) u32 {
         if (self.moving != 0) self.moveSome(store);
-        const ref = self.victimOf(self.current(), store);
-        return if (ref != 0 or self.moving == 0) ref else self.victimOf(&self.states[1 - self.side], store);
+        const ref = victimOf(self.current(), store);
+        return if (ref != 0 or self.moving == 0) ref else victimOf(&self.states[1 - self.side], store);
     }
 
-    /// Where the coldest known objects begin, toward newer ones by prev(); moves no hand. 0: empty.
+    /// Return the coldest known object without changing any state, or 0 if the policy is empty.
+    /// `prev()` leads from it to newer objects.
     pub fn candidate(self: *const Policy) u32 {
         const state = &self.states[self.side];
-        const refs: [3]u32 = switch (state.kind) {
-            .sieve => .{ state.sieve.hand, state.sieve.queue.oldest, 0 },
-            .s3_fifo => .{ state.s3.small.oldest, state.s3.main.oldest, 0 },
-            .gdsf, .adaptive => .{ state.worth.ranks.lowest(), 0, 0 },
-            .lru => .{ state.lru.queue.oldest, 0, 0 },
-            .w_tinylfu => .{ state.tiny.segments[1].oldest, state.tiny.segments[0].oldest, state.tiny.segments[2].oldest },
+        const refs: [2]u32 = switch (state.kind) {
+            .s3_fifo => .{ state.s3.small.oldest, state.s3.main.oldest },
+            .gdsf, .adaptive => .{ state.gdsf.ranks.lowest(), 0 },
+            .lru => .{ state.lru.queue.oldest, 0 },
         };
         for (refs) |ref| if (ref != 0) return ref;
         return 0;
     }
 
-    /// Has the object earned to stay if its class shrinks: was it hit since it was last looked at, or has it
-    /// most of its time before it? Moves nothing; what says no is near its end, or was never asked for again.
+    /// Whether an object should survive when its size class shrinks: it was hit since it was last
+    /// examined, or it is still far from eviction. Changes no state.
     pub fn isWorthKeeping(self: *const Policy, store: anytype, ref: u32) bool {
         if (store.hits(ref).load(.monotonic) != 0) return true;
         const state = &self.states[store.node(ref).side()];
         return switch (state.kind) {
-            .sieve, .lru => false,
+            .lru => false,
             .s3_fifo => fifo.S3Fifo.isInMain(store, ref),
-            .gdsf, .adaptive => state.worth.ranks.isFresh(store, ref),
-            .w_tinylfu => lru.WTinyLfu.isProtected(store, ref),
+            .gdsf, .adaptive => state.gdsf.ranks.isFresh(store, ref),
         };
     }
 
-    /// The object lies elsewhere from now on: `to` has a copy of the node of `from` and takes its place.
+    /// Replace `from` with its relocated copy `to`, whose node must already be a copy.
     pub fn replace(self: *Policy, store: anytype, from: u32, to: u32) void {
         const state = &self.states[store.node(from).side()];
         switch (state.kind) {
-            .sieve => state.sieve.replace(store, from, to),
             .s3_fifo => state.s3.listOf(store, from).replace(store, from, to),
-            .gdsf, .adaptive => state.worth.ranks.replace(store, from, to),
+            .gdsf, .adaptive => state.gdsf.ranks.replace(store, from, to),
             .lru => state.lru.queue.replace(store, from, to),
-            .w_tinylfu => state.tiny.segments[store.node(from).queue()].replace(store, from, to),
         }
     }
 
-    /// An object that must go though nobody needs its room; 0 as a rule.
-    pub fn excess(self: *Policy) u32 {
-        return if (self.current().kind == .w_tinylfu) self.current().tiny.excess() else 0;
-    }
-
-    /// May an object of this size be stored at all?
+    /// Whether an object of this size may be stored.
     pub fn admits(self: *const Policy, bytes: u64) bool {
         if (bytes > self.share(self.settings.admit_permille)) return false;
         if (!self.has(flag_rigid)) return true;
         const state = &self.states[self.side];
         return switch (state.kind) {
             .s3_fifo => bytes < state.s3.small_bytes_max,
-            .w_tinylfu => bytes <= state.tiny.bytes_max[0] and bytes <= state.tiny.bytes_max[1],
             else => true,
         };
     }
 
-    /// Do newcomers compete for their place with what is stored?
+    /// Whether new objects compete with cached ones by priority, and so may be evicted at once.
     pub fn ranksNewcomers(self: *const Policy) bool {
         return self.kind() == .gdsf or self.kind() == .adaptive;
-    }
-
-    /// Asked before each eviction that a newcomer needs: is the newcomer worth less than the victim?
-    pub fn refuses(self: *Policy, store: anytype, hash: u64, bytes: u64) bool {
-        if (!self.ranksNewcomers()) return false;
-        return self.current().worth.refuses(store, &self.ghost, hash, bytes);
     }
 };

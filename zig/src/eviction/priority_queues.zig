@@ -1,44 +1,42 @@
-//! Ranked queues: objects by worth per byte, the least worthy first, at a bounded cost.
+//! Approximate priority queue for GDSF: one FIFO per rounded value, plus a tournament tree.
 //!
-//! Owns: one queue for each worth (`steps` to each power of two) and a tournament over their oldest objects.
-//! Never: decides what an object is worth, its caller does.
+//! An object of value w inserted while the floor is L gets rank L + w. The lowest rank is evicted
+//! first and raises the floor to that rank (Greedy-Dual aging, which needs no update of stored
+//! objects). All objects in a FIFO have the same value, so each FIFO is already sorted by rank and
+//! only its oldest object enters the tournament. An insertion costs one list operation, plus one
+//! tree path if the oldest object changes. An object stores only 16 bits of its rank: rank - floor
+//! is at most a few times the FIFO's value, so the floor determines the rest.
 //!
-//! An object of worth w that is placed while the floor stands at L has rank L + w; the lowest rank goes
-//! first and lifts the floor to its own (greedy dual: worth ages without touching what is stored). All
-//! objects of a queue have the same worth, so a queue is in the order of rank by itself, and only the
-//! oldest ones compete: a placement costs one list operation, and a path of the tournament when it
-//! changes who is the oldest. An object keeps 16 bits of its rank: rank - floor is at most a few times
-//! the queue's worth, so the rest follows from the floor.
-//!
-//! Source: Cherkasova, "Improving WWW proxies performance with Greedy-Dual-Size-Frequency", HP 1998;
-//! queues of rounded worth: Ghandeharizadeh et al., "CAMP", Middleware 2014.
+//! Sources: Cherkasova, "Improving WWW proxies performance with Greedy-Dual-Size-Frequency", HP
+//! 1998; Ghandeharizadeh et al., "CAMP", Middleware 2014, for queues of rounded values.
 
 const std = @import("std");
 const List = @import("list.zig").List;
 
-/// Queues to a power of two, as a power of two.
+/// Base-2 logarithm of the number of queues per power of two.
 pub const step_bits = 4;
 pub const steps = 1 << step_bits;
 pub const queue_count = 64 * steps;
-/// Worth of one access to one byte: leaves 23 bits for frequency and 40 for size.
-pub const worth_unit: u64 = 1 << 40;
-/// Ranks are sums without end: of steep worth (up to 2^60) 64 bits would not last a day of a tiny cache.
+/// Value of one access to a one-byte object. Leaves 23 bits for frequency and 40 for size.
+pub const value_unit: u64 = 1 << 40;
+/// Ranks grow without bound. With steep values (up to 2^60), a tiny cache would overflow 64 bits
+/// within a day.
 pub const Rank = u128;
 const never = std.math.maxInt(Rank);
-/// Bits of a worth that its queue's ranks resolve. A rank stands at most twice the worth above the floor, so an
-/// object's 16 bits of it tell which.
+/// Precision of ranks relative to their queue's value, in bits. A rank is at most twice the value
+/// above the floor, so the 16 stored bits identify it.
 const resolution_bits = 13;
 
-/// Queue of a worth: `steps` to each power of two.
-pub fn queueOf(worth: u64) u16 {
-    if (worth < steps) return @intCast(worth);
-    const exponent: u6 = @intCast(63 - @clz(worth));
-    const step: u16 = @intCast(worth >> (exponent - step_bits) & (steps - 1));
+/// Return the queue for a value. There are `steps` queues per power of two.
+pub fn queueOf(value: u64) u16 {
+    if (value < steps) return @intCast(value);
+    const exponent: u6 = @intCast(63 - @clz(value));
+    const step: u16 = @intCast(value >> (exponent - step_bits) & (steps - 1));
     return (@as(u16, exponent) - step_bits + 1) * steps + step;
 }
 
-/// The worth that all objects of a queue count with: the least that belongs to it.
-pub fn worthOf(queue: u16) u64 {
+/// Return the value assigned to all objects in a queue, which is the lowest that maps to it.
+pub fn valueOf(queue: u16) u64 {
     if (queue < 2 * steps) return queue;
     const exponent: u6 = @intCast(queue / steps + step_bits - 1);
     return (@as(u64, steps) + queue % steps) << (exponent - step_bits);
@@ -51,18 +49,18 @@ fn shiftOf(queue: u16) u7 {
 
 pub const Ranks = struct {
     queues: [queue_count]List = @splat(.{}),
-    /// Lowest rank below each node of a full binary tree; leaf q is at queue_count + q.
+    /// Tournament tree holding the minimum rank of each subtree. Queue q is leaf queue_count + q.
     tree: [2 * queue_count]Rank = @splat(never),
     floor: Rank = 0,
     count: u32 = 0,
     bytes: u64 = 0,
 
-    pub fn push(self: *Ranks, store: anytype, ref: u32, worth: u64) void {
-        const queue = queueOf(worth);
+    pub fn push(self: *Ranks, store: anytype, ref: u32, value: u64) void {
+        const queue = queueOf(value);
         const shift = shiftOf(queue);
         const node = store.node(ref);
         node.setQueue(queue);
-        node.priority = @truncate((self.floor >> shift) + (worthOf(queue) >> @intCast(shift)));
+        node.priority = @truncate((self.floor >> shift) + (valueOf(queue) >> @intCast(shift)));
         const list = &self.queues[queue];
         list.pushNewest(store, ref);
         self.count += 1;
@@ -80,7 +78,7 @@ pub const Ranks = struct {
         if (was_oldest) self.refresh(store, queue);
     }
 
-    /// The object of the lowest rank; 0 when there is none.
+    /// Return the object with the lowest rank, or 0 if there is none.
     pub fn lowest(self: *const Ranks) u32 {
         if (self.tree[1] == never) return 0;
         var at: usize = 1;
@@ -88,18 +86,7 @@ pub const Ranks = struct {
         return self.queues[at - queue_count].oldest;
     }
 
-    pub fn lowestRank(self: *const Ranks) Rank {
-        return self.tree[1];
-    }
-
-    /// The rank that an object of this worth would get now.
-    pub fn rankFor(self: *const Ranks, worth: u64) Rank {
-        const queue = queueOf(worth);
-        const shift = shiftOf(queue);
-        return ((self.floor >> shift) + (worthOf(queue) >> @intCast(shift))) << shift;
-    }
-
-    /// Lifts the floor to the lowest rank: its object was looked at, and goes or is placed anew.
+    /// Raise the floor to the lowest rank, before that object is evicted or reinserted.
     pub fn lift(self: *Ranks) void {
         if (self.tree[1] != never) self.floor = @max(self.floor, self.tree[1]);
     }
@@ -113,13 +100,13 @@ pub const Ranks = struct {
         return (if (ahead < 0) base -| magnitude else base + magnitude) << shift;
     }
 
-    /// Has less than half of the worth that it was placed with aged away?
+    /// Whether the object has lost at most half of its value to aging since it was inserted.
     pub fn isFresh(self: *const Ranks, store: anytype, ref: u32) bool {
         const left = self.rankOf(store, ref) -| self.floor;
-        return 2 * left >= worthOf(store.node(ref).queue());
+        return 2 * left >= valueOf(store.node(ref).queue());
     }
 
-    /// `to` has a copy of the node of `from`, rank included: who competes does not change.
+    /// Replace `from` with its copy `to`. The rank is the same, so the tree does not change.
     pub fn replace(self: *Ranks, store: anytype, from: u32, to: u32) void {
         self.queues[store.node(from).queue()].replace(store, from, to);
     }

@@ -1,8 +1,8 @@
-//! The trace simulator: the slab's policies on headers only, several in one pass.
+//! Trace-driven cache simulator that evaluates several eviction policies in one pass.
 //!
-//! Owns: which object each simulated cache (lane) holds, counted in bytes, and its hits. Never: bodies,
-//! pages, or a policy of its own: lanes run eviction/policy.zig as the slab does. The lanes share one
-//! directory that numbers the hashes, so a further lane costs no further look-up.
+//! Each simulated cache (a lane in the C ABI) tracks only object sizes and hits, and runs the same
+//! policy.zig as the slab. All caches share one directory from hash to object id, so an additional
+//! cache costs no additional lookup.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -11,9 +11,9 @@ const lists = @import("list.zig");
 const eviction = @import("settings.zig");
 const Policy = @import("policy.zig").Policy;
 
-pub const lane_count_max = 64;
+pub const cache_count_max = 64;
 
-/// Numbers hashes from 1; a number is free again when no lane holds the object.
+/// Maps hashes to ids, starting at 1. An id is freed when no cache holds the object.
 pub const Directory = struct {
     table: memory.Table(u32),
     entries: memory.Table(Entry),
@@ -38,7 +38,7 @@ pub const Directory = struct {
         return @intCast((hash *% 0x9e37_79b9_7f4a_7c15) >> @intCast(64 - @ctz(self.table.items.len)));
     }
 
-    /// The number of a hash, a new one if need be; 0 when all are taken.
+    /// Return the id of a hash, assigning one if needed. Returns 0 if the directory is full.
     pub fn number(self: *Directory, hash: u64) u32 {
         const mask = self.table.items.len - 1;
         var slot = self.homeOf(hash);
@@ -59,7 +59,7 @@ pub const Directory = struct {
         return at;
     }
 
-    /// The number of a hash; 0 when it has none.
+    /// Return the id of a hash, or 0 if it has none.
     pub fn find(self: *const Directory, hash: u64) u32 {
         const mask = self.table.items.len - 1;
         var slot = self.homeOf(hash);
@@ -69,7 +69,7 @@ pub const Directory = struct {
         return 0;
     }
 
-    /// Frees a number that no lane holds.
+    /// Free an id that no cache holds.
     pub fn release(self: *Directory, at: u32) void {
         const mask = self.table.items.len - 1;
         var hole = self.homeOf(self.entries.items[at].hash);
@@ -87,18 +87,18 @@ pub const Directory = struct {
     }
 };
 
-/// What a lane knows of an object.
-const Own = extern struct {
+/// State of one object in one simulated cache.
+const ObjectState = extern struct {
     node: lists.Node,
     bytes: u64,
-    /// Second from which the object is stale; 0: never.
+    /// Time in seconds at which the object expires, or 0 for never.
     expires: u32,
     hits: Atomic(u8),
     is_held: bool,
 };
 
 const Store = struct {
-    own: []Own,
+    own: []ObjectState,
     directory: *const Directory,
 
     pub inline fn node(self: Store, ref: u32) *lists.Node {
@@ -118,8 +118,8 @@ const Store = struct {
     }
 };
 
-/// nc_simulator_figures.
-pub const Figures = extern struct {
+/// Statistics of one simulated cache. Mirrored in neurocache.h.
+pub const Stats = extern struct {
     requests: u64 = 0,
     hits: u64 = 0,
     bytes: u64 = 0,
@@ -136,12 +136,12 @@ pub const Figures = extern struct {
 
 pub const Access = struct { hash: u64, bytes: u64, now: u32 = 0, ttl: u32 = 0 };
 
-pub const Lane = struct {
+pub const SimulatedCache = struct {
     policy: Policy,
-    own: memory.Table(Own),
+    own: memory.Table(ObjectState),
     hits_max: u8,
     is_eager: bool,
-    figures: Figures = .{},
+    stats: Stats = .{},
 
     pub fn init(
         failpoint: *memory.Failpoint,
@@ -149,10 +149,10 @@ pub const Lane = struct {
         capacity_bytes: u64,
         object_count: u64,
         remembered_count: u64,
-    ) memory.Error!Lane {
+    ) memory.Error!SimulatedCache {
         var policy = try Policy.init(failpoint, settings, capacity_bytes, remembered_count);
         errdefer policy.deinit();
-        const own = try memory.Table(Own).init(failpoint, object_count + 1);
+        const own = try memory.Table(ObjectState).init(failpoint, object_count + 1);
         return .{
             .policy = policy,
             .own = own,
@@ -161,38 +161,38 @@ pub const Lane = struct {
         };
     }
 
-    pub fn deinit(self: *Lane) void {
+    pub fn deinit(self: *SimulatedCache) void {
         self.policy.deinit();
         self.own.deinit();
     }
 
-    pub fn change(self: *Lane, directory: *const Directory, settings: eviction.Settings) void {
+    pub fn change(self: *SimulatedCache, directory: *const Directory, settings: eviction.Settings) void {
         self.policy.change(Store{ .own = self.own.items, .directory = directory }, settings);
         self.hits_max = self.policy.hitsMax();
     }
 
-    /// One request; true: a hit.
-    fn access(self: *Lane, directory: *Directory, ref: u32, request: Access) bool {
+    /// Simulate one request and return whether it was a hit.
+    fn access(self: *SimulatedCache, directory: *Directory, ref: u32, request: Access) bool {
         const store: Store = .{ .own = self.own.items, .directory = directory };
         const own = &self.own.items[ref];
-        self.figures.requests += 1;
-        self.figures.bytes += request.bytes;
+        self.stats.requests += 1;
+        self.stats.bytes += request.bytes;
         if (own.is_held) {
             if (own.expires == 0 or request.now < own.expires) {
-                self.hit(store, own, ref, request.bytes, directory);
+                self.hit(store, own, ref, request.bytes);
                 return true;
             }
-            self.figures.expirations += 1;
+            self.stats.expirations += 1;
             self.policy.remove(store, ref);
             self.drop(directory, ref);
         }
         if (!self.policy.admits(request.bytes)) {
-            self.figures.refusals += 1;
+            self.stats.refusals += 1;
             return false;
         }
-        // With ranked newcomers one that is worth less than all others is evicted at once.
-        const room = if (self.policy.ranksNewcomers()) 0 else request.bytes;
-        while (self.figures.used_bytes + room > self.policy.capacity_bytes) self.evictOne(store, directory, ref);
+        // GDSF inserts first, so a new object with the lowest value is itself the victim.
+        const headroom = if (self.policy.ranksNewcomers()) 0 else request.bytes;
+        while (self.stats.used_bytes + headroom > self.policy.capacity_bytes) self.evictOne(store, directory, ref);
         own.* = .{
             .node = .{},
             .bytes = request.bytes,
@@ -201,56 +201,50 @@ pub const Lane = struct {
             .is_held = true,
         };
         directory.entries.items[ref].holders += 1;
-        self.figures.used_bytes += request.bytes;
-        self.figures.objects += 1;
+        self.stats.used_bytes += request.bytes;
+        self.stats.objects += 1;
         const ghosts = self.policy.ghost.count;
         self.policy.insert(store, ref);
-        self.figures.ghost_hits += ghosts -| self.policy.ghost.count;
-        while (self.figures.used_bytes > self.policy.capacity_bytes) self.evictOne(store, directory, ref);
+        self.stats.ghost_hits += ghosts -| self.policy.ghost.count;
+        while (self.stats.used_bytes > self.policy.capacity_bytes) self.evictOne(store, directory, ref);
         return false;
     }
 
-    fn hit(self: *Lane, store: Store, own: *Own, ref: u32, bytes: u64, directory: *Directory) void {
-        self.figures.hits += 1;
-        self.figures.hit_bytes += bytes;
+    fn hit(self: *SimulatedCache, store: Store, own: *ObjectState, ref: u32, bytes: u64) void {
+        self.stats.hits += 1;
+        self.stats.hit_bytes += bytes;
         const kind = self.policy.kind();
-        if (!self.is_eager or kind == .sieve or kind == .s3_fifo) {
+        if (!self.is_eager or kind == .s3_fifo) {
             if (own.hits.raw < self.hits_max) own.hits.raw += 1;
             return;
         }
         self.policy.hit(store, ref);
-        while (true) {
-            const excess = self.policy.excess();
-            if (excess == 0) return;
-            self.policy.evict(store, excess);
-            self.drop(directory, excess);
-        }
     }
 
-    fn evictOne(self: *Lane, store: Store, directory: *Directory, asking: u32) void {
+    fn evictOne(self: *SimulatedCache, store: Store, directory: *Directory, requested: u32) void {
         const victim = self.policy.victim(store);
         self.policy.evict(store, victim);
-        self.figures.evictions += 1;
-        self.figures.evicted_bytes += self.own.items[victim].bytes;
-        if (victim == asking) self.figures.refusals += 1;
+        self.stats.evictions += 1;
+        self.stats.evicted_bytes += self.own.items[victim].bytes;
+        if (victim == requested) self.stats.refusals += 1;
         self.drop(directory, victim);
-        if (victim != asking and directory.entries.items[victim].holders == 0) directory.release(victim);
+        if (victim != requested and directory.entries.items[victim].holders == 0) directory.release(victim);
     }
 
-    fn drop(self: *Lane, directory: *Directory, ref: u32) void {
+    fn drop(self: *SimulatedCache, directory: *Directory, ref: u32) void {
         const own = &self.own.items[ref];
         own.is_held = false;
-        self.figures.used_bytes -= own.bytes;
-        self.figures.objects -= 1;
+        self.stats.used_bytes -= own.bytes;
+        self.stats.objects -= 1;
         directory.entries.items[ref].holders -= 1;
     }
 };
 
 pub const Simulator = struct {
     directory: Directory,
-    lanes: [lane_count_max]Lane = undefined,
-    lane_count: u32 = 0,
-    /// Requests that were not simulated because the directory was full.
+    caches: [cache_count_max]SimulatedCache = undefined,
+    cache_count: u32 = 0,
+    /// Requests skipped because the directory was full.
     overflowed: u64 = 0,
     region: memory.Region,
 
@@ -258,7 +252,7 @@ pub const Simulator = struct {
         const region = try memory.map(failpoint, @sizeOf(Simulator));
         errdefer memory.unmap(region);
         const self: *Simulator = @ptrCast(@alignCast(region.ptr));
-        self.lane_count = 0;
+        self.cache_count = 0;
         self.overflowed = 0;
         self.region = region;
         self.directory = try Directory.init(failpoint, object_count);
@@ -266,12 +260,12 @@ pub const Simulator = struct {
     }
 
     pub fn destroy(self: *Simulator) void {
-        for (self.lanes[0..self.lane_count]) |*lane| lane.deinit();
+        for (self.caches[0..self.cache_count]) |*cache| cache.deinit();
         self.directory.deinit();
         memory.unmap(self.region);
     }
 
-    pub fn addLane(
+    pub fn addCache(
         self: *Simulator,
         failpoint: *memory.Failpoint,
         settings: eviction.Settings,
@@ -279,15 +273,15 @@ pub const Simulator = struct {
         remembered_count: u64,
     ) memory.Error!void {
         const objects = self.directory.entries.items.len - 1;
-        self.lanes[self.lane_count] = try Lane.init(failpoint, settings, capacity_bytes, objects, remembered_count);
-        self.lane_count += 1;
+        self.caches[self.cache_count] = try SimulatedCache.init(failpoint, settings, capacity_bytes, objects, remembered_count);
+        self.cache_count += 1;
     }
 
-    /// Whether a request would be a hit. The policy does not hear of it.
-    pub fn holds(self: *const Simulator, lane: u32, hash: u64, now: u32) bool {
+    /// Whether a request would be a hit. Does not count as an access.
+    pub fn holds(self: *const Simulator, cache: u32, hash: u64, now: u32) bool {
         const ref = self.directory.find(hash);
         if (ref == 0) return false;
-        const own = &self.lanes[lane].own.items[ref];
+        const own = &self.caches[cache].own.items[ref];
         return own.is_held and (own.expires == 0 or now < own.expires);
     }
 
@@ -297,9 +291,9 @@ pub const Simulator = struct {
             self.overflowed += 1;
             return;
         }
-        for (self.lanes[0..self.lane_count]) |*lane| {
-            _ = lane.access(&self.directory, ref, request);
-            if (lane.policy.kind() == .adaptive) lane.policy.observe(request.hash, request.bytes);
+        for (self.caches[0..self.cache_count]) |*cache| {
+            _ = cache.access(&self.directory, ref, request);
+            if (cache.policy.kind() == .adaptive) cache.policy.observe(request.hash, request.bytes);
         }
         if (self.directory.entries.items[ref].holders == 0) self.directory.release(ref);
     }

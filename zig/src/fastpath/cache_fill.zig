@@ -1,67 +1,69 @@
-//! A response goes into the slab, or a stored one gets new times.
+//! Stores a fast-path response in the slab, or revalidates a stored one.
 //!
-//! Owns: that write, in one step and only when all of the body is here: nobody follows such a fill, and until it has
-//! succeeded nothing has been said or changed, so that Python can still take everything over. That is also what happens
-//! to long and slow bodies, when the slab would have to wait, and after any purge. Never: whether to store.
+//! The body is buffered completely and written in one step, so the fill has no concurrent readers.
+//! Nothing is sent or changed until the write succeeds, so the miss can fall back to Python at any
+//! point. It does so for large or slow bodies, if the slab would block, and after any purge. The
+//! response template decides whether to store.
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
-const response = @import("../http/response_parser.zig");
+const response_parser = @import("../http/response_parser.zig");
 const conditional = @import("../http/conditional.zig");
 const object_of = @import("../arena/object.zig");
 const bodies = @import("../slab/body_io.zig");
 const catalog = @import("../slab/catalog.zig");
 const fill = @import("../slab/fill.zig");
-const moment = @import("../proxy/date_rebase.zig");
+const date_rebase = @import("../proxy/date_rebase.zig");
 const variant = @import("../proxy/variant.zig");
 const fetch_of = @import("../upstream/fetch.zig");
-const errand_of = @import("fast_miss.zig");
-const meta_of = @import("entry_meta.zig");
-const reply = @import("response_head.zig");
-const verdict_of = @import("response_template.zig");
-const Cloud = errand_of.Cloud;
-const Errand = errand_of.Errand;
-const Lines = response.Lines;
+const fast_miss = @import("fast_miss.zig");
+const entry_meta = @import("entry_meta.zig");
+const response_head = @import("response_head.zig");
+const response_template = @import("response_template.zig");
+const Fallback = fast_miss.Fallback;
+const FastMiss = fast_miss.FastMiss;
+const Lines = response_parser.Lines;
 const Object = object_of.Object;
 const Request = @import("../http/request.zig").Request;
 const Slab = @import("../slab/slab.zig").Slab;
 const Text = @import("../proxy/head_writer.zig").Text;
 
-/// For so long a client waits for the rest of a body before it is sent the beginning.
-const gathering_ms = 20;
-/// Others may want to follow a longer body as it comes.
-const gathered_bytes_max = 262144;
-/// Longer bodies stay where they are when only their dates move; as KEPT_BODY_BYTES in neuro/cache/date_rebase.py.
+/// Longest time that a body is buffered before the miss falls back and streams it.
+const buffer_timeout_ms = 20;
+/// Largest body that is buffered. Larger ones should allow read-while-write.
+const buffered_bytes_max = 262144;
+/// Larger bodies are not copied when a 304 changes only their dates. Mirrored in
+/// neuro/cache/date_rebase.py.
 const kept_body_bytes = 65536;
 
-/// A response with all that is known of it.
-pub const Judged = struct {
-    verdict: *const verdict_of.Verdict,
-    moments: *const verdict_of.Moments,
-    times: verdict_of.Times,
-    case: verdict_of.Case,
+/// A response's template, with the freshness and the decision computed from it.
+pub const EvaluatedResponse = struct {
+    template: *const response_template.ResponseTemplate,
+    timestamps: *const response_template.Timestamps,
+    times: response_template.Times,
+    case: response_template.Case,
 
-    fn specOf(self: *const Judged, key: []const u8, status: u16, fields: []const u8, fields_304: []const u8, meta: []const u8, length: u64) fill.Spec {
-        const etag = if (self.moments.etag.len > 0) Lines.find(fields, "etag") else null;
+    fn specOf(self: *const EvaluatedResponse, key: []const u8, status: u16, fields: []const u8, headers_304: []const u8, meta: []const u8, length: u64) fill.Spec {
+        const etag = if (self.timestamps.etag.len > 0) Lines.find(fields, "etag") else null;
         return .{
             .key = key,
             .status = status,
             .fields = fields,
-            .fields_304 = fields_304,
+            .headers_304 = headers_304,
             .meta = meta,
             .body_length = length,
             .etag_offset = if (etag) |line| @intCast(line.value.ptr - fields.ptr) else 0,
             .etag_length = if (etag) |line| @intCast(line.value.len) else 0,
-            .last_modified = @intCast(@min(self.moments.modified_s orelse 0, types.time_never - 2)),
+            .last_modified = @intCast(@min(self.timestamps.modified_s orelse 0, types.time_never - 2)),
             .born = @intCast(self.times.born_s),
             .expires = self.times.expiresS(),
-            .stale_while_revalidate = self.verdict.terms.stale_while_revalidate_s,
-            .stale_if_error = self.verdict.terms.stale_if_error_s,
+            .stale_while_revalidate = self.template.freshness.stale_while_revalidate_s,
+            .stale_if_error = self.template.freshness.stale_if_error_s,
             .flags = self.case.object_flags,
         };
     }
 
-    fn isHeldBy(self: *const Judged, request: *const Request, spec: *const fill.Spec) bool {
+    fn isNotModifiedFor(self: *const EvaluatedResponse, request: *const Request, spec: *const fill.Spec) bool {
         const stored = conditional.Stored{
             .status = spec.status,
             .fields = spec.fields,
@@ -69,99 +71,99 @@ pub const Judged = struct {
             .last_modified_s = spec.last_modified,
             .length = spec.body_length,
         };
-        return conditional.decide(request, stored, self.moments.response_time_s) == .not_modified;
+        return conditional.decide(request, stored, self.timestamps.response_time_s) == .not_modified;
     }
 };
 
-/// Whether all of the body is here; until then it is gathered.
-pub fn hasBody(errand: *Errand, object_bytes_max: u64) Cloud!bool {
-    const bytes_max: u64 = @min(object_bytes_max, gathered_bytes_max);
-    const fetch = errand.fetch.?;
+/// Return whether the whole body has arrived. If not, keep buffering it.
+pub fn hasBody(miss: *FastMiss, object_bytes_max: u64) Fallback!bool {
+    const bytes_max: u64 = @min(object_bytes_max, buffered_bytes_max);
+    const fetch = miss.fetch.?;
     const reading = &fetch.reading;
-    if (reading.has_extra_bytes or @max(reading.body.items.len, reading.head.content_length orelse 0) > bytes_max) return error.Unsure;
+    if (reading.has_extra_bytes or @max(reading.body.items.len, reading.head.content_length orelse 0) > bytes_max) return error.Unsupported;
     if (fetch.phase == .done) return true;
-    if (errand.is_long) return if (fetch.hasAlarm()) false else error.Unsure;
-    try errand.countAsLong();
+    if (miss.is_long) return if (fetch.hasAlarm()) false else error.Unsupported;
+    try miss.countAsLong();
     fetch.window = bytes_max + 1;
-    fetch.setAlarm(gathering_ms);
+    fetch.setAlarm(buffer_timeout_ms);
     fetch.wake();
     return false;
 }
 
-pub fn store(errand: *Errand, request: *const Request, judged: *const Judged) Cloud!void {
-    const turn = errand.turn();
-    const verdict = judged.verdict;
-    const head = &errand.fetch.?.reading.head;
-    const body = errand.fetch.?.reading.body.items;
-    var fields = Text{ .out = &errand.errands.stored[0] };
-    var fields_304 = Text{ .out = &errand.errands.stored[1] };
-    var shown = Text{ .out = &errand.errands.shown };
-    try verdict.putLines(&fields, head.lines, .{ .is_stored = true }, turn.dateText());
-    try verdict.putLines(&fields_304, head.lines, .{ .is_stored = true, .is_in_304 = true }, turn.dateText());
-    var place = Place{};
-    try place.find(errand, request, judged);
-    const spec = judged.specOf(place.key, head.status, fields.written(), fields_304.written(), place.meta, body.len);
-    const is_held = judged.isHeldBy(request, &spec);
-    try verdict.putLines(&shown, head.lines, .{ .is_shown = true, .is_in_304 = is_held }, turn.dateText());
-    const age_s = judged.moments.response_time_s - judged.times.born_s;
-    const answer = try reply.makeStored(errand, &shown, if (is_held) 304 else head.status, .MISS, age_s);
+pub fn store(miss: *FastMiss, request: *const Request, evaluated: *const EvaluatedResponse) Fallback!void {
+    const turn = miss.turn();
+    const template = evaluated.template;
+    const head = &miss.fetch.?.reading.head;
+    const body = miss.fetch.?.reading.body.items;
+    var fields = Text{ .out = &miss.fast_path.stored[0] };
+    var headers_304 = Text{ .out = &miss.fast_path.stored[1] };
+    var shown = Text{ .out = &miss.fast_path.shown };
+    try template.putLines(&fields, head.lines, .{ .is_stored = true }, turn.dateText());
+    try template.putLines(&headers_304, head.lines, .{ .is_stored = true, .is_in_304 = true }, turn.dateText());
+    var placement = Placement{};
+    try placement.find(miss, request, evaluated);
+    const spec = evaluated.specOf(placement.key, head.status, fields.written(), headers_304.written(), placement.meta, body.len);
+    const is_not_modified = evaluated.isNotModifiedFor(request, &spec);
+    try template.putLines(&shown, head.lines, .{ .is_shown = true, .is_in_304 = is_not_modified }, turn.dateText());
+    const age_s = evaluated.timestamps.response_time_s - evaluated.times.born_s;
+    const answer = try response_head.makeStored(miss, &shown, if (is_not_modified) 304 else head.status, .MISS, age_s);
     errdefer answer.destroy();
-    const marker = if (place.marker) |*one| try write(turn.slab, one, place.recipe) else null;
+    const marker = if (placement.marker) |*one| try write(turn.slab, one, placement.recipe) else null;
     errdefer if (marker) |one| fill.abort(turn.slab, one) catch unreachable;
     const object = try write(turn.slab, &spec, body);
-    try publish(errand, object);
-    // Without its marker a variant is not found, and nothing worse.
-    if (marker) |one| if (publish(errand, one)) turn.slab.unpin(one) else |_| {};
-    reply.giveStored(errand, answer, object, judged.moments, judged.case.reason);
+    try publish(miss, object);
+    // If the marker cannot be published, the variant is only unreachable.
+    if (marker) |one| if (publish(miss, one)) turn.slab.unpin(one) else |_| {};
+    response_head.sendStored(miss, answer, object, evaluated.timestamps, evaluated.case.reason);
 }
 
-/// The key of a response and its meta, and for the first variant of a URL its marker. The twin of `place_variant` in
-/// neuro/cache/variants.py, which also has further variants.
-const Place = struct {
+/// Cache key and metadata of a response, plus the Vary marker if it is a URL's first variant.
+/// Mirrors `place_variant` in neuro/cache/variants.py, which also handles additional variants.
+const Placement = struct {
     key: []const u8 = "",
     meta: []const u8 = "",
     marker: ?fill.Spec = null,
     recipe: []const u8 = "",
 
-    fn find(self: *Place, errand: *Errand, request: *const Request, judged: *const Judged) Cloud!void {
-        const verdict = judged.verdict;
-        var meta = Text{ .out = &errand.errands.metas[0] };
-        try verdict.meta.putBegin(&meta, judged.moments.request_time_s, judged.moments.response_time_s);
-        self.key = errand.primaryKey();
+    fn find(self: *Placement, miss: *FastMiss, request: *const Request, evaluated: *const EvaluatedResponse) Fallback!void {
+        const template = evaluated.template;
+        var meta = Text{ .out = &miss.fast_path.metas[0] };
+        try template.meta.putBegin(&meta, evaluated.timestamps.request_time_s, evaluated.timestamps.response_time_s);
+        self.key = miss.primaryKey();
         var nonce: u64 = 0;
         var suffix: []const u8 = "";
-        if (verdict.vary_names.len > 0) {
-            errand.errands.nonce += 1;
-            nonce = if (errand.stale) |stale| variant.nonceOf(stale.key()) orelse return error.Unsure else errand.errands.nonce;
-            var key = Text{ .out = &errand.errands.key };
-            suffix = try variant.putKeptKey(&key, request, errand.site, verdict.vary_names, verdict.coding, nonce, self.key);
-            if (suffix.len > variant.suffix_bytes_max) return error.Unsure;
+        if (template.vary_names.len > 0) {
+            miss.fast_path.nonce += 1;
+            nonce = if (miss.stale) |stale| variant.nonceOf(stale.key()) orelse return error.Unsupported else miss.fast_path.nonce;
+            var key = Text{ .out = &miss.fast_path.key };
+            suffix = try variant.putStorageKey(&key, request, miss.site, template.vary_names, template.coding, nonce, self.key);
+            if (suffix.len > variant.suffix_bytes_max) return error.Unsupported;
             self.key = key.written();
         }
-        if (errand.stale) |stale| if (!std.mem.eql(u8, stale.key(), self.key)) return error.Unsure;
-        try meta_of.putNumber(&meta, nonce);
+        if (miss.stale) |stale| if (!std.mem.eql(u8, stale.key(), self.key)) return error.Unsupported;
+        try entry_meta.putNumber(&meta, nonce);
         try putSelecting(&meta, suffix, .names);
         try putSelecting(&meta, suffix, .values);
-        try meta.put(verdict.meta.end);
+        try meta.put(template.meta.end);
         self.meta = meta.written();
-        if (suffix.len > 0 and errand.stale == null) try self.mark(errand, judged, nonce, suffix);
+        if (suffix.len > 0 and miss.stale == null) try self.mark(miss, evaluated, nonce, suffix);
     }
 
-    fn mark(self: *Place, errand: *const Errand, judged: *const Judged, nonce: u64, suffix: []const u8) Cloud!void {
-        const slab = errand.turn().slab;
-        const primary = errand.primaryKey();
-        if (slab.findMatch(slab.hashKey(primary), primary) != null) return error.Unsure;
-        const now_s = judged.moments.response_time_s;
-        var meta = Text{ .out = &errand.errands.metas[1] };
-        try judged.verdict.marker.putBegin(&meta, 0, now_s);
-        try meta_of.putNumber(&meta, nonce);
+    fn mark(self: *Placement, miss: *const FastMiss, evaluated: *const EvaluatedResponse, nonce: u64, suffix: []const u8) Fallback!void {
+        const slab = miss.turn().slab;
+        const primary = miss.primaryKey();
+        if (slab.findMatch(slab.hashKey(primary), primary) != null) return error.Unsupported;
+        const now_s = evaluated.timestamps.response_time_s;
+        var meta = Text{ .out = &miss.fast_path.metas[1] };
+        try evaluated.template.marker.putBegin(&meta, 0, now_s);
+        try entry_meta.putNumber(&meta, nonce);
         try putSelecting(&meta, suffix, .names);
-        try meta_of.putCount(&meta, 0);
-        try meta_of.putCount(&meta, 1);
-        try meta_of.putBytes(&meta, suffix);
-        try meta.put(judged.verdict.marker.end);
-        var recipe = Text{ .out = &errand.errands.metas[2] };
-        try variant.putRecipe(&recipe, nonce, judged.verdict.vary_names);
+        try entry_meta.putCount(&meta, 0);
+        try entry_meta.putCount(&meta, 1);
+        try entry_meta.putBytes(&meta, suffix);
+        try meta.put(evaluated.template.marker.end);
+        var recipe = Text{ .out = &miss.fast_path.metas[2] };
+        try variant.putRecipe(&recipe, nonce, evaluated.template.vary_names);
         self.recipe = recipe.written();
         self.marker = .{
             .key = primary,
@@ -173,68 +175,70 @@ const Place = struct {
         };
     }
 
-    fn putSelecting(meta: *Text, suffix: []const u8, part: enum { names, values }) Cloud!void {
+    fn putSelecting(meta: *Text, suffix: []const u8, part: enum { names, values }) Fallback!void {
         var count: usize = 0;
         var counted = variant.Selecting{ .rest = suffix };
         while (counted.next()) |_| count += 1;
-        try meta_of.putCount(meta, count);
+        try entry_meta.putCount(meta, count);
         var pairs = variant.Selecting{ .rest = suffix };
-        while (pairs.next()) |pair| try meta_of.putBytes(meta, if (part == .names) pair.name else pair.value);
+        while (pairs.next()) |pair| try entry_meta.putBytes(meta, if (part == .names) pair.name else pair.value);
     }
 };
 
-/// The lines of a stale response as they are sent.
-pub fn readStale(stale: *const Object, room: []u8) Cloud!response.Head {
-    var lines = Text{ .out = room };
+/// Return the headers of a stale response as a hit would send them, with rebased dates.
+pub fn readStale(stale: *const Object, scratch: []u8) Fallback!response_parser.Head {
+    var lines = Text{ .out = scratch };
     try lines.put(stale.fields());
-    if (stale.bodyLength() > moment.moved_body_bytes) moment.move(room[0..lines.at], stale.born(), stale.born());
+    if (stale.bodyLength() > date_rebase.moved_body_bytes) date_rebase.move(scratch[0..lines.at], stale.born(), stale.born());
     return .{ .status = stale.status(), .lines = lines.written() };
 }
 
-/// A 304 has confirmed the stale response, whose lines are `known` (RFC 9111 sections 3.2 and 4.3.4).
-pub fn renew(errand: *Errand, request: *const Request, judged: *const Judged, known: []u8) Cloud!void {
-    const slab = errand.turn().slab;
-    const stale = errand.stale.?;
-    var fields = Text{ .out = &errand.errands.stored[0] };
-    var fields_304 = Text{ .out = &errand.errands.stored[1] };
-    var shown = Text{ .out = &errand.errands.shown };
-    const actions = try merge(&fields, known, errand.fetch.?.reading.head.lines, judged.verdict.actions);
-    try verdict_of.putChosen(&fields_304, fields.written(), actions, .{ .is_in_304 = true });
-    var meta = Text{ .out = &errand.errands.key };
-    try judged.verdict.meta.putBegin(&meta, judged.moments.request_time_s, judged.moments.response_time_s);
-    try meta.put((try meta_of.Stored.read(stale.meta())).rest);
-    const spec = judged.specOf(stale.key(), stale.status(), fields.written(), fields_304.written(), meta.written(), stale.bodyLength());
-    const is_held = judged.isHeldBy(request, &spec);
-    try shown.put(if (is_held) spec.fields_304 else spec.fields);
-    const age_s = judged.moments.response_time_s - judged.times.born_s;
-    const answer = try reply.makeStored(errand, &shown, if (is_held) 304 else spec.status, .REVALIDATED, age_s);
+/// Update the stale response from a 304 and serve it (RFC 9111 sections 3.2 and 4.3.4). `known`
+/// holds its stored headers.
+pub fn revalidate(miss: *FastMiss, request: *const Request, evaluated: *const EvaluatedResponse, known: []u8) Fallback!void {
+    const slab = miss.turn().slab;
+    const stale = miss.stale.?;
+    var fields = Text{ .out = &miss.fast_path.stored[0] };
+    var headers_304 = Text{ .out = &miss.fast_path.stored[1] };
+    var shown = Text{ .out = &miss.fast_path.shown };
+    const actions = try merge(&fields, known, miss.fetch.?.reading.head.lines, evaluated.template.actions);
+    try response_template.putChosen(&headers_304, fields.written(), actions, .{ .is_in_304 = true });
+    var meta = Text{ .out = &miss.fast_path.key };
+    try evaluated.template.meta.putBegin(&meta, evaluated.timestamps.request_time_s, evaluated.timestamps.response_time_s);
+    try meta.put((try entry_meta.Stored.read(stale.meta())).rest);
+    const spec = evaluated.specOf(stale.key(), stale.status(), fields.written(), headers_304.written(), meta.written(), stale.bodyLength());
+    const is_not_modified = evaluated.isNotModifiedFor(request, &spec);
+    try shown.put(if (is_not_modified) spec.headers_304 else spec.fields);
+    const age_s = evaluated.timestamps.response_time_s - evaluated.times.born_s;
+    const answer = try response_head.makeStored(miss, &shown, if (is_not_modified) 304 else spec.status, .REVALIDATED, age_s);
     errdefer answer.destroy();
-    const unsaid = object_of.flag_soft_purged | object_of.flag_prefetched;
+    const transient_flags = object_of.flag_soft_purged | object_of.flag_prefetched;
     var object = stale;
-    if (spec.flags == stale.flags() & ~unsaid and areOnlyLater(known, &spec, judged.moments)) {
-        if (!catalog.refreshUnless(slab, stale, guardOf(errand), spec.born, spec.expires, spec.stale_while_revalidate, spec.stale_if_error)) return error.Unsure;
+    if (spec.flags == stale.flags() & ~transient_flags and areOnlyLater(known, &spec, evaluated.timestamps)) {
+        if (!catalog.refreshUnless(slab, stale, guardOf(miss), spec.born, spec.expires, spec.stale_while_revalidate, spec.stale_if_error)) return error.Unsupported;
         slab.pin(stale);
     } else {
         object = try copy(slab, &spec, stale);
-        try publish(errand, object);
+        try publish(miss, object);
     }
-    reply.giveStored(errand, answer, object, judged.moments, judged.case.reason);
+    response_head.sendStored(miss, answer, object, evaluated.timestamps, evaluated.case.reason);
 }
 
-/// Each line of the 304 in the place of the stored one of its name. Gives the actions of the stored lines.
-fn merge(out: *Text, known: []const u8, told: []const u8, actions: []const u8) Cloud![]const u8 {
-    var updates: [16]response.Line = undefined;
+/// Write the stored headers, replacing those that the 304 updates. Returns the actions for the
+/// stored headers.
+fn merge(out: *Text, known: []const u8, received: []const u8, actions: []const u8) Fallback![]const u8 {
+    var updates: [16]response_parser.Line = undefined;
     var update_count: usize = 0;
     var count: usize = 0;
-    var lines = Lines{ .rest = told };
+    var lines = Lines{ .rest = received };
     while (lines.next()) |line| : (count += 1) {
-        // It may speak of another representation.
+        // A different validator means that the 304 may describe another representation.
         if (line.is("etag") or line.is("last-modified")) {
-            const own = Lines.find(known, if (line.is("etag")) "etag" else "last-modified") orelse return error.Unsure;
-            if (!std.mem.eql(u8, own.value, line.value)) return error.Unsure;
+            const own = Lines.find(known, if (line.is("etag")) "etag" else "last-modified") orelse return error.Unsupported;
+            if (!std.mem.eql(u8, own.value, line.value)) return error.Unsupported;
         }
-        if (count == actions.len or update_count == updates.len) return error.Unsure;
-        if (!@as(verdict_of.Action, @bitCast(actions[count])).updates) continue;
+        if (count == actions.len or update_count == updates.len) return error.Unsupported;
+        if (!@as(response_template.Action, @bitCast(actions[count])).updates) continue;
         updates[update_count] = line;
         update_count += 1;
     }
@@ -245,40 +249,42 @@ fn merge(out: *Text, known: []const u8, told: []const u8, actions: []const u8) C
     return actions[count..];
 }
 
-/// Whether the stored lines can stay: they are the same, or what hits make of them. `known` is spoilt.
-fn areOnlyLater(known: []u8, spec: *const fill.Spec, moments: *const verdict_of.Moments) bool {
-    const date_s = moments.date_s orelse return false;
+/// Whether the stored headers can stay: they are unchanged, or date rebasing reproduces the new
+/// ones. Overwrites `known`.
+fn areOnlyLater(known: []u8, spec: *const fill.Spec, timestamps: *const response_template.Timestamps) bool {
+    const date_s = timestamps.date_s orelse return false;
     if (std.mem.eql(u8, known, spec.fields)) return true;
     if (spec.body_length <= kept_body_bytes or spec.born > date_s) return false;
-    moment.move(known, date_s, date_s);
+    date_rebase.move(known, date_s, date_s);
     return std.mem.eql(u8, known, spec.fields);
 }
 
-fn copy(slab: *Slab, spec: *const fill.Spec, source: *Object) Cloud!*Object {
-    if (spec.body_length > fetch_of.window_bytes or !bodies.isInMemory(slab, source)) return error.Unsure;
-    const object = fill.begin(slab, spec, .none) catch return error.Unsure;
+fn copy(slab: *Slab, spec: *const fill.Spec, source: *Object) Fallback!*Object {
+    if (spec.body_length > fetch_of.window_bytes or !bodies.isInMemory(slab, source)) return error.Unsupported;
+    const object = fill.begin(slab, spec, .none) catch return error.Unsupported;
     fill.copyBody(slab, source, object, .none) catch {
         fill.abort(slab, object) catch unreachable;
-        return error.Unsure;
+        return error.Unsupported;
     };
     return object;
 }
 
-fn write(slab: *Slab, spec: *const fill.Spec, body: []const u8) Cloud!*Object {
-    const object = fill.begin(slab, spec, .none) catch return error.Unsure;
+fn write(slab: *Slab, spec: *const fill.Spec, body: []const u8) Fallback!*Object {
+    const object = fill.begin(slab, spec, .none) catch return error.Unsupported;
     var rest = body;
     fill.write(slab, object, &rest, .none) catch {
         fill.abort(slab, object) catch unreachable;
-        return error.Unsure;
+        return error.Unsupported;
     };
     return object;
 }
 
-/// Only Python knows whom a purge means that came after the origin was asked.
-fn guardOf(errand: *const Errand) catalog.Guard {
-    return .{ .word = &errand.turn().shared.flights.mark, .expected = errand.mark };
+/// Return a guard that fails if a purge arrived after the fetch began. Only Python can tell whether
+/// that purge matches.
+fn guardOf(miss: *const FastMiss) catalog.Precondition {
+    return .{ .word = &miss.turn().shared.cache_locks.purge_sequence, .expected = miss.purge_sequence };
 }
 
-fn publish(errand: *const Errand, object: *Object) Cloud!void {
-    if (!fill.publishUnless(errand.turn().slab, object, guardOf(errand))) return error.Unsure;
+fn publish(miss: *const FastMiss, object: *Object) Fallback!void {
+    if (!fill.publishUnless(miss.turn().slab, object, guardOf(miss))) return error.Unsupported;
 }

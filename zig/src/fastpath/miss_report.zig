@@ -1,98 +1,100 @@
-//! What Python hears of errands that it has had no part in.
+//! Reports fast-path misses to Python, where neuro/fastpath/shadow_check.py reads them.
 //!
-//! Owns: which ones are told, and the bytes of a report; its reader is neuro/fastpath/shadow_check.py. All are told while
-//! there are few, and a sample where there are many, with how many it stands for. Each that the access log shows is, and
-//! each that Python is to judge again; that one has all that was sent, answered and stored.
+//! At low rates every miss is reported. At high rates a sample is, each report weighted by the
+//! number of misses it represents. Misses chosen for the access log or for a shadow check are
+//! always reported. A shadow check report includes everything that was sent, served and stored.
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/events.zig");
-const errand_of = @import("fast_miss.zig");
-const Cloud = errand_of.Cloud;
+const fast_miss = @import("fast_miss.zig");
+const Fallback = fast_miss.Fallback;
 const Command = @import("../shared/command.zig").Command;
-const Errand = errand_of.Errand;
-const Moments = @import("response_template.zig").Moments;
+const FastMiss = fast_miss.FastMiss;
+const Timestamps = @import("response_template.zig").Timestamps;
 const Object = @import("../arena/object.zig").Object;
 const Text = @import("../proxy/head_writer.zig").Text;
 
 const allocator = std.heap.c_allocator;
 
-/// A thread tells of one errand in this time, and of so many at once after a pause: a hundredth of Python's time.
+/// Each thread reports one miss per interval, with bursts of `burst_count`. This costs about 1% of
+/// Python's time.
 const report_interval_ms = 20;
 const burst_count = 100;
-/// In a flood, where one stands for many, no more often than this.
+/// Interval between reports under heavy load, when each represents many misses.
 const flood_interval_ms = 100;
-/// What Python has not taken yet; it may be held up.
+/// Limit on reports that Python has not consumed yet, in case it stalls.
 const open_count_max = 4096;
 const numbers_bytes = 256;
 
-/// Whether Python judges this one again; before anything stored is changed.
-pub fn chooseForCheck(errand: *Errand) Cloud!void {
-    const errands = errand.errands;
-    if (errands.check_countdown > 0) {
-        errands.check_countdown -= 1;
+/// Decide whether to shadow-check this miss. Call before changing any stored object.
+pub fn chooseForCheck(miss: *FastMiss) Fallback!void {
+    const fast_path = miss.fast_path;
+    if (fast_path.check_countdown > 0) {
+        fast_path.check_countdown -= 1;
         return;
     }
-    errands.check_countdown = errand.turn().shared.check_every.load(.monotonic) -| 1;
-    var room = Text{ .out = try allocator.alloc(u8, sizeOf(errand.stale)) };
-    defer allocator.free(room.out);
-    try putObject(&room, errand.stale);
-    errand.evidence = try allocator.dupe(u8, room.written());
+    fast_path.check_countdown = miss.turn().shared.check_every.load(.monotonic) -| 1;
+    var scratch = Text{ .out = try allocator.alloc(u8, sizeOf(miss.stale)) };
+    defer allocator.free(scratch.out);
+    try putObject(&scratch, miss.stale);
+    miss.snapshot = try allocator.dupe(u8, scratch.written());
 }
 
-/// The answer is about to begin. Takes the request's event, where there is a report.
-pub fn tell(errand: *Errand, answer: *Command, moments: *const Moments, reason: []const u8) void {
-    const errands = errand.errands;
-    const turn = errand.turn();
-    const fetch = errand.fetch.?;
-    types.bump(&fetch.stats().alone, 1);
-    errands.unreported += 1;
-    const debt_ms = @max(errands.report_debt_ms, turn.now_ms);
+/// Report a miss whose response is about to start, if it is sampled. A report consumes the request
+/// event.
+pub fn emit(miss: *FastMiss, answer: *Command, timestamps: *const Timestamps, reason: []const u8) void {
+    const fast_path = miss.fast_path;
+    const turn = miss.turn();
+    const fetch = miss.fetch.?;
+    types.bump(&fetch.stats().fast_path_responses, 1);
+    fast_path.unreported += 1;
+    const debt_ms = @max(fast_path.report_debt_ms, turn.now_ms);
     const is_sampled = debt_ms < turn.now_ms + burst_count * report_interval_ms;
-    const blob = errand.blob.?;
-    if (!is_sampled and errand.evidence == null and blob.event.serial == types.serial_unlogged) return;
+    const blob = miss.blob.?;
+    if (!is_sampled and miss.snapshot == null and blob.event.serial == types.serial_unlogged) return;
     if (turn.shared.report_count.load(.monotonic) >= open_count_max) return;
-    blob.ownNote(writeNote(errand, answer, moments, reason, if (is_sampled) errands.unreported else 0) catch return);
+    blob.attachPayload(writePayload(miss, answer, timestamps, reason, if (is_sampled) fast_path.unreported else 0) catch return);
     if (is_sampled) {
-        errands.report_debt_ms = debt_ms + std.math.clamp(errands.unreported, report_interval_ms, flood_interval_ms);
-        errands.unreported = 0;
+        fast_path.report_debt_ms = debt_ms + std.math.clamp(fast_path.unreported, report_interval_ms, flood_interval_ms);
+        fast_path.unreported = 0;
     }
     blob.event.kind = types.EventKind.report;
     _ = turn.shared.report_count.fetchAdd(1, .monotonic);
-    errand.blob = null;
+    miss.blob = null;
     turn.shared.events.push(&blob.node);
 }
 
-fn writeNote(errand: *const Errand, answer: *Command, moments: *const Moments, reason: []const u8, weight: u32) Cloud![]const u8 {
-    const fetch = errand.fetch.?;
+fn writePayload(miss: *const FastMiss, answer: *Command, timestamps: *const Timestamps, reason: []const u8, weight: u32) Fallback![]const u8 {
+    const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
-    const evidence_bytes = if (errand.evidence) |stale| stale.len + errand.sentHead().len + answer.length + sizeOf(answer.object) else 0;
-    var note = Text{ .out = try allocator.alloc(u8, numbers_bytes + reason.len + head.lines.len + evidence_bytes) };
-    errdefer allocator.free(note.out);
+    const snapshot_bytes = if (miss.snapshot) |stale| stale.len + miss.sentHead().len + answer.length + sizeOf(answer.object) else 0;
+    var payload = Text{ .out = try allocator.alloc(u8, numbers_bytes + reason.len + head.lines.len + snapshot_bytes) };
+    errdefer allocator.free(payload.out);
     for ([_]u64{
-        @intFromPtr(errand.origin),        errand.era & std.math.maxInt(u32),
+        @intFromPtr(miss.origin),        miss.generation & std.math.maxInt(u32),
         weight,                            fetch.first_byte_us,
         head.status,                       head.minor_version,
         answer.answer.status,              answer.answer.outcome,
-        @backingInt(errand.forward),       @intFromBool(answer.object != null),
-        @intFromBool(errand.may_collapse), moments.request_time_s,
-        moments.response_time_s,           @intFromBool(errand.evidence != null),
-    }) |number| try note.putWide(number);
-    try note.putText(reason);
-    try note.putText(head.lines);
-    try note.put(errand.evidence orelse return note.written());
-    try putObject(&note, answer.object);
-    try note.putText(errand.sentHead());
-    try note.putText(answer.data());
-    return note.written();
+        @backingInt(miss.forward),       @intFromBool(answer.object != null),
+        @intFromBool(miss.may_collapse), timestamps.request_time_s,
+        timestamps.response_time_s,           @intFromBool(miss.snapshot != null),
+    }) |number| try payload.putWide(number);
+    try payload.putText(reason);
+    try payload.putText(head.lines);
+    try payload.put(miss.snapshot orelse return payload.written());
+    try putObject(&payload, answer.object);
+    try payload.putText(miss.sentHead());
+    try payload.putText(answer.data());
+    return payload.written();
 }
 
 fn sizeOf(object: ?*const Object) usize {
     return numbers_bytes + if (object) |one| one.headLength() else 0;
 }
 
-/// An empty key: there is none.
-fn putObject(out: *Text, found: ?*const Object) Cloud!void {
+/// Serialize an object's head. An empty key means that there is no object.
+fn putObject(out: *Text, found: ?*const Object) Fallback!void {
     const object = found orelse return out.putText("");
     for ([_][]const u8{ object.key(), object.fields(), object.fields304(), object.meta(), object.etag() }) |text| try out.putText(text);
     for ([_]u64{

@@ -1,163 +1,165 @@
-//! The life of an errand, from its request to its answer: the sunny day of a miss.
+//! State machine of a fast-path miss, from request to response.
 //!
-//! Owns: which step follows on which event. Never: a rule, or anything that has gone wrong. Each step may find that the
-//! case is not plain, which is an error here and means one thing: Python takes over (fast_miss.zig).
+//! It contains no caching rules and no error handling. An error from any step means that the case
+//! is unusual, and the miss falls back to Python (fast_miss.zig).
 //!
-//!     asking    its route is looked up, its body gathered        eligibility.zig
-//!     fetching  its verdict is looked up, and carried out        cache_fill.zig, passthrough.zig
-//!     passing   a body goes on at the client's pace
+//! - `preparing`: look up the request template and buffer the request body (eligibility.zig).
+//! - `fetching`: look up the response template and apply it (cache_fill.zig, passthrough.zig).
+//! - `passing`: stream an uncacheable body at the client's speed.
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/events.zig");
 const exchange_of = @import("../proxy/exchange.zig");
-const departure = @import("eligibility.zig");
-const errand_of = @import("fast_miss.zig");
-const passing = @import("passthrough.zig");
-const route_of = @import("request_template.zig");
-const storing = @import("cache_fill.zig");
-const verdict_of = @import("response_template.zig");
-const Cloud = errand_of.Cloud;
+const eligibility = @import("eligibility.zig");
+const fast_miss = @import("fast_miss.zig");
+const passthrough = @import("passthrough.zig");
+const request_template = @import("request_template.zig");
+const cache_fill = @import("cache_fill.zig");
+const response_template = @import("response_template.zig");
+const Fallback = fast_miss.Fallback;
 const Command = @import("../shared/command.zig").Command;
-const Errand = errand_of.Errand;
-const Errands = errand_of.Errands;
+const FastMiss = fast_miss.FastMiss;
+const FastPath = fast_miss.FastPath;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Request = @import("../http/request.zig").Request;
 const Text = @import("../proxy/head_writer.zig").Text;
 
-/// A client that takes longer for its body may want to hear the origin before it says more.
+/// Time allowed for the request body. A slower client may be waiting for the origin to respond
+/// first.
 const upload_ms = 250;
 
-/// Takes the events of the thread's own requests. What no errand wants goes on to Python, in its order.
-pub fn takeEvents(errands: *Errands) void {
-    const turn = &errands.worker.turn;
-    while (events.takeOwn(turn)) |blob| {
+/// Process the thread's fast-path events. Those that no miss consumes go to Python, in order.
+pub fn processEvents(fast_path: *FastPath) void {
+    const turn = &fast_path.worker.turn;
+    while (events.popLocal(turn)) |blob| {
         const exchange = blob.exchange.?;
         const is_present = exchange.request == blob.event.request;
         if (blob.event.kind == types.EventKind.request) {
-            if (is_present) if (Errand.create(errands, blob)) |errand| {
-                if (!events.isWholeBodyNext(turn, exchange)) advance(errand);
+            if (is_present) if (FastMiss.create(fast_path, blob)) |miss| {
+                if (!events.isCompleteBodyNext(turn, exchange)) advance(miss);
                 continue;
             };
-        } else if (if (is_present) exchange.errand else blob.errand) |found| {
+        } else if (if (is_present) exchange.miss else blob.miss) |found| {
             if (take(@ptrCast(@alignCast(found)), blob)) continue;
         }
-        events.passOn(turn, blob);
+        events.sendToPython(turn, blob);
     }
 }
 
-/// Python's answer to a question.
-pub fn learn(errands: *Errands, command: *Command) void {
-    const said = command.data();
-    if (command.count > said.len) return;
-    const entry = errands.memory.learn(said[0..command.count], said[command.count..]) orelse return;
+/// Install the template that Python returned for an upcall, and resume the waiting misses.
+pub fn install(fast_path: *FastPath, command: *Command) void {
+    const payload = command.data();
+    if (command.count > payload.len) return;
+    const entry = fast_path.templates.install(payload[0..command.count], payload[command.count..]) orelse return;
     while (entry.waiting.popFirst()) |node| {
-        const errand: *Errand = @fieldParentPtr("in_waiting", node);
-        errand.awaited = null;
-        advance(errand);
+        const miss: *FastMiss = @fieldParentPtr("in_waiting", node);
+        miss.awaited = null;
+        advance(miss);
     }
 }
 
-/// False: the event is for Python.
-fn take(errand: *Errand, blob: *events.Blob) bool {
+/// Handle an event for a miss. Returns false if the event must go to Python.
+fn take(miss: *FastMiss, blob: *events.Blob) bool {
     switch (blob.event.kind) {
-        types.EventKind.body => takeUpload(errand, blob),
-        types.EventKind.writable => passing.makeRoom(errand),
+        types.EventKind.body => takeUpload(miss, blob),
+        types.EventKind.writable => passthrough.onWritable(miss),
         else => {
-            // Others may wait for what it fetches.
-            if (errand.stage == .fetching and errand.is_leader) errand.handOver();
-            const is_pythons = errand.is_handed_over;
-            errand.destroy();
-            if (is_pythons) return false;
-            blob.place.giveBack();
+            // Other requests may be waiting for this fetch.
+            if (miss.stage == .fetching and miss.is_leader) miss.fallBack();
+            const is_slow_path = miss.has_fallen_back;
+            miss.destroy();
+            if (is_slow_path) return false;
+            blob.slot.release();
         },
     }
     blob.destroy();
     return true;
 }
 
-fn takeUpload(errand: *Errand, blob: *events.Blob) void {
+fn takeUpload(miss: *FastMiss, blob: *events.Blob) void {
     const was_full = blob.exchange.?.seen.bodies_out.fetchSub(1, .seq_cst) == exchange_of.bodies_out_max;
-    if (was_full) errand.give(errand.command(.resume_body, "") catch @panic("out of memory resuming a body"));
-    if (errand.is_upload_whole) return;
+    if (was_full) miss.execute(miss.command(.resume_body, "") catch @panic("out of memory resuming a body"));
+    if (miss.is_upload_complete) return;
     const bytes = blob.event.data.?[0..blob.event.data_length];
-    errand.upload.appendSlice(std.heap.c_allocator, bytes) catch @panic("out of memory buffering a request body");
-    errand.is_upload_whole = blob.event.flags & types.EventFlag.last != 0;
-    if (errand.is_upload_whole) advance(errand);
+    miss.upload.appendSlice(std.heap.c_allocator, bytes) catch @panic("out of memory buffering a request body");
+    miss.is_upload_complete = blob.event.flags & types.EventFlag.last != 0;
+    if (miss.is_upload_complete) advance(miss);
 }
 
 fn listen(fetch: *Fetch) void {
     advance(@ptrCast(@alignCast(fetch.context.?)));
 }
 
-fn advance(errand: *Errand) void {
-    if (!errand.isPresent() or errand.awaited != null) return;
-    switch (errand.stage) {
-        .asking => ask(errand) catch errand.handOver(),
-        .fetching => judge(errand) catch errand.handOver(),
-        .passing => passing.goOn(errand),
+fn advance(miss: *FastMiss) void {
+    if (!miss.isPresent() or miss.awaited != null) return;
+    switch (miss.stage) {
+        .preparing => prepare(miss) catch miss.fallBack(),
+        .fetching => evaluate(miss) catch miss.fallBack(),
+        .passing => passthrough.pump(miss),
         .over => {},
     }
 }
 
-fn ask(errand: *Errand) Cloud!void {
-    const errands = errand.errands;
-    const request = errand.request;
-    errand.era = errands.era();
-    errand.site = errand.turn().sites.find(request.authority.slice());
-    const route = try route_of.find(errand, request) orelse return;
-    if (errand.fetch) |fetch| {
-        if (fetch.origin != route.origin or (!errand.is_upload_whole and !fetch.hasAlarm())) return error.Unsure;
+fn prepare(miss: *FastMiss) Fallback!void {
+    const fast_path = miss.fast_path;
+    const request = miss.request;
+    miss.generation = fast_path.generation();
+    miss.site = miss.turn().sites.find(request.authority.slice());
+    const template = try request_template.find(miss, request) orelse return;
+    if (miss.fetch) |fetch| {
+        if (fetch.origin != template.origin or (!miss.is_upload_complete and !fetch.hasAlarm())) return error.Unsupported;
     } else {
-        errand.origin = route.origin;
-        errand.fetch = try errands.fetches.create(route.origin, listen);
-        errand.fetch.?.context = errand;
-        if (!errand.is_upload_whole) errand.fetch.?.setAlarm(upload_ms);
+        miss.origin = template.origin;
+        miss.fetch = try fast_path.fetches.create(template.origin, listen);
+        miss.fetch.?.context = miss;
+        if (!miss.is_upload_complete) miss.fetch.?.setAlarm(upload_ms);
     }
-    if (errand.is_upload_whole) try departure.depart(errand, request, &route);
+    if (miss.is_upload_complete) try eligibility.start(miss, request, &template);
 }
 
-fn judge(errand: *Errand) Cloud!void {
-    const turn = errand.turn();
-    const fetch = errand.fetch.?;
-    if (fetch.phase == .failed or errand.era != errand.errands.era()) return error.Unsure;
-    const request = errand.request;
-    // Whole seconds that passed: two readings of a clock of seconds would add one at each tick.
+fn evaluate(miss: *FastMiss) Fallback!void {
+    const turn = miss.turn();
+    const fetch = miss.fetch.?;
+    if (fetch.phase == .failed or miss.generation != miss.fast_path.generation()) return error.Unsupported;
+    const request = miss.request;
+    // Use whole elapsed seconds. Two readings of a seconds clock would add one across each tick.
     const elapsed_s = (turn.now_us -| fetch.started_us) / std.time.us_per_s;
-    var moments = verdict_of.Moments{ .request_time_s = turn.wall_s - elapsed_s, .response_time_s = turn.wall_s };
-    if (!try inform(errand, request, moments) or !fetch.hasHead()) return;
+    var timestamps = response_template.Timestamps{ .request_time_s = turn.wall_s - elapsed_s, .response_time_s = turn.wall_s };
+    if (!try inform(miss, request, timestamps) or !fetch.hasHead()) return;
     const head = &fetch.reading.head;
-    const room = &errand.errands.known;
-    const renewed = if (head.status == 304 and errand.stale != null) try storing.readStale(errand.stale.?, room) else null;
-    const verdict = try verdict_of.find(errand, request, head, renewed, &moments) orelse return;
-    // Of such a one the rules say more than its way to speak tells.
-    if (request.method == .get and head.content_length orelse 0 > verdict.object_bytes_max) return error.Unsure;
-    const times = try verdict.terms.apply(&moments);
-    const judged = storing.Judged{ .verdict = &verdict, .moments = &moments, .times = times, .case = verdict.caseOf(times, turn.wall_s) };
-    switch (judged.case.kind) {
-        .python => return error.Unsure,
-        .pass, .pass_uncacheable, .pass_invalidating => try passing.begin(errand, request, &verdict, judged.case, &moments),
+    const scratch = &miss.fast_path.known;
+    const revalidated = if (head.status == 304 and miss.stale != null) try cache_fill.readStale(miss.stale.?, scratch) else null;
+    const template = try response_template.find(miss, request, head, revalidated, &timestamps) orelse return;
+    // Oversized responses are subject to rules that the template does not cover.
+    if (request.method == .get and head.content_length orelse 0 > template.object_bytes_max) return error.Unsupported;
+    const times = try template.freshness.apply(&timestamps);
+    const evaluated = cache_fill.EvaluatedResponse{ .template = &template, .timestamps = &timestamps, .times = times, .case = template.caseOf(times, turn.wall_s) };
+    switch (evaluated.case.kind) {
+        .python => return error.Unsupported,
+        .pass, .pass_uncacheable, .pass_invalidating => try passthrough.begin(miss, request, &template, evaluated.case, &timestamps),
         .store => {
-            if (!errand.is_leader) return error.Unsure;
-            if (renewed) |known| return storing.renew(errand, request, &judged, room[0..known.lines.len]);
-            if (try storing.hasBody(errand, verdict.object_bytes_max)) try storing.store(errand, request, &judged);
+            if (!miss.is_leader) return error.Unsupported;
+            if (revalidated) |known| return cache_fill.revalidate(miss, request, &evaluated, scratch[0..known.lines.len]);
+            if (try cache_fill.hasBody(miss, template.object_bytes_max)) try cache_fill.store(miss, request, &evaluated);
         },
     }
 }
 
-/// Passes interim responses on (RFC 9110 section 15.2). False: the errand waits for Python, or its client has left.
-fn inform(errand: *Errand, request: *const Request, now: verdict_of.Moments) Cloud!bool {
-    const reading = &errand.fetch.?.reading;
+/// Forward interim responses (RFC 9110 section 15.2). Returns false if the miss is waiting for
+/// Python or its client has disconnected.
+fn inform(miss: *FastMiss, request: *const Request, now: response_template.Timestamps) Fallback!bool {
+    const reading = &miss.fetch.?.reading;
     while (reading.interims.items.len > 0) : (reading.dropInterim()) {
         const head = &reading.interims.items[0];
         if (head.status == 100) continue;
-        var moments = now;
-        const verdict = try verdict_of.find(errand, request, head, null, &moments) orelse return false;
-        var lines = Text{ .out = &errand.errands.shown };
-        try verdict_of.putChosen(&lines, head.lines, verdict.actions, .{ .is_passed = true });
-        const command = try errand.command(.inform, lines.written());
+        var timestamps = now;
+        const template = try response_template.find(miss, request, head, null, &timestamps) orelse return false;
+        var lines = Text{ .out = &miss.fast_path.shown };
+        try response_template.putChosen(&lines, head.lines, template.actions, .{ .is_passed = true });
+        const command = try miss.command(.inform, lines.written());
         command.status = head.status;
-        errand.give(command);
+        miss.execute(command);
     }
-    return errand.isPresent();
+    return miss.isPresent();
 }

@@ -1,132 +1,134 @@
-//! A response that is not stored, on its way to one client.
+//! Streams an uncacheable fast-path response from the origin to one client.
 //!
-//! Owns: the way between the two sockets, of which the slower one sets the pace; and that a request which changes
-//! something is answered here only where the cache has nothing that it spoils (RFC 9111 section 4.4).
+//! The slower of the two sockets sets the speed. An unsafe request is served here only if the cache
+//! holds nothing that it would invalidate (RFC 9111 section 4.4).
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
-const asking = @import("../rules/implicit_vary.zig");
+const implicit_vary = @import("../rules/implicit_vary.zig");
 const catalog = @import("../slab/catalog.zig");
 const fetch_of = @import("../upstream/fetch.zig");
-const errand_of = @import("fast_miss.zig");
-const reply = @import("response_head.zig");
+const fast_miss = @import("fast_miss.zig");
+const response_head = @import("response_head.zig");
 const report = @import("miss_report.zig");
-const verdict_of = @import("response_template.zig");
-const Cloud = errand_of.Cloud;
-const Errand = errand_of.Errand;
-const FlightKey = @import("../shared/cache_lock.zig").Key;
+const response_template = @import("response_template.zig");
+const Fallback = fast_miss.Fallback;
+const FastMiss = fast_miss.FastMiss;
+const LockKey = @import("../shared/cache_lock.zig").Key;
 const Hash = @import("../arena/object.zig").Hash;
 const Request = @import("../http/request.zig").Request;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Text = @import("../proxy/head_writer.zig").Text;
 
-/// A client that keeps an origin waiting for longer has its connection only while nobody else needs one.
-const dawdle_ms = 2000;
-const look_interval_ms = 500;
+/// A client that stalls the origin for longer loses its origin connection if another request needs
+/// one.
+const slow_client_ms = 2000;
+const poll_interval_ms = 500;
 const short_bytes_max = 16384;
 
-pub fn begin(errand: *Errand, request: *const Request, verdict: *const verdict_of.Verdict, case: verdict_of.Case, moments: *const verdict_of.Moments) Cloud!void {
-    const turn = errand.turn();
-    const fetch = errand.fetch.?;
+pub fn begin(miss: *FastMiss, request: *const Request, template: *const response_template.ResponseTemplate, case: response_template.Case, timestamps: *const response_template.Timestamps) Fallback!void {
+    const turn = miss.turn();
+    const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
-    // The origin was not told what the client has.
-    if (errand.is_leader and request.has(.if_none_match)) return error.Unsure;
-    if (case.kind == .pass_invalidating and !try isUnknown(errand)) return error.Unsure;
-    if (fetch.phase != .done) try errand.countAsLong();
-    var lines = Text{ .out = &errand.errands.shown };
-    try verdict.putLines(&lines, head.lines, .{ .is_passed = true }, turn.dateText());
-    const answer = if (errand.forward == .method)
-        try reply.makeAnswer(errand, &lines, head.status, .BYPASS, &.{})
+    // The client's conditional headers were not forwarded, so Python has to evaluate them.
+    if (miss.is_leader and request.has(.if_none_match)) return error.Unsupported;
+    if (case.kind == .pass_invalidating and !try isUnknown(miss)) return error.Unsupported;
+    if (fetch.phase != .done) try miss.countAsLong();
+    var lines = Text{ .out = &miss.fast_path.shown };
+    try template.putLines(&lines, head.lines, .{ .is_passed = true }, turn.dateText());
+    const answer = if (miss.forward == .method)
+        try response_head.makeResponse(miss, &lines, head.status, .BYPASS, &.{})
     else
-        try reply.makeAnswer(errand, &lines, head.status, .MISS, &.{ "; detail=", case.reason });
+        try response_head.makeResponse(miss, &lines, head.status, .MISS, &.{ "; detail=", case.reason });
     const is_bodiless = head.status == 204 or head.status == 304;
     if (!is_bodiless) answer.answer.length = head.content_length orelse types.length_unknown;
-    if (fetch.reading.body.items.len > 0) answer.answer.flags = types.AnswerFlag.more;
-    if (case.kind == .pass_uncacheable) turn.shared.flights.rememberUncacheable(errand.key, turn.now_ms);
-    errand.land(.fetch_alone);
-    report.tell(errand, answer, moments, case.reason);
-    if (isShort(errand)) {
+    if (fetch.reading.body.items.len > 0) answer.answer.flags = types.ResponseFlag.more;
+    if (case.kind == .pass_uncacheable) turn.shared.cache_locks.rememberUncacheable(miss.key, turn.now_ms);
+    miss.releaseLock(.fetch_separately);
+    report.emit(miss, answer, timestamps, case.reason);
+    if (isShort(miss)) {
         var body = fetch.reading.body;
         defer body.deinit(std.heap.c_allocator);
         fetch.reading.body = .empty;
-        answer.whole_body = body.items;
-        errand.retire();
-        return errand.give(answer);
+        answer.inline_body = body.items;
+        miss.retire();
+        return miss.execute(answer);
     }
-    errand.stage = .passing;
+    miss.stage = .passing;
     fetch.openWindow();
     fetch.alarm_ms = fetch_of.never;
-    errand.give(answer);
-    goOn(errand);
-    if (errand.fetch) |going| going.wake();
+    miss.execute(answer);
+    pump(miss);
+    if (miss.fetch) |going| going.wake();
 }
 
-/// Most pages: all of it is here, and leaves in one piece with its head.
-fn isShort(errand: *const Errand) bool {
-    const reading = &errand.fetch.?.reading;
-    const is_whole = errand.fetch.?.phase == .done and reading.head.content_length == reading.body.items.len;
-    return is_whole and reading.body.items.len <= short_bytes_max and Socket.of(errand.exchange.link) != null;
+/// Whether the body is complete and small enough to send with the headers, as most are.
+fn isShort(miss: *const FastMiss) bool {
+    const reading = &miss.fetch.?.reading;
+    const is_complete = miss.fetch.?.phase == .done and reading.head.content_length == reading.body.items.len;
+    return is_complete and reading.body.items.len <= short_bytes_max and Socket.of(miss.exchange.link) != null;
 }
 
-/// More of the body has come, or its end, or the client has had its time.
-pub fn goOn(errand: *Errand) void {
-    const fetch = errand.fetch.?;
+/// Continue streaming after more body bytes, the end of the body or a timer.
+pub fn pump(miss: *FastMiss) void {
+    const fetch = miss.fetch.?;
     const body = &fetch.reading.body;
     const is_done = fetch.phase == .done;
     if (body.items.len > 0 or is_done) {
-        const command = errand.command(if (body.items.len > 0) .write else .finish, body.items) catch return cut(errand);
+        const command = miss.command(if (body.items.len > 0) .write else .finish, body.items) catch return abort(miss);
         command.is_last = is_done;
-        fetch.lent += body.items.len;
+        fetch.unforwarded_bytes += body.items.len;
         body.clearAndFree(std.heap.c_allocator);
-        if (is_done) errand.retire();
-        errand.give(command);
+        if (is_done) miss.retire();
+        miss.execute(command);
         if (is_done) return;
     }
-    if (fetch.phase == .failed) return cut(errand);
+    if (fetch.phase == .failed) return abort(miss);
     if (!fetch.isHeld() or fetch.hasAlarm()) return;
-    const is_needed = errand.origin.is_scarce.load(.monotonic) and errand.turn().now_ms - fetch.moved_ms > dawdle_ms;
-    if (!is_needed) return fetch.setAlarm(look_interval_ms);
-    types.bump(&fetch.stats().taken_from_clients, 1);
-    cut(errand);
+    const is_needed = miss.origin.is_scarce.load(.monotonic) and miss.turn().now_ms - fetch.moved_ms > slow_client_ms;
+    if (!is_needed) return fetch.setAlarm(poll_interval_ms);
+    types.bump(&fetch.stats().connections_preempted, 1);
+    abort(miss);
 }
 
-/// The client has taken most of what was waiting for it.
-pub fn makeRoom(errand: *Errand) void {
-    const fetch = errand.fetch orelse return;
-    fetch.lent = 0;
+/// Resume reading from the origin after the client has drained most of its queue.
+pub fn onWritable(miss: *FastMiss) void {
+    const fetch = miss.fetch orelse return;
+    fetch.unforwarded_bytes = 0;
     fetch.openWindow();
     fetch.wake();
 }
 
-/// The client must not take what it got for the whole.
-fn cut(errand: *Errand) void {
-    errand.retire();
-    errand.give(errand.command(.abort, "") catch @panic("out of memory aborting a response"));
+/// Abort the response, so that the client does not mistake a partial body for a complete one.
+fn abort(miss: *FastMiss) void {
+    miss.retire();
+    miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
 }
 
-/// Whether nothing is stored for the URL or on its way, by either scheme and however it is asked for: the twin of
-/// `all_keys` in neuro/cache/key.py. Flights first: what one stores is there before it lands.
-fn isUnknown(errand: *const Errand) Cloud!bool {
-    const turn = errand.turn();
-    const own = errand.primaryKey();
+/// Whether nothing is stored or being fetched for the URL, under either scheme, with or without
+/// implicit Vary. Mirrors `all_keys` in neuro/cache/key.py. Locks are checked first, because a
+/// fetch stores its response before it releases its lock.
+fn isUnknown(miss: *const FastMiss) Fallback!bool {
+    const turn = miss.turn();
+    const own = miss.primaryKey();
     const rest = own[std.mem.indexOf(u8, own, "://").?..];
-    const flights = &turn.shared.flights;
-    var room = Text{ .out = &errand.errands.shown };
+    const cache_locks = &turn.shared.cache_locks;
+    var scratch = Text{ .out = &miss.fast_path.shown };
     var keys: [4][]const u8 = undefined;
     var hashes: [4]Hash = undefined;
     for (&keys, &hashes, 0..) |*key, *hash, number| {
-        const start = room.at;
-        try room.putAll(&.{ if (number < 2) "http" else "https", rest, if (number % 2 == 0) "" else asking.mark });
-        key.* = room.written()[start..];
+        const start = scratch.at;
+        try scratch.putAll(&.{ if (number < 2) "http" else "https", rest, if (number % 2 == 0) "" else implicit_vary.key_suffix });
+        key.* = scratch.written()[start..];
         hash.* = turn.slab.hashKey(key.*);
-        // These loads from memory would be a fiftieth of all, one after the other.
+        // Prefetch: done one after another, these memory loads would take 2% of the total time.
         turn.slab.index.prefetch(hash.lo);
-        @prefetch(&flights.pages[hash.lo % flights.pages.len], .{});
-        @prefetch(&turn.slab.journal.departed.words[hash.lo % turn.slab.journal.departed.words.len], .{});
+        @prefetch(&cache_locks.urls[hash.lo % cache_locks.urls.len], .{});
+        @prefetch(&turn.slab.journal.removed.words[hash.lo % turn.slab.journal.removed.words.len], .{});
     }
     for (keys, hashes) |key, hash| {
-        const page = FlightKey{ .flight = hash.lo, .page = hash.lo };
-        if (flights.isFlying(page) or flights.isHeld(page) or !catalog.isGoneForGood(turn.slab, hash, key)) return false;
+        const url_hash = LockKey{ .collapse = hash.lo, .url = hash.lo };
+        if (cache_locks.isFetching(url_hash) or cache_locks.isHeld(url_hash) or !catalog.isDurablyAbsent(turn.slab, hash, key)) return false;
     }
     return true;
 }

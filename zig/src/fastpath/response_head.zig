@@ -1,15 +1,15 @@
-//! The head that the client of an errand gets.
+//! Builds the response head for a fast-path miss.
 //!
-//! Owns: the lines that say what the cache did (RFC 9211), and the command that begins the answer. The twin of
-//! neuro/proxy/responder.py, for what the engine fetches by itself. Never: framing.
+//! Adds Cache-Status (RFC 9211) and creates the command that starts the response. Framing is added
+//! later. Mirrors neuro/proxy/responder.py.
 
 const types = @import("../shared/abi_types.zig");
-const errand_of = @import("fast_miss.zig");
+const fast_miss = @import("fast_miss.zig");
 const report = @import("miss_report.zig");
-const Cloud = errand_of.Cloud;
+const Fallback = fast_miss.Fallback;
 const Command = @import("../shared/command.zig").Command;
-const Errand = errand_of.Errand;
-const Moments = @import("response_template.zig").Moments;
+const FastMiss = fast_miss.FastMiss;
+const Timestamps = @import("response_template.zig").Timestamps;
 const Object = @import("../arena/object.zig").Object;
 const SiteFlag = @import("../rules/sites.zig").Flag;
 const Text = @import("../proxy/head_writer.zig").Text;
@@ -20,17 +20,18 @@ pub const Outcome = enum(u8) {
     BYPASS = types.Outcome.bypass,
 };
 
-/// `lines` has those of the response; `last` is what Cache-Status ends with.
-pub fn makeAnswer(errand: *const Errand, lines: *Text, status: u16, outcome: Outcome, last: []const []const u8) Cloud!*Command {
-    try lines.putAll(&.{ "Cache-Status: NeuroCache; fwd=", @tagName(errand.forward), "; fwd-status=" });
-    try lines.putNumber(errand.fetch.?.reading.head.status);
+/// Create the response command. `lines` holds the headers, and `last` the final parameters of
+/// Cache-Status.
+pub fn makeResponse(miss: *const FastMiss, lines: *Text, status: u16, outcome: Outcome, last: []const []const u8) Fallback!*Command {
+    try lines.putAll(&.{ "Cache-Status: NeuroCache; fwd=", @tagName(miss.forward), "; fwd-status=" });
+    try lines.putNumber(miss.fetch.?.reading.head.status);
     for (last) |part| try lines.put(part);
     try lines.put("\r\n");
-    if (errand.site.flags & SiteFlag.x_cache != 0) try lines.putLine("X-Cache", @tagName(outcome));
-    const command = try errand.command(.answer, lines.written());
+    if (miss.site.flags & SiteFlag.x_cache != 0) try lines.putLine("X-Cache", @tagName(outcome));
+    const command = try miss.command(.answer, lines.written());
     command.answer = .{
         .fields = null,
-        .fields_length = 0,
+        .headers_length = 0,
         .object = 0,
         .offset = 0,
         .length = types.length_unknown,
@@ -41,22 +42,22 @@ pub fn makeAnswer(errand: *const Errand, lines: *Text, status: u16, outcome: Out
     return command;
 }
 
-/// The answer from a response that is about to be stored, whose lines are written.
-pub fn makeStored(errand: *const Errand, lines: *Text, status: u16, outcome: Outcome, age_s: u64) Cloud!*Command {
+/// Create the command for a response that is about to be stored. `lines` holds its headers.
+pub fn makeStored(miss: *const FastMiss, lines: *Text, status: u16, outcome: Outcome, age_s: u64) Fallback!*Command {
     try lines.put("Age: ");
     try lines.putNumber(age_s);
     try lines.put("\r\n");
-    return makeAnswer(errand, lines, status, outcome, &.{"; stored"});
+    return makeResponse(miss, lines, status, outcome, &.{"; stored"});
 }
 
-/// It is stored, and pinned for the answer.
-pub fn giveStored(errand: *Errand, answer: *Command, object: *Object, moments: *const Moments, reason: []const u8) void {
+/// Send the response from a stored object, which the caller has pinned for it.
+pub fn sendStored(miss: *FastMiss, answer: *Command, object: *Object, timestamps: *const Timestamps, reason: []const u8) void {
     answer.object = object;
-    answer.answer.object = errand.turn().slab.handleOf(object);
+    answer.answer.object = miss.turn().slab.handleOf(object);
     if (answer.answer.status == 304) answer.answer.length = 0;
-    // While it leads: the next leader may give the object other times.
-    report.tell(errand, answer, moments, reason);
-    errand.land(if (object.expires() > moments.response_time_s) .look_again else .fetch_alone);
-    errand.retire();
-    errand.give(answer);
+    // Report while the lock is held: the next holder may change the object's timestamps.
+    report.emit(miss, answer, timestamps, reason);
+    miss.releaseLock(if (object.expires() > timestamps.response_time_s) .retry_lookup else .fetch_separately);
+    miss.retire();
+    miss.execute(answer);
 }

@@ -1,37 +1,38 @@
-//! What becomes of a response: what Python says once for all that speak alike, and the arithmetic that is left.
+//! Response templates: Python's cached store-or-pass decision for responses with one signature.
 //!
-//! Owns: what "alike" is: the status, the names of all lines, the values of a few, and of dates and tags whether they are
-//! valid. And the twin of `apply_terms` in neuro/http/caching/freshness.py (RFC 9111 section 4.2). Never: a directive,
-//! or any other rule. The other half is neuro/fastpath/response_templates.py.
+//! A response signature is the status, all header names, the values of the caching headers, and
+//! whether dates and the ETag are valid. This file computes it and does the remaining freshness
+//! arithmetic (RFC 9111 section 4.2), mirroring neuro/http/caching/freshness.py. Cache directives
+//! are interpreted only in neuro/fastpath/response_templates.py.
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");
 const date = @import("../http/date.zig");
-const response = @import("../http/response_parser.zig");
-const errand_of = @import("fast_miss.zig");
-const Cloud = errand_of.Cloud;
-const Errand = errand_of.Errand;
-const Lines = response.Lines;
+const response_parser = @import("../http/response_parser.zig");
+const fast_miss = @import("fast_miss.zig");
+const Fallback = fast_miss.Fallback;
+const FastMiss = fast_miss.FastMiss;
+const Lines = response_parser.Lines;
 const Reader = @import("../shared/packed_reader.zig").Reader;
 const Request = @import("../http/request.zig").Request;
 const Template = @import("entry_meta.zig").Template;
 const Text = @import("../proxy/head_writer.zig").Text;
 
-/// Clocks that differ by more are not synchronized.
+/// Clocks that differ by more than this are considered unsynchronized.
 const clocks_apart_s = 10;
 const seconds_max = std.math.maxInt(u32);
-/// In the place of a value, which is never empty in a question unless it counts for nothing.
+/// Placeholders for a header value in a signature. Only irrelevant values are left empty.
 const valid = "1";
 const invalid = "0";
 
-/// Where a line goes.
+/// Where one response header goes.
 pub const Action = packed struct(u8) {
-    /// To the client of a response that is not stored, and of one that is.
+    /// Sent to the client if the response is passed through, and if it is stored, respectively.
     is_passed: bool = false,
     is_shown: bool = false,
     is_stored: bool = false,
     is_in_304: bool = false,
-    /// Of a 304: it takes the place of the stored line of its name.
+    /// In a 304: replaces the stored header of the same name.
     updates: bool = false,
     unused: u3 = 0,
 };
@@ -42,30 +43,31 @@ pub const Case = struct {
     reason: []const u8,
 };
 
-pub const Terms = struct {
-    source: enum(u32) { stated, expires, guess },
-    /// What is stated, or the most that is guessed.
+pub const FreshnessParameters = struct {
+    source: enum(u32) { stated, expires, heuristic },
+    /// The explicit lifetime, or the upper limit for a heuristic one.
     lifetime_s: u32,
     percent: u32,
     stale_while_revalidate_s: u32,
     stale_if_error_s: u32,
 
-    /// Unsure: it is older than the slab can say.
-    pub fn apply(self: *const Terms, moments: *const Moments) Cloud!Times {
-        const now_s = moments.response_time_s;
-        const date_s = moments.date_s orelse now_s;
-        const told_s = moments.age_s + (now_s -| moments.request_time_s);
+    /// Compute the age and lifetime. Fails if the response is older than the slab can represent.
+    pub fn apply(self: *const FreshnessParameters, timestamps: *const Timestamps) Fallback!Times {
+        const now_s = timestamps.response_time_s;
+        const date_s = timestamps.date_s orelse now_s;
+        const reported_age_s = timestamps.age_s + (now_s -| timestamps.request_time_s);
         const apparent_s = now_s -| date_s;
-        const age_s = if (apparent_s > told_s + clocks_apart_s) told_s else @max(apparent_s, told_s);
-        if (age_s >= now_s) return error.Unsure;
+        const age_s = if (apparent_s > reported_age_s + clocks_apart_s) reported_age_s else @max(apparent_s, reported_age_s);
+        if (age_s >= now_s) return error.Unsupported;
         const lifetime_s: u64 = switch (self.source) {
             .stated => self.lifetime_s,
-            .expires => @min((moments.expires_s orelse 0) -| date_s, seconds_max),
-            .guess => @min((date_s -| (moments.modified_s orelse date_s)) * self.percent / 100, self.lifetime_s),
+            .expires => @min((timestamps.expires_s orelse 0) -| date_s, seconds_max),
+            .heuristic => @min((date_s -| (timestamps.modified_s orelse date_s)) * self.percent / 100, self.lifetime_s),
         };
-        // What has lost half of its lifetime while it was made is born at its arrival (docs/development/decisions/0349).
-        const is_spent_by_making = 2 * age_s >= lifetime_s and moments.age_s == 0 and now_s - age_s + 1 >= moments.request_time_s;
-        const born_s = if (is_spent_by_making) now_s else now_s - age_s;
+        // If generating the response used up half its lifetime, count its age from arrival
+        // (docs/development/decisions/0349).
+        const is_slow_to_generate = 2 * age_s >= lifetime_s and timestamps.age_s == 0 and now_s - age_s + 1 >= timestamps.request_time_s;
+        const born_s = if (is_slow_to_generate) now_s else now_s - age_s;
         return .{ .born_s = born_s, .lifetime_s = lifetime_s };
     }
 };
@@ -74,14 +76,14 @@ pub const Times = struct {
     born_s: u64,
     lifetime_s: u64,
 
-    /// The last two moments mean something else.
+    /// Return the expiry time. The two largest values are reserved.
     pub fn expiresS(self: Times) u32 {
         return @intCast(@min(self.born_s + self.lifetime_s, seconds_max - 2));
     }
 };
 
-/// All that is not alike between responses that speak alike; wall seconds.
-pub const Moments = struct {
+/// The values that differ between responses with the same signature. Times are Unix seconds.
+pub const Timestamps = struct {
     request_time_s: u64,
     response_time_s: u64,
     date_s: ?u64 = null,
@@ -91,30 +93,31 @@ pub const Moments = struct {
     etag: []const u8 = "",
 };
 
-pub const Verdict = struct {
-    /// One for each line; for a renewal those of the stored lines follow.
+pub const ResponseTemplate = struct {
+    /// One `Action` per header. For a revalidation, those of the stored headers follow.
     actions: []const u8,
-    /// Lines of this node's own, and where the value of a Date stands in them; 0: nowhere.
+    /// Headers added by this node, and the offset of the Date value in them (0 if none).
     added: []const u8,
     date_offset: u32,
-    terms: Terms,
-    /// By whether it has a lifetime, and whether nothing is left of that and of its windows.
+    freshness: FreshnessParameters,
+    /// Indexed by whether the lifetime is positive, then by whether it and the stale windows have
+    /// passed.
     cases: [2][2]Case,
     object_bytes_max: u32,
     meta: Template,
     marker: Template,
-    /// Joined by commas; and the content coding under which a variant is kept.
+    /// Comma-separated Vary header names, and the content coding under which the variant is stored.
     vary_names: []const u8,
     coding: []const u8,
 
-    fn read(answer: []const u8) Cloud!Verdict {
-        var reader = Reader{ .bytes = answer };
-        var self: Verdict = undefined;
+    fn read(bytes: []const u8) Fallback!ResponseTemplate {
+        var reader = Reader{ .bytes = bytes };
+        var self: ResponseTemplate = undefined;
         self.actions = try reader.text();
         self.added = try reader.text();
         self.date_offset = try reader.word();
-        self.terms.source = try reader.member(@FieldType(Terms, "source"));
-        inline for (@typeInfo(Terms).@"struct".field_names[1..]) |name| @field(self.terms, name) = try reader.word();
+        self.freshness.source = try reader.member(@FieldType(FreshnessParameters, "source"));
+        inline for (@typeInfo(FreshnessParameters).@"struct".field_names[1..]) |name| @field(self.freshness, name) = try reader.word();
         for (&self.cases) |*row| for (row) |*case| {
             case.* = .{ .kind = try reader.member(@FieldType(Case, "kind")), .object_flags = try reader.word(), .reason = try reader.text() };
         };
@@ -126,20 +129,20 @@ pub const Verdict = struct {
         return if (self.date_offset == 0 or self.date_offset + date.imf_length <= self.added.len) self else error.Invalid;
     }
 
-    pub fn caseOf(self: *const Verdict, times: Times, now_s: u64) Case {
-        const window_s = @max(self.terms.stale_while_revalidate_s, self.terms.stale_if_error_s);
+    pub fn caseOf(self: *const ResponseTemplate, times: Times, now_s: u64) Case {
+        const window_s = @max(self.freshness.stale_while_revalidate_s, self.freshness.stale_if_error_s);
         return self.cases[@intFromBool(times.lifetime_s > 0)][@intFromBool(times.born_s + times.lifetime_s + window_s <= now_s)];
     }
 
-    /// The lines whose actions have all of `wanted`, and this node's own.
-    pub fn putLines(self: *const Verdict, out: *Text, lines: []const u8, wanted: Action, date_text: []const u8) Cloud!void {
+    /// Write the headers whose actions include all of `wanted`, then those added by this node.
+    pub fn putLines(self: *const ResponseTemplate, out: *Text, lines: []const u8, wanted: Action, date_text: []const u8) Fallback!void {
         try putChosen(out, lines, self.actions, wanted);
         try out.put(self.added);
         if (self.date_offset != 0) @memcpy(out.out[out.at - self.added.len + self.date_offset ..][0..date.imf_length], date_text);
     }
 };
 
-pub fn putChosen(out: *Text, lines: []const u8, actions: []const u8, wanted: Action) Cloud!void {
+pub fn putChosen(out: *Text, lines: []const u8, actions: []const u8, wanted: Action) Fallback!void {
     const mask: u8 = @bitCast(wanted);
     var start: usize = 0;
     for (actions) |action| {
@@ -150,24 +153,25 @@ pub fn putChosen(out: *Text, lines: []const u8, actions: []const u8, wanted: Act
     }
 }
 
-/// Also reads the moments; of a renewal those of the 304 go before the stored ones. Null: the errand waits for Python.
+/// Return the template for a response, or null if the miss has to wait for Python.
 ///
-/// `renewed`: the status and the lines of the response that a 304 speaks of.
-pub fn find(errand: *Errand, request: *const Request, head: *const response.Head, renewed: ?response.Head, moments: *Moments) Cloud!?Verdict {
-    var question = try errand.beginQuestion('v');
-    try question.putText(errand.kind);
-    try question.put(if (errand.stale != null) "1" else "0");
-    if (renewed) |*stored| try putHead(&question, request, stored, moments);
-    try putHead(&question, request, head, moments);
-    return try Verdict.read(try errand.recall(question.written()) orelse return null);
+/// Also parses the timestamps; those of a 304 override the stored ones. `revalidated` is the head of
+/// the stored response that a 304 refers to.
+pub fn find(miss: *FastMiss, request: *const Request, head: *const response_parser.Head, revalidated: ?response_parser.Head, timestamps: *Timestamps) Fallback!?ResponseTemplate {
+    var upcall = try miss.beginUpcall('v');
+    try upcall.putText(miss.kind);
+    try upcall.put(if (miss.stale != null) "1" else "0");
+    if (revalidated) |*stored| try putHead(&upcall, request, stored, timestamps);
+    try putHead(&upcall, request, head, timestamps);
+    return try ResponseTemplate.read(try miss.lookUpTemplate(upcall.written()) orelse return null);
 }
 
-fn putHead(question: *Text, request: *const Request, head: *const response.Head, moments: *Moments) Cloud!void {
-    try question.putNumber(head.status);
-    try question.put(if (head.minor_version == 0) " 0\n" else " 1\n");
+fn putHead(upcall: *Text, request: *const Request, head: *const response_parser.Head, timestamps: *Timestamps) Fallback!void {
+    try upcall.putNumber(head.status);
+    try upcall.put(if (head.minor_version == 0) " 0\n" else " 1\n");
     var lines = Lines{ .rest = head.lines };
-    while (lines.next()) |line| try question.putAll(&.{ line.name, ":", try readValue(request, line, moments), "\n" });
-    try question.put("\n");
+    while (lines.next()) |line| try upcall.putAll(&.{ line.name, ":", try readValue(request, line, timestamps), "\n" });
+    try upcall.put("\n");
 }
 
 const Counts = enum { value, date, expires, modified, age, etag, location, origin };
@@ -182,45 +186,45 @@ const counting = std.StaticStringMapWithEql(Counts, std.static_string_map.eqlAsc
     .{ "location", .location },       .{ "access-control-allow-origin", .origin },
 });
 
-/// As much of a line's value as a verdict may depend on.
-fn readValue(request: *const Request, line: response.Line, moments: *Moments) Cloud![]const u8 {
+/// Return the part of a header's value that belongs in the signature.
+fn readValue(request: *const Request, line: response_parser.Line, timestamps: *Timestamps) Fallback![]const u8 {
     const value = line.value;
     switch (counting.get(line.name) orelse return "") {
         .value => return value,
-        .date => moments.date_s = try readDate(value, moments),
+        .date => timestamps.date_s = try readDate(value, timestamps),
         .modified => {
-            const modified_s = try readDate(value, moments);
+            const modified_s = try readDate(value, timestamps);
             // An object stores this time in 32 bits, and 0 means that it has none.
-            if (modified_s == 0 or modified_s > seconds_max - 2) return error.Unsure;
-            moments.modified_s = modified_s;
+            if (modified_s == 0 or modified_s > seconds_max - 2) return error.Unsupported;
+            timestamps.modified_s = modified_s;
         },
         .expires => {
-            // `0` and `-1` are what many write for "expired".
-            moments.expires_s = if (value.len < 4) null else try readDate(value, moments);
-            if (moments.expires_s == null) return invalid;
+            // Many origins send `0` or `-1` to mean "already expired".
+            timestamps.expires_s = if (value.len < 4) null else try readDate(value, timestamps);
+            if (timestamps.expires_s == null) return invalid;
         },
-        .age => moments.age_s = @min(scan.parseDecimal(value) orelse return error.Unsure, seconds_max),
-        .etag => moments.etag = if (isEntityTag(value)) value else return invalid,
-        .location => if (!isOwn(request, value)) return error.Unsure,
+        .age => timestamps.age_s = @min(scan.parseDecimal(value) orelse return error.Unsupported, seconds_max),
+        .etag => timestamps.etag = if (isEntityTag(value)) value else return invalid,
+        .location => if (!isOwn(request, value)) return error.Unsupported,
         .origin => if (!std.mem.eql(u8, value, "*")) return invalid,
     }
     return valid;
 }
 
-/// In the one form that servers send, and no leap second.
-fn readDate(value: []const u8, moments: *const Moments) Cloud!u64 {
-    if (value.len != date.imf_length or value[23] == '6') return error.Unsure;
-    return date.parse(value, moments.response_time_s) orelse error.Unsure;
+/// Parse a date. Only IMF-fixdate without a leap second is accepted.
+fn readDate(value: []const u8, timestamps: *const Timestamps) Fallback!u64 {
+    if (value.len != date.imf_length or value[23] == '6') return error.Unsupported;
+    return date.parse(value, timestamps.response_time_s) orelse error.Unsupported;
 }
 
-/// RFC 9110 section 8.8.3.
+/// Whether `value` is a valid entity tag (RFC 9110 section 8.8.3).
 fn isEntityTag(value: []const u8) bool {
     const quoted = if (std.mem.startsWith(u8, value, "W/")) value[2..] else value;
     if (quoted.len < 2 or quoted[0] != '"' or quoted[quoted.len - 1] != '"') return false;
     return std.mem.indexOfAny(u8, quoted[1 .. quoted.len - 1], "\" \t") == null;
 }
 
-/// Whether a reference stays where the client is, so that it cannot name the origin.
+/// Whether a URI reference points to the client's own authority, so that it needs no rewriting.
 fn isOwn(request: *const Request, reference: []const u8) bool {
     if (std.mem.startsWith(u8, reference, "/")) return !std.mem.startsWith(u8, reference, "//");
     var rest = reference;

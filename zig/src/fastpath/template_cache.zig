@@ -1,32 +1,33 @@
-//! What Python has decided for each way in which clients ask and origins speak, as one thread remembers it.
+//! Per-thread cache of request and response templates, with the misses waiting for each.
 //!
-//! Owns: questions, their answers, and who waits for one. Never: what either means. A question holds all that its answer
-//! depends on, so the rules stay in Python (neuro/fastpath) and each is asked once.
+//! Keys (upcalls) and values (templates) are opaque here. An upcall contains everything that its
+//! template depends on, so the rules stay in Python (neuro/fastpath) and run once per signature.
 
 const std = @import("std");
 const events = @import("../proxy/events.zig");
-const Turn = @import("../proxy/loop_context.zig").Turn;
+const LoopContext = @import("../proxy/loop_context.zig").LoopContext;
 const List = std.DoublyLinkedList;
 
 const allocator = std.heap.c_allocator;
 
-/// A site speaks in a handful of ways of some 500 bytes each. With more than this all is forgotten, and asked anew.
+/// A site typically has a few signatures of about 500 bytes each. Above this size the cache is
+/// cleared.
 const bytes_max = 4 << 20;
-/// Whoever invents new ways faster than Python answers goes to Python himself.
+/// Limit on pending upcalls. Further new signatures take the slow path.
 const open_count_max = 8;
 
 pub const Entry = struct {
-    /// Null: Python has been asked.
-    answer: ?[]const u8 = null,
+    /// Null while the upcall is pending.
+    template: ?[]const u8 = null,
     waiting: List = .{},
 };
 
 const Hashing = struct {
-    /// Clients choose a part of each question.
+    /// The hash is seeded because clients control part of each key.
     seed: u64,
 
-    pub fn hash(self: Hashing, question: []const u8) u64 {
-        return std.hash.Wyhash.hash(self.seed, question);
+    pub fn hash(self: Hashing, upcall: []const u8) u64 {
+        return std.hash.Wyhash.hash(self.seed, upcall);
     }
 
     pub fn eql(_: Hashing, one: []const u8, other: []const u8) bool {
@@ -34,60 +35,62 @@ const Hashing = struct {
     }
 };
 
-pub const Memory = struct {
+pub const TemplateCache = struct {
     hashing: Hashing,
     entries: std.HashMapUnmanaged([]const u8, *Entry, Hashing, 80) = .empty,
-    answered_bytes: usize = 0,
+    template_bytes: usize = 0,
     open_count: usize = 0,
 
-    /// When nobody waits any more.
-    pub fn deinit(self: *Memory) void {
+    /// Free all entries. No miss may be waiting.
+    pub fn deinit(self: *TemplateCache) void {
         var entries = self.entries.iterator();
         while (entries.next()) |entry| free(entry.key_ptr.*, entry.value_ptr.*);
         self.entries.clearAndFree(allocator);
     }
 
-    /// Good until the next `learn`.
-    pub fn find(self: *Memory, turn: *Turn, question: []const u8) error{ Unsure, OutOfMemory }!*Entry {
-        if (self.entries.getContext(question, self.hashing)) |entry| return entry;
-        if (self.open_count == open_count_max) return error.Unsure;
+    /// Return the entry for an upcall, sending the upcall if it is new. The entry is valid until
+    /// the next `install`.
+    pub fn find(self: *TemplateCache, turn: *LoopContext, upcall: []const u8) error{ Unsupported, OutOfMemory }!*Entry {
+        if (self.entries.getContext(upcall, self.hashing)) |entry| return entry;
+        if (self.open_count == open_count_max) return error.Unsupported;
         try self.entries.ensureUnusedCapacityContext(allocator, 1, self.hashing);
-        const own = try allocator.dupe(u8, question);
+        const own = try allocator.dupe(u8, upcall);
         errdefer allocator.free(own);
         const entry = try allocator.create(Entry);
         errdefer allocator.destroy(entry);
         entry.* = .{};
-        try events.pushNews(turn, .{ .news = .question, .fetch = @as(u64, turn.number) << 56, .note = question });
+        try events.pushFetchEvent(turn, .{ .fetch_event = .upcall, .fetch = @as(u64, turn.number) << 56, .payload =upcall });
         self.entries.putAssumeCapacityContext(own, entry, self.hashing);
         self.open_count += 1;
         return entry;
     }
 
-    /// The entry, whose waiters the caller wakes; null: nobody has asked that.
-    pub fn learn(self: *Memory, question: []const u8, answer: []const u8) ?*Entry {
-        const entry = self.entries.getContext(question, self.hashing) orelse return null;
-        if (entry.answer != null) return null;
-        if (self.answered_bytes > bytes_max) self.forgetAnswers();
-        // An empty one leaves the request to Python.
-        entry.answer = allocator.dupe(u8, answer) catch "";
-        self.answered_bytes += question.len + answer.len + @sizeOf(Entry);
+    /// Store a template and return its entry, whose waiters the caller must resume. Returns null if
+    /// no such upcall is pending.
+    pub fn install(self: *TemplateCache, upcall: []const u8, template: []const u8) ?*Entry {
+        const entry = self.entries.getContext(upcall, self.hashing) orelse return null;
+        if (entry.template != null) return null;
+        if (self.template_bytes > bytes_max) self.clearTemplates();
+        // An empty template sends the request to the slow path.
+        entry.template = allocator.dupe(u8, template) catch "";
+        self.template_bytes += upcall.len + template.len + @sizeOf(Entry);
         self.open_count -= 1;
         return entry;
     }
 
-    fn forgetAnswers(self: *Memory) void {
+    fn clearTemplates(self: *TemplateCache) void {
         var entries = self.entries.iterator();
-        while (entries.next()) |entry| if (entry.value_ptr.*.answer != null) {
+        while (entries.next()) |entry| if (entry.value_ptr.*.template != null) {
             free(entry.key_ptr.*, entry.value_ptr.*);
             self.entries.removeByPtr(entry.key_ptr);
         };
         self.entries.rehash(self.hashing);
-        self.answered_bytes = 0;
+        self.template_bytes = 0;
     }
 
-    fn free(question: []const u8, entry: *Entry) void {
-        allocator.free(question);
-        allocator.free(entry.answer orelse "");
+    fn free(upcall: []const u8, entry: *Entry) void {
+        allocator.free(upcall);
+        allocator.free(entry.template orelse "");
         allocator.destroy(entry);
     }
 };

@@ -1,13 +1,14 @@
-//! Normal form of an authority and of a request target (RFC 9110 section 4.2.3, RFC 9112 section 3.2).
+//! Normalizes authorities and splits request targets (RFC 9110 section 4.2.3, RFC 9112 section
+//! 3.2).
 //!
-//! Owns: what counts as one host: lower case, no default port, no trailing dot, no userinfo. Strict:
-//! what is doubtful is refused, because two readings of one host are two cache keys for one page.
-//! Never: DNS, percent-decoding (paths stay byte for byte as they were sent).
+//! A normalized host is lowercase and has no default port, trailing dot or userinfo. Ambiguous
+//! input is rejected, because two spellings of a host would give one resource two cache keys. Paths
+//! are kept byte for byte, without percent-decoding.
 
 const std = @import("std");
 const scan = @import("scan.zig");
 
-/// A DNS name has at most 253 characters; brackets and a port come on top.
+/// Enough for a DNS name of 253 characters, plus brackets and a port.
 pub const authority_bytes_max = 264;
 const default_port = 80;
 
@@ -20,7 +21,7 @@ pub const Authority = struct {
     }
 };
 
-/// Writes the normal form of `text` to `out`; false where it is no valid `host[:port]`.
+/// Write the normalized form of `text` to `out`. Returns false if it is not a valid `host[:port]`.
 pub fn normalize(text: []const u8, out: *Authority) bool {
     if (text.len == 0) return false;
     const host_length = if (text[0] == '[') bracketedLength(text) else nameLength(text);
@@ -47,7 +48,7 @@ pub fn normalize(text: []const u8, out: *Authority) bool {
     return true;
 }
 
-/// Takes the port away that a scheme other than http goes without, given as ":443".
+/// Remove a scheme's default port, given as a suffix such as ":443".
 pub fn dropPort(authority: *Authority, port: []const u8) void {
     if (std.mem.endsWith(u8, authority.slice(), port)) authority.length -= port.len;
 }
@@ -61,7 +62,8 @@ fn nameLength(text: []const u8) usize {
     return text.len;
 }
 
-/// A second dot at the end would be the first one to an origin, and another site's name there.
+/// Whether no label is empty. After one trailing dot is stripped, a second could select a different
+/// site at the origin.
 fn hasGoodLabels(host: []const u8) bool {
     var before: u8 = '.';
     for (host) |c| {
@@ -71,7 +73,8 @@ fn hasGoodLabels(host: []const u8) bool {
     return before != '.';
 }
 
-/// "[" IPv6 "]": hexadecimal digits, colons and dots only (no zone, no IPvFuture).
+/// Return the length of a bracketed IPv6 literal, or 0 if invalid. Zones and IPvFuture are
+/// rejected.
 fn bracketedLength(text: []const u8) usize {
     const close = std.mem.indexOfScalar(u8, text, ']') orelse return 0;
     const inside = text[1..close];
@@ -84,14 +87,14 @@ fn bracketedLength(text: []const u8) usize {
 }
 
 pub const Target = struct {
-    /// What follows the authority; empty for absolute-form without a path.
+    /// The path and query. Empty for absolute-form without a path.
     path: []const u8,
     /// Present for absolute-form only, as sent.
     authority: ?[]const u8,
 };
 
-/// Splits origin-form and absolute-form; null for any other target and for schemes other than http.
-/// `target` holds visible ASCII only.
+/// Split an origin-form or absolute-form target, which must be visible ASCII. Returns null for any
+/// other form, and for schemes other than http.
 pub fn splitTarget(target: []const u8) ?Target {
     if (std.mem.indexOfScalar(u8, target, '#') != null) return null;
     if (target[0] == '/') return .{ .path = target, .authority = null };
@@ -100,13 +103,13 @@ pub fn splitTarget(target: []const u8) ?Target {
     if (!scan.equalsIgnoringCase(target[0..scheme.len], scheme)) return null;
     const rest = target[scheme.len..];
     const end = std.mem.indexOfAny(u8, rest, "/?") orelse rest.len;
-    // "http://host?query" has an empty path before the query: its origin-form needs a "/" that is
-    // not there. Nobody sends it, so it is refused and not repaired.
+    // The origin-form of "http://host?query" would need an inserted "/". No client sends this, so
+    // reject it.
     if (end < rest.len and rest[end] == '?') return null;
     return .{ .path = rest[end..], .authority = rest[0..end] };
 }
 
-test "one host has one form" {
+test "equivalent hosts normalize to the same form" {
     var out = Authority{};
     const good = [_][2][]const u8{
         .{ "Example.ORG", "example.org" },       .{ "example.org.", "example.org" },
@@ -126,7 +129,7 @@ test "one host has one form" {
     }) |bad| try std.testing.expect(!normalize(bad, &out));
 }
 
-test "targets are split or refused" {
+test "targets are split or rejected" {
     try std.testing.expectEqualStrings("/a?b", splitTarget("/a?b").?.path);
     const absolute = splitTarget("HTTP://Host:1/x?y").?;
     try std.testing.expectEqualStrings("/x?y", absolute.path);

@@ -1,25 +1,26 @@
-//! Strict sans-IO decoder of bodies: by length and chunked (RFC 9112 sections 6.3 and 7.1).
+//! Strict sans-IO decoder for Content-Length and chunked bodies (RFC 9112 sections 6.3 and 7.1).
 //!
-//! Owns: where a body ends, to the byte. Never: copies, buffers, sockets. Trailer fields are checked
-//! and dropped. Why strict: a chunk size that two parsers read differently is a smuggled request.
+//! It finds the exact end of a body without copying. Trailers are validated and dropped. Strictness
+//! prevents request smuggling, which exploits chunk sizes that two parsers read differently.
 
 const std = @import("std");
 const scan = @import("scan.zig");
 
 const size_digits_max = 16;
-/// No client sends extensions; a little room is left for those that sign chunks.
+/// Chunk extensions are practically unused. This leaves space for clients that sign chunks.
 const extension_bytes_max = 1024;
 const extension_total_bytes_max = 16384;
 const trailer_bytes_max = 8192;
 const trailer_line_count_max = 64;
-/// Fields that may not stand behind a body (RFC 9110 section 6.5.1): who reads them there ends it elsewhere.
+/// Framing headers, forbidden in trailers (RFC 9110 section 6.5.1) because another parser might
+/// honor them.
 const framing_names = [_][]const u8{ "content-length", "transfer-encoding" };
 const framing_name_bytes_max = framing_names[1].len;
 
 pub const Step = struct {
-    /// Input bytes taken, `data` included.
+    /// Input bytes consumed, including `data`.
     consumed: usize,
-    /// Body bytes: a part of the input.
+    /// Decoded body bytes, as a slice of the input.
     data: []const u8,
 };
 
@@ -43,16 +44,17 @@ const State = enum(u8) {
 
 pub const Decoder = struct {
     state: State = .done,
-    /// Behind the size of a chunk, as old servers write it; no client does.
-    allows_blanks: bool = false,
+    /// Whether to allow whitespace after a chunk size, which old servers send but clients do not.
+    allows_whitespace: bool = false,
     digit_count: u8 = 0,
     trailer_line_count: u8 = 0,
     line_bytes: u16 = 0,
     total_bytes: u16 = 0,
-    /// The trailer field's name as far as it fits, and its length, at most one more than that.
+    /// The start of the current trailer name, and its length, capped at one more than the buffer
+    /// holds.
     name: [framing_name_bytes_max]u8 = undefined,
     name_bytes: u8 = 0,
-    /// Bytes left of the body (by length) or of the chunk.
+    /// Bytes remaining in the Content-Length body or the current chunk.
     remaining: u64 = 0,
 
     pub fn initLength(length: u64) Decoder {
@@ -67,8 +69,9 @@ pub const Decoder = struct {
         return self.state == .done;
     }
 
-    /// Bytes that are missing at least: framing behind a chunk included, for a body by length all.
-    pub fn leastRest(self: *const Decoder) u64 {
+    /// Return a lower bound on the input still needed, including chunk framing. It is exact for
+    /// Content-Length.
+    pub fn remainingMin(self: *const Decoder) u64 {
         return switch (self.state) {
             .done => 0,
             .length => self.remaining,
@@ -77,8 +80,8 @@ pub const Decoder = struct {
         };
     }
 
-    /// Takes framing and at most one run of body bytes (no more than `data_max`) from `input`.
-    /// `consumed` 0 with input left: done, or `data_max` is 0 and body bytes come next.
+    /// Consume framing and at most one contiguous run of up to `data_max` body bytes. Consumes
+    /// nothing if the body is complete, or if body bytes are next and `data_max` is 0.
     pub fn next(self: *Decoder, input: []const u8, data_max: u64) error{Malformed}!Step {
         var at: usize = 0;
         while (at < input.len) {
@@ -164,7 +167,7 @@ pub const Decoder = struct {
                 return;
             },
             ' ', '\t' => {
-                if (self.state == .size_first or !self.allows_blanks) return error.Malformed;
+                if (self.state == .size_first or !self.allows_whitespace) return error.Malformed;
                 self.state = .size_blank;
                 return;
             },
@@ -220,17 +223,17 @@ fn decodeAll(input: []const u8, step: usize, out: *std.ArrayList(u8)) !usize {
 }
 
 test "a chunked body is the same however it is split" {
-    const wire = "4\r\nWiki\r\n7;a=\"b\"\r\npedia i\r\n0B\r\nn \r\nchunks.\r\n" ++
+    const encoded = "4\r\nWiki\r\n7;a=\"b\"\r\npedia i\r\n0B\r\nn \r\nchunks.\r\n" ++
         "0\r\nTrailer: x\r\nB:\r\nContent-Lengt: 1\r\nTransfer-Encodings: a\r\n\r\nGET";
-    for (1..wire.len) |step| {
+    for (1..encoded.len) |step| {
         var out: std.ArrayList(u8) = .empty;
         defer out.deinit(std.testing.allocator);
-        try std.testing.expectEqual(wire.len - 3, try decodeAll(wire, step, &out));
+        try std.testing.expectEqual(encoded.len - 3, try decodeAll(encoded, step, &out));
         try std.testing.expectEqualStrings("Wikipedia in \r\nchunks.", out.items);
     }
 }
 
-test "malformed chunked bodies are refused" {
+test "malformed chunked bodies are rejected" {
     for ([_][]const u8{
         "0x5\r\nhello\r\n0\r\n\r\n",      "+5\r\nhello\r\n0\r\n\r\n", "5_0\r\n",
         " 5\r\nhello\r\n0\r\n\r\n",       "5 \r\nhello\r\n0\r\n\r\n", "5\nhello\r\n0\r\n\r\n",
@@ -240,29 +243,29 @@ test "malformed chunked bodies are refused" {
         "0\r\nbad x: y\r\n\r\n",          "0\r\n: x\r\n\r\n",         "0\r\nA: \x00\r\n\r\n",
         "0\r\n\n",                        "5 ;a\r\nhello\r\n",        "0\r\nA: b\n\r\n",
         "-1\r\n",                         "5\r\nhello\r\r\n",         "g\r\n",
-    }) |wire| {
+    }) |encoded| {
         var out: std.ArrayList(u8) = .empty;
         defer out.deinit(std.testing.allocator);
-        try std.testing.expectError(error.Malformed, decodeAll(wire, wire.len, &out));
+        try std.testing.expectError(error.Malformed, decodeAll(encoded, encoded.len, &out));
         out.clearRetainingCapacity();
-        try std.testing.expectError(error.Malformed, decodeAll(wire, 1, &out));
+        try std.testing.expectError(error.Malformed, decodeAll(encoded, 1, &out));
     }
 }
 
-test "a trailer field that frames a message is refused" {
+test "a framing header in a trailer is rejected" {
     for ([_][]const u8{
         "0\r\nContent-Length: 5\r\n\r\n",
         "0\r\nA: b\r\ntransfer-ENCODING:\r\n\r\n",
-    }) |wire| {
-        for (1..wire.len) |step| {
+    }) |encoded| {
+        for (1..encoded.len) |step| {
             var out: std.ArrayList(u8) = .empty;
             defer out.deinit(std.testing.allocator);
-            try std.testing.expectError(error.Malformed, decodeAll(wire, step, &out));
+            try std.testing.expectError(error.Malformed, decodeAll(encoded, step, &out));
         }
     }
 }
 
-test "a body by length ends at its last byte, and waits for credit" {
+test "a Content-Length body ends at its last byte, and waits for credit" {
     var decoder = Decoder.initLength(5);
     var step = try decoder.next("helloGET", 3);
     try std.testing.expectEqualStrings("hel", step.data);

@@ -1,7 +1,8 @@
-//! Conditional and range requests against one stored response (RFC 9110 sections 13 and 14).
+//! Evaluates conditional and range requests against a stored response (RFC 9110 sections 13 and
+//! 14).
 //!
-//! Owns: whether a hit becomes 200, 206, 304 or 416. Never: writing the answer, If-Match and
-//! If-Unmodified-Since (those are for Python: RFC 9111 section 4.3.2 leaves them to the origin).
+//! It decides whether a hit becomes a 200, 206, 304 or 416. If-Match and If-Unmodified-Since go to
+//! Python, because RFC 9111 section 4.3.2 leaves them to the origin.
 
 const std = @import("std");
 const scan = @import("scan.zig");
@@ -10,11 +11,11 @@ const Request = @import("request.zig").Request;
 
 pub const Stored = struct {
     status: u16 = 200,
-    /// Stored field lines, each with its CRLF.
+    /// The stored header lines, each ending in CRLF.
     fields: []const u8 = "",
-    /// With quotes and W/; empty when there is none.
+    /// The ETag with its quotes and any W/ prefix, or empty if there is none.
     etag: []const u8,
-    /// Wall seconds; 0: none.
+    /// Last-Modified in Unix seconds, or 0 if there is none.
     last_modified_s: u64,
     length: u64,
 };
@@ -23,7 +24,8 @@ pub const Range = struct { first: u64, last: u64 };
 
 pub const Decision = union(enum) { full, not_modified, partial: Range, unsatisfiable };
 
-/// For GET and HEAD on a stored response: preconditions concern 2xx, ranges 200. Precedence of RFC 9110 section 13.2.2.
+/// Choose how to serve a GET or HEAD from a stored response, in the order of RFC 9110 section
+/// 13.2.2. Preconditions apply to any 2xx, and ranges only to 200.
 pub fn decide(request: *const Request, stored: Stored, now_s: u64) Decision {
     if (stored.status < 200 or stored.status > 299) return .full;
     if (request.has(.if_none_match)) {
@@ -33,9 +35,9 @@ pub fn decide(request: *const Request, stored: Stored, now_s: u64) Decision {
         if (list.isMatch()) return .not_modified;
     } else if (request.has(.if_modified_since) and !request.isRepeated(.if_modified_since)) {
         if (date.parse(request.value(.if_modified_since), now_s)) |since_s| {
-            // Without Last-Modified its Date stands in (RFC 9111 section 4.3.2).
+            // Without Last-Modified, fall back to Date (RFC 9111 section 4.3.2).
             const modified_s = if (stored.last_modified_s != 0) stored.last_modified_s else dateOf(stored, now_s);
-            if (modified_s) |moment_s| if (moment_s <= since_s) return .not_modified;
+            if (modified_s) |time_s| if (time_s <= since_s) return .not_modified;
         }
     }
     // Range is defined for GET only (section 14.2).
@@ -49,17 +51,18 @@ fn ifRangeHolds(request: *const Request, stored: Stored, now_s: u64) bool {
     if (request.isRepeated(.if_range)) return false;
     const value = request.value(.if_range);
     if (value.len > 0 and value[0] == '"') {
-        // Strong comparison: a stored W/"x" begins with W and so never equals.
+        // Strong comparison: a stored weak ETag starts with W/ and so never matches.
         return stored.etag.len > 0 and std.mem.eql(u8, value, stored.etag);
     }
     if (stored.last_modified_s == 0) return false;
     if (date.parse(value, now_s) != stored.last_modified_s) return false;
-    // A date is a strong validator when it lies a second before that of the response (section 8.8.2.2).
+    // Last-Modified is a strong validator if it is at least one second before Date (section
+    // 8.8.2.2).
     const date_s = dateOf(stored, now_s) orelse return false;
     return date_s > stored.last_modified_s;
 }
 
-/// The only Date among the stored lines.
+/// Return the stored Date in Unix seconds, or null if it is missing, repeated or invalid.
 fn dateOf(stored: Stored, now_s: u64) ?u64 {
     const name = "date:";
     var lines = std.mem.splitSequence(u8, stored.fields, "\r\n");
@@ -72,9 +75,9 @@ fn dateOf(stored: Stored, now_s: u64) ?u64 {
     return date.parse(found orelse return null, now_s);
 }
 
-/// Whether the origin said for how long a response is fresh. Where it did not, the lifetime is a guess
-/// (RFC 9111 section 4.2.2) or an operator's, and Python knows which.
-pub fn statesLifetime(fields: []const u8) bool {
+/// Whether the headers give an explicit freshness lifetime. Otherwise it is heuristic (RFC 9111
+/// section 4.2.2) or configured, and only Python knows which.
+pub fn hasExplicitLifetime(fields: []const u8) bool {
     var lines = std.mem.splitSequence(u8, fields, "\r\n");
     while (lines.next()) |line| {
         if (std.ascii.startsWithIgnoreCase(line, "expires:")) return true;
@@ -130,7 +133,8 @@ const EntityTagList = struct {
     }
 };
 
-/// One range of bytes; several ranges (which Python answers), other units and what breaks the grammar are ignored (200).
+/// Evaluate a single byte range. Multiple ranges (which Python serves), other units and malformed
+/// values yield `full`.
 fn decideRange(value: []const u8, length: u64) Decision {
     const unit = "bytes=";
     if (value.len <= unit.len or !scan.equalsIgnoringCase(value[0..unit.len], unit)) return .full;
@@ -141,7 +145,8 @@ fn decideRange(value: []const u8, length: u64) Decision {
     if (before.len == 0) {
         const suffix = parsePosition(after) orelse return .full;
         if (suffix == 0) return .unsatisfiable;
-        // The end of nothing is satisfiable (section 14.1.2), and no 206 could name it.
+        // A suffix range of an empty body is satisfiable (section 14.1.2), but no 206 can express
+        // it.
         if (length == 0) return .full;
         return .{ .partial = .{ .first = length -| suffix, .last = length - 1 } };
     }
@@ -155,7 +160,7 @@ fn decideRange(value: []const u8, length: u64) Decision {
     return .{ .partial = .{ .first = first, .last = @min(last, length - 1) } };
 }
 
-/// Digits of any number: what exceeds 18 digits saturates, since no body is that long.
+/// Parse a byte position. More than 18 digits saturate, since no body is that long.
 fn parsePosition(digits: []const u8) ?u64 {
     if (digits.len == 0) return null;
     for (digits) |c| if (c < '0' or c > '9') return null;

@@ -1,6 +1,6 @@
-//! Dates of HTTP: IMF-fixdate and the two obsolete formats (RFC 9110 section 5.6.7).
+//! Converts between HTTP dates and Unix seconds (RFC 9110 section 5.6.7).
 //!
-//! Owns: text to seconds of the Unix epoch and back. Never: the clock.
+//! It parses IMF-fixdate and the two obsolete formats, and never reads the clock.
 
 const std = @import("std");
 
@@ -26,11 +26,11 @@ fn daysFromCivil(year: i64, month: i64, day: i64) i64 {
     return era * 146097 + day_of_era - 719468;
 }
 
-/// Writes "Sun, 06 Nov 1994 08:49:37 GMT" for seconds of the Unix epoch.
+/// Write Unix seconds as an IMF-fixdate, such as "Sun, 06 Nov 1994 08:49:37 GMT".
 pub fn format(out: *[imf_length]u8, unix_s: u64) void {
     const day_index = unix_s / 86400;
     const second = unix_s % 86400;
-    // Civil from days, same source as above.
+    // Hinnant's `civil_from_days`; see `daysFromCivil`.
     const z = day_index + 719468;
     const era = z / 146097;
     const day_of_era = z - era * 146097;
@@ -109,9 +109,11 @@ const Reader = struct {
     }
 };
 
-/// Seconds of the Unix epoch, or null for what is no HTTP-date or lies before 1970. `now_s` decides
-/// the century of two-digit years: a date over 50 years ahead is in the past (section 5.6.7).
-/// As in neuro/http/dates.py, case is ignored (RFC 9111 section 4.2) and a leap second counts as second 59.
+/// Parse an HTTP date into Unix seconds. Returns null if it is invalid or before 1970.
+///
+/// `now_s` selects the century of two-digit years: a date more than 50 years ahead is moved to the
+/// past (section 5.6.7). As in neuro/http/dates.py, case is ignored (RFC 9111 section 4.2) and a
+/// leap second counts as second 59.
 pub fn parse(bytes: []const u8, now_s: u64) ?u64 {
     var year: i64 = 0;
     var month: i64 = 0;

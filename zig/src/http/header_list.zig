@@ -1,15 +1,15 @@
-//! Field lists of HTTP/2 and HTTP/3 and the text of HTTP/1.1 heads, each made of the other.
+//! Converts between HTTP/2 or HTTP/3 header lists and HTTP/1.1 message heads.
 //!
-//! Owns: both translations (RFC 9113 section 8.3, RFC 9114 section 4.3). A request becomes the text of a head that
-//! http/request_parser.zig then reads, so that limits and refusals are the same for every protocol and no message has two
-//! readings. Never: the meaning of fields, sockets, sessions.
+//! A request is converted to HTTP/1.1 text and parsed by request_parser.zig, so every protocol gets
+//! the same limits, rejections and interpretation. Source: RFC 9113 section 8.3, RFC 9114 section
+//! 4.3.
 
 const std = @import("std");
 const scan = @import("scan.zig");
 const sys = @import("../sys.zig");
 const authority_of = @import("authority.zig");
 
-/// Same layout as nghttp2_nv and nghttp3_nv.
+/// A header name and value, with the same layout as `nghttp2_nv` and `nghttp3_nv`.
 pub const Pair = extern struct {
     name_start: [*]const u8,
     value_start: [*]const u8,
@@ -31,17 +31,17 @@ pub const Pair = extern struct {
 };
 
 const method_bytes_max = 32;
-/// The method is written in front of the target when both are known.
+/// Offset of the target in the buffer. The method is written in front of it at the end.
 const target_at = method_bytes_max + 1;
 const version = " HTTP/1.1\r\n";
-/// Fields that frame a message of HTTP/1.1 and have no place in any other (RFC 9113 section 8.2.2).
+/// Connection-specific HTTP/1.1 headers, forbidden in later versions (RFC 9113 section 8.2.2).
 const forbidden = [_][]const u8{ "connection", "transfer-encoding", "upgrade", "keep-alive", "proxy-connection" };
-/// Cookies that other fields stand between: putting each in its place moves bytes.
+/// Limit on cookie headers that follow other headers, because merging each one moves bytes.
 const scattered_cookies_max = 64;
 
-/// The text of a request's head while its fields arrive.
-pub const HeadText = struct {
-    /// Longer than any head that the parser takes.
+/// Builds an HTTP/1.1 request head from HTTP/2 or HTTP/3 headers as they arrive.
+pub const HeadBuilder = struct {
+    /// Must be able to hold the longest head that the parser accepts.
     buffer: []u8,
     length: usize = target_at,
     method: [method_bytes_max]u8 = undefined,
@@ -50,22 +50,23 @@ pub const HeadText = struct {
     authority_length: usize = 0,
     has_target: bool = false,
     has_line: bool = false,
-    /// The client asks for WebSocket (RFC 8441 section 4, RFC 9220).
+    /// Whether this is an extended CONNECT for WebSocket (RFC 8441 section 4, RFC 9220).
     is_websocket: bool = false,
-    /// One past the last cookie's value; 0: there is none.
+    /// The offset just past the Cookie value, or 0 if there is none.
     cookie_end: usize = 0,
     scattered_cookies: u32 = 0,
-    /// What the head is refused with; the first reason counts.
+    /// The HTTP status of the first error, or 0 if the head is valid so far.
     status: u16 = 0,
 
-    /// Takes the next field; pseudo-fields come first.
-    pub fn add(self: *HeadText, name: []const u8, value: []const u8) void {
+    /// Append a header. Pseudo-headers must come first.
+    pub fn add(self: *HeadBuilder, name: []const u8, value: []const u8) void {
         if (self.status != 0) return;
-        // Whatever a library has checked: a line end in here would be a second request.
-        if (scan.valueEnd(value, 0) != value.len) return self.refuse(400);
+        // Do not rely on the library's validation: a line break here would smuggle a second
+        // request.
+        if (scan.valueEnd(value, 0) != value.len) return self.reject(400);
         if (name.len > 0 and name[0] == ':') return self.addPseudo(name[1..], value);
-        if (!scan.isToken(name)) return self.refuse(400);
-        for (forbidden) |one| if (scan.equalsIgnoringCase(name, one)) return self.refuse(400);
+        if (!scan.isToken(name)) return self.reject(400);
+        for (forbidden) |one| if (scan.equalsIgnoringCase(name, one)) return self.reject(400);
         self.endLine();
         if (std.mem.eql(u8, name, "host")) return self.addHost(value);
         if (std.mem.eql(u8, name, "cookie") and self.cookie_end != 0) return self.addCookie(value);
@@ -73,8 +74,8 @@ pub const HeadText = struct {
         if (std.mem.eql(u8, name, "cookie")) self.cookie_end = self.length - 2;
     }
 
-    /// The whole head, as HTTP/1.1 has it; null: see `status`.
-    pub fn finish(self: *HeadText) ?[]u8 {
+    /// Return the complete HTTP/1.1 head, or null if it was rejected with `status`.
+    pub fn finish(self: *HeadBuilder) ?[]u8 {
         self.endLine();
         self.put(&.{"\r\n"}, 431);
         if (self.status != 0) return null;
@@ -84,57 +85,59 @@ pub const HeadText = struct {
         return self.buffer[start..self.length];
     }
 
-    fn refuse(self: *HeadText, status: u16) void {
+    fn reject(self: *HeadBuilder, status: u16) void {
         if (self.status == 0) self.status = status;
     }
 
-    fn put(self: *HeadText, parts: []const []const u8, status: u16) void {
+    fn put(self: *HeadBuilder, parts: []const []const u8, status: u16) void {
         for (parts) |part| {
-            if (self.buffer.len - self.length < part.len) return self.refuse(status);
+            if (self.buffer.len - self.length < part.len) return self.reject(status);
             @memcpy(self.buffer[self.length..][0..part.len], part);
             self.length += part.len;
         }
     }
 
-    fn addPseudo(self: *HeadText, name: []const u8, value: []const u8) void {
-        if (self.has_line) return self.refuse(400);
+    fn addPseudo(self: *HeadBuilder, name: []const u8, value: []const u8) void {
+        if (self.has_line) return self.reject(400);
         if (std.mem.eql(u8, name, "method")) {
-            if (self.method_length != 0 or !scan.isToken(value)) return self.refuse(400);
-            if (value.len > self.method.len) return self.refuse(501);
+            if (self.method_length != 0 or !scan.isToken(value)) return self.reject(400);
+            if (value.len > self.method.len) return self.reject(501);
             @memcpy(self.method[0..value.len], value);
             self.method_length = value.len;
         } else if (std.mem.eql(u8, name, "path")) {
-            if (self.has_target or value.len == 0 or scan.targetEnd(value, 0) != value.len) return self.refuse(400);
-            // Only the form that stands alone: a scheme and an authority have fields of their own.
-            if (value[0] != '/' and !std.mem.eql(u8, value, "*")) return self.refuse(400);
+            if (self.has_target or value.len == 0 or scan.targetEnd(value, 0) != value.len) return self.reject(400);
+            // Allow only origin-form and "*". The scheme and authority have their own
+            // pseudo-headers.
+            if (value[0] != '/' and !std.mem.eql(u8, value, "*")) return self.reject(400);
             self.has_target = true;
             self.put(&.{value}, 414);
         } else if (std.mem.eql(u8, name, "authority")) {
-            if (self.authority_length != 0 or value.len == 0 or value.len > self.authority.len) return self.refuse(400);
+            if (self.authority_length != 0 or value.len == 0 or value.len > self.authority.len) return self.reject(400);
             @memcpy(self.authority[0..value.len], value);
             self.authority_length = value.len;
         } else if (std.mem.eql(u8, name, "protocol")) {
-            if (!std.mem.eql(u8, value, "websocket")) return self.refuse(501);
+            if (!std.mem.eql(u8, value, "websocket")) return self.reject(501);
             self.is_websocket = true;
-        } else if (!std.mem.eql(u8, name, "scheme")) self.refuse(400);
+        } else if (!std.mem.eql(u8, name, "scheme")) self.reject(400);
     }
 
-    /// Ends the request line when the first field comes, or none.
-    fn endLine(self: *HeadText) void {
+    /// End the request line, at the first regular header or at the end of the list.
+    fn endLine(self: *HeadBuilder) void {
         if (self.has_line) return;
         self.has_line = true;
         const is_connect = std.mem.eql(u8, self.method[0..self.method_length], "CONNECT");
-        if (is_connect and !self.is_websocket) return self.refuse(501);
-        if (self.method_length == 0 or !self.has_target or is_connect != self.is_websocket) return self.refuse(400);
+        if (is_connect and !self.is_websocket) return self.reject(501);
+        if (self.method_length == 0 or !self.has_target or is_connect != self.is_websocket) return self.reject(400);
         self.put(&.{version}, 414);
         if (self.authority_length > 0) self.put(&.{ "host: ", self.authority[0..self.authority_length], "\r\n" }, 431);
-        if (self.is_websocket) self.askForUpgrade();
+        if (self.is_websocket) self.addUpgradeHeaders();
     }
 
-    /// As a client of HTTP/1.1 asks, whose origin wants to see a key (RFC 6455 section 4.1).
-    fn askForUpgrade(self: *HeadText) void {
+    /// Rewrite an extended CONNECT as an HTTP/1.1 upgrade, with the key that the origin requires
+    /// (RFC 6455 section 4.1).
+    fn addUpgradeHeaders(self: *HeadBuilder) void {
         var nonce: [16]u8 = undefined;
-        if (!sys.fillRandom(&nonce)) return self.refuse(503);
+        if (!sys.fillRandom(&nonce)) return self.reject(503);
         var key: [24]u8 = undefined;
         _ = std.base64.standard.Encoder.encode(&key, &nonce);
         @memcpy(self.method[0..3], "GET");
@@ -142,19 +145,19 @@ pub const HeadText = struct {
         self.put(&.{ "connection: Upgrade\r\nupgrade: websocket\r\nsec-websocket-key: ", &key, "\r\n" }, 431);
     }
 
-    /// Two names for one host are two readings (RFC 9113 section 8.3.1).
-    fn addHost(self: *HeadText, value: []const u8) void {
+    /// Add a Host header, which must match any `:authority` (RFC 9113 section 8.3.1).
+    fn addHost(self: *HeadBuilder, value: []const u8) void {
         if (self.authority_length == 0) return self.put(&.{ "host: ", value, "\r\n" }, 431);
-        if (!std.ascii.eqlIgnoreCase(value, self.authority[0..self.authority_length])) self.refuse(400);
+        if (!std.ascii.eqlIgnoreCase(value, self.authority[0..self.authority_length])) self.reject(400);
     }
 
-    /// Clients send a cookie field in pieces, which belong into one line (RFC 9113 section 8.2.3).
-    fn addCookie(self: *HeadText, value: []const u8) void {
+    /// Merge a further cookie header into the first Cookie line (RFC 9113 section 8.2.3).
+    fn addCookie(self: *HeadBuilder, value: []const u8) void {
         const behind = self.length - self.cookie_end;
         if (behind > 2) self.scattered_cookies += 1;
-        if (self.scattered_cookies > scattered_cookies_max) return self.refuse(431);
+        if (self.scattered_cookies > scattered_cookies_max) return self.reject(431);
         const added = value.len + 2;
-        if (self.buffer.len - self.length < added) return self.refuse(431);
+        if (self.buffer.len - self.length < added) return self.reject(431);
         const rest = self.buffer[self.cookie_end..self.length];
         @memmove(self.buffer[self.cookie_end + added ..][0..behind], rest);
         @memcpy(self.buffer[self.cookie_end..][0..2], "; ");
@@ -166,14 +169,15 @@ pub const HeadText = struct {
 
 pub const ResponseHead = struct {
     status: u16,
-    /// `:status` first.
+    /// The headers, starting with `:status`.
     pairs: []const Pair,
-    /// Bytes of text that the head took.
+    /// Bytes of text consumed.
     length: usize,
 };
 
-/// The first head of `text`, which the engine has written. Names become lower case in place; what frames a message
-/// of HTTP/1.1 is left out. Null: there is no whole head, or it has more fields than `out`.
+/// Convert the first response head in `text`, which the engine wrote, to a header list. Names are
+/// lowercased in place, and connection-specific headers are dropped. Returns null if the head is
+/// incomplete or does not fit in `out`.
 pub fn readResponse(text: []u8, out: []Pair) ?ResponseHead {
     var at = (lineEnd(text, 0) orelse return null) + 2;
     const digits = text["HTTP/1.1 ".len..][0..3];
@@ -195,7 +199,7 @@ pub fn readResponse(text: []u8, out: []Pair) ?ResponseHead {
     return .{ .status = @intCast(status), .pairs = out[0..count], .length = at };
 }
 
-/// Where the next CRLF is.
+/// Return the offset of the next CRLF, if any.
 fn lineEnd(text: []const u8, start: usize) ?usize {
     var at = start;
     while (true) : (at += 1) {
@@ -216,20 +220,20 @@ const plain = [_]Line{ .{ ":method", "GET" }, .{ ":scheme", "https" }, .{ ":auth
 
 fn expectHead(lines: []const Line, expected: []const u8) !void {
     var buffer: [512]u8 = undefined;
-    var head = HeadText{ .buffer = &buffer };
+    var head = HeadBuilder{ .buffer = &buffer };
     for (lines) |line| head.add(line[0], line[1]);
-    try testing.expectEqualStrings(expected, head.finish() orelse "refused");
+    try testing.expectEqualStrings(expected, head.finish() orelse "rejected");
 }
 
-fn expectRefused(lines: []const Line, status: u16) !void {
+fn expectRejected(lines: []const Line, status: u16) !void {
     var buffer: [512]u8 = undefined;
-    var head = HeadText{ .buffer = &buffer };
+    var head = HeadBuilder{ .buffer = &buffer };
     for (lines) |line| head.add(line[0], line[1]);
     try testing.expectEqual(null, head.finish());
     try testing.expectEqual(status, head.status);
 }
 
-test "a field list becomes the head of HTTP/1.1" {
+test "a header list converts to an HTTP/1.1 request head" {
     try expectHead(&plain, "GET /x?y HTTP/1.1\r\nhost: a.example\r\n\r\n");
     try expectHead(&(plain ++ [_]Line{ .{ "host", "A.example" }, .{ "a", "" } }), "GET /x?y HTTP/1.1\r\nhost: a.example\r\na: \r\n\r\n");
     try expectHead(
@@ -239,9 +243,9 @@ test "a field list becomes the head of HTTP/1.1" {
     try expectHead(&.{ .{ ":path", "*" }, .{ ":method", "OPTIONS" }, .{ "host", "b" } }, "OPTIONS * HTTP/1.1\r\nhost: b\r\n\r\n");
 }
 
-test "a WebSocket is asked for as in HTTP/1.1" {
+test "extended CONNECT converts to an HTTP/1.1 WebSocket upgrade" {
     var buffer: [512]u8 = undefined;
-    var head = HeadText{ .buffer = &buffer };
+    var head = HeadBuilder{ .buffer = &buffer };
     for ([_]Line{ .{ ":method", "CONNECT" }, .{ ":protocol", "websocket" }, .{ ":path", "/chat" }, .{ ":authority", "a" } }) |line| {
         head.add(line[0], line[1]);
     }
@@ -249,26 +253,26 @@ test "a WebSocket is asked for as in HTTP/1.1" {
     const begin = "GET /chat HTTP/1.1\r\nhost: a\r\nconnection: Upgrade\r\nupgrade: websocket\r\nsec-websocket-key: ";
     try testing.expect(std.mem.startsWith(u8, text, begin));
     try testing.expectEqual(begin.len + "dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n".len, text.len);
-    try expectRefused(&(plain ++ [_]Line{.{ ":protocol", "websocket" }}), 400);
-    try expectRefused(&.{ .{ ":method", "CONNECT" }, .{ ":protocol", "h2c" }, .{ ":path", "/" } }, 501);
+    try expectRejected(&(plain ++ [_]Line{.{ ":protocol", "websocket" }}), 400);
+    try expectRejected(&.{ .{ ":method", "CONNECT" }, .{ ":protocol", "h2c" }, .{ ":path", "/" } }, 501);
 }
 
-test "what could be read in two ways is refused" {
+test "ambiguous header lists are rejected" {
     for ([_]Line{
         .{ "a", "b\r\nc: d" },               .{ "a", "b\nc" },       .{ "a\r\nb", "c" },    .{ "a:b", "c" },  .{ "", "a" },
         .{ "transfer-encoding", "chunked" }, .{ "connection", "x" }, .{ "Upgrade", "h2c" }, .{ "host", "b" }, .{ ":path", "/" },
         .{ "a", "\x00" },
-    }) |line| try expectRefused(&(plain ++ [_]Line{line}), 400);
-    try expectRefused(&.{.{ ":method", "GET" }}, 400);
-    try expectRefused(&.{ .{ ":method", "GET" }, .{ ":method", "GET" }, .{ ":path", "/" } }, 400);
-    try expectRefused(&.{ .{ ":method", "G T" }, .{ ":path", "/" } }, 400);
-    for ([_][]const u8{ "", "/a b", "/a\r\nb", "http://b/", "a" }) |path| try expectRefused(&.{ .{ ":method", "GET" }, .{ ":path", path } }, 400);
-    try expectRefused(&.{ .{ ":method", "CONNECT" }, .{ ":authority", "b:443" } }, 501);
-    try expectRefused(&.{ .{ ":method", "GET" }, .{ ":path", "/" ++ @as([600]u8, @splat('a')) } }, 414);
-    try expectRefused(&(plain ++ [_]Line{.{ "a", &@as([600]u8, @splat('a')) }}), 431);
+    }) |line| try expectRejected(&(plain ++ [_]Line{line}), 400);
+    try expectRejected(&.{.{ ":method", "GET" }}, 400);
+    try expectRejected(&.{ .{ ":method", "GET" }, .{ ":method", "GET" }, .{ ":path", "/" } }, 400);
+    try expectRejected(&.{ .{ ":method", "G T" }, .{ ":path", "/" } }, 400);
+    for ([_][]const u8{ "", "/a b", "/a\r\nb", "http://b/", "a" }) |path| try expectRejected(&.{ .{ ":method", "GET" }, .{ ":path", path } }, 400);
+    try expectRejected(&.{ .{ ":method", "CONNECT" }, .{ ":authority", "b:443" } }, 501);
+    try expectRejected(&.{ .{ ":method", "GET" }, .{ ":path", "/" ++ @as([600]u8, @splat('a')) } }, 414);
+    try expectRejected(&(plain ++ [_]Line{.{ "a", &@as([600]u8, @splat('a')) }}), 431);
 }
 
-test "a response's head becomes a field list" {
+test "a response head converts to a header list" {
     var text = "HTTP/1.1 206 Partial Content\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\nConnection: close\r\nX:y \r\n\r\nbody".*;
     var pairs: [4]Pair = undefined;
     const head = readResponse(&text, &pairs).?;

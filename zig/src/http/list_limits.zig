@@ -8,13 +8,15 @@
 const std = @import("std");
 const Head = @import("request_parser.zig").Head;
 
-/// Per name in `parsed_lists`, over all its lines: 64 members with a weight each. Browsers send about 10 members.
+/// Delimiters per header in `parsed_lists`, over all its lines: enough for 64 weighted members.
+/// Browsers send about 10.
 pub const list_delimiters_max = 128;
-/// The limit of nginx and Apache for any header line.
+/// Bytes per parsed list, the limit that nginx and Apache apply to any header line.
 pub const list_bytes_max = 8192;
 /// Browsers keep at most 180 cookies per domain.
 pub const cookies_max = 512;
-/// In all other headers together. Any of them is split at commas if `Vary` or the cache key names it.
+/// Commas in all other headers together. Any header is split at commas if `Vary` or the cache key
+/// names it.
 pub const other_commas_max = 2048;
 /// PHP and Django accept 1,000.
 pub const query_parameters_max = 1024;
@@ -36,7 +38,7 @@ pub fn check(head: *const Head) u16 {
         if (countAny(path, "/") > path_segments_max) return 414;
         if (countAny(head.target[path.len..], "&") >= query_parameters_max) return 414;
     }
-    // Nearly every request is within the smallest limit as a whole.
+    // Fast path: in nearly every request, the entire head is within the smallest limit.
     if (head.bytes.len <= list_bytes_max and countAny(head.bytes, list_delimiters) <= list_delimiters_max) return 0;
     return if (areHeadersWithinLimits(head)) 0 else 431;
 }
@@ -45,9 +47,9 @@ fn areHeadersWithinLimits(head: *const Head) bool {
     var lists: [parsed_lists.len]struct { bytes: usize = 0, delimiters: usize = 0 } = @splat(.{});
     var cookies: usize = 0;
     var other_commas: usize = 0;
-    for (head.fields) |field| {
-        const name = field.name(head.bytes);
-        const value = field.value(head.bytes);
+    for (head.headers) |header| {
+        const name = header.name(head.bytes);
+        const value = header.value(head.bytes);
         if (findParsedList(name)) |index| {
             const list = &lists[index];
             list.bytes += value.len;

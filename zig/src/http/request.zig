@@ -1,25 +1,26 @@
-//! What a parsed head means for framing, routing and the cache (RFC 9110, RFC 9112 section 6).
+//! Interprets a parsed request head (RFC 9110, RFC 9112 section 6).
 //!
-//! Owns: the decision whether a head is acceptable, its body framing, its normal authority and target,
-//! persistence, and which fields the native hit path needs. Never: sockets, the slab, allocation.
-//! Why here: the engine and Python must act on one interpretation, so it is made once.
+//! It validates the request, determines body framing and keep-alive, normalizes the authority and
+//! target, and indexes the headers that the hit path needs. This happens once, so the engine and
+//! Python always agree. It does no I/O or allocation.
 
 const std = @import("std");
 const scan = @import("scan.zig");
 const authority_of = @import("authority.zig");
-const head_of = @import("request_parser.zig");
+const request_parser = @import("request_parser.zig");
 const list_limits = @import("list_limits.zig");
 
-pub const Field = head_of.Field;
-pub const Head = head_of.Head;
+pub const Header = request_parser.Header;
+pub const Head = request_parser.Head;
 pub const length_unknown = std.math.maxInt(u64);
 
 pub const Method = enum { get, head, options, other };
 
-/// NC_SCHEME_*. Of the target URI as the client wrote it, whatever carried the request to us.
+/// The scheme that the client used, which may differ from that of the last hop. Mirrors
+/// `NC_SCHEME_*`.
 pub const Scheme = enum(u8) { http = 0, https = 1 };
 
-/// Fields that the engine looks at; every other name is for Python.
+/// Headers that the engine inspects. All others are left to Python.
 pub const Known = enum(u8) {
     host,
     content_length,
@@ -43,7 +44,7 @@ pub const Known = enum(u8) {
     accept,
     content_type,
     x_requested_with,
-    /// What says in any browser's words that nobody looks at the answer yet.
+    /// Any of the headers with which browsers mark a prefetch.
     purpose,
 
     pub const count = @typeInfo(Known).@"enum".field_names.len;
@@ -59,18 +60,18 @@ pub const Request = struct {
     authority: authority_of.Authority = .{},
     /// Set by proxy/client_identity.zig, which also corrects the authority.
     scheme: Scheme = .http,
-    /// Set by proxy/hit.zig, when the host is known.
+    /// Whether the request is for the object API. Set by proxy/hit.zig once the host is known.
     is_object_api: bool = false,
-    /// NC_LENGTH_UNKNOWN for chunked.
+    /// `NC_LENGTH_UNKNOWN` for a chunked body.
     content_length: u64 = 0,
     is_chunked: bool = false,
     keep_alive: bool = false,
     expects_continue: bool = false,
-    /// The client wants to speak WebSocket. Every other protocol is ignored, as RFC 9110 section 7.8 allows:
-    /// over h2c it could ask the origin for what the site's rules forbid.
+    /// Whether the client requests a WebSocket upgrade. Other upgrades are ignored, as RFC 9110
+    /// section 7.8 allows, because h2c would let a client bypass the site's rules.
     is_upgrade: bool = false,
-    /// One of its cookies may mean a person. Set by proxy/hit.zig, when its site is known.
-    has_own_cookie: bool = false,
+    /// Whether the request has a session cookie. Set by proxy/hit.zig once the site is known.
+    has_session_cookie: bool = false,
     first: [Known.count]u16 = @splat(absent),
     occurrences: [Known.count]u16 = @splat(0),
 
@@ -86,20 +87,20 @@ pub const Request = struct {
         return self.occurrences[@backingInt(known)] > 1;
     }
 
-    /// The value of the first line of that name; it must be there.
+    /// Return the first value of a header, which must be present.
     pub fn value(self: *const Request, known: Known) []const u8 {
-        return self.head.fields[self.first[@backingInt(known)]].value(self.head.bytes);
+        return self.head.headers[self.first[@backingInt(known)]].value(self.head.bytes);
     }
 
-    /// Whether a field of that name (in lower case) is there, also one that is not among the known.
+    /// Whether a header with this lowercase name is present. The name need not be one of `Known`.
     pub fn hasNamed(self: *const Request, name: []const u8) bool {
-        for (self.head.fields) |field| {
-            if (scan.equalsIgnoringCase(field.name(self.head.bytes), name)) return true;
+        for (self.head.headers) |header| {
+            if (scan.equalsIgnoringCase(header.name(self.head.bytes), name)) return true;
         }
         return false;
     }
 
-    /// Walks all values of a name in order of arrival.
+    /// Iterate over all values of a header in the order received.
     pub fn values(self: *const Request, known: Known) ValueIterator {
         const slot = @backingInt(known);
         return .{ .request = self, .known = known, .at = self.first[slot], .left = self.occurrences[slot] };
@@ -116,19 +117,19 @@ pub const ValueIterator = struct {
         const head = &self.request.head;
         const first = self.request.first[@backingInt(self.known)];
         while (self.left > 0) {
-            const field = head.fields[self.at];
-            const is_named = self.at == first or classify(field.name(head.bytes)) == self.known;
+            const header = head.headers[self.at];
+            const is_named = self.at == first or classify(header.name(head.bytes)) == self.known;
             self.at += 1;
             if (!is_named) continue;
             self.left -= 1;
-            return field.value(head.bytes);
+            return header.value(head.bytes);
         }
         return null;
     }
 };
 
 fn classify(name: []const u8) ?Known {
-    // Length first: most names of a browser fall out without a comparison of bytes.
+    // Switch on length first, which rules out most browser headers without comparing bytes.
     const candidates: []const struct { []const u8, Known } = switch (name.len) {
         4 => &.{.{ "host", .host }},
         5 => &.{ .{ "range", .range }, .{ "x-moz", .purpose } },
@@ -155,19 +156,21 @@ fn classify(name: []const u8) ?Known {
     return null;
 }
 
-/// Fills `request` from `request.head`; 0, or the status to refuse with (the connection then closes).
+/// Fill in `request` from `request.head`. Returns 0, or the HTTP status to send before closing the
+/// connection.
 pub fn interpret(request: *Request) u16 {
     const head = request.head;
     request.first = @splat(absent);
     request.occurrences = @splat(0);
-    for (head.fields, 0..) |field, index| {
-        const known = classify(field.name(head.bytes)) orelse continue;
+    for (head.headers, 0..) |header, index| {
+        const known = classify(header.name(head.bytes)) orelse continue;
         const slot = @backingInt(known);
         if (request.occurrences[slot] == 0) request.first[slot] = @intCast(index);
         request.occurrences[slot] += 1;
     }
     request.method = methodOf(head.method);
-    // Framing first: a head whose end of body is in doubt is never looked at further.
+    // Check framing first, so that nothing else is read from a request with an ambiguous body
+    // length.
     const framing = interpretFraming(request);
     if (framing != 0) return framing;
     const excess = list_limits.check(&head);
@@ -195,7 +198,8 @@ fn interpretFraming(request: *Request) u16 {
     request.content_length = 0;
     request.is_chunked = false;
     if (request.has(.transfer_encoding)) {
-        // RFC 9112 section 6.1: both fields, or a coding from a 1.0 client, is an attack or an error.
+        // RFC 9112 section 6.1: with Content-Length or in HTTP/1.0, Transfer-Encoding is an attack
+        // or an error.
         if (request.has(.content_length) or request.head.minor_version == 0) return 400;
         if (request.isRepeated(.transfer_encoding)) return 400;
         const coding = request.value(.transfer_encoding);
@@ -233,11 +237,12 @@ fn interpretTarget(request: *Request) u16 {
     if (target.authority) |text| {
         var named = authority_of.Authority{};
         if (!authority_of.normalize(text, &named)) return 400;
-        // Another Host is ignored (RFC 9112 section 3.2.2), by everybody who looks at the fields later too.
+        // Override a conflicting Host (RFC 9112 section 3.2.2) in place, so that later readers
+        // agree.
         if (request.has(.host) and !std.mem.eql(u8, named.slice(), request.authority.slice())) {
-            const field = &head.fields[request.first[@backingInt(Known.host)]];
-            field.value_offset = @intCast(@intFromPtr(text.ptr) - @intFromPtr(head.bytes.ptr));
-            field.value_length = @intCast(text.len);
+            const header = &head.headers[request.first[@backingInt(Known.host)]];
+            header.value_offset = @intCast(@intFromPtr(text.ptr) - @intFromPtr(head.bytes.ptr));
+            header.value_length = @intCast(text.len);
         }
         request.authority = named;
         if (request.target.len == 0) request.target = if (request.method == .options) "*" else "/";
@@ -246,24 +251,24 @@ fn interpretTarget(request: *Request) u16 {
 }
 
 fn interpretPersistence(request: *Request) void {
-    var says_close = false;
-    var says_keep_alive = false;
-    var says_upgrade = false;
+    var has_connection_close = false;
+    var has_keep_alive = false;
+    var has_upgrade = false;
     if (request.has(.connection)) {
         var lines = request.values(.connection);
         while (lines.next()) |line| {
             var list = scan.TokenList{ .rest = line };
             while (list.next()) |option| {
-                if (scan.equalsIgnoringCase(option, "close")) says_close = true;
-                if (scan.equalsIgnoringCase(option, "keep-alive")) says_keep_alive = true;
-                if (scan.equalsIgnoringCase(option, "upgrade")) says_upgrade = true;
+                if (scan.equalsIgnoringCase(option, "close")) has_connection_close = true;
+                if (scan.equalsIgnoringCase(option, "keep-alive")) has_keep_alive = true;
+                if (scan.equalsIgnoringCase(option, "upgrade")) has_upgrade = true;
             }
         }
     }
-    request.is_upgrade = says_upgrade and request.method == .get and request.head.minor_version == 1 and
+    request.is_upgrade = has_upgrade and request.method == .get and request.head.minor_version == 1 and
         !request.hasBody() and request.has(.upgrade) and
         !request.isRepeated(.upgrade) and scan.equalsIgnoringCase(request.value(.upgrade), "websocket");
-    // What follows such a request may be no request: nothing is read as one, whatever the answer is.
-    request.keep_alive = !says_close and !request.is_upgrade and
-        (request.head.minor_version == 1 or says_keep_alive);
+    // Bytes after an upgrade request may not be HTTP, so never parse them, whatever the response.
+    request.keep_alive = !has_connection_close and !request.is_upgrade and
+        (request.head.minor_version == 1 or has_keep_alive);
 }

@@ -1,70 +1,71 @@
-//! Strict sans-IO parser of HTTP/1.1 request heads (RFC 9112 sections 2 to 5).
+//! Strict sans-IO parser for HTTP/1.1 request heads (RFC 9112 sections 2 to 5).
 //!
-//! Owns: from bytes to request line and field lines, and the answer for what is malformed. The same
-//! bytes give the same result however they were split (limits are checked before content).
-//! Never: sockets, allocation, meaning of fields beyond their syntax (http/request.zig has that).
-//! Field lines whose name has other characters than letters, digits and hyphens are left out.
-//! Why strict: every leniency here is a second reading somewhere else, and two readings of one
-//! message are request smuggling. CRLF only, no obs-fold, no space before the colon.
+//! It checks syntax only and does not allocate; request.zig interprets the result. Limits are
+//! checked before content, so the result does not depend on how the input was split. Headers whose
+//! names contain anything but letters, digits and hyphens are dropped.
+//!
+//! Any leniency could differ from another parser's and enable request smuggling. So lines must end
+//! in CRLF, and obs-fold and space before the colon are rejected.
 
 const std = @import("std");
 const scan = @import("scan.zig");
 
-/// Same layout as nc_field.
-pub const Field = extern struct {
+/// The position of one header within the head. Same layout as its C struct in neurocache.h.
+pub const Header = extern struct {
     name_offset: u32,
     name_length: u32,
     value_offset: u32,
     value_length: u32,
 
-    pub fn name(self: Field, bytes: []const u8) []const u8 {
+    pub fn name(self: Header, bytes: []const u8) []const u8 {
         return bytes[self.name_offset..][0..self.name_length];
     }
 
-    pub fn value(self: Field, bytes: []const u8) []const u8 {
+    pub fn value(self: Header, bytes: []const u8) []const u8 {
         return bytes[self.value_offset..][0..self.value_length];
     }
 };
 
-/// Hard ceiling for field_count_max: tables of this length lie in each thread.
-pub const field_count_ceiling = 1024;
+/// Upper bound on the configurable header count. Each thread has tables of this length.
+pub const header_count_ceiling = 1024;
 
 pub const Limits = struct {
-    /// Request line without its CRLF; beyond: 414.
+    /// Longest request line, without its CRLF. Exceeding it gives 414.
     request_line_bytes_max: u32 = 8192,
-    /// All field lines with their CRLFs; beyond: 431.
+    /// Total size of the header lines, with their CRLFs. Exceeding it gives 431.
     header_bytes_max: u32 = 32768,
     field_count_max: u32 = 100,
 
-    /// Bytes that an unfinished head can occupy: leading CRLF, both parts, closing CRLF.
+    /// Return the most bytes that a head can occupy, including the leading and final CRLF.
     pub fn headBytesMax(self: Limits) usize {
         return @as(usize, self.request_line_bytes_max) + self.header_bytes_max + 8;
     }
 };
 
 pub const Head = struct {
-    /// The head from the method to the closing CRLF, both included.
+    /// The raw head, from the method through the final CRLF.
     bytes: []const u8,
     method: []const u8,
     target: []const u8,
-    /// False: it has letters beyond ASCII as they are, and is to be asked for again (RFC 9112 section 3).
+    /// False if the target has raw non-ASCII bytes, so the client must repeat the request with them
+    /// encoded (RFC 9112 section 3).
     is_encoded: bool,
     minor_version: u8,
-    fields: []Field,
+    headers: []Header,
 };
 
 pub const Result = union(enum) {
     /// More bytes are needed.
     incomplete,
-    /// Bytes of input that the head took (a leading empty line included).
+    /// The input bytes consumed, including a leading empty line.
     complete: usize,
-    /// Status to answer with before closing.
+    /// The HTTP status to send before closing.
     rejected: u16,
 };
 
-/// Parses the head at the start of `input`. On `complete`, `head` is filled and its fields lie in
-/// `table`, with offsets from the start of `head.bytes`.
-pub fn parse(input: []const u8, limits: Limits, table: []Field, head: *Head) Result {
+/// Parse the request head at the start of `input`. On `complete`, `head` is filled in and its
+/// headers are stored in `table`, as offsets into `head.bytes`.
+pub fn parse(input: []const u8, limits: Limits, table: []Header, head: *Head) Result {
     var start: usize = 0;
     // At most one empty line before a request line (RFC 9112 section 2.2).
     if (input.len > 0 and input[0] == '\r') {
@@ -81,13 +82,13 @@ pub fn parse(input: []const u8, limits: Limits, table: []Field, head: *Head) Res
     };
     const status = parseRequestLine(bytes[0..line_end], head);
     if (status != 0) return .{ .rejected = status };
-    return parseFields(bytes, line_end + 2, limits, table, head, start);
+    return parseHeaders(bytes, line_end + 2, limits, table, head, start);
 }
 
 const Line = union(enum) { incomplete, too_long, malformed, end: usize };
 
-/// Finds the CRLF of the line at `start`. Length goes before content, so that the outcome does not
-/// depend on how many bytes have arrived.
+/// Find the CRLF of the line at `start`. Length is checked before content, so that the result does
+/// not depend on how many bytes have arrived.
 fn lineEnd(bytes: []const u8, start: usize, length_max: usize) Line {
     const end = scan.valueEnd(bytes, start);
     if (end - start > length_max) return .too_long;
@@ -97,21 +98,21 @@ fn lineEnd(bytes: []const u8, start: usize, length_max: usize) Line {
     return if (bytes[end + 1] == '\n') .{ .end = end } else .malformed;
 }
 
-fn parseFields(
+fn parseHeaders(
     bytes: []const u8,
-    fields_start: usize,
+    headers_start: usize,
     limits: Limits,
-    table: []Field,
+    table: []Header,
     head: *Head,
     skipped: usize,
 ) Result {
     const field_count_max = @min(limits.field_count_max, table.len);
-    var at = fields_start;
+    var at = headers_start;
     var count: usize = 0;
     while (true) {
-        const used = at - fields_start;
-        const room = limits.header_bytes_max -| used;
-        const end = switch (lineEnd(bytes, at, room)) {
+        const used = at - headers_start;
+        const available = limits.header_bytes_max -| used;
+        const end = switch (lineEnd(bytes, at, available)) {
             .incomplete => return .incomplete,
             .too_long => return .{ .rejected = 431 },
             .malformed => return .{ .rejected = 400 },
@@ -119,21 +120,22 @@ fn parseFields(
         };
         if (end == at) {
             head.bytes = bytes[0 .. at + 2];
-            head.fields = table[0..count];
+            head.headers = table[0..count];
             return .{ .complete = skipped + at + 2 };
         }
-        if (end + 2 - fields_start > limits.header_bytes_max) return .{ .rejected = 431 };
+        if (end + 2 - headers_start > limits.header_bytes_max) return .{ .rejected = 431 };
         if (count == field_count_max) return .{ .rejected = 431 };
         const name = scan.nameAt(bytes[0..end], at);
-        table[count] = parseField(bytes, at, name.end, end) orelse return .{ .rejected = 400 };
-        // CGI, WSGI and their kin write "-" as "_", some of them every other character too: there
-        // Accept_Language is Accept-Language, and nowhere else. nginx leaves such fields out as well.
+        table[count] = parseHeader(bytes, at, name.end, end) orelse return .{ .rejected = 400 };
+        // Drop unusual names, as nginx does. CGI and WSGI map "-", and sometimes other characters,
+        // to "_", so an application could take Accept_Language for Accept-Language when the cache
+        // does not.
         count += @intFromBool(name.is_plain);
         at = end + 2;
     }
 }
 
-fn parseField(bytes: []const u8, start: usize, colon: usize, end: usize) ?Field {
+fn parseHeader(bytes: []const u8, start: usize, colon: usize, end: usize) ?Header {
     const line = bytes[0..end];
     // An empty name, a space before the colon and obs-fold all stop here.
     if (colon == start or colon == end or line[colon] != ':') return null;
@@ -149,7 +151,7 @@ fn parseField(bytes: []const u8, start: usize, colon: usize, end: usize) ?Field 
     };
 }
 
-/// 0, or the status that the line deserves.
+/// Parse the request line into `head`. Returns 0, or the HTTP status to reject it with.
 fn parseRequestLine(line: []const u8, head: *Head) u16 {
     const method_end = scan.tokenEnd(line, 0);
     if (method_end == 0 or method_end == line.len or line[method_end] != ' ') return 400;
@@ -164,7 +166,7 @@ fn parseRequestLine(line: []const u8, head: *Head) u16 {
     head.method = line[0..method_end];
     head.target = line[target_start..target_end];
     head.is_encoded = target_end == plain_end;
-    // A later minor version is spoken to as the highest that we know (RFC 9110 section 2.5).
+    // Treat a higher minor version as 1.1 (RFC 9110 section 2.5).
     head.minor_version = @min(version[7] - '0', 1);
     return 0;
 }

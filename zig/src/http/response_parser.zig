@@ -1,35 +1,35 @@
-//! Sans-IO parser of HTTP/1.1 response heads (RFC 9112 sections 4 to 6).
+//! Sans-IO parser for HTTP/1.1 response heads from origins (RFC 9112 sections 4 to 6).
 //!
-//! Owns: from an origin's bytes to a status and field lines in one form, and how its body is framed. Never: sockets,
-//! allocation, what a field means to a cache. It forgives what old servers write and no two readers take differently:
-//! lines that end with LF alone, folded lines, the same length twice. What has two readings is refused.
+//! It produces the status, normalized header lines and the body framing, without allocating. It
+//! tolerates unambiguous quirks of old servers: bare LF line endings, folded lines and repeated
+//! identical lengths. Anything ambiguous is rejected.
 
 const std = @import("std");
 const scan = @import("scan.zig");
 
 pub const Limits = struct {
     field_count_max: u32,
-    /// Reads a body in a coding that was not asked for as it is.
+    /// Whether to accept a body in an unrequested transfer coding, without decoding it.
     is_lenient: bool = false,
 };
 
 pub const Head = struct {
     status: u16 = 0,
     minor_version: u8 = 1,
-    /// Each as `name: value` and CRLF. A Transfer-Encoding other than chunked is left out: such a body ends with its
-    /// connection (section 6.3, rule 4).
+    /// Header lines, each as `name: value` and CRLF. A Transfer-Encoding other than chunked is
+    /// dropped, and such a body ends when the connection closes (section 6.3, rule 4).
     lines: []const u8 = "",
     content_length: ?u64 = null,
     is_chunked: bool = false,
-    says_close: bool = false,
-    says_websocket: bool = false,
+    has_connection_close: bool = false,
+    has_websocket_upgrade: bool = false,
 };
 
-pub const Fault = error{
+pub const ParseError = error{
     NoHttp,
     StatusLine,
-    FieldLine,
-    FieldCount,
+    HeaderLine,
+    HeaderCount,
     HeadLength,
     Length,
     LengthAndCoding,
@@ -39,12 +39,12 @@ pub const Fault = error{
     Switch,
 };
 
-pub fn describe(fault: Fault) []const u8 {
-    return switch (fault) {
+pub fn describe(err: ParseError) []const u8 {
+    return switch (err) {
         error.NoHttp => "not an HTTP response",
         error.StatusLine => "invalid status line, expected HTTP/1.0 or HTTP/1.1",
-        error.FieldLine => "malformed header line",
-        error.FieldCount => "too many headers",
+        error.HeaderLine => "malformed header line",
+        error.HeaderCount => "too many headers",
         error.HeadLength => "headers too large",
         error.Length => "invalid Content-Length, expected a single 63-bit integer",
         error.LengthAndCoding => "both Content-Length and Transfer-Encoding",
@@ -55,11 +55,12 @@ pub fn describe(fault: Fault) []const u8 {
     };
 }
 
-/// Their bytes, read as they are, would be something else than the content.
+/// Transfer codings that change the bytes, so that the undecoded body would be wrong.
 const known_codings = [_][]const u8{ "chunked", "gzip", "deflate", "compress", "br", "zstd" };
 
-/// The length of the head that `bytes` begins with; null: it is not whole. None ended before `from`.
-pub fn findEnd(bytes: []const u8, from: usize) Fault!?usize {
+/// Return the length of the head at the start of `bytes`, or null if it is incomplete. The first
+/// `from` bytes have already been searched.
+pub fn findEnd(bytes: []const u8, from: usize) ParseError!?usize {
     if (!std.mem.startsWith(u8, "HTTP/", bytes[0..@min(bytes.len, 5)])) return error.NoHttp;
     var at = from -| 2;
     while (std.mem.indexOfScalarPos(u8, bytes, at, '\n')) |end| : (at = end + 1) {
@@ -69,8 +70,9 @@ pub fn findEnd(bytes: []const u8, from: usize) Fault!?usize {
     return null;
 }
 
-/// `bytes` is a whole head. Its lines are written to `out`, which is twice as long.
-pub fn parse(bytes: []const u8, limits: Limits, out: []u8) Fault!Head {
+/// Parse a complete head. Normalized lines are written to `out`, which must be twice as long as
+/// `bytes`.
+pub fn parse(bytes: []const u8, limits: Limits, out: []u8) ParseError!Head {
     var reader = Reader{ .rest = bytes };
     var head = try parseStatusLine(try reader.line());
     var codings = Codings{};
@@ -80,18 +82,18 @@ pub fn parse(bytes: []const u8, limits: Limits, out: []u8) Fault!Head {
         const line = try reader.line();
         if (line.len == 0) break;
         count += 1;
-        if (count > limits.field_count_max) return error.FieldCount;
+        if (count > limits.field_count_max) return error.HeaderCount;
         const colon = scan.tokenEnd(line, 0);
-        if (colon == 0 or colon == line.len or line[colon] != ':') return error.FieldLine;
+        if (colon == 0 or colon == line.len or line[colon] != ':') return error.HeaderLine;
         const name = line[0..colon];
         const start = at + put(out[at..], &.{ name, ": " });
         var end = start + put(out[start..], &.{scan.trim(line[colon + 1 ..])});
-        // Section 5.2: a fold is a blank.
+        // Section 5.2: replace a fold with a space.
         while (reader.rest[0] == ' ' or reader.rest[0] == '\t') {
             const more = scan.trim(try reader.line());
             if (more.len > 0) end += put(out[end..], &.{ if (end > start) " " else "", more });
         }
-        const kept = try note(&head, &codings, name, out[start..end]) orelse continue;
+        const kept = try recordFraming(&head, &codings, name, out[start..end]) orelse continue;
         at = start + kept + put(out[start + kept ..], &.{"\r\n"});
     }
     head.lines = out[0..at];
@@ -104,8 +106,9 @@ pub fn parse(bytes: []const u8, limits: Limits, out: []u8) Fault!Head {
 
 const Codings = struct { is_odd: bool = false, is_known: bool = false };
 
-/// Notes what a line says of the framing. How much of its value is kept; null: not the line.
-fn note(head: *Head, codings: *Codings, name: []const u8, value: []const u8) Fault!?usize {
+/// Record a header's effect on framing. Returns how many value bytes to keep, or null to drop the
+/// header.
+fn recordFraming(head: *Head, codings: *Codings, name: []const u8, value: []const u8) ParseError!?usize {
     if (scan.equalsIgnoringCase(name, "content-length")) {
         const is_first = head.content_length == null;
         var members = std.mem.splitScalar(u8, value, ',');
@@ -127,13 +130,13 @@ fn note(head: *Head, codings: *Codings, name: []const u8, value: []const u8) Fau
     }
     if (scan.equalsIgnoringCase(name, "connection")) {
         var options = scan.TokenList{ .rest = value };
-        while (options.next()) |option| head.says_close = head.says_close or scan.equalsIgnoringCase(option, "close");
+        while (options.next()) |option| head.has_connection_close = head.has_connection_close or scan.equalsIgnoringCase(option, "close");
     }
-    if (scan.equalsIgnoringCase(name, "upgrade")) head.says_websocket = scan.equalsIgnoringCase(value, "websocket");
+    if (scan.equalsIgnoringCase(name, "upgrade")) head.has_websocket_upgrade = scan.equalsIgnoringCase(value, "websocket");
     return value.len;
 }
 
-fn parseStatusLine(line: []const u8) Fault!Head {
+fn parseStatusLine(line: []const u8) ParseError!Head {
     if (line.len < 12 or !std.mem.startsWith(u8, line, "HTTP/1.") or line[8] != ' ') return error.StatusLine;
     if ((line[7] != '0' and line[7] != '1') or (line.len > 12 and line[12] != ' ')) return error.StatusLine;
     const status = scan.parseDecimal(line[9..12]) orelse return error.StatusLine;
@@ -150,14 +153,14 @@ fn put(out: []u8, parts: []const []const u8) usize {
     return at;
 }
 
-/// Of bytes that end with a blank line.
+/// A line reader. Its input must end with an empty line.
 const Reader = struct {
     rest: []const u8,
 
-    fn line(self: *Reader) Fault![]const u8 {
+    fn line(self: *Reader) ParseError![]const u8 {
         const end = scan.valueEnd(self.rest, 0);
         const last = end + @intFromBool(self.rest[end] == '\r');
-        if (self.rest[last] != '\n') return error.FieldLine;
+        if (self.rest[last] != '\n') return error.HeaderLine;
         defer self.rest = self.rest[last + 1 ..];
         return self.rest[0..end];
     }
@@ -166,7 +169,7 @@ const Reader = struct {
 pub const Line = struct {
     name: []const u8,
     value: []const u8,
-    /// With its CRLF.
+    /// The entire line, including its CRLF.
     whole: []const u8,
 
     pub fn is(self: Line, name: []const u8) bool {
@@ -174,7 +177,7 @@ pub const Line = struct {
     }
 };
 
-/// Walks lines in the form that `parse` writes, which is that of stored ones too.
+/// An iterator over header lines in the form that `parse` writes, which is also the stored form.
 pub const Lines = struct {
     rest: []const u8,
 
@@ -186,7 +189,7 @@ pub const Lines = struct {
         return .{ .name = self.rest[0..colon], .value = self.rest[colon + 2 .. end], .whole = self.rest[0 .. end + 2] };
     }
 
-    /// The first one of a name, which is given in lower case.
+    /// Return the first line with the given lowercase name, if any.
     pub fn find(lines: []const u8, name: []const u8) ?Line {
         var walk = Lines{ .rest = lines };
         while (walk.next()) |line| if (line.is(name)) return line;
@@ -196,7 +199,7 @@ pub const Lines = struct {
 
 const testing = std.testing;
 
-test "what old servers write is brought to one form" {
+test "quirks of old servers are normalized" {
     const text = "HTTP/1.0 200\nA:1\r\nB: x \n\t y\nContent-Length: 3, 3\nContent-Length: 3\nC:\n\nabc";
     var out: [2 * text.len]u8 = undefined;
     const end = (try findEnd(text, 0)).?;
@@ -206,10 +209,10 @@ test "what old servers write is brought to one form" {
     try testing.expectEqualStrings("A: 1\r\nB: x y\r\nContent-Length: 3\r\nC: \r\n", head.lines);
     try testing.expectEqual(3, head.content_length);
     try testing.expectEqualStrings("", Lines.find(head.lines, "c").?.value);
-    try testing.expectError(error.FieldCount, parse(text[0..end], .{ .field_count_max = 4 }, &out));
+    try testing.expectError(error.HeaderCount, parse(text[0..end], .{ .field_count_max = 4 }, &out));
 }
 
-test "no changed byte brings the parser out of its bounds, nor a second length through" {
+test "mutated input never reads out of bounds or yields two lengths" {
     const text = "HTTP/1.1 200 OK\r\nA:\n b\r\nContent-Length: 10\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
     var random = std.Random.DefaultPrng.init(9112);
     const alphabet = "\r\n\r\n \t:,0a\x00\xff";

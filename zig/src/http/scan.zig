@@ -1,13 +1,11 @@
-//! Byte classes of HTTP/1.1 and the vector scans over them.
+//! HTTP/1.1 character classes, SIMD scans over them, and small text primitives.
 //!
-//! Owns: which bytes may stand in a token, a target and a field value (RFC 9110 section 5.6.2,
-//! RFC 9112 section 3, RFC 9110 section 5.5), case-insensitive comparison, strict decimal numbers.
-//! Never: state, allocation, any knowledge of messages. Why: every other http1 file must agree on
-//! these classes, and one table each makes disagreement impossible.
+//! All parsers share these definitions of token (RFC 9110 section 5.6.2), target (RFC 9112 section
+//! 3) and field value (RFC 9110 section 5.5), so they cannot disagree.
 
 const std = @import("std");
 
-const lane_count = 16; // SSE2 and NEON are the baseline of the targets
+const lane_count = 16; // Every target CPU has SSE2 or NEON.
 const Lanes = @Vector(lane_count, u8);
 const Mask = @Int(.unsigned, lane_count);
 
@@ -28,12 +26,12 @@ pub fn isTokenByte(byte: u8) bool {
     return token_table[byte] != 0;
 }
 
-/// True for 1 or more token bytes and nothing else.
+/// Whether `bytes` is a non-empty token.
 pub fn isToken(bytes: []const u8) bool {
     return bytes.len > 0 and tokenEnd(bytes, 0) == bytes.len;
 }
 
-/// Index of the first byte at or after `start` that is no token byte; the length when all are.
+/// Return the index of the first non-token byte at or after `start`, or `bytes.len`.
 pub fn tokenEnd(bytes: []const u8, start: usize) usize {
     var i = start;
     while (i < bytes.len and token_table[bytes[i]] != 0) i += 1;
@@ -42,11 +40,11 @@ pub fn tokenEnd(bytes: []const u8, start: usize) usize {
 
 pub const Name = struct {
     end: usize,
-    /// Letters, digits and hyphens only.
+    /// Whether the name has only letters, digits and hyphens.
     is_plain: bool,
 };
 
-/// The token at `start`, as the name of a field.
+/// Scan the header name that begins at `start`.
 pub fn nameAt(bytes: []const u8, start: usize) Name {
     var i = start;
     var classes = in_plain_name;
@@ -54,8 +52,8 @@ pub fn nameAt(bytes: []const u8, start: usize) Name {
     return .{ .end = i, .is_plain = classes != 0 };
 }
 
-/// Index of the first byte at or after `start` that may not stand in a field value: a control
-/// character other than HTAB, or DEL. Bytes from 0x80 are obs-text and allowed.
+/// Return the index of the first byte at or after `start` that is invalid in a header value: DEL or
+/// a control character other than HTAB. Bytes from 0x80 are allowed as obs-text.
 pub fn valueEnd(bytes: []const u8, start: usize) usize {
     var i = start;
     while (i + lane_count <= bytes.len) : (i += lane_count) {
@@ -73,15 +71,15 @@ pub fn valueEnd(bytes: []const u8, start: usize) usize {
     return i;
 }
 
-/// Index of the first byte at or after `start` that may not stand in a request target, not even in one
-/// whose writer forgot to encode other letters than those of ASCII.
+/// Return the index of the first byte at or after `start` that is invalid in a request target.
+/// Unencoded non-ASCII bytes are tolerated.
 pub fn targetEnd(bytes: []const u8, start: usize) usize {
     var i = visibleEnd(bytes, start);
     while (i < bytes.len and bytes[i] >= 0x80) i = visibleEnd(bytes, i + 1);
     return i;
 }
 
-/// Index of the first byte at or after `start` that is no visible ASCII (0x21..0x7e).
+/// Return the index of the first byte at or after `start` that is not visible ASCII (0x21..0x7e).
 pub fn visibleEnd(bytes: []const u8, start: usize) usize {
     var i = start;
     while (i + lane_count <= bytes.len) : (i += lane_count) {
@@ -94,7 +92,8 @@ pub fn visibleEnd(bytes: []const u8, start: usize) usize {
     return i;
 }
 
-/// Index of the first byte at or after `start` that no cookie's value has (RFC 6265 section 4.1.1), as a semicolon.
+/// Return the index of the first byte at or after `start` that is invalid in a cookie value, such
+/// as a semicolon (RFC 6265 section 4.1.1).
 pub fn cookieEnd(bytes: []const u8, start: usize) usize {
     var i = start;
     while (i + lane_count <= bytes.len) : (i += lane_count) {
@@ -118,14 +117,14 @@ pub fn lower(byte: u8) u8 {
     return if (byte >= 'A' and byte <= 'Z') byte | 0x20 else byte;
 }
 
-/// `wanted` is lower case.
+/// Whether `bytes` equals `wanted`, ignoring ASCII case. `wanted` must be lowercase.
 pub fn equalsIgnoringCase(bytes: []const u8, wanted: []const u8) bool {
     if (bytes.len != wanted.len) return false;
     for (bytes, wanted) |a, b| if (lower(a) != b) return false;
     return true;
 }
 
-/// Without spaces and tabs at both ends (OWS, RFC 9110 section 5.6.3).
+/// Strip spaces and tabs from both ends (OWS, RFC 9110 section 5.6.3).
 pub fn trim(bytes: []const u8) []const u8 {
     var rest = bytes;
     while (rest.len > 0 and (rest[0] == ' ' or rest[0] == '\t')) rest = rest[1..];
@@ -133,7 +132,8 @@ pub fn trim(bytes: []const u8) []const u8 {
     return rest;
 }
 
-/// A number of 1 to 18 decimal digits; null for anything else (sign, space, prefix, underscore).
+/// Parse 1 to 18 decimal digits. Returns null for anything else, such as a sign, space, prefix or
+/// underscore.
 pub fn parseDecimal(bytes: []const u8) ?u64 {
     if (bytes.len == 0 or bytes.len > 18) return null;
     var value: u64 = 0;
@@ -144,7 +144,7 @@ pub fn parseDecimal(bytes: []const u8) ?u64 {
     return value;
 }
 
-/// Writes `value` in decimal at the start of `out` (20 bytes suffice) and gives its length.
+/// Write `value` in decimal to the start of `out`, and return its length, at most 20.
 pub fn writeDecimal(out: []u8, value: u64) usize {
     var digits: [20]u8 = undefined;
     var at: usize = digits.len;
@@ -160,8 +160,8 @@ pub fn writeDecimal(out: []u8, value: u64) usize {
     return length;
 }
 
-/// Elements of a comma-separated list (RFC 9110 section 5.6.1), trimmed, empty ones left out.
-/// Quoted strings are not respected: only for lists of tokens.
+/// An iterator over the trimmed, non-empty elements of a comma-separated token list (RFC 9110
+/// section 5.6.1). It does not handle quoted strings.
 pub const TokenList = struct {
     rest: []const u8,
 

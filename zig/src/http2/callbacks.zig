@@ -1,31 +1,34 @@
-//! What libnghttp2 says of a connection while it reads and writes: fields, bodies, ends, and which bytes it wants.
+//! The libnghttp2 callbacks, shared by all sessions.
 //!
-//! Owns: the functions that it calls, one set for all sessions. Never: calls that read or write from inside of one:
-//! they submit, and `flush` of http2/session.zig sends.
+//! A callback must not make the library read or write. It only submits frames, which `flush` in
+//! session.zig sends.
 
 const nghttp2 = @import("nghttp2.zig");
-const ending = @import("../downstream/teardown.zig");
-const opening = @import("../downstream/stream_input.zig");
-const streams = @import("../downstream/stream_output.zig");
+const teardown = @import("../downstream/teardown.zig");
+const stream_input = @import("../downstream/stream_input.zig");
+const stream_output = @import("../downstream/stream_output.zig");
 const Buffers = @import("../net/buffers.zig").Buffers;
 const Session = @import("session.zig").Session;
 
-/// What the text of a head has besides its fields: the rest of the request line, Host, an upgrade.
-const field_overhead_bytes_max = 512;
-/// Frames gather in the thread's output up to here, and one more of at most 16 KiB.
+/// Space in a converted head beyond its headers: the rest of the request line, Host and upgrade
+/// headers.
+const head_overhead_bytes_max = 512;
+/// Frames are batched in the thread's output buffer up to this size, plus one frame of at most 16
+/// KiB.
 pub const gathered_bytes_max = 65536;
 
 pub var library_callbacks: ?*nghttp2.Callbacks = null;
 pub var library_options: ?*nghttp2.Option = null;
 
-/// Once, before any thread runs. False: out of memory.
+/// Create the shared callbacks and options before any thread starts. Returns false if out of
+/// memory.
 pub fn prepare() bool {
     if (library_options != null) return true;
     var made: ?*nghttp2.Callbacks = null;
     if (nghttp2.nghttp2_session_callbacks_new(&made) != 0) return false;
     nghttp2.nghttp2_session_callbacks_set_on_begin_frame_callback(made.?, onFrameBegin);
-    nghttp2.nghttp2_session_callbacks_set_on_begin_headers_callback(made.?, onFieldsBegin);
-    nghttp2.nghttp2_session_callbacks_set_on_header_callback(made.?, onField);
+    nghttp2.nghttp2_session_callbacks_set_on_begin_headers_callback(made.?, onHeadersBegin);
+    nghttp2.nghttp2_session_callbacks_set_on_header_callback(made.?, onHeader);
     nghttp2.nghttp2_session_callbacks_set_on_frame_recv_callback(made.?, onFrame);
     nghttp2.nghttp2_session_callbacks_set_on_frame_send_callback(made.?, onFrameSent);
     nghttp2.nghttp2_session_callbacks_set_on_frame_not_send_callback(made.?, onFrameFailed);
@@ -43,15 +46,15 @@ fn selfOf(user_data: ?*anyopaque) *Session {
 
 fn onFrameBegin(_: *nghttp2.Session, header: *const nghttp2.FrameHeader, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = selfOf(user_data);
-    if (!self.patience.take(header, self.parent.worker.turn.now_ms)) self.calmDown();
+    if (!self.flood_budget.chargeFrame(header, self.parent.worker.turn.now_ms)) self.closeForFlood();
     return 0;
 }
 
-fn onFieldsBegin(_: *nghttp2.Session, frame: *const nghttp2.Frame, user_data: ?*anyopaque) callconv(.c) c_int {
+fn onHeadersBegin(_: *nghttp2.Session, frame: *const nghttp2.Frame, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = selfOf(user_data);
     if (frame.header.kind != nghttp2.Kind.headers or frame.headers.category != nghttp2.Headers.request) return 0;
     const buffers = &self.parent.worker.buffers;
-    // One is left of a head that the library has refused.
+    // Reuse the buffer left over from a request that the library rejected.
     const buffer = if (self.head.buffer.len > 0) self.head.buffer else buffers.take(Buffers.small_bytes) orelse
         return nghttp2.error_stream;
     self.head = .{ .buffer = buffer };
@@ -59,11 +62,11 @@ fn onFieldsBegin(_: *nghttp2.Session, frame: *const nghttp2.Frame, user_data: ?*
     return 0;
 }
 
-fn onField(_: *nghttp2.Session, frame: *const nghttp2.Frame, name: [*]const u8, name_length: usize, value: [*]const u8, value_length: usize, _: u8, user_data: ?*anyopaque) callconv(.c) c_int {
+fn onHeader(_: *nghttp2.Session, frame: *const nghttp2.Frame, name: [*]const u8, name_length: usize, value: [*]const u8, value_length: usize, _: u8, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = selfOf(user_data);
-    // Trailer fields are dropped, as those of HTTP/1.1 are.
+    // Trailers are dropped, as in HTTP/1.1.
     if (frame.header.stream != self.head_stream) return 0;
-    self.makeRoom(name_length + value_length + field_overhead_bytes_max);
+    self.reserveHead(name_length + value_length + head_overhead_bytes_max);
     self.head.add(name[0..name_length], value[0..value_length]);
     return 0;
 }
@@ -71,29 +74,29 @@ fn onField(_: *nghttp2.Session, frame: *const nghttp2.Frame, name: [*]const u8, 
 fn onFrame(_: *nghttp2.Session, frame: *const nghttp2.Frame, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = selfOf(user_data);
     const header = &frame.header;
-    self.has_news = true;
+    self.has_activity = true;
     if (header.kind != nghttp2.Kind.headers and header.kind != nghttp2.Kind.data) return 0;
     const is_ended = header.flags & nghttp2.flag_end_stream != 0;
     if (header.kind == nghttp2.Kind.headers and header.stream == self.head_stream) {
         self.beginRequest(header.stream, is_ended);
-    } else if (is_ended) if (self.streamOf(header.stream)) |stream| opening.endBody(stream);
+    } else if (is_ended) if (self.streamOf(header.stream)) |stream| stream_input.endBody(stream);
     return 0;
 }
 
 fn onData(_: *nghttp2.Session, _: u8, id: i32, bytes: [*]const u8, length: usize, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = selfOf(user_data);
     _ = nghttp2.nghttp2_session_consume_connection(self.library, length);
-    if (self.streamOf(id)) |stream| opening.takeBody(stream, bytes[0..length]);
+    if (self.streamOf(id)) |stream| stream_input.takeBody(stream, bytes[0..length]);
     return 0;
 }
 
 fn onStreamClosed(_: *nghttp2.Session, id: i32, _: u32, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = selfOf(user_data);
-    self.has_news = true;
+    self.has_activity = true;
     if (self.head_stream == id) self.head_stream = 0;
     if (self.streamOf(id)) |stream| {
         self.forget(id);
-        ending.leaveStream(stream);
+        teardown.cancelStream(stream);
     }
     return 0;
 }
@@ -102,7 +105,7 @@ fn onFrameSent(library: *nghttp2.Session, frame: *const nghttp2.Frame, user_data
     const self = selfOf(user_data);
     const header = &frame.header;
     if (header.kind == nghttp2.Kind.reset_stream and frame.reset_stream.code != nghttp2.code_no_error) {
-        if (!self.patience.takeReset(self.parent.worker.turn.now_ms)) self.calmDown();
+        if (!self.flood_budget.chargeReset(self.parent.worker.turn.now_ms)) self.closeForFlood();
     }
     const may_end = header.kind == nghttp2.Kind.headers or header.kind == nghttp2.Kind.data;
     if (!may_end or header.flags & nghttp2.flag_end_stream == 0) return 0;
@@ -110,7 +113,7 @@ fn onFrameSent(library: *nghttp2.Session, frame: *const nghttp2.Frame, user_data
     return 0;
 }
 
-/// A head that the library cannot send would leave its client waiting.
+/// Reset a stream whose headers cannot be sent, or its client would keep waiting.
 fn onFrameFailed(library: *nghttp2.Session, frame: *const nghttp2.Frame, _: c_int, _: ?*anyopaque) callconv(.c) c_int {
     if (frame.header.kind == nghttp2.Kind.headers) {
         _ = nghttp2.nghttp2_submit_rst_stream(library, 0, frame.header.stream, nghttp2.code_internal);
@@ -118,16 +121,17 @@ fn onFrameFailed(library: *nghttp2.Session, frame: *const nghttp2.Frame, _: c_in
     return 0;
 }
 
-/// The next bytes of an answer's body go straight behind the place of their frame's header in the thread's output.
+/// Copy response body bytes directly into the thread's output buffer, leaving a gap for the frame
+/// header.
 pub fn readBody(_: *nghttp2.Session, id: i32, _: [*]u8, length: usize, flags: *u32, _: *anyopaque, user_data: ?*anyopaque) callconv(.c) isize {
     const self = selfOf(user_data);
     const stream = self.streamOf(id) orelse return nghttp2.error_stream;
     const worker = self.parent.worker;
-    const room = worker.turn.out[worker.turn.out_length + nghttp2.frame_header_bytes ..];
+    const space = worker.turn.out[worker.turn.out_length + nghttp2.frame_header_bytes ..];
     flags.* |= nghttp2.data_flag_no_copy;
-    switch (streams.pull(stream, room[0..length])) {
+    switch (stream_output.pull(stream, space[0..length])) {
         .bytes => |count| {
-            self.patience.reward(count);
+            self.flood_budget.reward(count);
             return @intCast(count);
         },
         .last => |count| {
@@ -138,13 +142,13 @@ pub fn readBody(_: *nghttp2.Session, id: i32, _: [*]u8, length: usize, flags: *u
         .waiting => return nghttp2.error_deferred,
         .failed => {
             self.forget(id);
-            self.endCut(id);
+            self.endTruncated(id);
             return nghttp2.error_deferred;
         },
     }
 }
 
-/// Follows on `readBody`, with nothing between them.
+/// Fill in the frame header. The library calls this immediately after `readBody`.
 fn sendBody(_: *nghttp2.Session, _: *nghttp2.Frame, header: *const [nghttp2.frame_header_bytes]u8, length: usize, _: *anyopaque, user_data: ?*anyopaque) callconv(.c) c_int {
     const worker = selfOf(user_data).parent.worker;
     worker.turn.out[worker.turn.out_length..][0..header.len].* = header.*;

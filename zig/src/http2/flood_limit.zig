@@ -1,28 +1,30 @@
-//! How much a client may ask of an HTTP/2 connection without asking for anything.
+//! Token bucket that protects HTTP/2 connections from control frame floods.
 //!
-//! Owns: a budget for frames that cost us work and bring no request on: resets, pings, settings, priorities, empty
-//! data, windows opened by a few bytes (CVE-2019-9511 to 9518, CVE-2023-44487, CVE-2025-8671). It grows with time
-//! and with the bytes that the client takes, so that a long download may open its window as often as it likes.
-//! HTTP/3 counts only requests that end without their answer.
-//! Never: sizes of heads and counts of CONTINUATION frames; those have limits of their own in libnghttp2.
+//! It charges for frames that cost work without advancing a request: resets, pings, settings,
+//! priorities, empty DATA and tiny window updates (CVE-2019-9511 to 9518, CVE-2023-44487,
+//! CVE-2025-8671). It refills with time and with bytes sent, so a long download can update its
+//! window freely. HTTP/3 charges only for requests that end without a response.
+//!
+//! libnghttp2 has its own limits on header size and CONTINUATION frames.
 
 const std = @import("std");
 const nghttp2 = @import("nghttp2.zig");
 
-/// 200 resets at once, or 1,000 pings.
-const most = 1000;
+/// Bucket capacity: a burst of 200 resets or 1,000 pings.
+const capacity = 1000;
 const per_second = 20;
 const reset_cost = 5;
-/// Body bytes for which a client may open its window once; a short answer has two windows of its own.
-const bytes_for_one = 2048;
+/// Body bytes that earn one window update. Each request earns two more, which covers short
+/// responses.
+const bytes_per_token = 2048;
 const request_reward = 2;
 
-pub const Patience = struct {
-    left: u32 = most,
+pub const FloodBudget = struct {
+    left: u32 = capacity,
     since_ms: u64 = 0,
 
-    /// False: it has run out.
-    pub fn take(self: *Patience, header: *const nghttp2.FrameHeader, now_ms: u64) bool {
+    /// Charge for a received frame. Returns false if the budget is exhausted.
+    pub fn chargeFrame(self: *FloodBudget, header: *const nghttp2.FrameHeader, now_ms: u64) bool {
         if (header.kind == nghttp2.Kind.headers) self.rewardRequest();
         return self.charge(switch (header.kind) {
             nghttp2.Kind.data => @intFromBool(header.length == 0 and header.flags & nghttp2.flag_end_stream == 0),
@@ -32,24 +34,25 @@ pub const Patience = struct {
         }, now_ms);
     }
 
-    /// We had to reset a stream, which a client can bring about by its mistakes.
-    pub fn takeReset(self: *Patience, now_ms: u64) bool {
+    /// Charge for a reset that we sent, since a client can provoke those. Returns false if the
+    /// budget is exhausted.
+    pub fn chargeReset(self: *FloodBudget, now_ms: u64) bool {
         return self.charge(reset_cost, now_ms);
     }
 
-    pub fn reward(self: *Patience, byte_count: usize) void {
-        self.add(byte_count / bytes_for_one);
+    pub fn reward(self: *FloodBudget, byte_count: usize) void {
+        self.add(byte_count / bytes_per_token);
     }
 
-    pub fn rewardRequest(self: *Patience) void {
+    pub fn rewardRequest(self: *FloodBudget) void {
         self.add(request_reward);
     }
 
-    fn add(self: *Patience, amount: u64) void {
-        self.left = @intCast(@min(self.left + amount, most));
+    fn add(self: *FloodBudget, amount: u64) void {
+        self.left = @intCast(@min(self.left + amount, capacity));
     }
 
-    fn charge(self: *Patience, cost: u32, now_ms: u64) bool {
+    fn charge(self: *FloodBudget, cost: u32, now_ms: u64) bool {
         if (cost == 0) return true;
         const grown = (now_ms -| self.since_ms) * per_second / 1000;
         if (grown > 0) {
@@ -62,17 +65,17 @@ pub const Patience = struct {
     }
 };
 
-test "floods run out of it, downloads and time renew it" {
+test "floods exhaust the budget, and downloads and time refill it" {
     const ping = nghttp2.FrameHeader{ .length = 8, .stream = 0, .kind = 6, .flags = 0, .reserved = 0 };
     const reset = nghttp2.FrameHeader{ .length = 4, .stream = 1, .kind = 3, .flags = 0, .reserved = 0 };
-    var patience = Patience{ .since_ms = 5 };
-    for (0..most) |_| try std.testing.expect(patience.take(&ping, 5));
-    try std.testing.expect(!patience.take(&ping, 5));
-    try std.testing.expect(patience.take(&ping, 55));
-    try std.testing.expect(!patience.take(&ping, 55));
-    patience.reward(bytes_for_one);
-    try std.testing.expect(patience.take(&ping, 55));
-    patience = .{ .since_ms = 5 };
-    for (0..most / reset_cost) |_| try std.testing.expect(patience.take(&reset, 5));
-    try std.testing.expect(!patience.take(&reset, 5));
+    var flood_budget = FloodBudget{ .since_ms = 5 };
+    for (0..capacity) |_| try std.testing.expect(flood_budget.chargeFrame(&ping, 5));
+    try std.testing.expect(!flood_budget.chargeFrame(&ping, 5));
+    try std.testing.expect(flood_budget.chargeFrame(&ping, 55));
+    try std.testing.expect(!flood_budget.chargeFrame(&ping, 55));
+    flood_budget.reward(bytes_per_token);
+    try std.testing.expect(flood_budget.chargeFrame(&ping, 55));
+    flood_budget = .{ .since_ms = 5 };
+    for (0..capacity / reset_cost) |_| try std.testing.expect(flood_budget.chargeFrame(&reset, 5));
+    try std.testing.expect(!flood_budget.chargeFrame(&reset, 5));
 }

@@ -1,7 +1,7 @@
-//! What the engine calls of libnghttp2 (RFC 9113 frames, HPACK, flow control, the order of streams).
+//! Hand-written bindings for libnghttp2: HTTP/2 framing, HPACK, flow control and priorities (RFC
+//! 9113).
 //!
-//! Owns: declarations, written by hand. Never: logic. zig/test/protocols_abi_check.c compares the layouts with the
-//! library's header.
+//! zig/test/protocols_abi_check.c checks the layouts against the library's header.
 
 const std = @import("std");
 const Pair = @import("../http/header_list.zig").Pair;
@@ -26,7 +26,7 @@ pub const Headers = extern struct {
 pub const WindowUpdate = extern struct { header: FrameHeader, increment: i32 };
 pub const ResetStream = extern struct { header: FrameHeader, code: u32 };
 
-/// Of which frame it is, the header says.
+/// Any frame. `header.kind` selects the member.
 pub const Frame = extern union {
     header: FrameHeader,
     headers: Headers,
@@ -49,7 +49,7 @@ pub const enable_connect_protocol = 8;
 pub const no_rfc7540_priorities = 9;
 
 pub const Read = *const fn (*Session, i32, [*]u8, usize, *u32, *anyopaque, ?*anyopaque) callconv(.c) isize;
-/// The union is as large as a pointer.
+/// A response body source. `source` stands in for a pointer-sized C union.
 pub const Provider = extern struct { source: ?*anyopaque = null, read: Read };
 
 pub const flag_end_stream = 1;
@@ -69,7 +69,7 @@ const extension_priority_update = 0x10;
 const OnFrame = *const fn (*Session, *const Frame, ?*anyopaque) callconv(.c) c_int;
 const OnFrameHeader = *const fn (*Session, *const FrameHeader, ?*anyopaque) callconv(.c) c_int;
 const OnFrameFailed = *const fn (*Session, *const Frame, c_int, ?*anyopaque) callconv(.c) c_int;
-const OnField = *const fn (*Session, *const Frame, [*]const u8, usize, [*]const u8, usize, u8, ?*anyopaque) callconv(.c) c_int;
+const OnHeader = *const fn (*Session, *const Frame, [*]const u8, usize, [*]const u8, usize, u8, ?*anyopaque) callconv(.c) c_int;
 const OnData = *const fn (*Session, u8, i32, [*]const u8, usize, ?*anyopaque) callconv(.c) c_int;
 const SendData = *const fn (*Session, *Frame, *const [frame_header_bytes]u8, usize, *anyopaque, ?*anyopaque) callconv(.c) c_int;
 const OnClose = *const fn (*Session, i32, u32, ?*anyopaque) callconv(.c) c_int;
@@ -77,7 +77,7 @@ const OnClose = *const fn (*Session, i32, u32, ?*anyopaque) callconv(.c) c_int;
 pub extern fn nghttp2_session_callbacks_new(out: *?*Callbacks) c_int;
 pub extern fn nghttp2_session_callbacks_set_on_begin_frame_callback(callbacks: *Callbacks, call: OnFrameHeader) void;
 pub extern fn nghttp2_session_callbacks_set_on_begin_headers_callback(callbacks: *Callbacks, call: OnFrame) void;
-pub extern fn nghttp2_session_callbacks_set_on_header_callback(callbacks: *Callbacks, call: OnField) void;
+pub extern fn nghttp2_session_callbacks_set_on_header_callback(callbacks: *Callbacks, call: OnHeader) void;
 pub extern fn nghttp2_session_callbacks_set_on_frame_recv_callback(callbacks: *Callbacks, call: OnFrame) void;
 pub extern fn nghttp2_session_callbacks_set_on_frame_send_callback(callbacks: *Callbacks, call: OnFrame) void;
 pub extern fn nghttp2_session_callbacks_set_on_frame_not_send_callback(callbacks: *Callbacks, call: OnFrameFailed) void;
@@ -116,25 +116,26 @@ pub extern fn nghttp2_submit_shutdown_notice(session: *Session) c_int;
 pub extern fn nghttp2_submit_goaway(session: *Session, flags: u8, last_stream: i32, code: u32, data: ?[*]const u8, length: usize) c_int;
 
 const acknowledgements_max = 10_000;
-/// As long a head as a response may have, with room for what HPACK adds at worst.
+/// The largest response headers, plus worst-case HPACK overhead.
 const header_block_bytes_max = 1 << 18;
 
 pub fn makeOptions() ?*Option {
     var made: ?*Option = null;
     if (nghttp2_option_new(&made) != 0) return null;
     const option = made.?;
-    // A stream's window opens when Python has taken its bytes.
+    // A stream's window is replenished only after Python has consumed its bytes.
     nghttp2_option_set_no_auto_window_update(option, 1);
-    // More than one receive can bring: who floods is told so (http2/flood_limit.zig), instead of being cut off here.
+    // Set above what one read can cause, so that flood_limit.zig handles floods with a proper
+    // GOAWAY.
     nghttp2_option_set_max_outbound_ack(option, acknowledgements_max);
-    // Closed streams are only kept for the priorities of RFC 7540, which nobody uses any more.
+    // Closed streams are kept only for the obsolete priorities of RFC 7540.
     nghttp2_option_set_no_closed_streams(option, 1);
     nghttp2_option_set_max_send_header_block_length(option, header_block_bytes_max);
     nghttp2_option_set_builtin_recv_extension_type(option, extension_priority_update);
     return option;
 }
 
-// The figures of zig/test/protocols_abi_check.c.
+// These values must match zig/test/protocols_abi_check.c.
 comptime {
     std.debug.assert(@sizeOf(Pair) == 40);
     std.debug.assert(@sizeOf(FrameHeader) == 16);

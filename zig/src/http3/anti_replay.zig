@@ -1,115 +1,119 @@
-//! That no early request is taken twice (RFC 8446 section 8.2): not by this thread, another one, or after a restart.
+//! 0-RTT anti-replay by ClientHello recording (RFC 8446 section 8.2), across threads and restarts.
 //!
-//! Owns: a mark of each first message with early data that this process has taken, and how GnuTLS is led to ask for it.
-//! Never: which tickets are good. One that is older than the marks gets a usual handshake.
+//! A process-wide table holds a fingerprint of each ClientHello whose early data was accepted. A
+//! ticket older than the table gets a regular handshake.
 //!
-//! GnuTLS would forget all marks every ten seconds, and refuse every ticket from before: that of nearly every client.
-//! So its window never ends, and the marks are forgotten when there are too many.
+//! By default, GnuTLS would start a new window every ten seconds and reject early data for all
+//! older tickets, which is nearly all of them. So its window is made infinite, and the table starts
+//! a new generation when it is full.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
 const gnutls = @import("gnutls.zig");
 const Atomic = std.atomic.Value;
 
-/// 4 MB, touched as they fill.
-const place_count = 1 << 19;
-/// Marks that are kept at a time: at ten returning clients a second, for as long as their tickets are good.
-const mark_count_max = place_count / 2;
-/// Behind so many others a new mark finds no place, and its client has to shake hands as if it were new.
+/// Table size: 4 MB, paged in as it fills.
+const slot_count = 1 << 19;
+/// Fingerprints per generation. At ten resumptions per second, this lasts for a ticket's lifetime.
+const fingerprint_count_max = slot_count / 2;
+/// Linear probing limit. If no slot is found, the client's early data is rejected.
 const steps_max = 256;
-/// GnuTLS takes no early data of a client that counts a moment more than we do since it got its ticket. Chrome counts
-/// whole seconds, and would so be refused each second time; clocks do not run alike. Age proves nothing here.
+/// GnuTLS rejects early data if the client's ticket age is even slightly greater than ours. Chrome
+/// counts whole seconds and would be rejected half the time, and clocks drift. Replay protection
+/// does not depend on the age here.
 const clock_tolerance_s = 10;
 
-/// A mark's low byte names the turn in which it was set; those of an earlier one are free places.
-var places: [place_count]Atomic(u64) = @splat(.init(0));
-var turn: Atomic(u64) = .init(1);
-var mark_count: Atomic(u64) = .init(0);
+/// The low byte of a fingerprint identifies its generation. Slots from earlier generations are
+/// free.
+var slots: [slot_count]Atomic(u64) = @splat(.init(0));
+var generation: Atomic(u64) = .init(1);
+var fingerprint_count: Atomic(u64) = .init(0);
 
-threadlocal var ahead_s: isize = 0;
+threadlocal var clock_offset_s: isize = 0;
 
-/// What GnuTLS asks, for one thread.
-pub const Replays = struct {
-    /// Takes no ticket that is older than itself.
-    guard: *gnutls.AntiReplay,
-    turn: u64,
+/// One thread's GnuTLS anti-replay state.
+pub const AntiReplay = struct {
+    /// Rejects early data for tickets issued before it was created.
+    handle: *gnutls.AntiReplay,
+    generation: u64,
 
-    /// Null: out of memory.
-    pub fn init() ?Replays {
-        const now = turn.load(.acquire);
+    /// Create the state for the current generation. Returns null if out of memory.
+    pub fn init() ?AntiReplay {
+        const now = generation.load(.acquire);
         var made: ?*gnutls.AntiReplay = null;
         if (gnutls.gnutls_anti_replay_init(&made) != 0) return null;
         gnutls.gnutls_anti_replay_set_window(made.?, std.math.maxInt(c_uint));
-        gnutls.gnutls_anti_replay_set_add_function(made.?, judge);
-        return .{ .guard = made.?, .turn = now };
+        gnutls.gnutls_anti_replay_set_add_function(made.?, checkReplay);
+        return .{ .handle = made.?, .generation = now };
     }
 
-    pub fn deinit(self: *Replays) void {
-        gnutls.gnutls_anti_replay_deinit(self.guard);
+    pub fn deinit(self: *AntiReplay) void {
+        gnutls.gnutls_anti_replay_deinit(self.handle);
     }
 
-    /// Called while a client's first message is read, and before its ticket is; `rest` follows.
-    pub fn watch(self: *Replays, session: *gnutls.Session) void {
-        if (self.turn != turn.load(.monotonic)) if (init()) |next| {
+    /// Enable replay checks and advance the GnuTLS clock. Call this while a ClientHello is
+    /// processed, before its ticket is read, and call `restoreClock` afterward.
+    pub fn watch(self: *AntiReplay, session: *gnutls.Session) void {
+        if (self.generation != generation.load(.monotonic)) if (init()) |next| {
             self.deinit();
             self.* = next;
         };
-        gnutls.gnutls_anti_replay_set_ptr(self.guard, self);
-        gnutls.gnutls_anti_replay_enable(session, self.guard);
-        ahead_s = clock_tolerance_s;
+        gnutls.gnutls_anti_replay_set_ptr(self.handle, self);
+        gnutls.gnutls_anti_replay_enable(session, self.handle);
+        clock_offset_s = clock_tolerance_s;
     }
 };
 
-/// The message is read, and GnuTLS has our time again.
-pub fn rest() void {
-    ahead_s = 0;
+/// Restore the GnuTLS clock after a ClientHello has been processed.
+pub fn restoreClock() void {
+    clock_offset_s = 0;
 }
 
-/// By Python's thread, before an engine's threads need it.
+/// Install the adjustable GnuTLS clock. Runs on Python's thread before engine threads need it.
 pub fn prepare() void {
-    if (gnutls.setClock) |set| set(tellTime);
+    if (gnutls.setClock) |set| set(readClock);
 }
 
-fn tellTime(out: *gnutls.Moment) callconv(.c) void {
+fn readClock(out: *gnutls.Timespec) callconv(.c) void {
     const now_us: isize = @intCast(sys.wallMicroseconds());
-    out.* = .{ .seconds = @divFloor(now_us, 1_000_000) + ahead_s, .nanoseconds = @mod(now_us, 1_000_000) * 1000 };
+    out.* = .{ .seconds = @divFloor(now_us, 1_000_000) + clock_offset_s, .nanoseconds = @mod(now_us, 1_000_000) * 1000 };
 }
 
-/// 0: take the early data. The message's name is a time of 12 bytes and the MAC by which it proves to know the ticket.
-fn judge(user_data: ?*anyopaque, _: c_long, name: *const gnutls.Datum, _: *const gnutls.Datum) callconv(.c) c_int {
-    const self: *const Replays = @ptrCast(@alignCast(user_data.?));
-    return if (isNew(self.turn, std.mem.readInt(u64, name.bytes.?[12..20], .little))) 0 else gnutls.err_entry_exists;
+/// Return 0 to accept the early data. The key is a 12-byte timestamp followed by the PSK binder.
+fn checkReplay(user_data: ?*anyopaque, _: c_long, name: *const gnutls.Datum, _: *const gnutls.Datum) callconv(.c) c_int {
+    const self: *const AntiReplay = @ptrCast(@alignCast(user_data.?));
+    return if (isNew(self.generation, std.mem.readInt(u64, name.bytes.?[12..20], .little))) 0 else gnutls.err_entry_exists;
 }
 
 fn isNew(now: u64, mac: u64) bool {
-    if (now != turn.load(.acquire)) return false;
-    if (mark_count.load(.monotonic) >= mark_count_max) {
-        if (turn.cmpxchgStrong(now, now + 1, .release, .monotonic) == null) mark_count.store(0, .monotonic);
+    if (now != generation.load(.acquire)) return false;
+    if (fingerprint_count.load(.monotonic) >= fingerprint_count_max) {
+        if (generation.cmpxchgStrong(now, now + 1, .release, .monotonic) == null) fingerprint_count.store(0, .monotonic);
         return false;
     }
     const tag = now % 255 + 1;
-    const mark = mac & ~@as(u64, 0xff) | tag;
+    const fingerprint = mac & ~@as(u64, 0xff) | tag;
     for (0..steps_max) |step| {
-        const place = &places[(mac / 256 + step) % place_count];
-        var found = place.load(.monotonic);
-        if (found & 0xff != tag) found = place.cmpxchgStrong(found, mark, .monotonic, .monotonic) orelse {
-            _ = mark_count.fetchAdd(1, .monotonic);
+        const slot = &slots[(mac / 256 + step) % slot_count];
+        var found = slot.load(.monotonic);
+        if (found & 0xff != tag) found = slot.cmpxchgStrong(found, fingerprint, .monotonic, .monotonic) orelse {
+            _ = fingerprint_count.fetchAdd(1, .monotonic);
             return true;
         };
-        if (found == mark) return false;
+        if (found == fingerprint) return false;
     }
     return false;
 }
 
-test "a message is taken once, by whichever thread, until all are forgotten" {
-    const first = turn.load(.monotonic);
+test "a ClientHello is accepted once per generation" {
+    const first = generation.load(.monotonic);
     var random = std.Random.DefaultPrng.init(3);
-    for (0..mark_count_max) |number| {
+    for (0..fingerprint_count_max) |number| {
         const mac = random.random().int(u64);
         try std.testing.expect(isNew(first, mac));
         if (number % 1000 == 0) try std.testing.expect(!isNew(first, mac));
     }
-    // Who still knows the old ones takes none any more.
+    // A thread that is still on the old generation accepts nothing.
     try std.testing.expect(!isNew(first, 1));
     try std.testing.expect(!isNew(first, 2));
     try std.testing.expect(isNew(first + 1, 1));

@@ -1,9 +1,8 @@
-//! UDP as QUIC wants it: many datagrams a call, and one socket for each thread.
+//! Batched UDP I/O for QUIC, with one socket per thread.
 //!
-//! Owns: the sockets, their options, batches in both directions. Never: what is in a datagram.
-//!
-//! The kernel joins what comes from one client (UDP_GRO) and cuts what goes to one (UDP_SEGMENT); both halve the
-//! cost of a large answer. A program in the kernel gives each datagram to the thread that its connection ID names.
+//! The kernel coalesces received datagrams (UDP_GRO) and segments sent ones (UDP_SEGMENT), which
+//! together halve the cost of a large response. A BPF program steers each datagram to the thread
+//! encoded in its connection ID.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -27,13 +26,13 @@ const SOCK_DGRAM_FLAGS = 2 | 0o2000000 | 0o4000; // SOCK_DGRAM, CLOEXEC, NONBLOC
 const MSG_DONTWAIT = 0x40;
 const errno_io = 5;
 
-/// As much as the kernel joins at most.
+/// The most that GRO coalesces into one buffer.
 pub const datagram_bytes_max = 65535;
-/// Datagrams, or runs of them, that one call takes.
+/// Buffers per `recvmmsg` call. Each holds one datagram or a coalesced run.
 pub const batch_count = 8;
-/// What the kernel cuts in one call at most (UDP_MAX_SEGMENTS); older ones than 6.9 stop at 64.
+/// Most segments per send (UDP_MAX_SEGMENTS in kernels before 6.9).
 pub const segment_count_max = 64;
-/// A burst of a few clients; the kernel's own limit (`net.core.rmem_max`) may be lower.
+/// Enough for a burst from a few clients. `net.core.rmem_max` may cap it.
 const socket_buffer_bytes: c_int = 4 << 20;
 
 const Vector = extern struct { base: [*]u8, length: usize };
@@ -59,10 +58,11 @@ extern "c" fn setsockopt(fd: c_int, level: c_int, name: c_int, value: *const any
 extern "c" fn recvmmsg(fd: c_int, messages: [*]BatchMessage, count: c_uint, flags: c_int, timeout: ?*anyopaque) c_int;
 extern "c" fn sendmsg(fd: c_int, message: *const Message, flags: c_int) isize;
 
-/// Where a datagram came from, and which of our addresses it was sent to: answers leave from that one.
+/// A datagram's remote and local address. Replies are sent from the same local address.
 pub const Route = struct { remote: sys.Address, local: sys.Address };
 
-/// A bound socket, or -1 with errno set. All threads bind the same address, in the order of their numbers.
+/// Return a bound UDP socket, or -1 with errno set. All threads must bind the same address in
+/// thread order.
 pub fn open(address: *const sys.Address) c_int {
     const family = std.mem.readInt(u16, address.bytes[0..2], .native);
     const fd = socket(family, SOCK_DGRAM_FLAGS, 0);
@@ -72,7 +72,7 @@ pub fn open(address: *const sys.Address) c_int {
         _ = sys.close(fd);
         return -1;
     }
-    // Each of these only makes things better.
+    // These options are best effort.
     const probe: c_int = PMTUDISC_PROBE;
     for ([_]struct { c_int, c_int, *const c_int }{
         .{ SOL_UDP, UDP_GRO, &on },
@@ -86,14 +86,15 @@ pub fn open(address: *const sys.Address) c_int {
     return fd;
 }
 
-/// The address that a socket is bound to.
+/// Return the address that a socket is bound to, or null on error.
 pub fn addressOf(fd: c_int) ?sys.Address {
     var address = sys.Address{};
     return if (getsockname(fd, &address.bytes, &address.length) == 0) address else null;
 }
 
-/// The first byte of a connection ID, modulo `thread_count`, names the thread: byte 6 of a datagram that begins
-/// with a long header, byte 1 of another (RFC 8999 section 5). One of the group's sockets speaks for all.
+/// Attach a BPF program that picks the thread: the first connection ID byte modulo `thread_count`.
+/// That is byte 6 of a long header and byte 1 of a short one (RFC 8999 section 5). It applies to
+/// the entire SO_REUSEPORT group.
 pub fn steer(fd: c_int, thread_count: u32) bool {
     const filters = [_]Filter{
         .{ .code = 0x30, .value = 0 }, // load byte 0
@@ -108,7 +109,7 @@ pub fn steer(fd: c_int, thread_count: u32) bool {
     return setsockopt(fd, 1, SO_ATTACH_REUSEPORT_CBPF, &program, @sizeOf(Program)) == 0;
 }
 
-/// Room for one call, reused for every one.
+/// Reusable buffers for one `recvmmsg` call.
 pub const Batch = struct {
     buffers: [batch_count][datagram_bytes_max]u8,
     controls: [batch_count][control_bytes]u8 align(8),
@@ -116,7 +117,7 @@ pub const Batch = struct {
     vectors: [batch_count]Vector,
     messages: [batch_count]BatchMessage,
 
-    /// How many entries `entry` can give.
+    /// Receive a batch without blocking, and return the number of entries.
     pub fn receive(self: *Batch, fd: c_int) usize {
         for (&self.messages, 0..) |*one, index| {
             self.vectors[index] = .{ .base = &self.buffers[index], .length = datagram_bytes_max };
@@ -133,7 +134,8 @@ pub const Batch = struct {
 
     pub const Entry = struct { route: Route, bytes: []const u8, segment_bytes: usize };
 
-    /// A run of datagrams of one client, all but the last `segment_bytes` long.
+    /// Return one entry: coalesced datagrams from one client, all but the last `segment_bytes`
+    /// long.
     pub fn entry(self: *Batch, index: usize, own: *const sys.Address) Entry {
         const one = &self.messages[index];
         self.addresses[index].length = one.message.name_length;
@@ -160,7 +162,7 @@ pub const Batch = struct {
             const size = std.mem.readInt(i32, data[0..4], .native);
             if (size > 0) out.segment_bytes = @intCast(size);
         } else if (head.level == IPPROTO_IP and head.kind == IP_PKTINFO and data.len >= 12) {
-            // On a socket for both families the address of the other one arrives as IPV6_PKTINFO too.
+            // On a dual-stack socket, an IPv4 address also arrives as IPV6_PKTINFO.
             if (out.route.local.length == 16) @memcpy(local[4..8], data[4..8]);
         } else if (head.level == IPPROTO_IPV6 and head.kind == IPV6_PKTINFO and data.len >= 20) {
             @memcpy(local[8..24], data[0..16]);
@@ -170,7 +172,7 @@ pub const Batch = struct {
 
 pub const Sent = enum { taken, full, unsegmented };
 
-/// Sends `bytes` as datagrams of `segment_bytes`, the last one may be shorter.
+/// Send `bytes` as datagrams of `segment_bytes` each. The last may be shorter.
 pub fn send(fd: c_int, route: *const Route, bytes: []const u8, segment_bytes: usize) Sent {
     var control: [control_bytes]u8 align(8) = @splat(0);
     var length = putSource(&control, &route.local);
@@ -190,9 +192,9 @@ pub fn send(fd: c_int, route: *const Route, bytes: []const u8, segment_bytes: us
     while (sendmsg(fd, &message, MSG_DONTWAIT) < 0) switch (sys.errno()) {
         sys.errno_interrupted => {},
         sys.errno_again => return .full,
-        // A card that cannot compute checksums refuses to cut.
+        // Segmentation fails on a network card without checksum offload.
         errno_io => return if (segment_bytes < bytes.len) .unsegmented else .taken,
-        // Anything else is as good as a lost datagram: no route, too large for it, a firewall.
+        // Treat other errors (no route, too large, firewall) as packet loss.
         else => return .taken,
     };
     return .taken;

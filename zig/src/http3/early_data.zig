@@ -1,24 +1,25 @@
-//! Requests that a returning client sends with its first datagram, before the handshake has ended (0-RTT).
+//! Policy and session tickets for 0-RTT requests, which are sent before the handshake completes.
 //!
-//! Owns: which of them are served, and GnuTLS's settings for them. Whoever sees such a datagram can send it again, so
-//! only safe methods are, and an origin hears of it (RFC 8470); everything else gets 425, and comes again by itself.
+//! Early data can be replayed, so only safe methods are served, and the origin gets an `Early-Data`
+//! header (RFC 8470). Other requests get 425, which clients retry.
 //!
-//! Nor does such a datagram prove where it comes from. A client that shows a token from an earlier visit is asked no
-//! more (RFC 9000 section 8.1.3); the requests of others wait for the end of the handshake (requests.zig).
+//! Early data does not validate the source address either. Unless the client presents a token from
+//! an earlier connection (RFC 9000 section 8.1.3), its requests wait for the handshake; see
+//! requests.zig.
 
 const std = @import("std");
 const gnutls = @import("gnutls.zig");
-const replays_of = @import("anti_replay.zig");
-const HeadText = @import("../http/header_list.zig").HeadText;
+const anti_replay = @import("anti_replay.zig");
+const HeadBuilder = @import("../http/header_list.zig").HeadBuilder;
 const TicketKey = @import("../tls/credentials.zig").TicketKey;
 
 /// Too Early (RFC 8470 section 5.2).
-pub const refusal = 425;
+pub const too_early_status = 425;
 const safe = [_][]const u8{ "GET", "HEAD", "OPTIONS" };
 
-/// Whether a request may be answered now or later. Called before its head is finished.
-pub fn isSafe(head: *const HeadText) bool {
-    // What a client says over a WebSocket comes again with it, though its request reads as a GET.
+/// Whether a request is safe to serve from early data. Call it before `head.finish`.
+pub fn isSafe(head: *const HeadBuilder) bool {
+    // WebSocket messages would be replayed too, although the request looks like a GET.
     if (head.is_websocket) return false;
     for (safe) |one| if (std.mem.eql(u8, one, head.method[0..head.method_length])) return true;
     return false;
@@ -26,19 +27,20 @@ pub fn isSafe(head: *const HeadText) bool {
 
 pub const Tickets = struct {
     key: [64]u8 = undefined,
-    replays: replays_of.Replays,
+    replays: anti_replay.AntiReplay,
 
     pub fn init() ?Tickets {
-        replays_of.prepare();
-        return .{ .replays = replays_of.Replays.init() orelse return null };
+        anti_replay.prepare();
+        return .{ .replays = anti_replay.AntiReplay.init() orelse return null };
     }
 
     pub fn deinit(self: *Tickets) void {
         self.replays.deinit();
     }
 
-    /// All threads and nodes that share the keys of TLS over TCP open each other's tickets, if they ask the same of
-    /// clients: who showed no certificate, or another authority's, has to begin anew.
+    /// Derive the QUIC ticket key. Threads and nodes accept each other's tickets if they share the
+    /// TCP ticket key and the client certificate policy, so a ticket cannot bypass client
+    /// authentication.
     pub fn use(self: *Tickets, shared: *const TicketKey, clients_mark: *const [32]u8) void {
         var hash = std.crypto.auth.hmac.sha2.HmacSha512.init(std.mem.asBytes(shared));
         hash.update("neurocache quic");
@@ -48,7 +50,7 @@ pub const Tickets = struct {
 
     pub fn enable(self: *const Tickets, session: *gnutls.Session) bool {
         const key = gnutls.Datum.from(&self.key);
-        // QUIC's own windows limit what comes early (RFC 9001 section 4.6.1).
+        // QUIC flow control limits early data instead (RFC 9001 section 4.6.1).
         return gnutls.gnutls_session_ticket_enable_server(session, &key) == 0 and
             gnutls.gnutls_record_set_max_early_data_size(session, std.math.maxInt(u32)) == 0;
     }

@@ -1,41 +1,43 @@
-//! One thread's end of QUIC: its socket, and which session a datagram belongs to.
+//! A thread's QUIC endpoint: its UDP socket, connection ID table and timers.
 //!
-//! Owns: receiving, the table of connection IDs, timers, and the answers that need no session (version negotiation,
-//! Retry, refusal, stateless reset). Never: what a session says; that is session.zig.
+//! It routes datagrams to sessions (session.zig) and sends the stateless replies: Version
+//! Negotiation, Retry, connection refusal and stateless reset.
 //!
-//! A connection ID begins with a byte that leads to this thread (datagrams.zig), and is random else: nobody can tell
-//! from two of them that they are one client's. What arrives is bounded: half-open sessions by Retry, which proves the
-//! client's address, and all sessions by the engine's `connections_max`.
+//! The first byte of a connection ID selects this thread (datagrams.zig). The rest is random, so
+//! two IDs cannot be linked to one client. Half-open sessions are limited by address validation
+//! with Retry, and all sessions by `connections_max`.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const datagrams = @import("datagrams.zig");
-const identities = @import("certificates.zig");
-const chunks = @import("send_buffer.zig");
-const kernel = @import("syscalls.zig");
+const certificates = @import("certificates.zig");
+const send_buffer = @import("send_buffer.zig");
+const syscalls = @import("syscalls.zig");
 const Timers = @import("timers.zig").Timers;
 const Session = @import("session.zig").Session;
-const HeadText = @import("../http/header_list.zig").HeadText;
+const HeadBuilder = @import("../http/header_list.zig").HeadBuilder;
 const Worker = @import("../downstream/worker.zig").Worker;
 const Id = ngtcp2.Id;
 
 const memory = std.heap.c_allocator;
-/// One byte for the thread and 56 random bits: RFC 9000 section 5.1 leaves the length to us.
+/// One byte for the thread and 56 random bits. RFC 9000 section 5.1 lets the server choose the
+/// length.
 pub const id_bytes = 8;
-/// A half-open session holds 59 KB; beyond this many in a thread, new clients prove their address first.
+/// Half-open sessions per thread (59 KB each) above which new clients must validate their address.
 const half_open_max = 64;
 const retry_valid: ngtcp2.Time = 10 * ngtcp2.seconds;
 const token_valid: ngtcp2.Time = 24 * 3600 * ngtcp2.seconds;
-/// First bytes of the tokens that libngtcp2_crypto makes.
+/// The magic first bytes of libngtcp2_crypto tokens.
 const retry_mark = 0xb7;
 const regular_mark = 0x36;
-/// Shorter than what it answers, so that two endpoints cannot go on for ever (RFC 9000 section 10.3.3).
+/// A stateless reset is shorter than the packet that caused it, which prevents loops (RFC 9000
+/// section 10.3.3).
 const reset_bytes_min = 21;
 const reset_bytes_max = 43;
-const resets_per_turn_max = 8;
-/// Datagrams of a Retry or an Initial that refuses.
+const resets_per_iteration_max = 8;
+/// Buffer size for stateless replies.
 const small_bytes = 1500;
 
 const IdContext = struct {
@@ -56,40 +58,41 @@ pub const Endpoint = struct {
     fd: c_int,
     timer: c_int,
     thread_count: u32,
-    /// What the socket is bound to; a datagram's own destination replaces the address.
+    /// The socket's bound address. Each datagram's actual destination overrides the IP address.
     address: sys.Address,
     secret: [32]u8,
     context: IdContext,
     ids: IdTable = .empty,
-    /// Removed ones leave marks in the table, over which every look for an unknown one walks.
+    /// Removals so far. Their tombstones slow down failed lookups, so the table is rehashed
+    /// periodically.
     removed_count: u32 = 0,
     timers: Timers = .{},
-    /// When the timer will fire; never: it is not set.
+    /// When the timer will fire, or `never` if it is not armed.
     armed_at: ngtcp2.Time = ngtcp2.never,
-    tls: identities.Identities,
-    pool: chunks.Pool = .{},
-    announcement: [48]u8 = undefined,
-    announcement_length: usize = 0,
-    /// Of the request that is being read; see requests.zig.
-    head: HeadText = .{ .buffer = &.{} },
+    tls: certificates.CertificateCache,
+    pool: send_buffer.Pool = .{},
+    alt_svc: [48]u8 = undefined,
+    alt_svc_length: usize = 0,
+    /// The request whose headers are being read; see requests.zig.
+    head: HeadBuilder = .{ .buffer = &.{} },
     head_buffer: []u8,
-    /// Half of the thread's share: a session that its client keeps awake gives way to nobody.
+    /// Half of the thread's share of connections, because an active QUIC session is never evicted.
     sessions_max: usize,
     half_open_count: u32 = 0,
-    resets_in_turn: u32 = 0,
+    resets_in_iteration: u32 = 0,
     is_watched: bool = false,
     is_draining: bool = false,
     can_segment: bool = true,
     batch: datagrams.Batch = undefined,
     out: [datagrams.datagram_bytes_max]u8 = undefined,
 
-    /// Takes over the socket if it succeeds.
+    /// Create an endpoint for the UDP socket `fd`, which it owns on success.
     pub fn create(worker: *Worker, fd: c_int, thread_count: u32) error{ System, OutOfMemory }!*Endpoint {
         const address = datagrams.addressOf(fd) orelse return error.System;
-        const timer = kernel.createTimer();
+        const timer = syscalls.createTimer();
         if (timer < 0) return error.System;
         errdefer _ = sys.close(timer);
-        var tls = identities.Identities.init() orelse return error.OutOfMemory;
+        var tls = certificates.CertificateCache.init() orelse return error.OutOfMemory;
         errdefer tls.deinit();
         const head_buffer = try memory.alloc(u8, worker.buffers.large_bytes);
         errdefer memory.free(head_buffer);
@@ -111,22 +114,23 @@ pub const Endpoint = struct {
         };
         const named = worker.options.alt_svc_port;
         const text = "Alt-Svc: h3=\":{d}\"; ma=86400\r\n";
-        self.announcement_length = (std.fmt.bufPrint(&self.announcement, text, .{if (named == 0) address.port() else named}) catch unreachable).len;
+        self.alt_svc_length = (std.fmt.bufPrint(&self.alt_svc, text, .{if (named == 0) address.port() else named}) catch unreachable).len;
         return self;
     }
 
-    /// The thread's own first look at it.
+    /// Register the socket and timer with epoll. Called by the owning thread when it first sees the
+    /// endpoint.
     pub fn watch(self: *Endpoint, datagrams_tag: u64, alarm_tag: u64) void {
         self.is_watched = sys.watch(self.worker.epoll, self.fd, sys.EPOLLIN, datagrams_tag) and
             sys.watch(self.worker.epoll, self.timer, sys.EPOLLIN, alarm_tag);
     }
 
-    /// The field that tells clients of it (RFC 7838 section 3).
+    /// Return the Alt-Svc header line that advertises this endpoint (RFC 7838 section 3).
     pub fn altSvc(self: *const Endpoint) []const u8 {
-        return self.announcement[0..self.announcement_length];
+        return self.alt_svc[0..self.alt_svc_length];
     }
 
-    /// After the thread has ended.
+    /// Close all sessions and free the endpoint. Its thread must have exited.
     pub fn destroy(self: *Endpoint) void {
         self.closeAll();
         self.ids.deinit(memory);
@@ -143,13 +147,14 @@ pub const Endpoint = struct {
         while (self.timers.first()) |alarm| Session.ofAlarm(alarm).close(0);
     }
 
-    /// Sessions end when their requests have; new clients are refused.
+    /// Refuse new clients, and close each session once its requests have finished.
     pub fn drain(self: *Endpoint) void {
         self.is_draining = true;
         for (self.timers.items.items) |alarm| Session.ofAlarm(alarm).drain();
     }
 
-    /// The turn's: libngtcp2 wants time that never goes back, also between sessions.
+    /// Return the start time of this event loop iteration. libngtcp2 needs time to be monotonic,
+    /// even across sessions.
     pub fn now(self: *const Endpoint) ngtcp2.Time {
         return self.worker.turn.turn_us * 1000;
     }
@@ -157,37 +162,38 @@ pub const Endpoint = struct {
     // ------------------------------------------------------------ datagrams
 
     pub fn receive(self: *Endpoint) void {
-        self.resets_in_turn = 0;
+        self.resets_in_iteration = 0;
         for (0..self.batch.receive(self.fd)) |index| {
             const entry = self.batch.entry(index, &self.address);
             types.bump(&self.worker.turn.stats.bytes_received, entry.bytes.len);
             var rest = entry.bytes;
             while (rest.len > 0) {
                 const length = @min(rest.len, entry.segment_bytes);
-                self.take(&entry.route, rest[0..length]);
+                self.dispatch(&entry.route, rest[0..length]);
                 rest = rest[length..];
             }
         }
         self.arm();
     }
 
-    fn take(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8) void {
+    fn dispatch(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8) void {
         var seen: ngtcp2.VersionId = undefined;
         switch (ngtcp2.ngtcp2_pkt_decode_version_cid(&seen, bytes.ptr, bytes.len, id_bytes)) {
             0 => {},
             ngtcp2.err_version_negotiation => return self.offerVersions(route, &seen),
             else => return,
         }
-        // Version negotiation is a server's word, and the only packet whose names may be longer than an `Id`.
+        // Only servers send Version Negotiation, the one packet whose IDs may be longer than an
+        // `Id`.
         if (bytes[0] & 0x80 != 0 and seen.version == 0) return;
         const id = Id.from(seen.destination[0..seen.destination_length]);
         if (self.ids.getContext(id, self.context)) |session| return session.read(route, bytes);
         if (bytes[0] & 0x80 == 0) return self.resetUnknown(route, &id, bytes.len);
-        self.meet(route, bytes);
+        self.acceptInitial(route, bytes);
     }
 
-    /// A new client, if this is the begin of a handshake.
-    fn meet(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8) void {
+    /// Create a session if the datagram starts a handshake and the client is admitted.
+    fn acceptInitial(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8) void {
         var head: ngtcp2.Header = undefined;
         if (ngtcp2.ngtcp2_accept(&head, bytes.ptr, bytes.len) != 0) return;
         if (self.worker.tls.credentials.findFirstContext() == null) return;
@@ -195,22 +201,23 @@ pub const Endpoint = struct {
         var first = First{ .head = &head, .original = head.destination };
         switch (self.readToken(route, &head, &first.original)) {
             .none => {
-                if (self.half_open_count >= half_open_max) return self.askAgain(route, &head);
-                // To libngtcp2 any token is a proof, which lifts the limit on what an address is sent unasked.
+                if (self.half_open_count >= half_open_max) return self.sendRetry(route, &head);
+                // libngtcp2 treats any token as address validation, which would lift the
+                // anti-amplification limit.
                 head.token_length = 0;
             },
-            .wrong => return self.refuse(route, &head, invalid_token),
+            .wrong => return self.reject(route, &head, invalid_token),
             .address => {},
             .retry => first.is_retried = true,
         }
         const shared = self.worker.turn.shared;
         const open = shared.connection_count.fetchAdd(1, .monotonic);
-        // TCP has the means to decide who gives way when all places are taken, and the client will try it.
+        // At the limit, the client falls back to TCP, where fair eviction applies.
         const is_full = open >= shared.options.connections_max or self.timers.items.items.len >= self.sessions_max;
         if (self.is_draining or is_full) {
             _ = shared.connection_count.fetchSub(1, .monotonic);
             types.bump(&self.worker.turn.stats.connections_refused, 1);
-            return self.refuse(route, &head, ngtcp2.connection_refused);
+            return self.reject(route, &head, ngtcp2.connection_refused);
         }
         const session = Session.create(self, route, &first) orelse {
             _ = shared.connection_count.fetchSub(1, .monotonic);
@@ -221,7 +228,7 @@ pub const Endpoint = struct {
         session.read(route, bytes);
     }
 
-    /// What a session is made of.
+    /// The values from a client's Initial packet that are needed to create a session.
     pub const First = struct { head: *const ngtcp2.Header, original: Id, is_retried: bool = false };
     const invalid_token = 0xb;
     const Token = enum { none, wrong, address, retry };
@@ -239,18 +246,18 @@ pub const Endpoint = struct {
         return if (code == 0) .address else .none;
     }
 
-    // ------------------------------------------------------------ answers without a session
+    // ------------------------------------------------------------ stateless replies
 
     fn offerVersions(self: *Endpoint, route: *const datagrams.Route, seen: *const ngtcp2.VersionId) void {
         var to: [small_bytes]u8 = undefined;
         var random: [1]u8 = undefined;
-        kernel.fillRandom(&random);
+        syscalls.fillRandom(&random);
         const source = seen.source orelse return;
         const length = ngtcp2.ngtcp2_pkt_write_version_negotiation(&to, to.len, random[0], source, seen.source_length, seen.destination, seen.destination_length, &[_]u32{ngtcp2.version_1}, 1);
         self.sendOne(route, &to, length);
     }
 
-    fn askAgain(self: *Endpoint, route: *const datagrams.Route, head: *const ngtcp2.Header) void {
+    fn sendRetry(self: *Endpoint, route: *const datagrams.Route, head: *const ngtcp2.Header) void {
         var token: [ngtcp2.token_bytes_max]u8 = undefined;
         const source = self.makeId();
         const token_length = ngtcp2.ngtcp2_crypto_generate_retry_token2(&token, &self.secret, self.secret.len, head.version, &route.remote.bytes, route.remote.length, &source, &head.destination, self.now());
@@ -260,26 +267,27 @@ pub const Endpoint = struct {
         self.sendOne(route, &to, length);
     }
 
-    /// A handshake whose begin is missing yet waits only for a client that has proven its address (ERR_RETRY).
-    pub fn beginAgain(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8) void {
+    /// Send a Retry when libngtcp2 requests one (ERR_RETRY). It buffers out-of-order handshake data
+    /// only for validated addresses.
+    pub fn requestRetry(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8) void {
         var head: ngtcp2.Header = undefined;
-        if (ngtcp2.ngtcp2_accept(&head, bytes.ptr, bytes.len) == 0) self.askAgain(route, &head);
+        if (ngtcp2.ngtcp2_accept(&head, bytes.ptr, bytes.len) == 0) self.sendRetry(route, &head);
     }
 
-    fn refuse(self: *Endpoint, route: *const datagrams.Route, head: *const ngtcp2.Header, code: u64) void {
+    fn reject(self: *Endpoint, route: *const datagrams.Route, head: *const ngtcp2.Header, code: u64) void {
         var to: [small_bytes]u8 = undefined;
         const length = ngtcp2.ngtcp2_crypto_write_connection_close(&to, to.len, head.version, &head.source, &head.destination, code, null, 0);
         self.sendOne(route, &to, length);
     }
 
-    /// Tells a client of a session that we have lost, by a restart for one, to begin anew.
+    /// Send a stateless reset for an unknown connection ID, such as one from before a restart.
     fn resetUnknown(self: *Endpoint, route: *const datagrams.Route, id: *const Id, length: usize) void {
-        if (length <= reset_bytes_min or self.resets_in_turn == resets_per_turn_max) return;
-        self.resets_in_turn += 1;
+        if (length <= reset_bytes_min or self.resets_in_iteration == resets_per_iteration_max) return;
+        self.resets_in_iteration += 1;
         var token: [ngtcp2.token_bytes]u8 = undefined;
         if (!self.makeResetToken(id, &token)) return;
         var random: [reset_bytes_max - ngtcp2.token_bytes]u8 = undefined;
-        kernel.fillRandom(&random);
+        syscalls.fillRandom(&random);
         const random_length = @min(length - 1, reset_bytes_max) - ngtcp2.token_bytes;
         var to: [reset_bytes_max]u8 = undefined;
         self.sendOne(route, &to, ngtcp2.ngtcp2_pkt_write_stateless_reset(&to, to.len, &token, &random, random_length));
@@ -289,7 +297,7 @@ pub const Endpoint = struct {
         if (length > 0) self.send(route, bytes[0..@intCast(length)], @intCast(length));
     }
 
-    /// What the kernel has no room for counts as lost on the way, and is sent again at the pace that follows.
+    /// Send datagrams. Any that the kernel cannot accept count as lost, and QUIC retransmits them.
     pub fn send(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8, segment_bytes: usize) void {
         types.bump(&self.worker.turn.stats.bytes_sent, bytes.len);
         if (self.can_segment) {
@@ -306,10 +314,10 @@ pub const Endpoint = struct {
 
     // ------------------------------------------------------------ connection IDs
 
-    /// One that leads to this thread.
+    /// Generate a random connection ID that steers to this thread.
     pub fn makeId(self: *const Endpoint) Id {
         var bytes: [id_bytes]u8 = undefined;
-        kernel.fillRandom(&bytes);
+        syscalls.fillRandom(&bytes);
         const round = bytes[0] / self.thread_count * self.thread_count;
         const first = round + self.worker.turn.number;
         bytes[0] = @intCast(if (first > 255) first - self.thread_count else first);
@@ -320,23 +328,25 @@ pub const Endpoint = struct {
         return ngtcp2.ngtcp2_crypto_generate_stateless_reset_token(to, &self.secret, self.secret.len, id) == 0;
     }
 
-    /// False: out of memory, or another session has it.
-    pub fn name(self: *Endpoint, id: Id, session: *Session) bool {
-        const place = self.ids.getOrPutContext(memory, id, self.context) catch return false;
-        if (place.found_existing) return place.value_ptr.* == session;
-        place.value_ptr.* = session;
+    /// Route a connection ID to `session`. Returns false if out of memory or another session has
+    /// the ID.
+    pub fn registerId(self: *Endpoint, id: Id, session: *Session) bool {
+        const entry = self.ids.getOrPutContext(memory, id, self.context) catch return false;
+        if (entry.found_existing) return entry.value_ptr.* == session;
+        entry.value_ptr.* = session;
         return true;
     }
 
-    pub fn unname(self: *Endpoint, id: Id, session: *Session) void {
+    pub fn unregisterId(self: *Endpoint, id: Id, session: *Session) void {
         if (self.ids.getContext(id, self.context) != session) return;
         _ = self.ids.removeContext(id, self.context);
         self.removed_count +%= 1;
         if (self.removed_count % self.ids.capacity() == 0) self.ids.rehash(self.context);
     }
 
-    /// The slow way, for a session with more names than anybody has seen.
-    pub fn unnameAll(self: *Endpoint, session: *Session) void {
+    /// Remove all of a session's IDs by scanning the table. This is the fallback for unusually many
+    /// IDs.
+    pub fn unregisterAllIds(self: *Endpoint, session: *Session) void {
         search: while (true) {
             var entries = self.ids.iterator();
             while (entries.next()) |entry| if (entry.value_ptr.* == session) {
@@ -350,9 +360,10 @@ pub const Endpoint = struct {
     // ------------------------------------------------------------ timers
 
     pub fn expire(self: *Endpoint) void {
-        kernel.clearTimer(self.timer);
+        syscalls.clearTimer(self.timer);
         self.armed_at = ngtcp2.never;
-        // Bounded: one that is due again at once waits for the next turn.
+        // The loop is bounded, so a timer that is immediately due again waits for the next
+        // iteration.
         for (0..self.timers.items.items.len) |_| {
             const alarm = self.timers.first() orelse break;
             if (alarm.due_at > self.now()) break;
@@ -361,11 +372,11 @@ pub const Endpoint = struct {
         self.arm();
     }
 
-    /// The timer may fire too early, never too late.
+    /// Arm the timer for the earliest deadline. It may fire early, but never late.
     pub fn arm(self: *Endpoint) void {
         const alarm = self.timers.first() orelse return;
         if (alarm.due_at >= self.armed_at) return;
         self.armed_at = alarm.due_at;
-        kernel.setTimer(self.timer, self.armed_at);
+        syscalls.setTimer(self.timer, self.armed_at);
     }
 };

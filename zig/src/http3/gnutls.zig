@@ -1,6 +1,4 @@
-//! What the engine calls of GnuTLS: the TLS 1.3 handshake inside QUIC (RFC 9001).
-//!
-//! Owns: declarations, and constants that are enumerators in C. Never: policy. Every type is opaque but `Datum`.
+//! Hand-written bindings for GnuTLS, which performs the TLS 1.3 handshake for QUIC (RFC 9001).
 
 pub const Session = opaque {};
 pub const Credentials = opaque {};
@@ -16,9 +14,9 @@ pub const Datum = extern struct {
     }
 };
 
-pub const Moment = extern struct { seconds: isize, nanoseconds: isize };
-/// By which clock GnuTLS goes. Made for its own tests, so a later one may lack it: null.
-pub const setClock = @extern(?*const fn (*const fn (*Moment) callconv(.c) void) callconv(.c) void, .{
+pub const Timespec = extern struct { seconds: isize, nanoseconds: isize };
+/// Replace the GnuTLS clock. This is a private test hook, so it is null if the library lacks it.
+pub const setClock = @extern(?*const fn (*const fn (*Timespec) callconv(.c) void) callconv(.c) void, .{
     .name = "_gnutls_global_set_gettime_function",
     .linkage = .weak,
 });
@@ -27,7 +25,7 @@ pub const Hook = *const fn (session: *Session, message: c_uint, when: c_uint, is
 pub const message_hello_retry_request = 1025;
 pub const hook_before = 0;
 
-/// What a certificate has to be good for, besides being signed.
+/// The extended key usage that a certificate must have.
 pub const Purpose = extern struct {
     kind: c_int = 2,
     object_id: [*:0]const u8,
@@ -36,8 +34,8 @@ pub const Purpose = extern struct {
 pub const client_purpose = Purpose{ .object_id = "1.3.6.1.5.5.7.3.2" };
 pub const request_optional = 1;
 pub const request_required = 2;
-pub const fault_unknown_signer = 1 << 6;
-pub const fault_expired = 1 << 10;
+pub const status_unknown_signer = 1 << 6;
+pub const status_expired = 1 << 10;
 pub const err_certificate = -43;
 pub const err_entry_exists = -428;
 
@@ -57,7 +55,7 @@ pub extern fn gnutls_certificate_set_x509_trust_mem(credentials: *Credentials, a
 pub extern fn gnutls_certificate_server_set_request(session: *Session, request: c_int) void;
 pub extern fn gnutls_session_set_verify_function(session: *Session, call: *const fn (*Session) callconv(.c) c_int) void;
 pub extern fn gnutls_certificate_get_peers(session: *Session, count: *c_uint) ?*const Datum;
-pub extern fn gnutls_certificate_verify_peers(session: *Session, purposes: *const Purpose, count: c_uint, faults: *c_uint) c_int;
+pub extern fn gnutls_certificate_verify_peers(session: *Session, purposes: *const Purpose, count: c_uint, status: *c_uint) c_int;
 pub extern fn gnutls_priority_init(out: *?*Priorities, text: [*:0]const u8, error_at: ?*[*:0]const u8) c_int;
 pub extern fn gnutls_priority_deinit(priorities: *Priorities) void;
 

@@ -1,36 +1,38 @@
-//! How many field lines the head of a request has, as it arrives.
+//! Counts the field lines of an HTTP/3 request, to detect any that libnghttp3 drops.
 //!
-//! Owns: finding the head among a stream's frames (RFC 9114 section 7.1), and where its lines begin (RFC 9204 section
-//! 4.5). Never: what they say. libnghttp3 reads them, but leaves some out and tells nobody: those with a name that is
-//! none, with a control character in the value, or with a host that is none. RFC 9114 sections 4.1.2 and 10.3 have the
-//! request refused: fewer lines come out of it than were counted here.
+//! libnghttp3 silently skips lines with an invalid name, a control character in the value, or an
+//! invalid host. RFC 9114 sections 4.1.2 and 10.3 require rejecting such a request, so the caller
+//! compares this count with the number of headers delivered.
+//!
+//! Source: RFC 9114 section 7.1 (frames), RFC 9204 section 4.5 (field lines).
 
 const std = @import("std");
 
 const frame_headers = 1;
 
 pub const Lines = struct {
-    /// Complete once the head is.
+    /// Field lines seen. Final once the HEADERS frame is complete.
     count: u32 = 0,
     step: Step = .frame_kind,
-    /// Of the head's frame.
+    /// Bytes remaining in the HEADERS frame.
     left: u64 = std.math.maxInt(u64),
-    /// Bytes of a text, or of another frame.
+    /// Bytes still to skip in a string literal or another frame.
     passed_over: u64 = 0,
-    /// What has come of a number, and how it goes on: so many bytes follow, or those until one has no highest bit.
+    /// The integer being decoded. A QUIC varint has `following` more bytes; a QPACK integer
+    /// continues while `is_long`.
     number: u64 = 0,
     following: u8 = 0,
     is_long: bool = false,
     shift: u6 = 0,
-    /// The frame is the head's.
+    /// Whether the current frame is HEADERS.
     is_head: bool = false,
-    /// The line has texts of its own, and not only places in a table.
+    /// Whether the current line has a literal name or value instead of a table index.
     has_name: bool = false,
     has_value: bool = false,
 
     const Step = enum { frame_kind, frame_length, insert_count, base, line, value };
 
-    /// The next bytes of the stream.
+    /// Consume the next bytes of the stream.
     pub fn read(self: *Lines, bytes: []const u8) void {
         var rest = bytes;
         while (rest.len > 0 and self.left > 0) {
@@ -73,7 +75,7 @@ pub const Lines = struct {
         self.begin(byte, if (byte & 0x80 != 0) 0x3f else if (byte & 0x40 != 0 or byte & 0xf0 == 0x10) 0x0f else 0x07);
     }
 
-    /// A number whose first bits are others' (RFC 7541 section 5.1).
+    /// Start decoding a prefixed integer (RFC 7541 section 5.1).
     fn begin(self: *Lines, byte: u8, mask: u8) void {
         self.number = byte & mask;
         self.shift = 0;
@@ -105,9 +107,10 @@ pub const Lines = struct {
     }
 };
 
-test "lines are counted wherever the stream is cut" {
+test "lines are counted wherever the stream is split" {
     const other = "\x40\x21\x03abc";
-    const long = "\x7f\x01\x7f\x02" ++ @as([129]u8, @splat('v')); // place 16 of the table, and a value of 129 bytes
+    // Table index 16, and a value of 129 bytes.
+    const long = "\x7f\x01\x7f\x02" ++ @as([129]u8, @splat('v'));
     const head = "\x00\x00" ++ "\xd1" ++ "\xff\x00" ++ "\x51\x02/a" ++ "\x23foo\x83bar" ++ long ++ "\x10" ++ "\x00\x01x";
     const stream = other ++ "\x01\x40" ++ [_]u8{head.len} ++ head ++ "\x00\x05hello" ++ "\x01\x03\x00\x00\xd1";
     for (0..stream.len) |cut| {
@@ -118,15 +121,17 @@ test "lines are counted wherever the stream is cut" {
     }
 }
 
-test "each form of a line is as long as RFC 9204 section 4.5 has it" {
+test "each field line representation has the length given in RFC 9204 section 4.5" {
     const Form = struct { first: u8, count: u8, mask: u8, has_name: bool = false, has_value: bool = false };
-    const text: [135]u8 = @splat(0xd1); // counted if it is taken for lines
+    const text: [135]u8 = @splat(0xd1); // Counted if misread as field lines.
     for ([_]Form{
-        .{ .first = 0x80, .count = 128, .mask = 0x3f }, // a place in a table
-        .{ .first = 0x40, .count = 64, .mask = 0x0f, .has_value = true }, // a name from there
-        .{ .first = 0x20, .count = 32, .mask = 0x07, .has_name = true, .has_value = true }, // no place
-        .{ .first = 0x10, .count = 16, .mask = 0x0f }, // a place behind the base
-        .{ .first = 0x00, .count = 16, .mask = 0x07, .has_value = true }, // a name from there
+        .{ .first = 0x80, .count = 128, .mask = 0x3f }, // Indexed.
+        .{ .first = 0x40, .count = 64, .mask = 0x0f, .has_value = true }, // Name reference.
+        // Literal name.
+        .{ .first = 0x20, .count = 32, .mask = 0x07, .has_name = true, .has_value = true },
+        .{ .first = 0x10, .count = 16, .mask = 0x0f }, // Post-base index.
+        // Post-base name reference.
+        .{ .first = 0x00, .count = 16, .mask = 0x07, .has_value = true },
     }) |form| for (form.first..@as(usize, form.first) + form.count) |first| {
         const number = first & form.mask;
         const is_long = number == form.mask;

@@ -1,7 +1,6 @@
-//! What the engine calls of libnghttp3: HTTP/3 frames and QPACK (RFC 9114, RFC 9204).
+//! Hand-written bindings for libnghttp3: HTTP/3 framing and QPACK (RFC 9114, RFC 9204).
 //!
-//! Owns: declarations, written by hand. Never: logic. zig/test/protocols_abi_check.c compares the sizes at the end
-//! with the library's header.
+//! zig/test/protocols_abi_check.c checks the layouts against the library's header.
 
 const std = @import("std");
 
@@ -24,7 +23,7 @@ pub const message_error = 0x10e;
 pub const Vector = extern struct { base: ?[*]const u8, length: usize };
 
 /// nghttp3_nv.
-pub const Field = @import("../http/header_list.zig").Pair;
+pub const Header = @import("../http/header_list.zig").Pair;
 
 pub const Settings = extern struct {
     field_section_bytes_max: u64,
@@ -39,7 +38,7 @@ const Any = ?*anyopaque;
 pub const StreamCall = ?*const fn (*Connection, i64, Any, Any) callconv(.c) c_int;
 pub const CodeCall = ?*const fn (*Connection, i64, u64, Any, Any) callconv(.c) c_int;
 pub const EndCall = ?*const fn (*Connection, i64, c_int, Any, Any) callconv(.c) c_int;
-pub const FieldCall = ?*const fn (*Connection, i64, i32, *Buffer, *Buffer, u8, Any, Any) callconv(.c) c_int;
+pub const HeaderCall = ?*const fn (*Connection, i64, i32, *Buffer, *Buffer, u8, Any, Any) callconv(.c) c_int;
 
 pub const Callbacks = extern struct {
     acked_stream_data: CodeCall = null,
@@ -47,10 +46,10 @@ pub const Callbacks = extern struct {
     recv_data: ?*const fn (*Connection, i64, [*]const u8, usize, Any, Any) callconv(.c) c_int = null,
     deferred_consume: CodeCall = null,
     begin_headers: StreamCall = null,
-    recv_header: FieldCall = null,
+    recv_header: HeaderCall = null,
     end_headers: EndCall = null,
     begin_trailers: StreamCall = null,
-    recv_trailer: FieldCall = null,
+    recv_trailer: HeaderCall = null,
     end_trailers: EndCall = null,
     stop_sending: CodeCall = null,
     end_stream: StreamCall = null,
@@ -81,18 +80,18 @@ pub extern fn nghttp3_conn_shutdown_stream_write(connection: *Connection, stream
 pub extern fn nghttp3_conn_shutdown_stream_read(connection: *Connection, stream: i64) Status;
 pub extern fn nghttp3_conn_close_stream(connection: *Connection, stream: i64, code: u64) Status;
 pub extern fn nghttp3_conn_set_stream_user_data(connection: *Connection, stream: i64, user_data: Any) Status;
-pub extern fn nghttp3_conn_submit_info(connection: *Connection, stream: i64, fields: [*]const Field, count: usize) Status;
-pub extern fn nghttp3_conn_submit_response(connection: *Connection, stream: i64, fields: [*]const Field, count: usize, reader: ?*const Reader) Status;
+pub extern fn nghttp3_conn_submit_info(connection: *Connection, stream: i64, headers: [*]const Header, count: usize) Status;
+pub extern fn nghttp3_conn_submit_response(connection: *Connection, stream: i64, headers: [*]const Header, count: usize, reader: ?*const Reader) Status;
 pub extern fn nghttp3_conn_submit_shutdown_notice(connection: *Connection) Status;
 pub extern fn nghttp3_conn_shutdown(connection: *Connection) Status;
 pub extern fn nghttp3_conn_is_drained(connection: *Connection) c_int;
 pub extern fn nghttp3_err_infer_quic_app_error_code(code: c_int) u64;
 
-// The figures of zig/test/protocols_abi_check.c.
+// These values must match zig/test/protocols_abi_check.c.
 comptime {
     const assert = std.debug.assert;
     assert(@sizeOf(Vector) == 16);
-    assert(@sizeOf(Field) == 40);
+    assert(@sizeOf(Header) == 40);
     assert(@sizeOf(Settings) == 40);
     assert(@sizeOf(Callbacks) == 120);
     assert(@offsetOf(Callbacks, "recv_header") == 40);

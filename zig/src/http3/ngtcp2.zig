@@ -1,13 +1,12 @@
-//! What the engine calls of libngtcp2, the transport below HTTP/3 (RFC 9000).
+//! Hand-written bindings for libngtcp2, the QUIC transport (RFC 9000).
 //!
-//! Owns: declarations, written by hand. Never: logic. zig/test/protocols_abi_check.c compares the sizes at the end
-//! with the library's header.
+//! zig/test/protocols_abi_check.c checks the layouts against the library's header.
 
 const std = @import("std");
 
 pub const Connection = opaque {};
 pub const Status = c_int;
-/// Nanoseconds of the steady clock; a span of them.
+/// A monotonic timestamp or a duration, in nanoseconds.
 pub const Time = u64;
 pub const never: Time = std.math.maxInt(u64);
 pub const seconds: Time = 1_000_000_000;
@@ -15,7 +14,8 @@ pub const milliseconds: Time = 1_000_000;
 
 pub const id_bytes_max = 20;
 pub const token_bytes = 16;
-/// What every path carries, and what is tried beyond it (RFC 9000 section 14).
+/// The UDP payload size that every path supports, and the largest that is probed (RFC 9000 section
+/// 14).
 pub const payload_bytes_min = 1200;
 pub const payload_bytes_max = 1452;
 pub const version_1: u32 = 1;
@@ -162,7 +162,7 @@ pub const Parameters = extern struct {
 };
 
 const Call = ?*const anyopaque;
-/// Those without a type here are the ready ones of libngtcp2_crypto, or not set.
+/// The connection callbacks. Untyped entries come from libngtcp2_crypto or are unset.
 pub const Callbacks = extern struct {
     client_initial: Call = null,
     recv_client_initial: Call = null,
@@ -206,7 +206,7 @@ pub const Callbacks = extern struct {
     tls_early_data_rejected: Call = null,
 };
 
-/// How libngtcp2_crypto finds the connection of a TLS session.
+/// Lets libngtcp2_crypto find the QUIC connection of a TLS session.
 pub const Reference = extern struct {
     find: *const fn (*Reference) callconv(.c) *Connection,
     user_data: ?*anyopaque,
@@ -226,7 +226,7 @@ pub extern fn ngtcp2_conn_del(connection: *Connection) void;
 pub extern fn ngtcp2_conn_set_tls_native_handle(connection: *Connection, tls: ?*anyopaque) void;
 pub extern fn ngtcp2_conn_read_pkt_versioned(connection: *Connection, path: *const Path, info_version: c_int, info: *const PacketInfo, bytes: [*]const u8, length: usize, now: Time) Status;
 pub extern fn ngtcp2_conn_writev_stream_versioned(connection: *Connection, path: *Path, info_version: c_int, info: *PacketInfo, to: [*]u8, size: usize, taken: *isize, flags: u32, stream: i64, vectors: ?[*]const Vector, count: usize, now: Time) isize;
-pub extern fn ngtcp2_conn_write_connection_close_versioned(connection: *Connection, path: *Path, info_version: c_int, info: *PacketInfo, to: [*]u8, size: usize, why: *const CloseError, now: Time) isize;
+pub extern fn ngtcp2_conn_write_connection_close_versioned(connection: *Connection, path: *Path, info_version: c_int, info: *PacketInfo, to: [*]u8, size: usize, reason: *const CloseError, now: Time) isize;
 pub extern fn ngtcp2_conn_update_pkt_tx_time(connection: *Connection, now: Time) void;
 pub extern fn ngtcp2_conn_get_send_quantum(connection: *Connection) usize;
 pub extern fn ngtcp2_conn_get_expiry(connection: *Connection) Time;
@@ -252,7 +252,7 @@ pub extern fn ngtcp2_ccerr_set_liberr(out: *CloseError, code: c_int, reason: ?[*
 pub extern fn ngtcp2_ccerr_set_tls_alert(out: *CloseError, alert: u8, reason: ?[*]const u8, length: usize) void;
 pub extern fn ngtcp2_ccerr_set_application_error(out: *CloseError, code: u64, reason: ?[*]const u8, length: usize) void;
 
-// libngtcp2_crypto: ready callbacks, given to `Callbacks` as they are, and tokens.
+// libngtcp2_crypto: stock callbacks for `Callbacks`, and token functions.
 pub extern fn ngtcp2_crypto_recv_client_initial_cb() void;
 pub extern fn ngtcp2_crypto_recv_crypto_data_cb(connection: *Connection, level: c_int, offset: u64, bytes: [*]const u8, length: usize, user_data: ?*anyopaque) c_int;
 pub extern fn ngtcp2_crypto_encrypt_cb() void;
@@ -274,7 +274,7 @@ pub extern fn ngtcp2_crypto_verify_regular_token(token: [*]const u8, length: usi
 pub extern fn ngtcp2_crypto_write_retry(to: [*]u8, size: usize, version: u32, destination: *const Id, source: *const Id, original: *const Id, token: [*]const u8, length: usize) isize;
 pub extern fn ngtcp2_crypto_write_connection_close(to: [*]u8, size: usize, version: u32, destination: *const Id, source: *const Id, code: u64, reason: ?[*]const u8, length: usize) isize;
 
-// The figures of zig/test/protocols_abi_check.c.
+// These values must match zig/test/protocols_abi_check.c.
 comptime {
     const assert = std.debug.assert;
     assert(@sizeOf(Version) == 16);
@@ -295,6 +295,6 @@ comptime {
     assert(@offsetOf(Callbacks, "recv_tx_key") == 304);
 }
 
-test "the linked library is one that no client can abort" {
+test "the linked libngtcp2 has the fixes for remotely triggered aborts" {
     try std.testing.expect(ngtcp2_version(0x010b00) != null);
 }

@@ -1,7 +1,4 @@
-//! Packets on their way out: as many as can leave in one call of the kernel.
-//!
-//! Owns: what a session has to say on its way into packets, the thread's buffer for them, and the addresses that
-//! libngtcp2 gives. Never: when there is something to say.
+//! Writes a session's outgoing QUIC packets into batches, each sent with one system call (UDP GSO).
 
 const std = @import("std");
 const ngtcp2 = @import("ngtcp2.zig");
@@ -12,28 +9,30 @@ const Session = @import("session.zig").Session;
 
 const vector_count = 16;
 
-/// What may leave at once at any pace (RFC 9002 section 7.7): libngtcp2 makes the pause behind it as much longer. At two
-/// packets a time, as it proposes for slow clients, each pair would cost a call of the kernel and a timer.
+/// Minimum burst at any pacing rate (RFC 9002 section 7.7); libngtcp2 lengthens the following pause
+/// to match. Its default of two packets for slow clients would cost a system call and a timer per
+/// pair.
 const burst_bytes_min = 10 * ngtcp2.payload_bytes_max;
 
-/// Packets for one client that leave in one call: equally long ones, and a shorter one at the end.
+/// Packets for one client that are sent in one call. All have the same length, except that the last
+/// may be shorter.
 pub const Run = struct {
     endpoint: *Endpoint,
     length: usize = 0,
     segment_bytes: usize = 0,
     segment_count: usize = 0,
     route: datagrams.Route = .{ .remote = .{}, .local = .{} },
-    /// Where the packet that is being written wants to go: a client that moves is followed.
+    /// The route of the packet being written, which differs if the client has migrated.
     next_route: datagrams.Route = .{ .remote = .{}, .local = .{} },
     path: ngtcp2.Path = undefined,
 
-    pub fn room(self: *Run) []u8 {
+    pub fn nextBuffer(self: *Run) []u8 {
         self.path = pathOf(&self.next_route);
         return self.endpoint.out[self.length..][0..ngtcp2.payload_bytes_max];
     }
 
     pub fn add(self: *Run, length: usize) void {
-        takeLengths(&self.next_route, &self.path);
+        copyLengths(&self.next_route, &self.path);
         if (self.length > 0 and (length > self.segment_bytes or !isSame(&self.route, &self.next_route))) {
             const rest = self.length;
             self.flush();
@@ -49,9 +48,9 @@ pub const Run = struct {
         if (length < self.segment_bytes or is_full or self.segment_count == datagrams.segment_count_max) self.flush();
     }
 
-    /// Packets for what a session has to say, as many as may leave without a pause; an error code of libngtcp2, or 0.
+    /// Write as many of a session's packets as pacing allows. Returns 0 or a libngtcp2 error code.
     pub fn fill(self: *Run, session: *Session) c_int {
-        const moment = self.endpoint.now();
+        const time_ns = self.endpoint.now();
         const quantum = @max(ngtcp2.ngtcp2_conn_get_send_quantum(session.quic), burst_bytes_min);
         var written: usize = 0;
         while (written < quantum) {
@@ -68,8 +67,8 @@ pub const Run = struct {
             const flags: u32 = ngtcp2.write_more | if (is_end != 0) @as(u32, ngtcp2.write_fin) else 0;
             var taken: isize = -1;
             var info = ngtcp2.PacketInfo{};
-            const space = self.room();
-            const length = ngtcp2.ngtcp2_conn_writev_stream_versioned(session.quic, &self.path, 1, &info, space.ptr, space.len, &taken, flags, stream, @ptrCast(&vectors), count, moment);
+            const space = self.nextBuffer();
+            const length = ngtcp2.ngtcp2_conn_writev_stream_versioned(session.quic, &self.path, 1, &info, space.ptr, space.len, &taken, flags, stream, @ptrCast(&vectors), count, time_ns);
             if (taken >= 0 and stream >= 0) {
                 const code = nghttp3.nghttp3_conn_add_write_offset(session.http.?, stream, @intCast(taken));
                 if (code != 0) return session.failHttp(code);
@@ -107,7 +106,7 @@ pub fn pathOf(route: *const datagrams.Route) ngtcp2.Path {
     };
 }
 
-pub fn takeLengths(route: *datagrams.Route, path: *const ngtcp2.Path) void {
+pub fn copyLengths(route: *datagrams.Route, path: *const ngtcp2.Path) void {
     route.local.length = path.local.length;
     route.remote.length = path.remote.length;
 }

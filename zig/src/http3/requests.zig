@@ -1,65 +1,65 @@
-//! Requests of a QUIC session: HTTP/3 (RFC 9114) between libnghttp3 and the engine's streams.
+//! HTTP/3 request handling (RFC 9114): the stream callbacks of libngtcp2 and libnghttp3, and
+//! per-request state.
 //!
-//! Owns: libnghttp3's callbacks, and for each request a record of what is under way on both sides. Never: what a
-//! request means or how it is answered; downstream/stream_input.zig gives it to the same code as HTTP/1.1's, and responses.zig sends
-//! what comes of it.
+//! downstream/stream_input.zig dispatches requests to the same code as HTTP/1.1, and responses.zig
+//! sends the responses.
 //!
-//! Bytes of answers are copied once, because they must lie still until they are acknowledged, which may be long after
-//! the object in the slab has gone. Bytes of requests extend the window of their stream when somebody has taken them.
+//! Response bytes are copied once, because they must stay valid until acknowledged, possibly long
+//! after the cached object is gone. Request bytes extend their stream's window only when consumed.
 
 const std = @import("std");
-const opening = @import("../downstream/stream_input.zig");
-const ending = @import("../downstream/teardown.zig");
+const stream_input = @import("../downstream/stream_input.zig");
+const teardown = @import("../downstream/teardown.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
-const chunks = @import("send_buffer.zig");
-const early = @import("early_data.zig");
+const send_buffer = @import("send_buffer.zig");
+const early_data = @import("early_data.zig");
 const Lines = @import("header_count.zig").Lines;
 const session_of = @import("session.zig");
-const HeadText = @import("../http/header_list.zig").HeadText;
+const HeadBuilder = @import("../http/header_list.zig").HeadBuilder;
 const Session = session_of.Session;
 const Stream = @import("../downstream/session.zig").Stream;
 
 const memory = std.heap.c_allocator;
 const Any = ?*anyopaque;
-/// Heads that arrive in pieces may hold so many times the longest one, for all requests of a session.
+/// Limit on a session's partially received headers, as a multiple of the largest request head.
 const partial_heads_max = 2;
-/// For each request that ends without its answer a client tells our QPACK encoder so, in up to 5 bytes. libnghttp3 takes
-/// 4,096 of them between two answers and then fails, also where they came over hours: before that the client is asked to
-/// go on by a new connection.
-const taken_back_max = 600;
+/// Canceled requests in a row after which the client is made to reconnect. Each sends our QPACK
+/// encoder up to 5 bytes, and libnghttp3 fails after 4,096 such bytes between two responses, even
+/// if they arrive over hours.
+const canceled_max = 600;
 
 pub const Request = struct {
     session: *Session,
     id: i64,
-    /// The engine's; null when it has finished with the request, or the client has left.
+    /// The engine's stream, or null once the engine has finished or the client has canceled.
     stream: ?*Stream = null,
-    /// What its head has, and how many came out of libnghttp3.
+    /// Field lines counted on the wire, and the number that libnghttp3 delivered.
     lines: Lines = .{},
     line_count: u32 = 0,
-    /// What has come of a head that is not whole: the text, and how far it is read.
+    /// The saved text and builder state of incomplete headers.
     partial: []u8 = &.{},
-    partial_state: HeadText = .{ .buffer = &.{} },
-    /// The head is whole, and waits for a proof of the client's address.
+    partial_state: HeadBuilder = .{ .buffer = &.{} },
+    /// Whether the headers are complete but the request is waiting for address validation.
     is_waiting: bool = false,
     is_request_over: bool = false,
-    /// The answer is whole before its request.
+    /// Whether to send STOP_SENDING because the response ended before the request.
     is_stop_due: bool = false,
-    is_answered: bool = false,
-    sent: chunks.Unacknowledged = .{},
+    is_response_complete: bool = false,
+    sent: send_buffer.Unacknowledged = .{},
     next: ?*Request = null,
     previous: ?*Request = null,
 
-    /// The whole answer is there.
+    /// Mark the response as completely submitted.
     pub fn end(self: *Request) void {
         self.stream = null;
-        self.is_answered = true;
+        self.is_response_complete = true;
         if (self.is_request_over) return;
         self.is_stop_due = true;
         self.session.has_stops_due = true;
     }
 
-    /// With the first bytes of a stream. Null: out of memory.
+    /// Create the state for a new request stream. Returns null if out of memory.
     fn create(session: *Session, id: i64) ?*Request {
         const self = memory.create(Request) catch return null;
         self.* = .{ .session = session, .id = id, .next = session.requests };
@@ -69,42 +69,42 @@ pub const Request = struct {
         return self;
     }
 
-    /// The head is whole and in the thread's buffer.
+    /// Dispatch the request, whose complete headers are in the thread's buffer.
     fn begin(self: *Request) void {
         const session = self.session;
         session.reading = null;
-        const stream = opening.open(&session.parent, self.id) orelse return self.reset(nghttp3.request_rejected);
+        const stream = stream_input.open(&session.parent, self.id) orelse return self.reset(nghttp3.request_rejected);
         stream.attachment = self;
         self.stream = stream;
-        opening.begin(stream, &session.endpoint.head, self.is_request_over);
+        stream_input.begin(stream, &session.endpoint.head, self.is_request_over);
     }
 
-    /// Waits no longer. `status`: what it is refused with, or 0.
-    fn goOn(self: *Request, status: u16) void {
+    /// Dispatch a waiting request, or reject it if `status` is not 0.
+    fn resumeWaiting(self: *Request, status: u16) void {
         self.is_waiting = false;
         self.resumeHead();
         if (status != 0) self.session.endpoint.head.status = status;
         self.begin();
     }
 
-    /// The client has given up.
-    fn leave(self: *Request) void {
+    /// Cancel the request on the client's behalf.
+    fn cancel(self: *Request) void {
         if (self.is_waiting) {
             self.is_waiting = false;
             self.dropPartial();
         }
         const stream = self.stream orelse return;
         self.stream = null;
-        ending.leaveStream(stream);
+        teardown.cancelStream(stream);
     }
 
     pub fn reset(self: *Request, code: u64) void {
         _ = ngtcp2.ngtcp2_conn_shutdown_stream(self.session.quic, 0, self.id, code);
-        self.session.parent.makeDue();
+        self.session.parent.scheduleFlush();
     }
 
-    // A head is read into the thread's one buffer. Most are whole within a datagram; one that is not moves to memory
-    // of its own until the next piece comes, so that idle clients hold what they have sent and no more.
+    // Headers are read into one buffer per thread, and most fit in one datagram. Incomplete headers
+    // move to their own allocation, so an idle client holds only as much memory as it has sent.
 
     fn resumeHead(self: *Request) void {
         if (self.partial.len == 0) return;
@@ -115,7 +115,8 @@ pub const Request = struct {
         self.dropPartial();
     }
 
-    /// False: out of memory, or too much waits.
+    /// Copy the headers out of the thread's buffer. Returns false if out of memory or over the
+    /// session's limit.
     fn keepHead(self: *Request) bool {
         const session = self.session;
         const endpoint = session.endpoint;
@@ -135,15 +136,16 @@ pub const Request = struct {
     }
 };
 
-// ---------------------------------------------------------------- begin and end of a session
+// ---------------------------------------------------------------- session setup and teardown
 
-/// Opens the three streams of our side (RFC 9114 section 6.2). False: the client allows none, or memory is out.
+/// Start HTTP/3 and open the control and QPACK streams (RFC 9114 section 6.2). Returns false if the
+/// client does not allow them or memory is exhausted.
 pub fn open(session: *Session) bool {
     if (session.http != null) return true;
     var settings: nghttp3.Settings = undefined;
     nghttp3.nghttp3_settings_default_versioned(1, &settings);
     settings.field_section_bytes_max = session.parent.worker.limits.headBytesMax();
-    // No dynamic table for requests: it would cost each client memory to save a few bytes.
+    // Disable the dynamic table for requests. It would cost memory per client to save a few bytes.
     settings.table_capacity = 0;
     // WebSocket (RFC 9220).
     settings.has_extended_connect = 1;
@@ -160,8 +162,8 @@ pub fn open(session: *Session) bool {
     return true;
 }
 
-/// What clients send behind a whole answer is of no use (RFC 9114 section 4.1). Said after the answer's last bytes, and
-/// not while libnghttp3 gives them: it would forget them.
+/// Send STOP_SENDING for requests whose response is complete (RFC 9114 section 4.1). Call this
+/// after the last response bytes are written, or libnghttp3 would discard them.
 pub fn stopRequests(session: *Session) void {
     session.has_stops_due = false;
     var next = session.requests;
@@ -171,14 +173,14 @@ pub fn stopRequests(session: *Session) void {
     };
 }
 
-/// The client's handshake has come from the address that its datagrams name.
+/// Dispatch the waiting 0-RTT requests, now that the handshake has validated the client's address.
 pub fn serveWaiting(session: *Session) void {
-    session.is_address_proven = true;
+    session.is_address_validated = true;
     var next = session.requests;
-    while (next) |one| : (next = one.next) if (one.is_waiting) one.goOn(0);
+    while (next) |one| : (next = one.next) if (one.is_waiting) one.resumeWaiting(0);
 }
 
-pub fn leaveAll(session: *Session) void {
+pub fn cancelAll(session: *Session) void {
     while (session.requests) |one| drop(one);
 }
 
@@ -186,20 +188,20 @@ fn drop(one: *Request) void {
     const session = one.session;
     if (session.reading == one) session.reading = null;
     if (one.partial.len > 0) one.dropPartial();
-    one.leave();
+    one.cancel();
     one.sent.clear(&session.endpoint.pool);
     if (one.next) |next| next.previous = one.previous;
     if (one.previous) |previous| previous.next = one.next else session.requests = one.next;
     memory.destroy(one);
 }
 
-// ---------------------------------------------------------------- from libngtcp2: bytes of streams
+// ---------------------------------------------------------------- libngtcp2 stream callbacks
 
 pub fn requestOf(user_data: Any) ?*Request {
     return @ptrCast(@alignCast(user_data));
 }
 
-pub fn takeStreamData(quic: *ngtcp2.Connection, flags: u32, id: i64, _: u64, bytes: ?[*]const u8, count: usize, user_data: Any, stream_data: Any) callconv(.c) c_int {
+pub fn onStreamData(quic: *ngtcp2.Connection, flags: u32, id: i64, _: u64, bytes: ?[*]const u8, count: usize, user_data: Any, stream_data: Any) callconv(.c) c_int {
     const session = session_of.sessionOf(user_data);
     const http = session.http orelse return ngtcp2.err_callback;
     const is_request = id & 3 == 0;
@@ -224,7 +226,8 @@ pub fn acknowledge(_: *ngtcp2.Connection, id: i64, _: u64, count: u64, user_data
     return if (code == 0) 0 else session.failHttp(code);
 }
 
-/// libnghttp3 wants to know, because browsers give priorities to requests that they have not sent yet (RFC 9218).
+/// Pass the new stream limit to libnghttp3, since browsers prioritize requests before sending them
+/// (RFC 9218).
 pub fn allowRequests(_: *ngtcp2.Connection, count: u64, user_data: Any) callconv(.c) c_int {
     if (session_of.sessionOf(user_data).http) |http| nghttp3.nghttp3_conn_set_max_client_streams_bidi(http, count);
     return 0;
@@ -237,60 +240,60 @@ pub fn unblock(_: *ngtcp2.Connection, id: i64, _: u64, user_data: Any, _: Any) c
     return if (code == 0) 0 else session.failHttp(code);
 }
 
-pub fn noticeReset(_: *ngtcp2.Connection, id: i64, _: u64, _: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
+pub fn onStreamReset(_: *ngtcp2.Connection, id: i64, _: u64, _: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
     const session = session_of.sessionOf(user_data);
     const http = session.http orelse return 0;
     const code = nghttp3.nghttp3_conn_shutdown_stream_read(http, id);
     if (code != 0) return session.failHttp(code);
     const one = requestOf(stream_data) orelse return 0;
-    // Half a request cannot be answered.
+    // An incomplete request cannot be served.
     if (!one.is_request_over and (one.stream != null or one.is_waiting)) {
-        one.leave();
+        one.cancel();
         one.reset(nghttp3.request_cancelled);
     }
     return 0;
 }
 
-/// The client wants no more of the answer; libngtcp2 resets our side by itself.
-pub fn noticeStop(_: *ngtcp2.Connection, id: i64, _: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
+/// Cancel a request on STOP_SENDING. libngtcp2 resets our side of the stream itself.
+pub fn onStopSending(_: *ngtcp2.Connection, id: i64, _: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
     const session = session_of.sessionOf(user_data);
     if (session.http) |http| nghttp3.nghttp3_conn_shutdown_stream_write(http, id);
-    if (requestOf(stream_data)) |one| one.leave();
+    if (requestOf(stream_data)) |one| one.cancel();
     return 0;
 }
 
 pub fn endStream(quic: *ngtcp2.Connection, flags: u32, id: i64, code: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
     const session = session_of.sessionOf(user_data);
     if (session.http) |http| {
-        const why = if (flags & ngtcp2.close_has_code != 0) code else nghttp3.no_error;
-        const result = nghttp3.nghttp3_conn_close_stream(http, id, why);
+        const reason = if (flags & ngtcp2.close_has_code != 0) code else nghttp3.no_error;
+        const result = nghttp3.nghttp3_conn_close_stream(http, id, reason);
         if (result != 0 and result != nghttp3.err_stream_not_found) return session.failHttp(result);
     }
     if (requestOf(stream_data)) |one| {
-        const is_answered = one.is_answered;
+        const is_response_complete = one.is_response_complete;
         drop(one);
-        if (!is_answered) session.taken_back_count += 1;
-        if (session.taken_back_count >= taken_back_max and !session.is_draining) session.drain();
-        // The client took its request back, or made us give it up.
-        if (!is_answered and !session.patience.takeReset(session.parent.worker.turn.now_ms)) {
-            session.fault = nghttp3.excessive_load;
+        if (!is_response_complete) session.canceled_count += 1;
+        if (session.canceled_count >= canceled_max and !session.is_draining) session.drain();
+        // The client canceled the request or provoked a reset.
+        if (!is_response_complete and !session.flood_budget.chargeReset(session.parent.worker.turn.now_ms)) {
+            session.http_error = nghttp3.excessive_load;
             return ngtcp2.err_callback;
         }
     }
-    // The client may open another one of the kind that has ended.
+    // Let the client open another stream of the same type.
     if (id & 3 == 0) ngtcp2.ngtcp2_conn_extend_max_streams_bidi(quic, 1);
     if (id & 3 == 2) ngtcp2.ngtcp2_conn_extend_max_streams_uni(quic, 1);
     return 0;
 }
 
-// ---------------------------------------------------------------- from libnghttp3: requests
+// ---------------------------------------------------------------- libnghttp3 request callbacks
 
 const callbacks = nghttp3.Callbacks{
     .acked_stream_data = releaseBytes,
     .recv_data = takeBody,
     .deferred_consume = consumeLater,
     .begin_headers = beginHead,
-    .recv_header = takeField,
+    .recv_header = onHeader,
     .end_headers = endHead,
     .stop_sending = stopReading,
     .end_stream = endRequest,
@@ -301,13 +304,13 @@ fn beginHead(http: *nghttp3.Connection, id: i64, user_data: Any, _: Any) callcon
     const session = session_of.sessionOf(user_data);
     const one = session.fed orelse return nghttp3.err_callback;
     _ = nghttp3.nghttp3_conn_set_stream_user_data(http, id, one);
-    session.patience.rewardRequest();
+    session.flood_budget.rewardRequest();
     session.endpoint.head = .{ .buffer = session.endpoint.head_buffer };
     session.reading = one;
     return 0;
 }
 
-fn takeField(_: *nghttp3.Connection, _: i64, _: i32, name: *nghttp3.Buffer, value: *nghttp3.Buffer, _: u8, _: Any, stream_data: Any) callconv(.c) c_int {
+fn onHeader(_: *nghttp3.Connection, _: i64, _: i32, name: *nghttp3.Buffer, value: *nghttp3.Buffer, _: u8, _: Any, stream_data: Any) callconv(.c) c_int {
     const one = requestOf(stream_data) orelse return 0;
     one.line_count += 1;
     if (one.session.reading == one) one.session.endpoint.head.add(textOf(name), textOf(value));
@@ -331,14 +334,14 @@ fn endHead(_: *nghttp3.Connection, _: i64, is_end: c_int, _: Any, stream_data: A
     one.is_request_over = is_end != 0;
     const head = &session.endpoint.head;
     if (session.is_early and head.status == 0) {
-        if (!early.isSafe(head)) {
-            head.status = early.refusal;
-        } else if (session.is_address_proven) {
+        if (!early_data.isSafe(head)) {
+            head.status = early_data.too_early_status;
+        } else if (session.is_address_validated) {
             head.add("early-data", "1");
         } else if (one.keepHead()) {
             one.is_waiting = true;
             return 0;
-        } else head.status = early.refusal;
+        } else head.status = early_data.too_early_status;
     }
     one.begin();
     return 0;
@@ -346,10 +349,10 @@ fn endHead(_: *nghttp3.Connection, _: i64, is_end: c_int, _: Any, stream_data: A
 
 fn takeBody(_: *nghttp3.Connection, _: i64, bytes: [*]const u8, count: usize, _: Any, stream_data: Any) callconv(.c) c_int {
     const one = requestOf(stream_data) orelse return 0;
-    // Only heads wait.
-    if (one.is_waiting) one.goOn(early.refusal);
+    // Only requests without a body can wait.
+    if (one.is_waiting) one.resumeWaiting(early_data.too_early_status);
     ngtcp2.ngtcp2_conn_extend_max_offset(one.session.quic, count);
-    if (one.stream) |stream| opening.takeBody(stream, bytes[0..count]);
+    if (one.stream) |stream| stream_input.takeBody(stream, bytes[0..count]);
     return 0;
 }
 
@@ -357,7 +360,7 @@ fn endRequest(_: *nghttp3.Connection, _: i64, _: Any, stream_data: Any) callconv
     const one = requestOf(stream_data) orelse return 0;
     if (one.is_request_over) return 0;
     one.is_request_over = true;
-    if (one.stream) |stream| opening.endBody(stream);
+    if (one.stream) |stream| stream_input.endBody(stream);
     return 0;
 }
 

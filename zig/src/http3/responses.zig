@@ -1,9 +1,9 @@
-//! Answers of HTTP/3: from the engine's streams to libnghttp3, which asks for bytes when it can send.
+//! HTTP/3 response path: implements the stream operations of downstream/session.zig.
 //!
-//! Owns: what a QUIC session does for its streams (downstream/session.zig), and the copies of their bytes. Never: requests;
-//! those are requests.zig.
+//! libnghttp3 pulls body bytes when it can send, and they are copied into send_buffer.zig until
+//! acknowledged.
 
-const streams = @import("../downstream/stream_output.zig");
+const stream_output = @import("../downstream/stream_output.zig");
 const edge = @import("../downstream/session.zig");
 const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
@@ -14,15 +14,15 @@ const Stream = edge.Stream;
 
 const Any = ?*anyopaque;
 
-const reader = nghttp3.Reader{ .read = giveBody };
+const reader = nghttp3.Reader{ .read = readBody };
 
-fn giveBody(_: *nghttp3.Connection, _: i64, vectors: [*]nghttp3.Vector, _: usize, flags: *u32, _: Any, stream_data: Any) callconv(.c) isize {
+fn readBody(_: *nghttp3.Connection, _: i64, vectors: [*]nghttp3.Vector, _: usize, flags: *u32, _: Any, stream_data: Any) callconv(.c) isize {
     const one = requests.requestOf(stream_data) orelse return nghttp3.err_would_block;
-    // Reset a moment ago: libngtcp2 says so when it is asked to send.
+    // The stream was just reset, which libngtcp2 reports on the next write.
     const stream = one.stream orelse return nghttp3.err_would_block;
     const pool = &one.session.endpoint.pool;
     const chunk = pool.take() orelse return nghttp3.err_callback;
-    const count = switch (streams.pull(stream, &chunk.bytes)) {
+    const count = switch (stream_output.pull(stream, &chunk.bytes)) {
         .bytes => |count| count,
         .last => |count| last: {
             flags.* |= nghttp3.flag_eof;
@@ -44,7 +44,7 @@ fn giveBody(_: *nghttp3.Connection, _: i64, vectors: [*]nghttp3.Vector, _: usize
         pool.give(chunk);
         return if (flags.* & nghttp3.flag_eof != 0) 0 else nghttp3.err_would_block;
     }
-    one.session.patience.reward(count);
+    one.session.flood_budget.reward(count);
     one.sent.push(chunk, count);
     vectors[0] = .{ .base = &chunk.bytes, .length = count };
     return 1;
@@ -63,45 +63,45 @@ fn ofStream(stream: *Stream) *requests.Request {
     return requests.requestOf(stream.attachment).?;
 }
 
-fn respond(parent: *edge.Parent, stream: *Stream, status: u16, pairs: []const Pair, is_end: bool) void {
+fn respond(parent: *edge.BaseSession, stream: *Stream, status: u16, pairs: []const Pair, is_end: bool) void {
     const one = ofStream(stream);
     const http = one.session.http.?;
-    one.session.taken_back_count = 0;
+    one.session.canceled_count = 0;
     const code = if (status < 200)
         nghttp3.nghttp3_conn_submit_info(http, one.id, pairs.ptr, pairs.len)
     else
         nghttp3.nghttp3_conn_submit_response(http, one.id, pairs.ptr, pairs.len, if (is_end) null else &reader);
     if (is_end) one.end();
     if (code != 0) one.reset(nghttp3.internal_error);
-    parent.makeDue();
+    parent.scheduleFlush();
 }
 
-fn wake(parent: *edge.Parent, stream: *Stream) void {
+fn wake(parent: *edge.BaseSession, stream: *Stream) void {
     const one = ofStream(stream);
     _ = nghttp3.nghttp3_conn_resume_stream(one.session.http.?, one.id);
-    parent.makeDue();
+    parent.scheduleFlush();
 }
 
-fn resetByEngine(_: *edge.Parent, stream: *Stream, why: edge.Reset) void {
+fn resetByEngine(_: *edge.BaseSession, stream: *Stream, reason: edge.Reset) void {
     const one = ofStream(stream);
     one.stream = null;
-    one.reset(switch (why) {
+    one.reset(switch (reason) {
         .internal => nghttp3.internal_error,
         .refused => nghttp3.request_rejected,
         .cancelled => nghttp3.request_cancelled,
     });
 }
 
-fn credit(_: *edge.Parent, stream: *Stream, count: usize) void {
+fn credit(_: *edge.BaseSession, stream: *Stream, count: usize) void {
     const one = ofStream(stream);
     _ = ngtcp2.ngtcp2_conn_extend_max_stream_offset(one.session.quic, one.id, count);
 }
 
-fn widen(parent: *edge.Parent, stream: *Stream) void {
+fn widen(parent: *edge.BaseSession, stream: *Stream) void {
     credit(parent, stream, edge.reading_window_bytes - edge.window_bytes);
 }
 
-fn flush(parent: *edge.Parent) void {
+fn flush(parent: *edge.BaseSession) void {
     const session: *Session = @fieldParentPtr("parent", parent);
     session.flush();
 }

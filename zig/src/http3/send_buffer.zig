@@ -1,12 +1,13 @@
-//! Bytes of answers that clients have not acknowledged yet: nghttp3 sends them from where they lie.
+//! Buffers for unacknowledged HTTP/3 response bytes, which libnghttp3 sends and retransmits in
+//! place.
 //!
-//! Owns: chunks of one size, a queue of them for each stream, and a few free ones for the thread. Never: sending.
+//! Each stream has a queue of fixed-size chunks, and each thread keeps a small free list.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
 
 pub const Chunk = struct {
-    /// With its head one allocation of 16 KiB: a page of most sites, a dozen datagrams.
+    /// Makes a chunk exactly 16 KiB, enough for a typical HTML document or about a dozen datagrams.
     pub const bytes_max = 16384 - 16;
 
     next: ?*Chunk,
@@ -46,7 +47,7 @@ pub const Pool = struct {
     }
 };
 
-/// What one stream has sent and must keep, oldest first.
+/// A stream's queue of unacknowledged chunks, oldest first.
 pub const Unacknowledged = struct {
     first: ?*Chunk = null,
     last: ?*Chunk = null,
@@ -90,7 +91,7 @@ pub const Unacknowledged = struct {
     }
 };
 
-test "chunks go back when all of their bytes are acknowledged" {
+test "chunks return to the pool when all of their bytes are acknowledged" {
     var pool = Pool{};
     defer pool.deinit();
     var sent = Unacknowledged{};

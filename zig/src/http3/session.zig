@@ -1,10 +1,11 @@
-//! One QUIC connection of a client.
+//! A QUIC server connection: lifecycle, packet I/O and the libngtcp2 callback table.
 //!
-//! Owns: the record, libngtcp2's callbacks, packets out, how it ends. Never: requests; those are requests.zig.
+//! Requests are handled in requests.zig. Two invariants apply:
 //!
-//! Two rules keep this safe. A session is destroyed only from the endpoint's loops and from `flush`, never inside a
-//! callback: libngtcp2 would go on with freed memory. And whatever a client sends ends in an error code that closes
-//! its session, because an error that ends the process would take the cache, the store and the admin server along.
+//! - A session is destroyed only from the endpoint's loops or from `flush`. Inside a callback,
+//!   libngtcp2 would continue with freed memory.
+//! - Invalid client input only closes its own session. Aborting the process would also stop the
+//!   cache, the KV store and the admin server.
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
@@ -13,81 +14,84 @@ const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
 const gnutls = @import("gnutls.zig");
 const datagrams = @import("datagrams.zig");
-const identities = @import("certificates.zig");
-const answers = @import("responses.zig");
+const certificates = @import("certificates.zig");
+const responses = @import("responses.zig");
 const requests = @import("requests.zig");
 const handshake = @import("handshake.zig");
-const kernel = @import("syscalls.zig");
-const Patience = @import("../http2/flood_limit.zig").Patience;
+const syscalls = @import("syscalls.zig");
+const FloodBudget = @import("../http2/flood_limit.zig").FloodBudget;
 const timers_of = @import("timers.zig");
 const Endpoint = @import("endpoint.zig").Endpoint;
 const SessionMemory = @import("../net/small_allocator.zig").SessionMemory;
 const Usage = @import("../net/usage.zig").Usage;
-const run_of = @import("packet_batch.zig");
+const packet_batch = @import("packet_batch.zig");
 const Id = ngtcp2.Id;
 
 const memory = std.heap.c_allocator;
-/// As many requests at a time as browsers expect (RFC 9114 section 6.1).
+/// Concurrent requests per connection, the minimum that RFC 9114 section 6.1 recommends.
 pub const streams_max = 100;
-/// Control, and two for QPACK (RFC 9114 section 6.2): each side opens these, and some clients one more as grease.
+/// Each side opens a control stream and two QPACK streams (RFC 9114 section 6.2). Some clients add
+/// a grease stream.
 const unidirectional_max = 8;
-/// For all uploads of a connection: what may be under way, not what may wait here.
+/// The connection receive window. It limits bytes in flight; stream windows limit buffered bytes.
 const window_bytes = 1 << 20;
-/// A client that moves needs spare ones on both sides.
+/// Active connection IDs accepted from the client. Migration needs spare IDs on both sides.
 const ids_max = 7;
-/// libngtcp2 gives a client 8 at a time; those that it has just retired come on top.
+/// Bound on our connection IDs: libngtcp2 issues 8 at a time, and recently retired ones still
+/// count.
 const ids_given_max = 32;
 
 pub const Session = struct {
-    parent: edge.Parent,
+    parent: edge.BaseSession,
     endpoint: *Endpoint,
     quic: *ngtcp2.Connection,
     http: ?*nghttp3.Connection = null,
     library_memory: SessionMemory,
     usage: Usage = .{},
     requests: ?*requests.Request = null,
-    /// Whose bytes libnghttp3 reads.
+    /// The request whose bytes libnghttp3 is reading.
     fed: ?*requests.Request = null,
-    /// Whose head is being read.
+    /// The request whose headers are being read.
     reading: ?*requests.Request = null,
     has_stops_due: bool = false,
-    patience: Patience = .{},
-    /// What is being read came before the handshake's end.
+    flood_budget: FloodBudget = .{},
+    /// Whether the bytes being read are 0-RTT data.
     is_early: bool = false,
-    /// By a token, or by the end of the handshake (RFC 9000 section 8.1).
-    is_address_proven: bool,
-    /// Of heads that are not whole.
+    /// Whether a token or the completed handshake has validated the client's address (RFC 9000
+    /// section 8.1).
+    is_address_validated: bool,
+    /// Bytes held by incomplete request headers.
     partial_bytes: usize = 0,
     tls: *gnutls.Session,
     reference: ngtcp2.Reference,
-    identity: ?*identities.Identity = null,
-    /// For what the client did wrong in its handshake, where GnuTLS has no alert or one that says less.
+    identity: ?*certificates.Certificate = null,
+    /// The TLS alert to send, if GnuTLS has none or a less specific one.
     alert: ?u8 = null,
-    /// Its first hello was not enough.
-    is_asked_again: bool = false,
-    /// The client's name for us until it learned ours.
+    /// Whether a HelloRetryRequest was sent.
+    is_hello_retried: bool = false,
+    /// The destination connection ID that the client uses until it learns ours.
     first_id: Id,
     alarm: timers_of.Alarm = .{},
     is_half_open: bool = true,
     is_draining: bool = false,
-    /// No answer waits to be sent.
+    /// Whether no stream data is waiting to be sent.
     is_silent: bool = true,
-    /// Requests since the last answer; see requests.zig.
-    taken_back_count: u32 = 0,
-    /// The HTTP/3 error that a callback has met: it can only say that it failed.
-    fault: ?u64 = null,
+    /// Requests canceled since the last response; see requests.zig.
+    canceled_count: u32 = 0,
+    /// The HTTP/3 error code from a callback, which can itself only return a generic failure.
+    http_error: ?u64 = null,
 
     pub fn ofAlarm(alarm: *timers_of.Alarm) *Session {
         return @fieldParentPtr("alarm", alarm);
     }
 
-    // ------------------------------------------------------------ begin and end
+    // ------------------------------------------------------------ setup and teardown
 
     pub fn create(endpoint: *Endpoint, route: *const datagrams.Route, first: *const Endpoint.First) ?*Session {
         const self = memory.create(Session) catch return null;
         self.* = .{
             .parent = .{
-                .operations = &answers.operations,
+                .operations = &responses.operations,
                 .worker = endpoint.worker,
                 .peer = .{
                     .client = .at(.from(&route.remote), endpoint.worker.turn.slab),
@@ -102,9 +106,9 @@ pub const Session = struct {
             .tls = undefined,
             .reference = .{ .find = findConnection, .user_data = self },
             .first_id = first.head.destination,
-            .is_address_proven = first.head.token_length > 0,
+            .is_address_validated = first.head.token_length > 0,
         };
-        self.tls = endpoint.tls.open(&self.reference, handshake.chooseIdentity, handshake.judgeRetry) orelse {
+        self.tls = endpoint.tls.open(&self.reference, handshake.chooseCertificate, handshake.checkRetry) orelse {
             memory.destroy(self);
             return null;
         };
@@ -148,7 +152,7 @@ pub const Session = struct {
         if (!endpoint.makeResetToken(&source, &parameters.stateless_reset_token)) return false;
         parameters.has_stateless_reset_token = 1;
         var made: ?*ngtcp2.Connection = null;
-        const path = run_of.pathOf(route);
+        const path = packet_batch.pathOf(route);
         const code = ngtcp2.ngtcp2_conn_server_new_versioned(&made, &first.head.source, &source, &path, first.head.version, 1, &callbacks, 2, &settings, 1, &parameters, self.library_memory.functions(), self);
         if (code != 0) return false;
         self.quic = made.?;
@@ -156,30 +160,31 @@ pub const Session = struct {
         return true;
     }
 
-    /// Under its IDs and in the timers; false: out of memory, and nothing is left behind.
+    /// Register the session's connection IDs and timer. On failure, undo everything and return
+    /// false.
     fn register(self: *Session) bool {
         const endpoint = self.endpoint;
         endpoint.timers.add(memory, &self.alarm) catch return false;
         var ids: [1]Id = undefined;
         _ = ngtcp2.ngtcp2_conn_get_scid(self.quic, &ids);
-        if (endpoint.name(ids[0], self)) {
-            if (endpoint.name(self.first_id, self)) {
+        if (endpoint.registerId(ids[0], self)) {
+            if (endpoint.registerId(self.first_id, self)) {
                 endpoint.half_open_count += 1;
                 return true;
             }
-            endpoint.unname(ids[0], self);
+            endpoint.unregisterId(ids[0], self);
         }
         endpoint.timers.remove(&self.alarm);
         return false;
     }
 
-    /// Without a word to the client.
+    /// Free the session without notifying the client.
     fn destroy(self: *Session) void {
         const endpoint = self.endpoint;
-        requests.leaveAll(self);
-        self.parent.undue();
+        requests.cancelAll(self);
+        self.parent.cancelFlush();
         endpoint.timers.remove(&self.alarm);
-        self.unnameAll();
+        self.unregisterAllIds();
         self.endHalfOpen();
         if (self.http) |http| nghttp3.nghttp3_conn_del(http);
         ngtcp2.ngtcp2_conn_del(self.quic);
@@ -190,13 +195,13 @@ pub const Session = struct {
         memory.destroy(self);
     }
 
-    fn unnameAll(self: *Session) void {
+    fn unregisterAllIds(self: *Session) void {
         var ids: [ids_given_max]Id = undefined;
         const count = ngtcp2.ngtcp2_conn_get_scid(self.quic, null);
-        if (count > ids.len) return self.endpoint.unnameAll(self);
+        if (count > ids.len) return self.endpoint.unregisterAllIds(self);
         _ = ngtcp2.ngtcp2_conn_get_scid(self.quic, &ids);
-        for (ids[0..count]) |id| self.endpoint.unname(id, self);
-        self.endpoint.unname(self.first_id, self);
+        for (ids[0..count]) |id| self.endpoint.unregisterId(id, self);
+        self.endpoint.unregisterId(self.first_id, self);
     }
 
     pub fn endHalfOpen(self: *Session) void {
@@ -205,60 +210,60 @@ pub const Session = struct {
         self.endpoint.half_open_count -= 1;
     }
 
-    /// After an error of libngtcp2. Its state goes at once: what a client sends later is answered by a stateless
-    /// reset, which says the same as the closing packet (RFC 9000 section 10.2).
+    /// Close the session after a libngtcp2 error. There is no closing period: later packets get a
+    /// stateless reset, which has the same effect (RFC 9000 section 10.2).
     fn fail(self: *Session, code: c_int) void {
         switch (code) {
             ngtcp2.err_draining, ngtcp2.err_drop, ngtcp2.err_retry, ngtcp2.err_idle_close, ngtcp2.err_handshake_timeout, ngtcp2.err_closing => return self.destroy(),
             else => {},
         }
-        if (self.fault) |fault| return self.close(fault);
-        var why: ngtcp2.CloseError = undefined;
+        if (self.http_error) |http_error| return self.close(http_error);
+        var reason: ngtcp2.CloseError = undefined;
         if (code == ngtcp2.err_crypto) {
             const alert = self.alert orelse ngtcp2.ngtcp2_conn_get_tls_alert(self.quic);
-            ngtcp2.ngtcp2_ccerr_set_tls_alert(&why, alert, null, 0);
-        } else ngtcp2.ngtcp2_ccerr_set_liberr(&why, code, null, 0);
-        self.endWith(&why);
+            ngtcp2.ngtcp2_ccerr_set_tls_alert(&reason, alert, null, 0);
+        } else ngtcp2.ngtcp2_ccerr_set_liberr(&reason, code, null, 0);
+        self.endWith(&reason);
     }
 
-    /// With an HTTP/3 error code; 0: the node stops.
+    /// Close and free the session with an HTTP/3 error code. 0 means a normal shutdown.
     pub fn close(self: *Session, code: u64) void {
-        var why: ngtcp2.CloseError = undefined;
-        ngtcp2.ngtcp2_ccerr_set_application_error(&why, if (code == 0) nghttp3.no_error else code, null, 0);
-        self.endWith(&why);
+        var reason: ngtcp2.CloseError = undefined;
+        ngtcp2.ngtcp2_ccerr_set_application_error(&reason, if (code == 0) nghttp3.no_error else code, null, 0);
+        self.endWith(&reason);
     }
 
-    fn endWith(self: *Session, why: *const ngtcp2.CloseError) void {
+    fn endWith(self: *Session, reason: *const ngtcp2.CloseError) void {
         var route: datagrams.Route = .{ .remote = .{}, .local = .{} };
-        var path = run_of.pathOf(&route);
+        var path = packet_batch.pathOf(&route);
         var info = ngtcp2.PacketInfo{};
         const out = &self.endpoint.out;
-        const length = ngtcp2.ngtcp2_conn_write_connection_close_versioned(self.quic, &path, 1, &info, out, ngtcp2.payload_bytes_max, why, self.endpoint.now());
+        const length = ngtcp2.ngtcp2_conn_write_connection_close_versioned(self.quic, &path, 1, &info, out, ngtcp2.payload_bytes_max, reason, self.endpoint.now());
         if (length > 0) {
-            run_of.takeLengths(&route, &path);
+            packet_batch.copyLengths(&route, &path);
             self.endpoint.send(&route, out[0..@intCast(length)], @intCast(length));
         }
         self.destroy();
     }
 
-    /// New requests are refused with a code that lets the client try them elsewhere; those under way go on.
+    /// Send GOAWAY. Requests in progress continue, and new ones are rejected as safe to retry.
     pub fn drain(self: *Session) void {
-        // Once: libnghttp3 ends the process where a second GOAWAY names a later request than the first.
+        // Only once: libnghttp3 aborts if a second GOAWAY has a higher stream ID than the first.
         if (self.is_draining) return;
         self.is_draining = true;
         if (self.http) |http| _ = nghttp3.nghttp3_conn_shutdown(http);
-        self.parent.makeDue();
+        self.parent.scheduleFlush();
     }
 
     // ------------------------------------------------------------ packets
 
     pub fn read(self: *Session, route: *const datagrams.Route, bytes: []const u8) void {
-        const path = run_of.pathOf(route);
+        const path = packet_batch.pathOf(route);
         const info = ngtcp2.PacketInfo{};
         const code = ngtcp2.ngtcp2_conn_read_pkt_versioned(self.quic, &path, 1, &info, bytes.ptr, bytes.len, self.endpoint.now());
-        if (code == ngtcp2.err_retry) self.endpoint.beginAgain(route, bytes);
+        if (code == ngtcp2.err_retry) self.endpoint.requestRetry(route, bytes);
         if (code != 0) return self.fail(code);
-        self.parent.makeDue();
+        self.parent.scheduleFlush();
     }
 
     pub fn expire(self: *Session) void {
@@ -267,10 +272,10 @@ pub const Session = struct {
         self.flush();
     }
 
-    /// Packets for all that can be sent now.
+    /// Send all packets that may be sent now, and reschedule the timer. May free the session.
     pub fn flush(self: *Session) void {
         const endpoint = self.endpoint;
-        var run = run_of.Run{ .endpoint = endpoint };
+        var run = packet_batch.Run{ .endpoint = endpoint };
         var code = run.fill(self);
         if (code == 0 and self.has_stops_due) {
             requests.stopRequests(self);
@@ -283,45 +288,46 @@ pub const Session = struct {
             const is_over = if (self.http) |http| nghttp3.nghttp3_conn_is_drained(http) != 0 else true;
             if (is_over) return self.close(0);
         }
-        // The turn's clock has microseconds: not due before it can see so.
+        // Round up, because the loop's clock has microsecond resolution.
         const due_at = ngtcp2.ngtcp2_conn_get_expiry(self.quic) +| 999;
-        // The pause behind what was sent counts as an expiry, but where nothing waits for its end nobody need wake.
+        // libngtcp2 reports the pacing delay as an expiry, but with nothing to send there is no
+        // need to wake so soon.
         const soonest = if (self.is_silent) endpoint.now() + timers_of.granularity else 0;
         endpoint.timers.move(&self.alarm, @max(due_at, soonest));
         endpoint.arm();
     }
 
     pub fn failHttp(self: *Session, code: c_int) c_int {
-        self.fault = nghttp3.nghttp3_err_infer_quic_app_error_code(code);
+        self.http_error = nghttp3.nghttp3_err_infer_quic_app_error_code(code);
         return ngtcp2.err_callback;
     }
 };
 
-// ---------------------------------------------------------------- callbacks of the libraries
+// ---------------------------------------------------------------- library callbacks
 
 const callbacks = ngtcp2.Callbacks{
     .recv_client_initial = &ngtcp2.ngtcp2_crypto_recv_client_initial_cb,
-    .recv_crypto_data = handshake.takeMessages,
+    .recv_crypto_data = handshake.onCryptoData,
     .handshake_completed = handshake.complete,
     .encrypt = &ngtcp2.ngtcp2_crypto_encrypt_cb,
     .decrypt = &ngtcp2.ngtcp2_crypto_decrypt_cb,
     .hp_mask = &ngtcp2.ngtcp2_crypto_hp_mask_cb,
-    .recv_stream_data = requests.takeStreamData,
+    .recv_stream_data = requests.onStreamData,
     .acked_stream_data_offset = requests.acknowledge,
     .stream_close = requests.endStream,
-    .rand = giveRandom,
-    .get_new_connection_id = giveId,
-    .remove_connection_id = dropId,
+    .rand = onRandom,
+    .get_new_connection_id = onNewId,
+    .remove_connection_id = onRemoveId,
     .update_key = &ngtcp2.ngtcp2_crypto_update_key_cb,
-    .stream_reset = requests.noticeReset,
+    .stream_reset = requests.onStreamReset,
     .extend_max_remote_streams_bidi = requests.allowRequests,
     .extend_max_stream_data = requests.unblock,
     .delete_crypto_aead_ctx = &ngtcp2.ngtcp2_crypto_delete_crypto_aead_ctx_cb,
     .delete_crypto_cipher_ctx = &ngtcp2.ngtcp2_crypto_delete_crypto_cipher_ctx_cb,
     .get_path_challenge_data = &ngtcp2.ngtcp2_crypto_get_path_challenge_data_cb,
-    .stream_stop_sending = requests.noticeStop,
+    .stream_stop_sending = requests.onStopSending,
     .version_negotiation = &ngtcp2.ngtcp2_crypto_version_negotiation_cb,
-    .recv_tx_key = handshake.noticeKey,
+    .recv_tx_key = handshake.onSendKey,
 };
 
 pub fn sessionOf(user_data: ?*anyopaque) *Session {
@@ -332,19 +338,19 @@ fn findConnection(reference: *ngtcp2.Reference) callconv(.c) *ngtcp2.Connection 
     return sessionOf(reference.user_data).quic;
 }
 
-fn giveRandom(to: [*]u8, count: usize, _: ?*anyopaque) callconv(.c) void {
-    kernel.fillRandom(to[0..count]);
+fn onRandom(to: [*]u8, count: usize, _: ?*anyopaque) callconv(.c) void {
+    syscalls.fillRandom(to[0..count]);
 }
 
-fn giveId(_: *ngtcp2.Connection, id: *Id, token: [*]u8, _: usize, user_data: ?*anyopaque) callconv(.c) c_int {
+fn onNewId(_: *ngtcp2.Connection, id: *Id, token: [*]u8, _: usize, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = sessionOf(user_data);
     id.* = self.endpoint.makeId();
-    const is_made = self.endpoint.makeResetToken(id, token[0..ngtcp2.token_bytes]) and self.endpoint.name(id.*, self);
+    const is_made = self.endpoint.makeResetToken(id, token[0..ngtcp2.token_bytes]) and self.endpoint.registerId(id.*, self);
     return if (is_made) 0 else ngtcp2.err_callback;
 }
 
-fn dropId(_: *ngtcp2.Connection, id: *const Id, user_data: ?*anyopaque) callconv(.c) c_int {
+fn onRemoveId(_: *ngtcp2.Connection, id: *const Id, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = sessionOf(user_data);
-    self.endpoint.unname(id.*, self);
+    self.endpoint.unregisterId(id.*, self);
     return 0;
 }

@@ -1,12 +1,11 @@
-//! Bytes that wait: received and not parsed yet, or written and not sent yet.
+//! Input and output buffers of a connection, and the per-thread pool of receive buffers.
 //!
-//! Owns: the memory of both, and a thread's pool of receive buffers. Never: system calls on a socket, or what the
-//! bytes mean. An idle connection holds no buffer.
+//! An idle connection holds no buffer.
 
 const sys = @import("../sys.zig");
 
-/// Bytes that were received and wait. They lie in the thread's own buffer during a turn and move to
-/// one of their own (`is_owned`) when the turn ends with some left.
+/// Received bytes that have not been consumed. They start in the thread's shared inbox, and any
+/// leftover is moved to a dedicated buffer (`is_owned`).
 pub const Input = struct {
     buffer: []u8 = &.{},
     start: u32 = 0,
@@ -26,7 +25,7 @@ pub const Input = struct {
     }
 };
 
-/// Response bytes that the kernel has not taken yet; malloc'd.
+/// Heap-allocated output that the kernel has not accepted yet.
 pub const Pending = struct {
     buffer: []u8 = &.{},
     at: usize = 0,
@@ -40,13 +39,13 @@ pub const Pending = struct {
         self.* = .{};
     }
 
-    /// So many bytes were taken; the memory goes with the last one.
+    /// Consume `count` bytes, and free the buffer if it is then empty.
     pub fn skip(self: *Pending, count: usize) void {
         self.at += count;
         if (self.at == self.buffer.len) self.deinit();
     }
 
-    /// Keeps what is left plus `more`; false: out of memory.
+    /// Append `more` to the unsent bytes. Returns false if out of memory.
     pub fn append(self: *Pending, more: []const u8) bool {
         if (more.len == 0) return true;
         const rest = self.slice();
@@ -60,7 +59,7 @@ pub const Pending = struct {
     }
 };
 
-/// Receive buffers of a thread, in two sizes; a few free ones are kept.
+/// A thread's pool of receive buffers, with a short free list for each of two sizes.
 pub const Buffers = struct {
     pub const small_bytes = 4096;
     const kept_max = 64;
@@ -69,7 +68,8 @@ pub const Buffers = struct {
     kept: [2][kept_max][*]u8 = undefined,
     kept_count: [2]usize = .{ 0, 0 },
 
-    /// A buffer of `wanted` bytes or more; null: out of memory. Beyond large_bytes it is none of those that are kept.
+    /// Return a buffer of at least `wanted` bytes, or null if out of memory. Sizes above
+    /// `large_bytes` are not pooled.
     pub fn take(self: *Buffers, wanted: usize) ?[]u8 {
         if (wanted > self.large_bytes) {
             const own = sys.malloc(wanted) orelse return null;
@@ -93,8 +93,9 @@ pub const Buffers = struct {
         self.kept_count[class] += 1;
     }
 
-    /// Leftover bytes leave the thread's buffer; an empty input gives its own back. False: out of memory.
-    pub fn keepRest(self: *Buffers, in: *Input) bool {
+    /// Copy leftover input to a dedicated buffer, or release the buffer if none is left. Returns
+    /// false if out of memory.
+    pub fn saveLeftover(self: *Buffers, in: *Input) bool {
         const held = in.length();
         if (held == 0) {
             self.clear(in);

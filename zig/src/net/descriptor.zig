@@ -1,6 +1,4 @@
-//! A connected socket as the kernel has it, and how many bytes have passed.
-//!
-//! Owns: those counts, by which a client's pace is told. Never: TLS, or when to read and write.
+//! A connected socket descriptor with byte counters, from which a client's data rate is measured.
 
 const sys = @import("../sys.zig");
 
@@ -13,7 +11,7 @@ pub const Descriptor = struct {
     received: u64 = 0,
     handed_to_kernel: u64 = 0,
 
-    /// `total`: a counter of the thread, which others read.
+    /// Read into `to`, and add the byte count to `total`, a thread counter that other threads read.
     pub inline fn take(self: *Descriptor, to: []u8, total: *u64) sys.Received {
         const received = sys.take(self.fd, to);
         if (received == .bytes) {
@@ -23,7 +21,8 @@ pub const Descriptor = struct {
         return received;
     }
 
-    /// How many bytes the kernel took; null: the other end is gone.
+    /// Send `vectors`, and add the byte count to `total`. Returns that count, or null if the
+    /// connection is broken.
     pub inline fn give(self: *Descriptor, vectors: []const sys.Vector, total: *u64) ?usize {
         const count = sys.give(self.fd, vectors) orelse return null;
         self.handed_to_kernel += count;
@@ -37,7 +36,7 @@ pub const Descriptor = struct {
         sys.limitUnsentBytes(self.fd, if (is_limited) unsent_bytes_max else 0);
     }
 
-    /// In both directions. What the other end has not acknowledged has not moved.
+    /// Return the bytes received plus the sent bytes that the peer has acknowledged.
     pub fn moved(self: *const Descriptor) u64 {
         return self.received +% (self.handed_to_kernel -| sys.unacknowledgedBytes(self.fd));
     }

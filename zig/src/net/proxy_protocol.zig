@@ -1,8 +1,9 @@
-//! What a load balancer says of its client before the first request: the PROXY protocol, versions 1 and 2.
+//! Parser for the PROXY protocol header, versions 1 and 2, in which a load balancer names its
+//! client.
 //!
-//! Owns: the syntax of that header and its limits. Never: whom to believe (proxy/client_identity.zig), waiting.
-//! Who is to send a header sends one: a connection without it, or with anything that is not in the
-//! specification, is refused, because a guess would let clients write one themselves.
+//! A peer that is configured to send the header must send a valid one. Anything else is rejected,
+//! because guessing would let clients forge it. Trust in forwarded addresses is handled in
+//! proxy/client_identity.zig.
 //!
 //! Source: https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt
 
@@ -11,11 +12,11 @@ const scan = @import("../http/scan.zig");
 const sys = @import("../sys.zig");
 const Address = @import("remote_address.zig").Address;
 
-/// Longest first version, its line end included (section 2.1).
+/// Longest version 1 header, including its CRLF (section 2.1).
 const text_bytes_max = 107;
 const signature = "\r\n\r\n\x00\r\nQUIT\n";
 const fixed_bytes = 16;
-/// Of the second version: addresses take 36 bytes, certificates and cloud tags some hundreds.
+/// Longest version 2 header. Addresses take 36 bytes, and certificate and cloud TLVs a few hundred.
 const binary_bytes_max = 4096;
 const tlv_ssl = 0x20;
 const client_ssl = 1;
@@ -23,18 +24,18 @@ const client_ssl = 1;
 pub const Client = struct {
     address: Address,
     port: u16,
-    /// It spoke TLS to the load balancer.
+    /// Whether the client connected to the load balancer with TLS.
     is_secure: bool = false,
 };
 
 pub const Result = union(enum) {
     incomplete,
     malformed,
-    /// `client` is null where the sender speaks for itself, as in health checks, or names nobody.
+    /// `client` is null if the header names no client, as in health checks.
     complete: struct { length: usize, client: ?Client },
 };
 
-/// Looks for a header at the start of `bytes`.
+/// Parse the header at the start of `bytes`.
 pub fn parse(bytes: []const u8) Result {
     const known = @min(bytes.len, signature.len);
     if (std.mem.eql(u8, bytes[0..known], signature[0..known])) return parseBinary(bytes);
@@ -52,22 +53,22 @@ fn parseText(bytes: []const u8) Result {
     if (std.mem.eql(u8, line, "UNKNOWN") or std.mem.startsWith(u8, line, "UNKNOWN ")) {
         return .{ .complete = .{ .length = end + 2, .client = null } };
     }
-    const client = parseWords(line) orelse return .malformed;
+    const client = parseTextLine(line) orelse return .malformed;
     return .{ .complete = .{ .length = end + 2, .client = client } };
 }
 
-/// "TCP4 192.0.2.1 198.51.100.1 56324 443", with one blank between the words.
-fn parseWords(line: []const u8) ?Client {
-    var words = std.mem.splitScalar(u8, line, ' ');
-    const protocol = words.next() orelse return null;
-    const is_old = std.mem.eql(u8, protocol, "TCP4");
-    if (!is_old and !std.mem.eql(u8, protocol, "TCP6")) return null;
-    const family: u8 = if (is_old) 4 else 6;
-    const source = parseAddress(words.next() orelse return null, family) orelse return null;
-    _ = parseAddress(words.next() orelse return null, family) orelse return null;
-    const source_port = parsePort(words.next() orelse return null) orelse return null;
-    _ = parsePort(words.next() orelse return null) orelse return null;
-    if (words.next() != null) return null;
+/// Parse a line such as "TCP4 192.0.2.1 198.51.100.1 56324 443", separated by single spaces.
+fn parseTextLine(line: []const u8) ?Client {
+    var tokens = std.mem.splitScalar(u8, line, ' ');
+    const protocol = tokens.next() orelse return null;
+    const is_ipv4 = std.mem.eql(u8, protocol, "TCP4");
+    if (!is_ipv4 and !std.mem.eql(u8, protocol, "TCP6")) return null;
+    const family: u8 = if (is_ipv4) 4 else 6;
+    const source = parseAddress(tokens.next() orelse return null, family) orelse return null;
+    _ = parseAddress(tokens.next() orelse return null, family) orelse return null;
+    const source_port = parsePort(tokens.next() orelse return null) orelse return null;
+    _ = parsePort(tokens.next() orelse return null) orelse return null;
+    if (tokens.next() != null) return null;
     return .{ .address = source, .port = source_port };
 }
 
@@ -90,7 +91,7 @@ fn parseBinary(bytes: []const u8) Result {
     const command = bytes[12];
     const protocol = bytes[13];
     const length = fixed_bytes + @as(usize, std.mem.readInt(u16, bytes[14..16], .big));
-    // Version 2, and no other command, family or transport than the specification has.
+    // Require version 2 and a command, family and transport that the specification defines.
     if (command >> 4 != 2 or command & 15 > 1 or protocol >> 4 > 3 or protocol & 15 > 2) return .malformed;
     if (length > binary_bytes_max) return .malformed;
     if (bytes.len < length) return .incomplete;
@@ -103,17 +104,18 @@ fn parseBinary(bytes: []const u8) Result {
     };
     const tail = 2 * address_bytes + 4;
     if (body.len < tail) return .malformed;
-    // Datagrams have no connection that could have been forwarded here.
+    // Only a stream transport can have been forwarded to this connection.
     if (protocol & 15 != 1) return .{ .complete = .{ .length = length, .client = null } };
     return .{ .complete = .{ .length = length, .client = .{
         .address = .from(&sys.Address.of(body[0..address_bytes])),
         .port = std.mem.readInt(u16, body[2 * address_bytes ..][0..2], .big),
-        .is_secure = saysSecure(body[tail..]) orelse return .malformed,
+        .is_secure = hasTlsTlv(body[tail..]) orelse return .malformed,
     } } };
 }
 
-/// Whether a TLV says that the client spoke TLS; all others are passed over. Null: one is longer than the header.
-fn saysSecure(tlvs: []const u8) ?bool {
+/// Whether a TLV reports that the client used TLS. Other TLVs are skipped. Returns null if one is
+/// truncated.
+fn hasTlsTlv(tlvs: []const u8) ?bool {
     var rest = tlvs;
     var is_secure = false;
     while (rest.len > 0) {
@@ -144,7 +146,7 @@ fn expectPeer(header: []const u8, address: []const u8, port: u16, is_secure: boo
     try testing.expectEqual(Client{ .address = Address.parse(address).?, .port = port, .is_secure = is_secure }, found.client.?);
 }
 
-test "a header is read once all of it is there, and no byte more" {
+test "a header is parsed only when complete, and consumes no extra bytes" {
     const v4 = "\xc0\x00\x02\x01" ++ "\x7f\x00\x00\x01" ++ "\x12\x34" ++ "\x00\x50";
     const v6 = "\x20\x01\x0d\xb8" ++ times(0, 11) ++ "\x07" ++ times(0, 15) ++ "\x01" ++ "\x12\x34" ++ "\x01\xbb";
     const tls = "\x20\x00\x05" ++ "\x01\x00\x00\x00\x00";
@@ -156,7 +158,7 @@ test "a header is read once all of it is there, and no byte more" {
     try expectPeer(signature ++ "\x21\x11\x00\x0c" ++ v4, "192.0.2.1", 0x1234, false);
     try expectPeer(signature ++ "\x21\x21\x00\x24" ++ v6, "2001:db8::7", 0x1234, false);
     try expectPeer(signature ++ "\x21\x11\x00\x1a" ++ v4 ++ name ++ tls, "192.0.2.1", 0x1234, true);
-    // Health checks, and what has no address here: the sender stands for itself.
+    // Health checks and unsupported address types name no client.
     try expectPeer(signature ++ "\x20\x00\x00\x00", "", 0, false);
     try expectPeer(signature ++ "\x20\x11\x00\x0c" ++ v4, "", 0, false);
     try expectPeer(signature ++ "\x21\x00\x00\x03abc", "", 0, false);
@@ -164,7 +166,7 @@ test "a header is read once all of it is there, and no byte more" {
     try expectPeer(signature ++ "\x21\x31\x00\xd8" ++ times('/', 216), "", 0, false);
 }
 
-test "whatever the specification does not have is refused" {
+test "headers that violate the specification are rejected" {
     const v4 = "\xc0\x00\x02\x01" ++ "\x7f\x00\x00\x01" ++ "\x12\x34" ++ "\x00\x50";
     for ([_][]const u8{
         "GET / HTTP/1.1\r\n",

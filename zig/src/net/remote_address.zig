@@ -1,35 +1,37 @@
-//! Who is at the other end of a connection: addresses, networks, and how he came.
+//! Types that describe a connection's peer: IP address, network, scheme and protocol.
 //!
-//! Owns: those values. Never: who asks behind a proxy; proxy/client_identity.zig decides that for each request.
+//! proxy/client_identity.zig determines the client behind a proxy for each request.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
 const Scheme = @import("../http/request.zig").Scheme;
 const Slab = @import("../slab/slab.zig").Slab;
 
-/// HTTP/2 and HTTP/3 as the access log counts them; of HTTP/1 it has the minor version.
+/// The HTTP version. The values 2 and 3 appear in the access log, which records the minor version
+/// for HTTP/1.
 pub const Protocol = enum(u8) { http1, http2 = 2, http3 = 3 };
 
 pub const Client = struct {
     address: Address = .{},
     hash: u64 = 0,
-    /// What it says it is, in its first request on a connection. See proxy/access_flags.zig.
+    /// Browser or bot, as the first request on the connection indicates; see
+    /// proxy/access_flags.zig.
     kind: Kind = .unknown,
 
-    pub const Kind = enum(u8) { unknown, person, robot };
+    pub const Kind = enum(u8) { unknown, browser, bot };
 
     pub fn at(address: Address, slab: *const Slab) Client {
         return .{ .address = address, .hash = address.hash(slab) };
     }
 };
 
-/// Its socket says so, or the PROXY protocol before its requests.
+/// The remote end of a connection, from the socket or the PROXY protocol header.
 pub const Peer = struct {
     client: Client = .{},
     port: u16 = 0,
     scheme: Scheme = .http,
     protocol: Protocol = .http1,
-    /// It came by TCP to the address whose UDP port speaks HTTP/3.
+    /// Whether it connected by TCP to the address that also serves HTTP/3 over UDP.
     is_beside_http3: bool = false,
 };
 
@@ -37,7 +39,8 @@ pub const Address = struct {
     family: u8 = 4,
     bytes: [16]u8 = @splat(0),
 
-    /// "192.0.2.7", "2001:db8::1" or "[2001:db8::1]", with or without a port; null for anything else.
+    /// Parse "192.0.2.7", "2001:db8::1" or "[2001:db8::1]", ignoring any port. Returns null if
+    /// invalid.
     pub fn parse(text: []const u8) ?Address {
         var host = text;
         if (host.len > 0 and host[0] == '[') {
@@ -58,13 +61,14 @@ pub const Address = struct {
         return self;
     }
 
-    /// The low half of the keyed 128-bit hash is a client's name: of IPv6 that of its network (/64), in which
-    /// one client has as many addresses as it likes.
+    /// Return a keyed hash that identifies a client. IPv6 uses only the /64 prefix, within which a
+    /// client can choose any address.
     pub fn hash(self: *const Address, slab: *const Slab) u64 {
         return slab.hashKey(self.bytes[0..if (self.family == 6) 8 else 16]).lo;
     }
 
-    /// What one client may have for himself, as a number; never 0. Of IPv6 that is up to a /48 (RFC 6177).
+    /// Return a nonzero key for the addresses that one client may control: an IPv4 address or an
+    /// IPv6 /48 (RFC 6177).
     pub fn network(self: *const Address) u64 {
         const length: usize = if (self.family == 6) 6 else 4;
         var number: u64 = self.family;
@@ -78,7 +82,8 @@ pub const Network = struct {
     bits: u8,
     bytes: [16]u8 = @splat(0),
 
-    /// From a byte with the length of the prefix and the address in network order.
+    /// Decode a prefix length byte followed by an address in network byte order. Returns null if
+    /// invalid.
     pub fn read(text: []const u8) ?Network {
         if (text.len != 5 and text.len != 17) return null;
         var self = Network{ .family = if (text.len == 5) 4 else 6, .bits = text[0] };
@@ -89,11 +94,11 @@ pub const Network = struct {
 
     fn has(self: *const Network, address: *const Address) bool {
         if (self.family != address.family) return false;
-        const whole = self.bits / 8;
-        if (!std.mem.eql(u8, self.bytes[0..whole], address.bytes[0..whole])) return false;
+        const byte_count = self.bits / 8;
+        if (!std.mem.eql(u8, self.bytes[0..byte_count], address.bytes[0..byte_count])) return false;
         const rest: u3 = @intCast(self.bits % 8);
         if (rest == 0) return true;
-        return (self.bytes[whole] ^ address.bytes[whole]) >> @intCast(8 - @as(u4, rest)) == 0;
+        return (self.bytes[byte_count] ^ address.bytes[byte_count]) >> @intCast(8 - @as(u4, rest)) == 0;
     }
 };
 

@@ -1,22 +1,22 @@
-//! Memory of the protocol libraries: small blocks that come and go with every request.
+//! Per-thread size-class allocator for the small, short-lived blocks of the HTTP/2 and HTTP/3
+//! libraries.
 //!
-//! Owns: the free blocks of one thread, by size, and the functions by which the libraries ask. Never: what is in a
-//! block. malloc keeps seven of a size at hand; a session with some requests under way wants more, and what lies
-//! beyond was a sixteenth of the cost of a hit over HTTP/3.
+//! malloc caches only seven free blocks per size, fewer than a session with several active requests
+//! needs. Its slow path was 1/16 of the cost of an HTTP/3 hit.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
 
 const step_bytes = 64;
 const class_count = 64;
-/// Larger ones are as rare as sessions.
+/// Largest pooled block. Larger ones are allocated only about once per session.
 const pooled_bytes_max = step_bytes * class_count;
-/// Of free blocks, for each thread: what some hundred requests hold.
+/// Free bytes cached per thread, enough for a few hundred requests.
 const kept_bytes_max = 1 << 20;
 
 const Head = extern struct { size_bytes: usize, next: ?*Head align(8) = null };
 comptime {
-    std.debug.assert(@sizeOf(Head) == 16); // Blocks are as aligned as malloc's.
+    std.debug.assert(@sizeOf(Head) == 16); // Preserves malloc's alignment.
 }
 
 /// Same layout as nghttp2_mem, nghttp3_mem and ngtcp2_mem.
@@ -34,7 +34,7 @@ pub const SessionMemory = struct {
     used_bytes: usize = 0,
     table: Functions = undefined,
 
-    /// For the libraries; good as long as this is not moved.
+    /// Return the allocator table to pass to a library. It is valid until `self` moves.
     pub fn functions(self: *SessionMemory) *const Functions {
         self.table = .{ .memory = self };
         return &self.table;
@@ -111,7 +111,7 @@ fn resize(block: ?*anyopaque, wanted_bytes: usize, self: *SessionMemory) callcon
 
 const testing = std.testing;
 
-test "blocks keep their bytes, and none is given twice" {
+test "blocks keep their bytes, and none is allocated twice" {
     var blocks = Blocks{};
     defer blocks.deinit();
     var memory = SessionMemory{ .blocks = &blocks };

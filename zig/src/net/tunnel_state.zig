@@ -1,7 +1,6 @@
-//! What a tunnel remembers between two turns.
+//! State of a tunnel: the origin socket and the bytes buffered in each direction.
 //!
-//! Owns: the origin's descriptor, and the bytes that one end has sent and the other not taken. Never: moving them;
-//! that is downstream/tunnel.zig.
+//! downstream/tunnel.zig does the I/O.
 
 const Pending = @import("buffers.zig").Pending;
 
@@ -14,15 +13,15 @@ pub const Side = enum(u1) {
     }
 };
 
-/// What one end says to the other.
+/// One direction of a tunnel.
 const Flow = struct {
     pending: Pending = .{},
-    /// Nothing more is read.
+    /// Whether reading has stopped.
     is_ended: bool = false,
-    /// The other end has been told, or is gone.
+    /// Whether EOF was forwarded, or the receiver has disconnected.
     is_closed: bool = false,
 
-    /// Whether all that is left to pass on is the end.
+    /// Whether only EOF remains to be forwarded.
     pub fn isEndDue(self: *const Flow) bool {
         return self.is_ended and !self.is_closed and self.pending.slice().len == 0;
     }
@@ -38,10 +37,10 @@ pub const Pipe = struct {
     origin_fd: i32,
     origin_watched: u32 = 0,
     idle_ms: u64,
-    /// To the client in all, and how much of it was the head.
+    /// Total bytes sent to the client, and how many of them were response headers.
     sent: u64 = 0,
     head_bytes: u64 = 0,
-    /// By the side that speaks.
+    /// Indexed by the sending side.
     flows: [2]Flow = .{ .{}, .{} },
 
     pub fn from(self: *Pipe, side: Side) *Flow {

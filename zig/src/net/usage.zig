@@ -13,7 +13,7 @@ const rate_window_ms = 20_000;
 /// These are added to the measured time and bytes, so that a new connection has a finite rate.
 const rate_offset_ms = 10;
 const rate_offset_bytes = 4096;
-/// Neither a higher rate nor the start of a backlog earns credit: a burst that only fills buffers must not hide the
+/// Neither a higher rate nor the start of a backlog is credited: a burst that only fills buffers must not hide the
 /// stall that follows.
 const credited_bytes_per_ms_max = 128;
 const uncredited_ms = 250;
@@ -22,7 +22,7 @@ const uncredited_ms = 250;
 pub const Sample = struct {
     /// Records and library state, which an idle connection keeps too.
     base_bytes: u64 = 0,
-    /// Data that waits in the process or in the kernel.
+    /// Data buffered in the process or in the kernel.
     buffered_bytes: u64 = 0,
     /// Requests that may have an origin fetch or a compressor.
     request_count: u32 = 0,
@@ -46,7 +46,7 @@ pub const Usage = struct {
     window_ms: u64 = 0,
     window_bytes: u64 = 0,
 
-    /// Store a sample and update the data rate, which starts anew when a backlog begins or ends.
+    /// Store a sample and update the data rate, which restarts when a backlog begins or ends.
     pub fn record(self: *Usage, sample: Sample, transferred_bytes: u64, now_ms: u64) void {
         if (self.sampled_ms == 0 or sample.isBacklogged() != self.sample.isBacklogged()) {
             self.window_ms = 0;

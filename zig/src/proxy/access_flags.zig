@@ -1,8 +1,8 @@
-//! Which answers may tell where clients go next: three bits of an access record, set when a request is read.
+//! Computes the access record flags that decide whether a request may train the prefetcher.
 //!
-//! Owns: that judgement, as far as only the request can tell. It is a positive one: what is not known to be
-//! harmless has no bit. Never: what was answered, which URL it was, or who keeps anything
-//! (neuro/prefetch/sessionizer.py). Why here: Python never sees a hit.
+//! This is an allowlist: a request is marked `open` only if it is known to be safe to learn from.
+//! It runs in the engine because Python never sees hits. Checks on the response and the URL are in
+//! neuro/prefetch/sessionizer.py.
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");
@@ -13,30 +13,31 @@ const Request = @import("../http/request.zig").Request;
 
 const signature = "nc_signature=";
 
-/// The flags of its record that a request brings along.
+/// Return the access record flags that depend only on the request.
 pub fn flagsOf(exchange: *Exchange, request: *const Request) u8 {
     var flags: u8 = if (exchange.is_head_method) types.AccessFlag.head else 0;
     if (exchange.client.kind == .unknown) {
-        exchange.client.kind = nameClient(request);
+        exchange.client.kind = classifyClient(request);
         exchange.peer.client.kind = exchange.client.kind;
     }
-    if (request.has_own_cookie) flags |= types.AccessFlag.cookie;
-    if (exchange.client.kind == .robot) flags |= types.AccessFlag.robot;
+    if (request.has_session_cookie) flags |= types.AccessFlag.cookie;
+    if (exchange.client.kind == .bot) flags |= types.AccessFlag.bot;
     if (request.method == .get and !request.is_object_api and !request.has(.authorization) and
-        exchange.client.kind == .person) flags |= types.AccessFlag.open;
+        exchange.client.kind == .browser) flags |= types.AccessFlag.open;
     return flags;
 }
 
-/// As above, for a request that Python answers: the rules for signed URLs are there, and leave the signature
-/// out of the key.
-pub fn flagsOfHandedOver(exchange: *Exchange, request: *const Request) u8 {
+/// Like `flagsOf`, for a slow-path request. Also excludes signed URLs, which Python handles and
+/// whose signature is not part of the key.
+pub fn flagsOfDispatched(exchange: *Exchange, request: *const Request) u8 {
     const flags = flagsOf(exchange, request);
     return if (std.mem.indexOf(u8, request.target, signature) == null) flags else flags & ~types.AccessFlag.open;
 }
 
-/// Robots say so, or give the address of a page about themselves. Without a name it is a program.
-fn nameClient(request: *const Request) Client.Kind {
-    if (!request.has(.user_agent)) return .robot;
+/// Classify a client by User-Agent. It is a bot if the header is missing, contains a typical word
+/// or contains a URL.
+fn classifyClient(request: *const Request) Client.Kind {
+    if (!request.has(.user_agent)) return .bot;
     const agent = request.value(.user_agent);
     for (agent, 0..) |byte, at| {
         const words: []const []const u8 = switch (byte) {
@@ -47,8 +48,8 @@ fn nameClient(request: *const Request) Client.Kind {
             else => continue,
         };
         for (words) |word| {
-            if (agent.len - at >= word.len and scan.equalsIgnoringCase(agent[at..][0..word.len], word)) return .robot;
+            if (agent.len - at >= word.len and scan.equalsIgnoringCase(agent[at..][0..word.len], word)) return .bot;
         }
     }
-    return if (agent.len == 0) .robot else .person;
+    return if (agent.len == 0) .bot else .browser;
 }

@@ -1,36 +1,37 @@
-//! What is told of a request: counters and an access record at the end of its answer, its texts at its begin.
+//! Request accounting: log text when a request starts, counters and an access record when it ends.
 //!
-//! Owns: what goes into them. Never: the rings in which they wait for Python (shared/queue.zig, shared/access_log_ring.zig).
+//! Records reach Python through the rings in shared/queue.zig and shared/access_log_ring.zig.
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");
 const types = @import("../shared/abi_types.zig");
 const Request = @import("../http/request.zig").Request;
-const Turn = @import("loop_context.zig").Turn;
+const LoopContext = @import("loop_context.zig").LoopContext;
 const Account = @import("loop_context.zig").Account;
 const Exchange = @import("exchange.zig").Exchange;
 
 const selecting_bytes_max = 512;
-/// By which most answers are chosen, so that a request can be explained as it came. None names a person.
+/// Common content negotiation headers, logged so that `explain` can reproduce a request. None
+/// identifies a user.
 const selecting_names = [_][]const u8{ "accept", "accept-encoding", "accept-language", "x-requested-with" };
 
-/// The answers of the batch have left.
-pub fn recordBatch(turn: *Turn) void {
+/// Record the responses of the current batch after they have been sent.
+pub fn recordBatch(turn: *LoopContext) void {
     if (turn.batch_count == 0) return;
-    turn.readSteadyClock();
+    turn.readMonotonicClock();
     for (turn.batch[0..turn.batch_count]) |*entry| record(turn, entry);
     turn.batch_count = 0;
 }
 
-/// An answer that has outlived its batch is over.
-pub fn recordEnd(turn: *Turn, exchange: *Exchange, body_bytes: u64) void {
+/// Record a response that finished outside its batch.
+pub fn recordEnd(turn: *LoopContext, exchange: *Exchange, body_bytes: u64) void {
     exchange.account.access.body_bytes = body_bytes;
     exchange.account.row = exchange.takeRow();
-    turn.readSteadyClock();
+    turn.readMonotonicClock();
     record(turn, &exchange.account);
 }
 
-fn record(turn: *Turn, account: *Account) void {
+fn record(turn: *LoopContext, account: *Account) void {
     const stats = &turn.stats;
     const access = &account.access;
     const duration_us = turn.now_us -| account.started_us;
@@ -57,8 +58,8 @@ fn record(turn: *Turn, account: *Account) void {
     } else types.bump(&stats.access_dropped, 1);
 }
 
-/// Writes what the access log will want to know, if it wants this request; gives its serial.
-pub fn noteTexts(turn: *Turn, exchange: *const Exchange, request: *const Request) u64 {
+/// Write the request's text for the access log if it is sampled, and return its serial.
+pub fn recordTexts(turn: *LoopContext, exchange: *const Exchange, request: *const Request) u64 {
     const every = turn.sites.text_every;
     if (every == 0 or turn.text_ring.bytes.len == 0) return types.serial_unlogged;
     if (turn.text_countdown > 0) {
@@ -89,13 +90,13 @@ pub fn noteTexts(turn: *Turn, exchange: *const Exchange, request: *const Request
     return types.serial_unlogged;
 }
 
-/// Whole lines, as far as they fit; of credentials only that there were some.
+/// Write as many complete negotiation headers as fit. The value of Authorization is redacted.
 fn writeSelecting(request: *const Request, out: []u8) []const u8 {
     const credentials: []const u8 = if (request.has(.authorization)) "authorization:hidden\n" else "";
     @memcpy(out[0..credentials.len], credentials);
     var at = credentials.len;
     const bytes = request.head.bytes;
-    for (request.head.fields) |field| for (selecting_names) |name| {
+    for (request.head.headers) |field| for (selecting_names) |name| {
         if (!scan.equalsIgnoringCase(field.name(bytes), name)) continue;
         const value = field.value(bytes);
         if (out.len - at < name.len + value.len + 2) continue;

@@ -1,10 +1,11 @@
-//! Where the body of an answer comes from: an object of the slab, or chunks that Python queued.
+//! Source of a response body: a slab object, or chunks queued by Python.
 //!
-//! Owns: the position in the body, the framing (plain or chunked) and the pin of a body in flight.
-//! Never: sockets. It only names the next bytes and is told how many the kernel took. Bytes of an object
-//! are sent by copying calls (sendmsg), never by sendfile: queued page references would be read after
-//! the slot has a new owner. Only bytes that are in memory are named; the others are asked for, and waited for
-//! as those of a fill are.
+//! Tracks the position, the framing (plain or chunked) and the pin. It does no I/O: `gather` lists
+//! the next bytes, and `advance` records how many the kernel accepted.
+//!
+//! Object bytes are sent with sendmsg, never sendfile, because the kernel would read queued page
+//! references after the slot had been reused. Only resident bytes are listed. Others are requested
+//! from disk and awaited like the bytes of a fill.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -14,7 +15,7 @@ const bodies = @import("../slab/body_io.zig");
 const quarantine = @import("../slab/maintenance/quarantine.zig");
 const eviction = @import("../slab/maintenance/eviction.zig");
 const Command = @import("../shared/command.zig").Command;
-const Passage = @import("../disk/direct_io.zig").Passage;
+const DirectBuffer = @import("../disk/direct_io.zig").DirectBuffer;
 const ReadAhead = @import("read_ahead.zig").ReadAhead;
 const Span = @import("../disk/residency_bitmap.zig").Span;
 const Slab = slab_of.Slab;
@@ -23,7 +24,7 @@ const Object = slab_of.Object;
 pub const Kind = enum(u8) { none, object, stream };
 pub const State = enum { more, starved, finished, failed };
 
-/// Vectors of one sendmsg; extents of 1 MiB make 16 of them already long.
+/// Maximum iovecs per sendmsg. With 1 MiB extents, 16 is already a large write.
 pub const vector_count_max = 32;
 
 pub const Vectors = struct {
@@ -47,39 +48,39 @@ pub const Source = struct {
     kind: Kind = .none,
     is_chunked: bool = false,
     is_pinned: bool = false,
-    /// The last bytes are named; nothing follows but what is in `frame`.
+    /// Whether all body bytes have been listed, so that only `frame` remains.
     is_ended: bool = false,
     has_run: bool = false,
     frame: [24]u8 = undefined,
     frame_at: u8 = 0,
     frame_end: u8 = 0,
-    /// Body bytes handed to the kernel.
+    /// Body bytes passed to the kernel.
     sent: u64 = 0,
 
     object: ?*Object = null,
     handle: u64 = 0,
     position: u64 = 0,
-    /// Body bytes before this offset may go without a new chunk header.
+    /// End offset of the current chunk.
     run_end: u64 = 0,
-    /// One past the last byte to send; length_unknown while a fill has no promised length.
+    /// One past the last byte to send; `length_unknown` for a fill without a declared length.
     end: u64 = 0,
 
     first: ?*Command = null,
     last: ?*Command = null,
-    /// Stream: bytes queued in all, and the length promised in the head.
+    /// For a stream: total bytes queued, and the declared Content-Length.
     queued: u64 = 0,
-    promised: u64 = types.length_unknown,
+    declared_length: u64 = types.length_unknown,
     unsent: u64 = 0,
     since_writable: u64 = 0,
     is_finished: bool = false,
-    /// Stream: `handle` names a fill whose next bytes are due, from `position` on.
+    /// For a stream: whether it is waiting for the fill `handle` to pass `position`.
     is_waiting: bool = false,
     read_ahead: ReadAhead = .{},
-    /// The granule that has to come from the disk before more can be named; none: an empty mask. With a passage
-    /// `page` is its job.
+    /// The granule that must be read from disk next; an empty mask if none. With direct I/O, `page`
+    /// is the job ID.
     awaited: Span = .{ .page = 0, .mask = 0 },
-    /// The rest of the answer comes by this instead. An answer tries that once.
-    passage: ?*Passage = null,
+    /// Direct I/O buffer that supplies the rest of the body. It is tried once per response.
+    direct_buffer: ?*DirectBuffer = null,
     has_tried_passage: bool = false,
 
     pub fn frameRest(self: *const Source) []const u8 {
@@ -95,10 +96,10 @@ pub const Source = struct {
         }
     }
 
-    /// Names the next bytes of the body, at most about `budget`, without taking them.
+    /// Append the next body bytes, up to about `budget`, to `vectors` without consuming them.
     pub fn gather(self: *Source, slab: *Slab, vectors: *Vectors, budget: usize) State {
         self.awaited.mask = 0;
-        if (self.read_ahead.isDue()) self.askAhead(slab);
+        if (self.read_ahead.isDue()) self.requestReadAhead(slab);
         return switch (self.kind) {
             .none => .finished,
             .object => self.gatherObject(slab, vectors, budget),
@@ -121,28 +122,28 @@ pub const Source = struct {
         return if (self.is_ended and self.frameRest().len == 0) .finished else .more;
     }
 
-    /// Names bytes of a body that are filled; finished: all from `first` up to `end`.
+    /// Append already written bytes of an object. Returns `finished` if all of [first, end) fit.
     fn gatherBody(self: *Source, slab: *Slab, object: *Object, first: u64, end: u64, vectors: *Vectors, left: *usize) State {
         if (first == end) return .finished;
-        if (object.isUnverified() or object.isDamaged()) switch (quarantine.judge(slab, object, 0)) {
+        if (object.isUnverified() or object.isDamaged()) switch (quarantine.classify(slab, object, 0)) {
             .servable => {},
             .refused => return .failed,
-            .in_doubt => {
-                bodies.ask(slab, object, 0, object.filled());
+            .needs_load => {
+                bodies.request(slab, object, 0, object.filled());
                 return self.wait(slab, object, bodies.findAbsent(slab, object, 0, object.filled()) orelse first);
             },
         };
         const wanted = @min(end, first +| left.*);
-        if (self.passage) |passage| switch (passage.state.load(.seq_cst)) {
+        if (self.direct_buffer) |direct_buffer| switch (direct_buffer.state.load(.seq_cst)) {
             .reading => return .starved,
             .ready => {
-                vectors.add(passage.buffer[first - passage.first .. wanted - passage.first]);
+                vectors.add(direct_buffer.buffer[first - direct_buffer.first .. wanted - direct_buffer.first]);
                 return .more;
             },
             .failed, .abandoned => self.leavePassage(slab),
         };
         const ready = bodies.findAbsent(slab, object, first, wanted) orelse wanted;
-        // What can be sent goes first: the client may not even take that.
+        // Send what is available before reading from disk: the client may not even accept that.
         if (ready == first and wanted != first and vectors.count == 0) return self.wait(slab, object, first);
         var at = first;
         while (at < ready and !vectors.isFull()) {
@@ -153,11 +154,11 @@ pub const Source = struct {
             at += count;
             left.* -= count;
         }
-        bodies.noteUse(slab, object, first, at, self.read_ahead.isOpen());
+        bodies.recordAccess(slab, object, first, at, self.read_ahead.isOpen());
         return if (at == end) .finished else .more;
     }
 
-    /// Nothing can be sent before this byte of the body has come from the disk.
+    /// Start the disk read for the body byte at offset `at`, and wait for it.
     fn wait(self: *Source, slab: *Slab, object: *Object, at: u64) State {
         const residency = &slab.arena.residency;
         const byte = slab.chunkAt(object, at)[0..1];
@@ -166,17 +167,17 @@ pub const Source = struct {
             object.markDamaged();
             return .failed;
         }
-        if (self.mayTakePassage(object) and residency.isForgotten(granule)) {
+        if (self.mayTakePassage(object) and residency.isCold(granule)) {
             self.has_tried_passage = true;
-            self.passage = bodies.askThrough(slab, object, at, @min(self.end, object.filled()));
-            if (self.passage) |passage| {
-                self.awaited.page = residency.jobOf(passage);
+            self.direct_buffer = bodies.requestDirect(slab, object, at, @min(self.end, object.filled()));
+            if (self.direct_buffer) |direct_buffer| {
+                self.awaited.page = residency.jobOf(direct_buffer);
                 return .starved;
             }
         }
         self.read_ahead.stall(residency.isWanted(granule), residency.bytes_max);
-        if (self.read_ahead.isDue()) self.askAhead(slab);
-        residency.ask(byte);
+        if (self.read_ahead.isDue()) self.requestReadAhead(slab);
+        residency.request(byte);
         self.awaited = granule;
         return .starved;
     }
@@ -187,27 +188,28 @@ pub const Source = struct {
     }
 
     fn leavePassage(self: *Source, slab: *Slab) void {
-        if (self.passage) |passage| slab.arena.residency.passages.leave(passage);
-        self.passage = null;
+        if (self.direct_buffer) |direct_buffer| slab.arena.residency.direct_buffers.leave(direct_buffer);
+        self.direct_buffer = null;
     }
 
-    /// Asks for the next bytes of the answer, a window's worth of them.
-    fn askAhead(self: *Source, slab: *Slab) void {
+    /// Request one read-ahead window of the body from disk.
+    fn requestReadAhead(self: *Source, slab: *Slab) void {
         var left: u64 = self.read_ahead.window_bytes;
         self.read_ahead.left_bytes = self.read_ahead.window_bytes;
-        if (self.kind == .object) return bodies.ask(slab, self.object.?, self.position, @min(self.end, self.position + left));
+        if (self.kind == .object) return bodies.request(slab, self.object.?, self.position, @min(self.end, self.position + left));
         var item = self.first;
         while (item) |command| : (item = command.following) {
             const count = @min(left, command.length - command.taken);
             const first = command.offset + command.taken;
-            if (command.object) |object| bodies.ask(slab, object, first, first + count);
+            if (command.object) |object| bodies.request(slab, object, first, first + count);
             left -= count;
             if (left == 0) return;
         }
         self.read_ahead.left_bytes -= @intCast(left);
     }
 
-    /// Opens the next run of readable bytes, or finds that there is none yet, or none any more.
+    /// Start the next run of readable bytes, or report that the body is starved, finished or
+    /// failed.
     fn nextRun(self: *Source, object: *Object) State {
         const state = object.state();
         const filled = object.followable();
@@ -227,7 +229,7 @@ pub const Source = struct {
             }
             return .more;
         }
-        // What came of a fill that was given up is sent before its reader is cut.
+        // Readers of an aborted fill get the bytes written so far before they are aborted.
         if (self.position < end) return if (state == .filling) .starved else .failed;
         self.is_ended = true;
         if (!self.is_chunked) return .finished;
@@ -259,7 +261,7 @@ pub const Source = struct {
         return .finished;
     }
 
-    /// Names the bytes of one write of stored bytes; finished: all of them.
+    /// Append the bytes of one queued object range. Returns `finished` if all of them fit.
     fn gatherStored(self: *Source, slab: *Slab, command: *Command, object: *Object, vectors: *Vectors, left: *usize) State {
         const state = object.state();
         if (state == .free) return .failed;
@@ -279,24 +281,24 @@ pub const Source = struct {
         return .starved;
     }
 
-    /// Of one that starves: whether the next bytes are those of a fill or of the disk, and not Python's.
-    pub fn isFollowing(self: *const Source) bool {
+    /// Whether a starved source is waiting for a fill or the disk, rather than for Python.
+    pub fn isAwaitingData(self: *const Source) bool {
         return self.kind == .object or self.is_waiting or self.awaited.mask != 0;
     }
 
-    /// Of one that follows: what it is woken by, the job of a loader or the handle of a fill.
-    pub fn followed(self: *const Source) u64 {
-        return if (self.awaited.mask != 0 or self.passage != null) self.awaited.page else self.handle;
+    /// Return the ID that wakes a waiting source: a disk job or a fill handle.
+    pub fn awaitedId(self: *const Source) u64 {
+        return if (self.awaited.mask != 0 or self.direct_buffer != null) self.awaited.page else self.handle;
     }
 
-    /// Of one that follows: whether something has happened since it was found to starve.
+    /// Whether the awaited fill or disk read has progressed since the source starved.
     pub fn hasMoved(self: *const Source, slab: *Slab) bool {
-        if (self.passage) |passage| return passage.state.load(.seq_cst) != .reading;
+        if (self.direct_buffer) |direct_buffer| return direct_buffer.state.load(.seq_cst) != .reading;
         if (self.awaited.mask != 0) return !slab.arena.residency.isWanted(self.awaited);
         return self.object.?.state() != .filling or self.object.?.followable() > self.position;
     }
 
-    /// The kernel took `count` of the bytes that gather named.
+    /// Consume `count` bytes from the last `gather` that the kernel accepted.
     pub fn advance(self: *Source, slab: *Slab, count: usize) void {
         var left = count;
         self.read_ahead.advance(count);
@@ -338,8 +340,8 @@ pub const Source = struct {
         command.destroy();
     }
 
-    /// Takes over a chunk from Python. False: more bytes than the head promised, or stored bytes in a
-    /// body of unknown length.
+    /// Take ownership of a queued write. Returns false if it exceeds the declared length, or is an
+    /// object range in a body of unknown length.
     pub fn enqueue(self: *Source, command: *Command) bool {
         if (command.object == null) command.frameAs(self.is_chunked);
         command.following = null;
@@ -348,25 +350,25 @@ pub const Source = struct {
         self.queued += command.length;
         self.unsent += command.length;
         self.since_writable += command.length;
-        if (self.promised == types.length_unknown) return command.object == null;
-        return self.queued <= self.promised;
+        if (self.declared_length == types.length_unknown) return command.object == null;
+        return self.queued <= self.declared_length;
     }
 
     /// Whether the body began without a Content-Length.
     pub fn hasUnknownLength(self: *const Source) bool {
-        return (if (self.kind == .stream) self.promised else self.end) == types.length_unknown;
+        return (if (self.kind == .stream) self.declared_length else self.end) == types.length_unknown;
     }
 
-    /// No more chunks follow. False: fewer bytes than the head promised.
+    /// Mark the end of the stream. Returns false if it is shorter than the declared length.
     pub fn finish(self: *Source) bool {
-        if (self.promised != types.length_unknown and self.queued != self.promised) return false;
+        if (self.declared_length != types.length_unknown and self.queued != self.declared_length) return false;
         if (self.is_chunked) self.setFrame(&.{"0\r\n\r\n"});
         self.is_finished = true;
         return true;
     }
 
-    /// True once for every time the queue has fallen low after it had risen above the low mark. The
-    /// writer counts its own bytes since the last WRITABLE, so each of its full queues is answered.
+    /// Return true once each time the queue drains to the low-water mark after exceeding it. The
+    /// writer counts its bytes since the last WRITABLE event, so every pause gets an event.
     pub fn takeWritable(self: *Source) bool {
         if (self.kind != .stream or self.is_finished) return false;
         if (self.since_writable <= types.write_low_bytes) return false;
@@ -375,26 +377,25 @@ pub const Source = struct {
         return true;
     }
 
-    /// Keeps the object from being reused beyond this turn.
+    /// Pin the object so that it stays valid after this event loop iteration.
     pub fn pin(self: *Source, slab: *Slab) void {
         if (self.kind != .object or self.is_pinned) return;
         slab.pin(self.object.?);
         self.is_pinned = true;
     }
 
-    /// Bytes of the slab that cannot be used for anything else because of this answer. What others hold as well counts
-    /// for each of them in part.
+    /// Return the slab bytes that this response pins. A shared object is divided among its pins.
     pub fn heldBytes(self: *const Source, slab: *Slab) u64 {
-        if (self.kind == .object) return if (self.is_pinned) partOf(slab, self.object.?) else 0;
+        if (self.kind == .object) return if (self.is_pinned) pinnedShareOf(slab, self.object.?) else 0;
         var sum: u64 = 0;
         var item = self.first;
         while (item) |command| : (item = command.following) {
-            if (command.object) |object| sum += partOf(slab, object);
+            if (command.object) |object| sum += pinnedShareOf(slab, object);
         }
         return sum;
     }
 
-    /// Memory of the queued chunks. Stored bytes stay in the slab and are not counted.
+    /// Return the memory used by queued chunks, excluding object ranges, which stay in the slab.
     pub fn bufferedBytes(self: *const Source) u64 {
         var sum: u64 = 0;
         var item = self.first;
@@ -402,7 +403,7 @@ pub const Source = struct {
         return sum;
     }
 
-    fn partOf(slab: *Slab, object: *const Object) u64 {
+    fn pinnedShareOf(slab: *Slab, object: *const Object) u64 {
         return eviction.footprint(slab, object) / @max(1, object.pinCount());
     }
 

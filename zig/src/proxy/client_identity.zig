@@ -1,11 +1,11 @@
-//! Who asks, by which scheme and for which host: decided here for each request, and nowhere else.
+//! Determines each request's client address, scheme and host.
 //!
-//! Owns: what is believed of the proxies that the operator trusts (Forwarded,
-//! RFC 7239; X-Forwarded-For, -Proto and, if enabled, -Host). Never: what follows from it: keys, rules, logs and origins
-//! take it from here. Who is not trusted is the client itself, whatever it says of others.
+//! This is the only place that interprets Forwarded (RFC 7239), X-Forwarded-For, X-Forwarded-Proto
+//! and, if enabled, X-Forwarded-Host. Cache keys, rules, logs and origin requests use the result.
+//! An untrusted peer is itself the client, whatever headers it sends.
 //!
-//! Lists are read from their end, which the last proxy wrote, and only over addresses that are trusted: what
-//! stands before the first other one is a client's own invention.
+//! Lists are read from right to left, and only across trusted addresses. Anything left of the first
+//! untrusted address may be forged.
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");
@@ -20,7 +20,7 @@ const Address = peer_of.Address;
 const Network = peer_of.Network;
 const isTrusted = peer_of.isTrusted;
 
-/// Fills in what `exchange` and `request` say of the client. Before the first look at the request's site.
+/// Set the client address, scheme and authority. Call before looking up the site.
 pub fn identify(sites: *const Table, slab: *const Slab, exchange: *Exchange, request: *Request) void {
     const networks = sites.trusted;
     const peer = exchange.peer;
@@ -28,19 +28,20 @@ pub fn identify(sites: *const Table, slab: *const Slab, exchange: *Exchange, req
     if (request.scheme == .https) authority_of.dropPort(&request.authority, ":443");
     const is_relayed = networks.len != 0 and isTrusted(networks, &peer.client.address);
     if (is_relayed or exchange.is_relayed) {
-        // Each request behind a proxy may be another client's.
+        // On a proxy's connection, each request may come from a different client.
         var address = peer.client.address;
-        if (is_relayed) believe(networks, sites.trusts_forwarded_host, &address, request);
+        if (is_relayed) applyForwarded(networks, sites.trusts_forwarded_host, &address, request);
         exchange.client = .at(address, slab);
     }
     exchange.is_relayed = is_relayed;
 }
 
-fn believe(networks: []const Network, trusts_host: bool, client: *Address, request: *Request) void {
+fn applyForwarded(networks: []const Network, trusts_host: bool, client: *Address, request: *Request) void {
     var host: ?[]const u8 = null;
     var scheme: ?[]const u8 = null;
-    // Proxies that write X-Forwarded-* hand on a client's Forwarded as it came, so it counts only without them.
-    if (hasOldFields(request, trusts_host)) {
+    // Proxies that write X-Forwarded-* pass a client's Forwarded through unchanged, so use it only
+    // in their absence.
+    if (hasXForwardedHeaders(request, trusts_host)) {
         var hops: usize = 0;
         var chain = List.of(request, "x-forwarded-for");
         while (isTrusted(networks, client)) {
@@ -67,13 +68,13 @@ fn believe(networks: []const Network, trusts_host: bool, client: *Address, reque
     if (request.scheme == .https) authority_of.dropPort(&request.authority, ":443");
 }
 
-fn hasOldFields(request: *const Request, trusts_host: bool) bool {
+fn hasXForwardedHeaders(request: *const Request, trusts_host: bool) bool {
     return request.hasNamed("x-forwarded-for") or request.hasNamed("x-forwarded-proto") or
         (trusts_host and request.hasNamed("x-forwarded-host"));
 }
 
-/// What the proxy wrote that the client spoke to: as many from the end as proxies are believed. A proxy that
-/// replaces the value instead of adding to it leaves fewer.
+/// Return the value written by the outermost trusted proxy, `hops` from the end. The list is
+/// shorter if a proxy replaces the value instead of appending.
 fn nth(request: *const Request, name: []const u8, hops: usize) ?[]const u8 {
     var list = List.of(request, name);
     var found: ?[]const u8 = null;
@@ -87,7 +88,7 @@ fn schemeOf(name: []const u8) ?Scheme {
     return null;
 }
 
-/// The value of a parameter of one element of Forwarded, without its quotes.
+/// Return a parameter of one Forwarded element, without quotes.
 fn parameter(element: []const u8, name: []const u8) ?[]const u8 {
     var pairs = std.mem.splitScalar(u8, element, ';');
     while (pairs.next()) |pair| {
@@ -98,16 +99,16 @@ fn parameter(element: []const u8, name: []const u8) ?[]const u8 {
     return null;
 }
 
-/// The members of a list field, all its lines taken together, from the last to the first.
+/// Reverse iterator over the members of a list header, across all its lines.
 const List = struct {
     request: *const Request,
     name: []const u8,
-    /// Lines that are not looked at yet.
+    /// Header lines not yet examined.
     lines_left: usize,
     rest: ?[]const u8 = null,
 
     fn of(request: *const Request, name: []const u8) List {
-        return .{ .request = request, .name = name, .lines_left = request.head.fields.len };
+        return .{ .request = request, .name = name, .lines_left = request.head.headers.len };
     }
 
     fn next(self: *List) ?[]const u8 {
@@ -115,7 +116,7 @@ const List = struct {
         while (self.rest == null) {
             if (self.lines_left == 0) return null;
             self.lines_left -= 1;
-            const field = head.fields[self.lines_left];
+            const field = head.headers[self.lines_left];
             if (scan.equalsIgnoringCase(field.name(head.bytes), self.name)) self.rest = field.value(head.bytes);
         }
         const text = self.rest.?;
@@ -140,18 +141,18 @@ fn expectClient(networks: []const Network, case: Case) !void {
     const head_of = @import("../http/request_parser.zig");
     var text: [1024]u8 = undefined;
     const bytes = try std.fmt.bufPrint(&text, "GET / HTTP/1.1\r\nHost: own.example\r\n{s}\r\n", .{case.fields});
-    var table: [16]head_of.Field = undefined;
+    var table: [16]head_of.Header = undefined;
     var request = Request{};
     try testing.expect(head_of.parse(bytes, .{}, &table, &request.head) == .complete);
     try testing.expectEqual(0, @import("../http/request.zig").interpret(&request));
     var client = Address.parse(case.peer).?;
-    if (isTrusted(networks, &client)) believe(networks, case.trusts_host, &client, &request);
+    if (isTrusted(networks, &client)) applyForwarded(networks, case.trusts_host, &client, &request);
     try testing.expectEqual(Address.parse(case.client).?, client);
     try testing.expectEqual(case.scheme, request.scheme);
     try testing.expectEqualStrings(case.host, request.authority.slice());
 }
 
-test "only trusted proxies are believed, from right to left" {
+test "forwarded headers are read right to left across trusted proxies" {
     const networks = [_]Network{
         Network.read(&.{ 32, 127, 0, 0, 1 }).?,
         Network.read(&.{ 9, 10, 128, 0, 0 }).?,
@@ -172,11 +173,11 @@ test "only trusted proxies are believed, from right to left" {
         .{ .fields = "X-Forwarded-For: 6.6.6.6, unknown\r\n", .client = "127.0.0.1" },
         .{ .fields = "X-Forwarded-For: [2001:db8::7]:1\r\n", .client = "2001:db8::7" },
         .{ .fields = "X-Forwarded-For: ::ffff:192.0.2.1\r\n", .client = "192.0.2.1" },
-        // The client's own word stands first, the nearest proxy's last.
+        // The client's value comes first, and the nearest proxy's last.
         .{ .fields = "X-Forwarded-Proto: https, http\r\n", .client = "127.0.0.1" },
         .{ .fields = "X-Forwarded-Proto: WSS\r\nX-Forwarded-Host: A.example:443\r\n", .client = "127.0.0.1", .scheme = .https, .host = "a.example" },
         .{ .fields = "X-Forwarded-Proto: gopher\r\nX-Forwarded-Host: a b\r\n", .client = "127.0.0.1" },
-        // Two proxies: what the outer one wrote is one further to the left.
+        // With two proxies, the outer one's value is second from the right.
         .{ .fields = "X-Forwarded-For: 192.0.2.1, 10.200.0.1\r\nX-Forwarded-Proto: gopher, https, http\r\n", .client = "192.0.2.1", .scheme = .https },
         .{ .fields = "Forwarded: for=6.6.6.6;proto=http, For=\"[2001:db8::7]:1\"; Proto=https;host=\"a.example:443\"\r\n", .client = "2001:db8::7", .scheme = .https, .host = "a.example" },
         .{ .fields = "Forwarded: for=192.0.2.1;proto=https, for=10.200.0.1;proto=http\r\n", .client = "192.0.2.1", .scheme = .https },

@@ -1,17 +1,19 @@
-//! Date and Expires of a head that was confirmed since it was stored.
+//! Shifts Date and Expires of a stored response that has been revalidated.
 //!
-//! Owns: their move to the moment from which the object counts its age. A 304 that changes nothing but these
-//! two, and both alike, changes the times of a large object and leaves its bytes alone (neuro.cache.date_rebase is
-//! the twin, and decides when that may be). Never: heads whose dates have another form than a server writes.
+//! If a 304 only advances both headers by the same amount, a large object keeps its bytes and only
+//! its timestamps are updated. Hits then rebase the headers to the time at which Age was 0. Only
+//! IMF-fixdate values are rebased. neuro/cache/date_rebase.py mirrors this and decides when it
+//! applies.
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");
 const date = @import("../http/date.zig");
 
-/// Only heads of longer bodies are moved; shorter ones are copied behind their head.
+/// Only responses with larger bodies are rebased. Smaller bodies are copied after the headers.
 pub const moved_body_bytes = 16384;
 
-/// `head` is a copy of stored field lines, each with its CRLF.
+/// Advance Date to `born`, and Expires by the same amount. `head` is a copy of the stored
+/// CRLF-terminated header lines.
 pub fn move(head: []u8, born: u64, now_s: u64) void {
     const at = find(head, "date:") orelse return;
     const date_s = date.parse(at, now_s) orelse return;
@@ -22,7 +24,7 @@ pub fn move(head: []u8, born: u64, now_s: u64) void {
     if (expires_s) |moment_s| date.format(expires.?, moment_s + (born - date_s));
 }
 
-/// The value of the only line of a name, if it is a date in the form that is sent.
+/// Return a header's value if the header occurs once and has the length of an IMF-fixdate.
 fn find(head: []u8, name: []const u8) ?*[date.imf_length]u8 {
     var found: ?*[date.imf_length]u8 = null;
     var at: usize = 0;
@@ -37,7 +39,7 @@ fn find(head: []u8, name: []const u8) ?*[date.imf_length]u8 {
     return found;
 }
 
-test "both dates move by the same time, and only forward" {
+test "Date and Expires shift equally, and only forward" {
     const text = "ETag: \"a\"\r\nDate: Sun, 06 Nov 1994 08:49:37 GMT\r\nexpires: Sun, 06 Nov 1994 08:59:37 GMT\r\n";
     var head = text.*;
     move(&head, 784111777, 784112000);

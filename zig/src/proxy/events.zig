@@ -1,47 +1,46 @@
-//! Events for Python, or for the errands of the thread: requests, body bytes, room to write, ends; news of fetches.
+//! Builds and routes events for Python or the thread's fast path (`nc_event` in neurocache.h).
 //!
-//! Owns: building and freeing event blobs, and the rule that each REQUEST is followed by exactly one
-//! CLOSED as its last event. Never: touches Python. A request keeps its place until Python has given
-//! its CLOSED event back, which bounds what can be queued here when Python stalls.
+//! Every REQUEST event is followed by exactly one CLOSED event, which is the request's last. A
+//! request holds its slot until Python frees that event, which bounds the queue if Python stalls.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const Node = @import("../shared/queue.zig").Node;
-const Field = @import("../http/request_parser.zig").Field;
+const Field = @import("../http/request_parser.zig").Header;
 const request_of = @import("../http/request.zig");
 const Request = request_of.Request;
 const Hash = @import("../slab/slab.zig").Hash;
-const Turn = @import("loop_context.zig").Turn;
+const LoopContext = @import("loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
-const Place = @import("../shared/request_quota.zig").Place;
+const Slot = @import("../shared/request_quota.zig").Slot;
 
 pub const Blob = struct {
     node: Node = .{},
     event: types.Event,
-    /// Null: it is of no request, or no longer counts for its exchange.
+    /// Null if the event belongs to no request, or no longer counts toward its exchange.
     exchange: ?*Exchange,
-    in_own: std.DoublyLinkedList.Node = .{},
-    /// CLOSED: of the request.
-    place: Place = .{},
-    errand: ?*anyopaque = null,
-    owns_note: bool = false,
+    in_local: std.DoublyLinkedList.Node = .{},
+    /// For CLOSED: the request's quota slot.
+    slot: Slot = .{},
+    miss: ?*anyopaque = null,
+    owns_payload: bool = false,
 
     pub fn destroy(self: *Blob) void {
-        if (self.owns_note) sys.free(@constCast(self.event.note));
+        if (self.owns_payload) sys.free(@constCast(self.event.payload));
         sys.free(self);
     }
 
-    /// Of the first event of an exchange that is the thread's own.
-    pub fn ownRequest(self: *Blob) *Request {
+    /// Return the parsed request stored in the REQUEST event of a fast-path exchange.
+    pub fn parsedRequest(self: *Blob) *Request {
         return @ptrCast(@alignCast(self.tail(0).ptr));
     }
 
-    /// `note` is of malloc.
-    pub fn ownNote(self: *Blob, note: []const u8) void {
-        self.event.note = note.ptr;
-        self.event.note_length = note.len;
-        self.owns_note = true;
+    /// Attach a malloc'd payload, which the event then owns.
+    pub fn attachPayload(self: *Blob, payload: []const u8) void {
+        self.event.payload = payload.ptr;
+        self.event.payload_length = payload.len;
+        self.owns_payload = true;
     }
 
     fn create(kind: u16, exchange: ?*Exchange, extra: usize) ?*Blob {
@@ -61,14 +60,14 @@ comptime {
     std.debug.assert(@sizeOf(Blob) % 8 == 0);
 }
 
-/// Where the exchange of a request stands in its thread's table.
+/// Return the index of a request's exchange in its thread's table.
 pub fn indexOf(request: u64) u32 {
     return @intCast(request >> 32 & 0xffffff);
 }
 
-/// Hands the request to Python. False: out of memory, nothing was handed over.
+/// Emit the REQUEST event. Returns false, with nothing emitted, if out of memory.
 pub fn pushRequest(
-    turn: *Turn,
+    turn: *LoopContext,
     exchange: *Exchange,
     request: *const Request,
     key: []const u8,
@@ -76,22 +75,23 @@ pub fn pushRequest(
     is_known: bool,
 ) bool {
     const head = request.head;
-    const fields_bytes = head.fields.len * @sizeOf(Field);
+    const fields_bytes = head.headers.len * @sizeOf(Field);
     const authority = request.authority.slice();
-    // The target is a part of the head, unless it had dot segments or was an absolute-form without a path.
+    // The target lies inside the head, unless it had dot segments or was absolute-form without a
+    // path.
     const is_inside = @intFromPtr(request.target.ptr) >= @intFromPtr(head.bytes.ptr) and
         @intFromPtr(request.target.ptr) < @intFromPtr(head.bytes.ptr) + head.bytes.len;
     const outside: []const u8 = if (is_inside) "" else request.target;
     const data_bytes = head.bytes.len + key.len + authority.len + outside.len;
     const generation = if (exchange.generation == std.math.maxInt(u32)) 1 else exchange.generation + 1;
     const name = @as(u64, turn.number) << 56 | @as(u64, exchange.index) << 32 | generation;
-    const kept_bytes: usize = if (exchange.is_own) @sizeOf(Request) else 0;
-    const blob = Blob.create(types.EventKind.request, exchange, kept_bytes + fields_bytes + data_bytes) orelse return false;
+    const parsed_bytes: usize = if (exchange.is_own) @sizeOf(Request) else 0;
+    const blob = Blob.create(types.EventKind.request, exchange, parsed_bytes + fields_bytes + data_bytes) orelse return false;
     exchange.generation = generation;
     exchange.request = name;
     const event = &blob.event;
-    const tail = blob.tail(kept_bytes + fields_bytes + data_bytes)[kept_bytes..];
-    @memcpy(tail[0..fields_bytes], std.mem.sliceAsBytes(head.fields));
+    const tail = blob.tail(parsed_bytes + fields_bytes + data_bytes)[parsed_bytes..];
+    @memcpy(tail[0..fields_bytes], std.mem.sliceAsBytes(head.headers));
     const data = tail[fields_bytes..];
     const key_at = head.bytes.len;
     const authority_at = key_at + key.len;
@@ -108,7 +108,7 @@ pub fn pushRequest(
         .data = data.ptr,
         .data_length = data.len,
         .fields = @ptrCast(@alignCast(tail.ptr)),
-        .field_count = @intCast(head.fields.len),
+        .header_count = @intCast(head.headers.len),
         .content_length = request.content_length,
         .received_ms = turn.wallUs() / 1000,
         .serial = exchange.account.access.serial,
@@ -128,24 +128,25 @@ pub fn pushRequest(
         .client_family = exchange.client.address.family,
         .client_address = exchange.client.address.bytes,
     };
-    if (exchange.is_own) keepRequest(blob.ownRequest(), request, event);
+    if (exchange.is_own) copyRequest(blob.parsedRequest(), request, event);
     exchange.seen.current.store(name, .release);
     send(turn, exchange, blob);
     return true;
 }
 
-/// The request as it was read, with the bytes of its event: those of the client's connection are gone by its next step.
-fn keepRequest(kept: *Request, request: *const Request, event: *const types.Event) void {
+/// Copy the parsed request so that it points into the event. The connection's buffer is reused
+/// before the next step.
+fn copyRequest(parsed: *Request, request: *const Request, event: *const types.Event) void {
     const data = event.data.?;
-    kept.* = request.*;
-    kept.target = data[event.target_offset..][0..event.target_length];
-    kept.head = .{
+    parsed.* = request.*;
+    parsed.target = data[event.target_offset..][0..event.target_length];
+    parsed.head = .{
         .bytes = data[0..event.key_offset],
         .method = data[0..event.method_length],
-        .target = kept.target,
+        .target = parsed.target,
         .is_encoded = true,
         .minor_version = event.minor_version,
-        .fields = @constCast(event.fields.?[0..event.field_count]),
+        .headers = @constCast(event.fields.?[0..event.header_count]),
     };
 }
 
@@ -162,19 +163,19 @@ fn flagsOf(exchange: *const Exchange, request: *const Request, is_known: bool) u
     return flags;
 }
 
-/// A BODY event under construction: room for `capacity` bytes.
+/// Builder for a BODY event of fixed capacity.
 pub const BodyBuilder = struct {
     blob: *Blob,
-    room: []u8,
+    buffer: []u8,
     length: usize = 0,
 
     pub fn begin(exchange: *Exchange, capacity: usize) ?BodyBuilder {
         const blob = Blob.create(types.EventKind.body, exchange, capacity) orelse return null;
-        return .{ .blob = blob, .room = blob.tail(capacity) };
+        return .{ .blob = blob, .buffer = blob.tail(capacity) };
     }
 
     pub fn append(self: *BodyBuilder, bytes: []const u8) void {
-        @memcpy(self.room[self.length..][0..bytes.len], bytes);
+        @memcpy(self.buffer[self.length..][0..bytes.len], bytes);
         self.length += bytes.len;
     }
 
@@ -182,8 +183,8 @@ pub const BodyBuilder = struct {
         sys.free(self.blob);
     }
 
-    pub fn push(self: *BodyBuilder, turn: *Turn, is_last: bool) void {
-        self.blob.event.data = self.room.ptr;
+    pub fn push(self: *BodyBuilder, turn: *LoopContext, is_last: bool) void {
+        self.blob.event.data = self.buffer.ptr;
         self.blob.event.data_length = self.length;
         if (is_last) self.blob.event.flags |= types.EventFlag.last;
         _ = self.blob.exchange.?.seen.bodies_out.fetchAdd(1, .seq_cst);
@@ -191,91 +192,91 @@ pub const BodyBuilder = struct {
     }
 };
 
-/// False: out of memory.
-pub fn pushWritable(turn: *Turn, exchange: *Exchange) bool {
+/// Emit a WRITABLE event. Returns false if out of memory.
+pub fn pushWritable(turn: *LoopContext, exchange: *Exchange) bool {
     const blob = Blob.create(types.EventKind.writable, exchange, 0) orelse return false;
     send(turn, exchange, blob);
     return true;
 }
 
-/// The request is over for Python; no event of it follows. Does nothing when Python has none.
-pub fn endRequest(turn: *Turn, exchange: *Exchange, status: i16) void {
+/// Emit the request's CLOSED event. Does nothing if no REQUEST event was emitted.
+pub fn endRequest(turn: *LoopContext, exchange: *Exchange, status: i16) void {
     if (exchange.request == 0) return;
-    // Without this event Python would wait for ever: there is nothing sane left to do.
+    // Without this event Python would wait forever, so there is no way to recover.
     const blob = Blob.create(types.EventKind.closed, exchange, 0) orelse
         @panic("out of memory allocating a close event");
     blob.event.status = status;
-    blob.place = exchange.place;
-    blob.errand = exchange.errand;
-    exchange.place = .{};
-    exchange.errand = null;
+    blob.slot = exchange.slot;
+    blob.miss = exchange.miss;
+    exchange.slot = .{};
+    exchange.miss = null;
     exchange.seen.current.store(0, .release);
     exchange.request = 0;
     send(turn, exchange, blob);
 }
 
-// ---------------------------------------------------------------- who gets them
+// ---------------------------------------------------------------- routing
 
-fn send(turn: *Turn, exchange: *const Exchange, blob: *Blob) void {
-    if (exchange.is_own) turn.own_events.append(&blob.in_own) else passOn(turn, blob);
+fn send(turn: *LoopContext, exchange: *const Exchange, blob: *Blob) void {
+    if (exchange.is_own) turn.local_events.append(&blob.in_local) else sendToPython(turn, blob);
 }
 
-pub fn takeOwn(turn: *Turn) ?*Blob {
-    return @fieldParentPtr("in_own", turn.own_events.popFirst() orelse return null);
+pub fn popLocal(turn: *LoopContext) ?*Blob {
+    return @fieldParentPtr("in_own", turn.local_events.popFirst() orelse return null);
 }
 
-/// As with most forms, which come in one piece with their heads.
-pub fn isWholeBodyNext(turn: *const Turn, exchange: *const Exchange) bool {
-    const next: *const Blob = @fieldParentPtr("in_own", turn.own_events.first orelse return false);
+/// Whether the next event holds the complete request body, as it does for most form posts.
+pub fn isCompleteBodyNext(turn: *const LoopContext, exchange: *const Exchange) bool {
+    const next: *const Blob = @fieldParentPtr("in_own", turn.local_events.first orelse return false);
     return next.exchange == exchange and next.event.kind == types.EventKind.body and next.event.flags & types.EventFlag.last != 0;
 }
 
-/// To Python.
-pub fn passOn(turn: *Turn, blob: *Blob) void {
-    if (blob.event.kind == types.EventKind.request) types.bump(&turn.stats.handed_over, 1);
+/// Queue an event for Python.
+pub fn sendToPython(turn: *LoopContext, blob: *Blob) void {
+    if (blob.event.kind == types.EventKind.request) types.bump(&turn.stats.slow_path, 1);
     turn.shared.events.push(&blob.node);
 }
 
-/// What the thread has taken of a request's body before Python got the request.
-pub fn passOnBody(turn: *Turn, request: u64, bytes: []const u8, is_last: bool) void {
+/// Send Python the request body bytes that the fast path consumed before falling back.
+pub fn sendBodyToPython(turn: *LoopContext, request: u64, bytes: []const u8, is_last: bool) void {
     const blob = Blob.create(types.EventKind.body, null, bytes.len) orelse @panic("out of memory buffering a request body");
     @memcpy(blob.tail(bytes.len), bytes);
     blob.event.request = request;
     blob.event.data = blob.tail(0).ptr;
     blob.event.data_length = bytes.len;
     if (is_last) blob.event.flags = types.EventFlag.last;
-    passOn(turn, blob);
+    sendToPython(turn, blob);
 }
 
-/// An event that is of no request; neurocache.h says what each kind has.
-pub const News = struct {
-    news: types.News,
+/// An origin-side event. neurocache.h documents the members that each kind uses.
+pub const FetchEvent = struct {
+    fetch_event: types.FetchEvent,
     fetch: u64 = 0,
     number: u64 = 0,
     length: u64 = 0,
     flags: u16 = 0,
     minor_version: u8 = 1,
-    note: []const u8 = "",
+    payload: []const u8 = "",
     data: []const u8 = "",
 };
 
-pub fn pushNews(turn: *Turn, news: News) error{OutOfMemory}!void {
-    const blob = Blob.create(types.EventKind.news, null, news.note.len + news.data.len) orelse return error.OutOfMemory;
-    const tail = blob.tail(news.note.len + news.data.len);
-    @memcpy(tail[0..news.note.len], news.note);
-    @memcpy(tail[news.note.len..], news.data);
+pub fn pushFetchEvent(turn: *LoopContext, fetch_event: FetchEvent) error{OutOfMemory}!void {
+    const blob = Blob.create(types.EventKind.fetch_event, null, fetch_event.payload.len + fetch_event.data.len) orelse return error.OutOfMemory;
+    const tail = blob.tail(fetch_event.payload.len + fetch_event.data.len);
+    @memcpy(tail[0..fetch_event.payload.len], fetch_event.payload);
+    @memcpy(tail[fetch_event.payload.len..], fetch_event.data);
     blob.event = .{
-        .kind = types.EventKind.news,
-        .status = @backingInt(news.news),
-        .fetch = news.fetch,
-        .serial = news.number,
-        .content_length = news.length,
-        .flags = news.flags,
-        .minor_version = news.minor_version,
-        .note = tail.ptr,
-        .note_length = news.note.len,
-        .data = tail.ptr + news.note.len,
-        .data_length = news.data.len,
+        .kind = types.EventKind.fetch_event,
+        .status = @backingInt(fetch_event.fetch_event),
+        .fetch = fetch_event.fetch,
+        .serial = fetch_event.number,
+        .content_length = fetch_event.length,
+        .flags = fetch_event.flags,
+        .minor_version = fetch_event.minor_version,
+        .payload = tail.ptr,
+        .payload_length = fetch_event.payload.len,
+        .data = tail.ptr + fetch_event.payload.len,
+        .data_length = fetch_event.data.len,
     };
-    passOn(turn, blob);
+    sendToPython(turn, blob);
 }

@@ -1,75 +1,76 @@
-//! One request and its answer, whatever carries them.
+//! Protocol-independent state of one request and its response.
 //!
-//! Owns: the record: where both are, how much of the request's body is read, where the answer's body comes from, what
-//! will be told of it. Never: descriptors, frames, deadlines; bytes come and go by its link. An HTTP/1.1 socket has one
-//! exchange for all its requests, a session one for each stream.
+//! An exchange tracks the request body, the response body source and the access record. I/O,
+//! framing and timeouts belong to its `Link`. An HTTP/1.1 connection reuses one exchange for all
+//! its requests; HTTP/2 and HTTP/3 use one per stream.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const body = @import("../http/body.zig");
 const peer_of = @import("../net/remote_address.zig");
-const state_of = @import("exchange_state.zig");
+const exchange_state = @import("exchange_state.zig");
 const Account = @import("loop_context.zig").Account;
 const Link = @import("../net/link.zig").Link;
 const Pipe = @import("../net/tunnel_state.zig").Pipe;
-const Place = @import("../shared/request_quota.zig").Place;
+const Slot = @import("../shared/request_quota.zig").Slot;
 const Source = @import("body_source.zig").Source;
 
-/// BODY events of one request that Python may hold; more are made when some came back.
+/// Maximum BODY events of one request that Python may hold at a time.
 pub const bodies_out_max = 8;
 
-/// What Python's thread reads and writes. It outlives requests and clients, in its place and with its meaning.
+/// State shared with Python's thread. It keeps its address and meaning when the exchange is reused.
 const Seen = struct {
-    /// The request that Python may act on; 0: none. By it Python learns that the client left.
+    /// Handle of the request that Python may act on, or 0. This is how Python detects a disconnect.
     current: Atomic(u64) = .init(0),
-    /// BODY events that Python has not given back.
+    /// BODY events that Python has not freed.
     bodies_out: Atomic(u32) = .init(0),
-    /// Written by Python's thread only: the request it answered last.
-    answered_request: u64 = 0,
+    /// The last request that Python responded to. Only Python's thread writes this.
+    responded_request: u64 = 0,
 };
 
 pub const Exchange = struct {
     seen: Seen = .{},
 
-    // Everything below belongs to the exchange's thread.
-    /// In its table; with the thread and the generation, the name of a request.
+    // Only the owning thread accesses the remaining members.
+    /// Index in the thread's table. The thread, index and generation form the request handle.
     index: u32 = 0,
     generation: u32 = 0,
-    /// Of the socket or stream that carries it, or did so last.
+    /// The current or most recent socket or stream.
     link: *Link = undefined,
     peer: *peer_of.Peer = undefined,
 
-    state: state_of.State = .free,
-    upload: state_of.Upload = .flowing,
-    sequel: state_of.Sequel = .next_request,
+    state: exchange_state.State = .free,
+    upload: exchange_state.Upload = .flowing,
+    disposition: exchange_state.Disposition = .next_request,
     is_head_method: bool = false,
     minor_version: u8 = 1,
-    /// Who asks: the peer, or whom a trusted proxy names for this request. See client_identity.zig.
+    /// The peer, or the client named by a trusted proxy; see client_identity.zig.
     client: peer_of.Client = .{},
     is_relayed: bool = false,
-    /// Where its request counts: shared/site_counts.zig.
+    /// The site's row in shared/site_counts.zig.
     row: u16 = 0,
     decoder: body.Decoder = .{},
     credit: u64 = 0,
-    /// Sizes of the head and of the body so far that were passed on for `request`; for the buffer budget.
+    /// Head and body bytes passed on so far for `request`, counted toward the buffer budget.
     head_bytes: u32 = 0,
     uploaded_bytes: u64 = 0,
     source: Source = .{},
-    /// While it is there, the exchange and its carrier belong to downstream/tunnel.zig alone.
+    /// While set, only downstream/tunnel.zig may use the exchange and its link.
     tunnel: ?*Pipe = null,
-    /// Its name while Python has it; else 0.
+    /// The request handle while Python or the fast path has the request; otherwise 0.
     request: u64 = 0,
-    /// Its events stay on its thread, where `errand` takes them; without one they go on to Python from there.
+    /// Whether events stay on this thread for `miss`. If there is no miss, they are forwarded to
+    /// Python.
     is_own: bool = false,
-    errand: ?*anyopaque = null,
-    place: Place = .{},
+    miss: ?*anyopaque = null,
+    slot: Slot = .{},
     account: Account = .{},
-    /// Free list of the table, or the follower list of a filling object.
+    /// Links in the table's free list, or in the list of a fill's waiters.
     next: ?*Exchange = null,
     previous: ?*Exchange = null,
-    is_following: bool = false,
+    is_parked: bool = false,
 
-    /// A record of the table gets its carrier.
+    /// Attach a free exchange to a socket or stream.
     pub fn open(self: *Exchange, link: *Link, peer: *peer_of.Peer) void {
         self.link = link;
         self.peer = peer;
@@ -77,7 +78,7 @@ pub const Exchange = struct {
         self.move(.open);
     }
 
-    /// For the next client.
+    /// Reset the exchange for reuse.
     pub fn clear(self: *Exchange) void {
         const Field = std.meta.FieldEnum(Exchange);
         inline for (@typeInfo(Exchange).@"struct".field_names) |name| switch (@field(Field, name)) {
@@ -86,14 +87,15 @@ pub const Exchange = struct {
         };
     }
 
-    pub fn move(self: *Exchange, event: state_of.Event) void {
-        self.state = state_of.after(self.state, event) orelse {
+    pub fn move(self: *Exchange, event: exchange_state.Event) void {
+        self.state = exchange_state.after(self.state, event) orelse {
             self.link.is_broken = true;
             return;
         };
     }
 
-    /// At the end of an answer: the next request may be refused before its site is known.
+    /// Return the site's row and reset it, because the next request may be rejected before its site
+    /// is known.
     pub fn takeRow(self: *Exchange) u16 {
         defer self.row = 0;
         return self.row;
@@ -103,32 +105,33 @@ pub const Exchange = struct {
         return self.state != .free;
     }
 
-    pub fn isAnswering(self: *const Exchange) bool {
-        return self.state == .answering or self.state == .answering_early;
+    pub fn isResponding(self: *const Exchange) bool {
+        return self.state == .responding or self.state == .responding_early;
     }
 
-    /// Whether the rest of a body is still to come for a request that Python has.
+    /// Whether more body bytes are expected for a dispatched request.
     pub fn isBodyOpen(self: *const Exchange) bool {
-        return !self.decoder.isDone() and (self.state == .handed_over or self.state == .answering_early);
+        return !self.decoder.isDone() and (self.state == .dispatched or self.state == .responding_early);
     }
 
-    /// Whether Python waits for bytes that the client has not sent.
+    /// Whether Python is waiting for body bytes from the client.
     pub fn isBodyWanted(self: *const Exchange) bool {
         return self.isBodyOpen() and self.credit > 0 and self.seen.bodies_out.load(.monotonic) < bodies_out_max;
     }
 
-    /// Whether a body of unknown length is sent in chunks: later protocols have frames.
-    pub fn speaksChunks(self: *const Exchange) bool {
+    /// Whether a body of unknown length uses chunked encoding (HTTP/1.1 only).
+    pub fn usesChunkedEncoding(self: *const Exchange) bool {
         return self.minor_version == 1 and self.link.carrier == .socket;
     }
 
     /// Whether a response body is in progress that only the end of the connection delimits.
     pub fn isSendingUntilClose(self: *const Exchange) bool {
-        return self.isAnswering() and self.tunnel == null and !self.source.is_chunked and self.source.hasUnknownLength();
+        return self.isResponding() and self.tunnel == null and !self.source.is_chunked and self.source.hasUnknownLength();
     }
 
-    /// This answer is the last one because of us, unless the client has asked for the end itself.
+    /// Close the connection after this response, with a lingering close unless the client requested
+    /// it.
     pub fn closeAfter(self: *Exchange) void {
-        if (!self.sequel.isEnd()) self.sequel = .linger;
+        if (!self.disposition.isEnd()) self.disposition = .linger;
     }
 };

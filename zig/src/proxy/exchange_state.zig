@@ -1,89 +1,90 @@
-//! Where a request and its answer are: every state and every event, in one table, for every protocol.
+//! State transition table of an exchange, for all HTTP versions.
 //!
-//! Owns: which event may come in which state, and what follows. Never: what is done then. The exchange of an HTTP/1.1
-//! socket goes round for each of its requests; that of a stream ends where it would begin anew.
-//! The model is `_state.py` of h11 (https://h11.readthedocs.io/en/latest/api.html#the-state-machine).
+//! The exchange of an HTTP/1.1 connection cycles once per request; that of a stream ends after one
+//! cycle. Modeled on `_state.py` of h11
+//! (https://h11.readthedocs.io/en/latest/api.html#the-state-machine).
 
 const std = @import("std");
 
 pub const State = enum(u8) {
-    /// Nothing carries it: a record for the next client.
+    /// Not attached to a socket or stream.
     free,
-    /// Waits for a request's head, or has part of one. Short hits are answered without leaving this state.
+    /// Waiting for request headers. Small hits are served without leaving this state.
     head,
-    /// Python has the request, whose body may still arrive, and has not answered.
-    handed_over,
-    /// An answer is on its way, and the request's body still arrives.
-    answering_early,
-    /// An answer is on its way: from the slab or from Python.
-    answering,
+    /// Python or the fast path has the request and has not responded. The body may still be
+    /// arriving.
+    dispatched,
+    /// Sending the response while the request body is still arriving.
+    responding_early,
+    /// Sending the response, from the slab or from Python.
+    responding,
 };
 
 pub const Event = enum {
-    /// A socket or a stream takes it.
+    /// A socket or stream acquires the exchange.
     open,
-    /// The request goes to Python.
-    hand_over,
-    /// An answer begins, and the request is whole.
-    answer,
-    /// An answer begins before its request has ended.
-    answer_early,
-    /// The last byte of the request's body has gone to Python.
+    /// The request goes to Python or the fast path.
+    dispatch,
+    /// The response starts after the request is complete.
+    respond,
+    /// The response starts before the request is complete.
+    respond_early,
+    /// The last request body byte has been delivered.
     body_end,
-    /// The last byte of the answer has left.
-    answer_end,
-    /// A complete answer of ours says no.
-    refuse,
+    /// The last response byte has been sent.
+    response_end,
+    /// The engine has written a complete error response.
+    reject,
 };
 
 const transitions = std.enums.directEnumArray(Event, [5]?State, 0, .{
-    // In the order of the states: free, head, handed_over, answering_early, answering.
+    // Columns: free, head, dispatched, responding_early, responding.
     .open = .{ .head, null, null, null, null },
-    .hand_over = .{ null, .handed_over, null, null, null },
-    .answer = .{ null, .answering, .answering, null, null },
-    .answer_early = .{ null, null, .answering_early, null, null },
-    .body_end = .{ null, null, .handed_over, .answering, .answering },
-    .answer_end = .{ null, null, null, .head, .head },
-    .refuse = .{ null, .head, .head, null, null },
+    .dispatch = .{ null, .dispatched, null, null, null },
+    .respond = .{ null, .responding, .responding, null, null },
+    .respond_early = .{ null, null, .responding_early, null, null },
+    .body_end = .{ null, null, .dispatched, .responding, .responding },
+    .response_end = .{ null, null, null, .head, .head },
+    .reject = .{ null, .head, .head, null, null },
 });
 
-/// How far the body of a request has come on its way to Python.
+/// Progress of the request body.
 pub const Upload = enum(u8) {
-    /// The client waits for 100 Continue.
+    /// The client is waiting for 100 Continue.
     expecting,
     flowing,
-    /// Python has its last event.
+    /// The last BODY event has been emitted.
     delivered,
 };
 
-/// What follows an answer on a socket of HTTP/1.1.
-pub const Sequel = enum(u8) {
+/// What happens to an HTTP/1.x connection after a response.
+pub const Disposition = enum(u8) {
     next_request,
-    /// The same, and the answer has to say so: HTTP/1.0 has asked for it.
+    /// Like `next_request`, but the response confirms keep-alive to an HTTP/1.0 client.
     keep_alive,
-    /// Our side is shut, and what still comes is dropped: a reset would take the answer away.
+    /// Shut down writing and discard further input, because a reset could destroy the response.
     linger,
-    /// The client has asked for the end, and sends nothing more.
+    /// The client requested the close and sends nothing more.
     close,
 
-    pub fn isEnd(self: Sequel) bool {
+    pub fn isEnd(self: Disposition) bool {
         return self == .linger or self == .close;
     }
 };
 
-/// Null: the event cannot come here; whoever meets one closes the connection.
+/// Return the next state, or null if the event is invalid and the connection must be closed.
 pub fn after(state: State, event: Event) ?State {
     return transitions[@backingInt(event)][@backingInt(state)];
 }
 
-test "a request goes round, and an early answer meets the end of its request" {
+test "an exchange cycles through early and normal responses" {
     var state = State.free;
     for ([_]struct { Event, State }{
-        .{ .open, .head },       .{ .hand_over, .handed_over }, .{ .answer_early, .answering_early }, .{ .body_end, .answering },
-        .{ .answer_end, .head }, .{ .answer, .answering },      .{ .answer_end, .head },
+        .{ .open, .head },       .{ .dispatch, .dispatched }, .{ .respond_early, .responding_early }, .{ .body_end, .responding },
+        .{ .response_end, .head }, .{ .respond, .responding },      .{ .response_end, .head },
     }) |step| {
         state = after(state, step[0]).?;
         try std.testing.expectEqual(step[1], state);
     }
-    try std.testing.expectEqual(null, after(.free, .answer));
+    try std.testing.expectEqual(null, after(.free, .respond));
 }

@@ -1,7 +1,6 @@
-//! Exchanges that wait for a fill, or for a page of the disk: who is woken when one moves.
+//! Per-thread wait lists of exchanges that are blocked on a cache fill or a disk read.
 //!
-//! Owns: the parked exchanges of one thread, hashed by the handle they follow, and the handshake that
-//! loses no wake-up. Never: bytes, sockets, pins (the body's source holds one).
+//! Exchanges are hashed by the handle they wait for. Their body sources hold the pins.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -11,9 +10,9 @@ const Exchange = @import("exchange.zig").Exchange;
 
 const bucket_count = 64;
 
-pub const Followers = struct {
+pub const FillWaiters = struct {
     count: Atomic(u32) align(64) = .init(0),
-    /// One bit for each bucket whose fills have moved.
+    /// One bit per bucket that has been notified.
     dirty: Atomic(u64) = .init(0),
     buckets: [bucket_count]?*Exchange = @splat(null),
 
@@ -21,20 +20,23 @@ pub const Followers = struct {
         return @truncate((handle *% 0x9e3779b97f4a7c15) >> 58);
     }
 
-    /// Any thread: the fill has moved. A follower counts itself before it looks at the fill for the
-    /// last time, and we look at the count after the fill moved, both by read-modify-write of one word:
-    /// whichever comes second sees what the other did.
-    pub fn notify(self: *Followers, handle: u64, commands: *Queue) void {
+    /// Signal progress on `handle`. May be called from any thread.
+    ///
+    /// No wake-up is lost: a waiter increments `count` before its final check, and this reads
+    /// `count` after the progress. Both are read-modify-write operations on one word, so the second
+    /// sees the effects of the first.
+    pub fn notify(self: *FillWaiters, handle: u64, commands: *Queue) void {
         if (self.count.fetchAdd(0, .seq_cst) == 0) return;
         _ = self.dirty.fetchOr(@as(u64, 1) << bucketOf(handle), .seq_cst);
         commands.wake();
     }
 
-    /// Parks the exchange until its fill moves. False: it has moved already, nothing was parked.
-    pub fn park(self: *Followers, slab: *Slab, exchange: *Exchange) bool {
-        std.debug.assert(!exchange.is_following);
-        const bucket = &self.buckets[bucketOf(exchange.source.followed())];
-        exchange.is_following = true;
+    /// Park an exchange until its source can progress. Returns false, without parking, if it
+    /// already can.
+    pub fn park(self: *FillWaiters, slab: *Slab, exchange: *Exchange) bool {
+        std.debug.assert(!exchange.is_parked);
+        const bucket = &self.buckets[bucketOf(exchange.source.awaitedId())];
+        exchange.is_parked = true;
         exchange.previous = null;
         exchange.next = bucket.*;
         if (bucket.*) |first| first.previous = exchange;
@@ -45,32 +47,32 @@ pub const Followers = struct {
         return !is_moved;
     }
 
-    /// Does nothing for an exchange that is not parked. Its source must still name what it follows.
-    pub fn remove(self: *Followers, exchange: *Exchange) void {
-        if (!exchange.is_following) return;
-        exchange.is_following = false;
+    /// Unpark an exchange if it is parked. Its source must still refer to the awaited handle.
+    pub fn remove(self: *FillWaiters, exchange: *Exchange) void {
+        if (!exchange.is_parked) return;
+        exchange.is_parked = false;
         if (exchange.next) |next| next.previous = exchange.previous;
         if (exchange.previous) |previous| {
             previous.next = exchange.next;
-        } else self.buckets[bucketOf(exchange.source.followed())] = exchange.next;
+        } else self.buckets[bucketOf(exchange.source.awaitedId())] = exchange.next;
         exchange.next = null;
         exchange.previous = null;
         _ = self.count.fetchSub(1, .seq_cst);
     }
 
-    /// The thread itself, once a turn: those whose bucket has moved go on.
-    pub fn wake(self: *Followers, context: anytype, comptime goOn: fn (@TypeOf(context), *Exchange) void) void {
+    /// Resume the exchanges in notified buckets. The owning thread calls this once per iteration.
+    pub fn wake(self: *FillWaiters, context: anytype, comptime onWake: fn (@TypeOf(context), *Exchange) void) void {
         if (self.dirty.load(.monotonic) == 0) return;
         const moved = self.dirty.swap(0, .seq_cst);
         for (0..bucket_count) |bucket| {
             if (moved >> @intCast(bucket) & 1 == 0) continue;
-            // Woken ones may park again, at the front: the walk has passed there.
+            // A resumed exchange may park again at the front, which this loop has already passed.
             var next = self.buckets[bucket];
             while (next) |exchange| {
                 next = exchange.next;
-                goOn(context, exchange);
-                // It may have made room for itself by closing the next one.
-                if (next) |one| if (!one.is_following) {
+                onWake(context, exchange);
+                // The callback may have closed the next exchange to free resources.
+                if (next) |one| if (!one.is_parked) {
                     next = self.buckets[bucket];
                 };
             }

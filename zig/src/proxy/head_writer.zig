@@ -1,11 +1,9 @@
-//! Texts of response heads: reason phrases and a writer for the output buffer.
-//!
-//! Owns: bytes. Never: decisions.
+//! Reason phrases and buffer writers for HTTP message heads.
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");
-const Sequel = @import("exchange_state.zig").Sequel;
-const Turn = @import("loop_context.zig").Turn;
+const Disposition = @import("exchange_state.zig").Disposition;
+const LoopContext = @import("loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
 
 /// Reason phrase of RFC 9110 section 15, or of the RFC that registered the code.
@@ -66,51 +64,52 @@ pub fn reason(status: u16) []const u8 {
     };
 }
 
-/// What the engine cannot be sure to do as Python would, or has no room for, is left to Python.
-pub const Unsure = error{Unsure};
+/// Raised when the engine lacks buffer space or might not match Python's behavior. The request then
+/// falls back to Python.
+pub const Unsupported = error{Unsupported};
 
-/// Appends to a buffer that may be too small.
+/// Bounds-checked writer into a fixed buffer.
 pub const Text = struct {
     out: []u8,
     at: usize = 0,
 
-    pub inline fn put(self: *Text, bytes: []const u8) Unsure!void {
-        if (self.out.len - self.at < bytes.len) return error.Unsure;
+    pub inline fn put(self: *Text, bytes: []const u8) Unsupported!void {
+        if (self.out.len - self.at < bytes.len) return error.Unsupported;
         @memcpy(self.out[self.at..][0..bytes.len], bytes);
         self.at += bytes.len;
     }
 
-    /// `parts` points to a tuple of texts. Those that are constants become a few stores each.
-    pub inline fn putAll(self: *Text, parts: anytype) Unsure!void {
+    /// Append a tuple of strings. Constant strings compile to a few stores each.
+    pub inline fn putAll(self: *Text, parts: anytype) Unsupported!void {
         inline for (parts.*) |part| try self.put(part);
     }
 
-    pub fn putLine(self: *Text, name: []const u8, value: []const u8) Unsure!void {
+    pub fn putLine(self: *Text, name: []const u8, value: []const u8) Unsupported!void {
         try self.putAll(&.{ name, ": ", value, "\r\n" });
     }
 
-    pub fn putNumber(self: *Text, number: u64) Unsure!void {
+    pub fn putNumber(self: *Text, number: u64) Unsupported!void {
         var digits: [20]u8 = undefined;
         try self.put(digits[0..scan.writeDecimal(&digits, number)]);
     }
 
-    /// As parts of a variant's key are written.
-    pub fn putSized(self: *Text, bytes: []const u8) Unsure!void {
+    /// Append `length:bytes`, the encoding used in variant keys.
+    pub fn putSized(self: *Text, bytes: []const u8) Unsupported!void {
         try self.putNumber(bytes.len);
         try self.putAll(&.{ ":", bytes });
     }
 
-    pub fn putMember(self: *Text, bytes: []const u8) Unsure!void {
+    pub fn putMember(self: *Text, bytes: []const u8) Unsupported!void {
         if (self.at > 0) try self.put(",");
         try self.put(bytes);
     }
 
-    /// For Python, in the form of shared/packed_reader.zig; as `putText`.
-    pub fn putWide(self: *Text, number: u64) Unsure!void {
+    /// Append a u64 for Python. This and `putText` use the format of shared/packed_reader.zig.
+    pub fn putWide(self: *Text, number: u64) Unsupported!void {
         try self.put(&std.mem.toBytes(std.mem.nativeToLittle(u64, number)));
     }
 
-    pub fn putText(self: *Text, bytes: []const u8) Unsure!void {
+    pub fn putText(self: *Text, bytes: []const u8) Unsupported!void {
         try self.putAll(&.{ &std.mem.toBytes(std.mem.nativeToLittle(u32, @intCast(bytes.len))), bytes });
     }
 
@@ -119,7 +118,7 @@ pub const Text = struct {
     }
 };
 
-/// Appends to a buffer that is known to be large enough.
+/// Writer into a buffer that is known to be large enough.
 pub const Writer = struct {
     buffer: []u8,
     length: usize = 0,
@@ -129,9 +128,9 @@ pub const Writer = struct {
         self.length += bytes.len;
     }
 
-    /// Stored lines for a part of the body, without what speaks of all of it (RFC 9530 section 2);
-    /// the twin of `OF_WHOLE_CONTENT` in neuro/http/content/digest.py.
-    pub fn fieldsOfPart(self: *Writer, fields: []const u8) void {
+    /// Write stored headers for a partial response, omitting those that describe the full content
+    /// (RFC 9530 section 2). Mirrored in neuro/http/content/digest.py.
+    pub fn headersForRange(self: *Writer, fields: []const u8) void {
         var lines = std.mem.splitSequence(u8, fields, "\r\n");
         while (lines.next()) |line| {
             if (line.len == 0) continue;
@@ -162,17 +161,17 @@ pub const Writer = struct {
         self.text("\r\n");
     }
 
-    /// What every answer says of its connection, and the end of the head.
-    pub fn endHeadFor(self: *Writer, turn: *const Turn, exchange: *const Exchange) void {
-        // HTTP/3 is on the UDP port beside TLS over TCP (RFC 7838 section 3). Who came by something else or to another
-        // address is not told: that may be all that a firewall lets through.
+    /// Write Alt-Svc and Connection as needed, and end the head.
+    pub fn endHeadFor(self: *Writer, turn: *const LoopContext, exchange: *const Exchange) void {
+        // Advertise HTTP/3 (RFC 7838 section 3) only on the TLS listener that shares its address.
+        // Other clients may be behind a firewall that blocks it.
         if (exchange.peer.scheme == .https and exchange.peer.is_beside_http3) self.text(turn.alt_svc);
-        self.endHead(exchange.sequel);
+        self.endHead(exchange.disposition);
     }
 
-    /// The Connection field where one is needed, and the end of the head.
-    pub fn endHead(self: *Writer, sequel: Sequel) void {
-        switch (sequel) {
+    /// Write Connection if needed, and end the head.
+    pub fn endHead(self: *Writer, disposition: Disposition) void {
+        switch (disposition) {
             .next_request => self.text("\r\n"),
             .keep_alive => self.text("Connection: keep-alive\r\n\r\n"),
             .linger, .close => self.text("Connection: close\r\n\r\n"),

@@ -1,148 +1,151 @@
-//! Answers that the engine gives by itself: hits from the slab, refusals, and the hand-over of the rest.
+//! Request entry point: serves cache hits, writes error responses and dispatches everything else.
 //!
-//! Owns: which requests are plain hits, and every byte of a native response head. Never: system calls,
-//! the freshness rules (the object says until when it is fresh; RFC 9111 was applied when it was stored).
-//! Request directives such as Cache-Control: no-cache do not bypass a hit that its origin called fresh: they
-//! express wishes (RFC 9111 section 5.2.1), and honouring them would let any client reach the origin at will.
+//! Freshness rules (RFC 9111) were applied when the object was stored, so a hit only compares its
+//! expiry time. Request directives such as `Cache-Control: no-cache` do not bypass a response with
+//! explicit freshness. They are advisory (RFC 9111 section 5.2.1), and honoring them would let any
+//! client reach the origin at will.
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const object_of = @import("../arena/object.zig");
 const bodies = @import("../slab/body_io.zig");
 const request_of = @import("../http/request.zig");
-const client_of = @import("client_identity.zig");
+const client_identity = @import("client_identity.zig");
 const conditional = @import("../http/conditional.zig");
 const dot_segments = @import("../http/dot_segments.zig");
-const account = @import("accounting.zig");
-const ahead = @import("browser_prefetch.zig");
-const audience = @import("shareability.zig");
-const join = @import("read_while_write.zig");
-const moment = @import("date_rebase.zig");
+const accounting = @import("accounting.zig");
+const browser_prefetch = @import("browser_prefetch.zig");
+const shareability = @import("shareability.zig");
+const read_while_write = @import("read_while_write.zig");
+const date_rebase = @import("date_rebase.zig");
 const quarantine = @import("../slab/maintenance/quarantine.zig");
 const variant = @import("variant.zig");
 const body = @import("../http/body.zig");
 const events = @import("events.zig");
-const places = @import("../shared/request_quota.zig");
-const text_of = @import("head_writer.zig");
-const Sequel = @import("exchange_state.zig").Sequel;
-const Turn = @import("loop_context.zig").Turn;
+const request_quota = @import("../shared/request_quota.zig");
+const head_writer = @import("head_writer.zig");
+const Disposition = @import("exchange_state.zig").Disposition;
+const LoopContext = @import("loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
 const Request = request_of.Request;
 const Object = object_of.Object;
 const Hash = object_of.Hash;
-const Writer = text_of.Writer;
+const Writer = head_writer.Writer;
 const Site = @import("../rules/sites.zig").Site;
 const SiteFlag = @import("../rules/sites.zig").Flag;
-const visit = @import("access_flags.zig");
+const access_flags = @import("access_flags.zig");
 
-/// Smaller bodies are copied behind their head, so that pipelined hits leave in one send.
+/// Bodies up to this size are copied after their headers, so that pipelined hits need one send.
 const copied_body_bytes_max = 16384;
-/// Everything in a native head but the stored fields.
+/// Upper bound on the size of a native response head, excluding the stored headers.
 const head_overhead_bytes_max = 512;
 const cache_name = "NeuroCache";
 
-/// A valid head: a hit is answered, everything else goes to Python.
-pub fn answerRequest(turn: *Turn, exchange: *Exchange, request: *Request) void {
+/// Handle a valid request: serve a hit, or dispatch it to the fast path or Python.
+pub fn handleRequest(turn: *LoopContext, exchange: *Exchange, request: *Request) void {
     types.bump(&turn.stats.requests, 1);
     exchange.is_head_method = request.method == .head;
     exchange.minor_version = request.head.minor_version;
-    exchange.sequel = sequelOf(turn, request);
+    exchange.disposition = dispositionOf(turn, request);
     exchange.decoder = .{};
-    client_of.identify(turn.sites, turn.slab, exchange, request);
+    client_identity.identify(turn.sites, turn.slab, exchange, request);
     const host = turn.sites.findHost(request.authority.slice());
     const site = host.site;
     request.is_object_api = turn.sites.isObjectApi(site, request);
     exchange.row = if (request.is_object_api) 0 else host.row;
-    // An object's key is an opaque name. For a site, the key, the rules and the origin all get the normalized path.
+    // Object API keys are opaque. For a site, the key, the rules and the origin all use the
+    // normalized path.
     if (!request.is_object_api) {
-        request.target = dot_segments.remove(request.target, &turn.target) orelse return refuse(turn, exchange, 414);
+        request.target = dot_segments.remove(request.target, &turn.target) orelse return reject(turn, exchange, 414);
     }
-    request.has_own_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
-    const serial = account.noteTexts(turn, exchange, request);
-    const key_length = site.writeKey(request, &turn.key) orelse return refuse(turn, exchange, 414);
+    request.has_session_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
+    const serial = accounting.recordTexts(turn, exchange, request);
+    const key_length = site.writeKey(request, &turn.key) orelse return reject(turn, exchange, 414);
     const key = turn.key[0..key_length];
-    if (ahead.isAnswered(turn, exchange, request, key, site, serial)) return;
+    if (browser_prefetch.tryServe(turn, exchange, request, key, site, serial)) return;
     const hash = turn.slab.hashKey(key);
     const found = turn.slab.find(hash, key);
     if (found) |primary| if (isNative(turn, site, request)) {
-        if (select(turn, request, site, primary, key)) |object| switch (judgeReuse(turn, request, object)) {
+        if (select(turn, request, site, primary, key)) |object| switch (checkReuse(turn, request, object)) {
             .python => {},
-            .fresh => return answerHit(turn, exchange, request, object, hash, site, serial, false),
+            .fresh => return serveHit(turn, exchange, request, object, hash, site, serial, false),
             .stale => if (!mayRevalidate(turn, exchange, request, site, object))
-                return answerHit(turn, exchange, request, object, hash, site, serial, true),
+                return serveHit(turn, exchange, request, object, hash, site, serial, true),
         };
     };
-    if (isNative(turn, site, request) and join.tryJoin(turn, exchange, request, key, hash, site, serial)) return;
-    handOver(turn, exchange, request, key, hash, site, found != null, serial);
+    if (isNative(turn, site, request) and read_while_write.tryJoin(turn, exchange, request, key, hash, site, serial)) return;
+    dispatch(turn, exchange, request, key, hash, site, found != null, serial);
 }
 
-fn sequelOf(turn: *const Turn, request: *const Request) Sequel {
-    // Who asks for another protocol may have begun to speak it.
+fn dispositionOf(turn: *const LoopContext, request: *const Request) Disposition {
+    // A client that requested an upgrade may already be sending the new protocol.
     if (!request.keep_alive) return if (request.is_upgrade) .linger else .close;
     if (turn.is_draining) return .linger;
     return if (request.head.minor_version == 0) .keep_alive else .next_request;
 }
 
-/// Whether a rule of the site has to be asked that only Python knows.
-fn isPythons(turn: *const Turn, site: *const Site, request: *const Request) bool {
+/// Whether the request is subject to a site rule that only Python implements.
+fn needsPython(turn: *const LoopContext, site: *const Site, request: *const Request) bool {
     if (request.is_object_api) return request.scheme == .http and turn.requires_certificate;
     const flags = site.flags;
     return flags & SiteFlag.python != 0 or (flags & SiteFlag.python_http != 0 and request.scheme == .http) or
         (flags & SiteFlag.python_cookie != 0 and request.has(.cookie)) or
-        (flags & SiteFlag.python_own_cookie != 0 and request.has_own_cookie) or
+        (flags & SiteFlag.python_session_cookie != 0 and request.has_session_cookie) or
         (flags & SiteFlag.python_origin != 0 and request.has(.origin)) or
         (flags & SiteFlag.python_directives != 0 and (request.has(.cache_control) or request.has(.pragma))) or
         site.guardsPath(request.target);
 }
 
-/// Whether the engine may answer such a request at all.
-pub fn isNative(turn: *const Turn, site: *const Site, request: *const Request) bool {
+/// Whether the engine may serve this kind of request from the cache.
+pub fn isNative(turn: *const LoopContext, site: *const Site, request: *const Request) bool {
     if (request.method != .get and request.method != .head) return false;
     if (request.hasBody() or request.is_upgrade or !request.head.is_encoded) return false;
-    // Preconditions that only an origin can evaluate (RFC 9111 section 4.3.2).
+    // Only an origin can evaluate these preconditions (RFC 9111 section 4.3.2).
     if (request.has(.if_match) or request.has(.if_unmodified_since)) return false;
-    // Several ranges make a multipart body, which Python frames around the stored bytes.
+    // Multiple ranges need a multipart body, which Python frames around the stored bytes.
     if (request.has(.range) and std.mem.indexOfScalar(u8, request.value(.range), ',') != null) return false;
-    return !isPythons(turn, site, request);
+    return !needsPython(turn, site, request);
 }
 
-/// What stands at the key, or the variant of it that the request selects.
-pub fn select(turn: *Turn, request: *const Request, site: *const Site, primary: *Object, key: []const u8) ?*Object {
+/// Return `primary`, or the variant that the request selects if `primary` is a Vary marker.
+pub fn select(turn: *LoopContext, request: *const Request, site: *const Site, primary: *Object, key: []const u8) ?*Object {
     if (primary.flags() & object_of.flag_variants == 0) return primary;
     if (!quarantine.isServable(turn.slab, primary, turn.stats.requests)) return null;
-    // Without its marker no variant is found: the marker is as young as the youngest of them.
+    // Variants are unreachable without their marker, so every access also touches the marker.
     turn.slab.touch(primary);
     return variant.find(turn.slab, request, site, primary, key, &turn.variant_key);
 }
 
 const Reuse = enum { python, fresh, stale };
 
-pub fn judgeReuse(turn: *const Turn, request: *const Request, object: *Object) Reuse {
+pub fn checkReuse(turn: *const LoopContext, request: *const Request, object: *Object) Reuse {
     if (object.flags() & object_of.flag_needs_python != 0) return .python;
-    if (!audience.includes(request, object)) return .python;
+    if (!shareability.includes(request, object)) return .python;
     if (object.state() != .live) return .python;
     if (request.method != .head and !quarantine.isServable(turn.slab, object, turn.stats.requests)) return .python;
     const expires: u64 = object.expires();
-    if (turn.wall_s < expires) return if (mayDoubt(request, object)) .python else .fresh;
-    // The window is 0 where the origin forbids stale answers (RFC 5861 section 3).
+    if (turn.wall_s < expires) return if (mayForceRevalidation(request, object)) .python else .fresh;
+    // The window is 0 if the origin forbids stale responses (RFC 5861 section 3).
     return if (turn.wall_s < expires + object.staleWhileRevalidate()) .stale else .python;
 }
 
-/// Whether the request may ask for a validation of what nobody has called fresh (lifecycle.py decides).
-fn mayDoubt(request: *const Request, object: *const Object) bool {
+/// Whether request directives may force revalidation of a heuristically fresh response. Python
+/// decides.
+fn mayForceRevalidation(request: *const Request, object: *const Object) bool {
     if (!request.has(.cache_control) and !request.has(.pragma)) return false;
-    return !request.is_object_api and !conditional.statesLifetime(object.fields());
+    return !request.is_object_api and !conditional.hasExplicitLifetime(object.fields());
 }
 
-/// Whether this request goes to Python, which answers it at once too and revalidates in the background.
-fn mayRevalidate(turn: *Turn, exchange: *const Exchange, request: *const Request, site: *const Site, object: *const Object) bool {
+/// Whether this stale hit goes to Python, which also serves it immediately and revalidates in the
+/// background.
+fn mayRevalidate(turn: *LoopContext, exchange: *const Exchange, request: *const Request, site: *const Site, object: *const Object) bool {
     const waiting = &turn.shared.waiting;
-    if (waiting.isScarce() and !waiting.hasRoomFor(places.namesOf(turn.slab, &exchange.client, request, site))) return false;
+    if (waiting.isScarce() and !waiting.hasSlotFor(request_quota.quotaKeysOf(turn.slab, &exchange.client, request, site))) return false;
     return turn.shared.leases.tryTake(object.hash, turn.now_ms);
 }
 
-pub fn answerHit(
-    turn: *Turn,
+pub fn serveHit(
+    turn: *LoopContext,
     exchange: *Exchange,
     request: *const Request,
     object: *Object,
@@ -170,7 +173,7 @@ pub fn answerHit(
         else
             types.Outcome.hit,
         .status = object.status(),
-        .flags = visit.flagsOf(exchange, request),
+        .flags = access_flags.flagsOf(exchange, request),
         .serial = serial,
     };
     var first: u64 = 0;
@@ -208,7 +211,7 @@ pub fn answerHit(
 }
 
 fn writeHitHead(
-    turn: *Turn,
+    turn: *LoopContext,
     exchange: *Exchange,
     object: *const Object,
     decision: conditional.Decision,
@@ -245,9 +248,9 @@ fn writeHitHead(
         else => {},
     }
     const start = writer.length;
-    if (decision == .partial) writer.fieldsOfPart(fields) else writer.text(fields);
-    if (object.bodyLength() > moment.moved_body_bytes) {
-        moment.move(writer.buffer[start..writer.length], object.born(), turn.wall_s);
+    if (decision == .partial) writer.headersForRange(fields) else writer.text(fields);
+    if (object.bodyLength() > date_rebase.moved_body_bytes) {
+        date_rebase.move(writer.buffer[start..writer.length], object.born(), turn.wall_s);
     }
     writer.text("Age: ");
     writer.number(turn.wall_s -| object.born());
@@ -268,11 +271,11 @@ fn writeHitHead(
     turn.commit(writer.length);
 }
 
-fn sendHitBody(turn: *Turn, exchange: *Exchange, object: *Object, access: *types.Access, first: u64, end: u64) void {
-    // A stream's bytes are asked for when it is their turn.
+fn sendHitBody(turn: *LoopContext, exchange: *Exchange, object: *Object, access: *types.Access, first: u64, end: u64) void {
+    // A stream's body is pulled later, when the stream is scheduled.
     const is_short = end - first <= copied_body_bytes_max and (exchange.link.carrier == .socket or end == first);
     if (is_short and bodies.findAbsent(turn.slab, object, first, end) == null) {
-        bodies.noteUse(turn.slab, object, first, end, false);
+        bodies.recordAccess(turn.slab, object, first, end, false);
         var at = first;
         while (at < end) {
             const chunk = turn.slab.chunkAt(object, at);
@@ -284,7 +287,7 @@ fn sendHitBody(turn: *Turn, exchange: *Exchange, object: *Object, access: *types
         return turn.addToBatch(access, .hit, exchange.takeRow());
     }
     exchange.account = .{ .access = access.*, .started_us = turn.now_us, .timed_as = .hit };
-    exchange.move(.answer);
+    exchange.move(.respond);
     exchange.source = .{
         .kind = .object,
         .object = object,
@@ -295,16 +298,16 @@ fn sendHitBody(turn: *Turn, exchange: *Exchange, object: *Object, access: *types
     };
 }
 
-// ---------------------------------------------------------------- refusals
+// ---------------------------------------------------------------- error responses
 
-/// A whole response that says no and closes; also the access record and the count.
-pub fn refuse(turn: *Turn, exchange: *Exchange, status: u16) void {
-    countRefusal(&turn.stats, status);
+/// Send and record an error response, then close the connection.
+pub fn reject(turn: *LoopContext, exchange: *Exchange, status: u16) void {
+    countRejection(&turn.stats, status);
     var scratch: [head_overhead_bytes_max]u8 = undefined;
-    turn.emit(exchange.link, refusalText(turn, status, &scratch));
-    const serial = if (exchange.state == .handed_over) exchange.account.access.serial else 0;
-    exchange.move(.refuse);
-    exchange.sequel = .linger;
+    turn.emit(exchange.link, formatRejection(turn, status, &scratch));
+    const serial = if (exchange.state == .dispatched) exchange.account.access.serial else 0;
+    exchange.move(.reject);
+    exchange.disposition = .linger;
     exchange.link.input.skip(exchange.link.input.length());
     exchange.link.awaited = .nothing;
     const access = types.Access{
@@ -316,7 +319,7 @@ pub fn refuse(turn: *Turn, exchange: *Exchange, status: u16) void {
     turn.addToBatch(&access, .nothing, exchange.takeRow());
 }
 
-fn countRefusal(stats: *types.Stats, status: u16) void {
+fn countRejection(stats: *types.Stats, status: u16) void {
     types.bump(switch (status) {
         408 => &stats.rejected_408,
         414 => &stats.rejected_414,
@@ -329,8 +332,8 @@ fn countRefusal(stats: *types.Stats, status: u16) void {
 }
 
 /// Writes a response with "Connection: close" for `status` to `out`.
-pub fn refusalText(turn: *Turn, status: u16, out: []u8) []const u8 {
-    const phrase = text_of.reason(status);
+pub fn formatRejection(turn: *LoopContext, status: u16, out: []u8) []const u8 {
+    const phrase = head_writer.reason(status);
     var writer = Writer{ .buffer = out };
     writer.statusLine(status);
     writer.text("Date: ");
@@ -347,9 +350,10 @@ pub fn refusalText(turn: *Turn, status: u16, out: []u8) []const u8 {
     return writer.buffer[0..writer.length];
 }
 
-/// 503 for a request that Python has no room for. The connection stays where nothing is left to read.
-fn shed(turn: *Turn, exchange: *Exchange, request: *const Request, hash: Hash, serial: u64) void {
-    if (request.hasBody()) return refuse(turn, exchange, 503);
+/// Respond with 503 to a request that got no slot. The connection stays open unless the request has
+/// a body.
+fn shed(turn: *LoopContext, exchange: *Exchange, request: *const Request, hash: Hash, serial: u64) void {
+    if (request.hasBody()) return reject(turn, exchange, 503);
     types.bump(&turn.stats.shed, 1);
     var writer = Writer{ .buffer = turn.reserve(exchange.link, head_overhead_bytes_max) };
     writer.statusLine(503);
@@ -370,10 +374,10 @@ fn shed(turn: *Turn, exchange: *Exchange, request: *const Request, hash: Hash, s
     turn.addToBatch(&access, .nothing, exchange.takeRow());
 }
 
-// ---------------------------------------------------------------- hand-over
+// ---------------------------------------------------------------- dispatch
 
-fn handOver(
-    turn: *Turn,
+fn dispatch(
+    turn: *LoopContext,
     exchange: *Exchange,
     request: *const Request,
     key: []const u8,
@@ -382,13 +386,13 @@ fn handOver(
     is_known: bool,
     serial: u64,
 ) void {
-    exchange.place = turn.shared.waiting.take(places.namesOf(turn.slab, &exchange.client, request, site)) orelse
+    exchange.slot = turn.shared.waiting.take(request_quota.quotaKeysOf(turn.slab, &exchange.client, request, site)) orelse
         return shed(turn, exchange, request, hash, serial);
     exchange.decoder = if (request.is_chunked)
         body.Decoder.initChunked()
     else
         body.Decoder.initLength(request.content_length);
-    exchange.is_own = mayFetchAlone(turn, site, request);
+    exchange.is_own = mayUseFastPath(turn, site, request);
     exchange.credit = if (exchange.is_own) request.content_length else 0;
     exchange.head_bytes = @intCast(request.head.bytes.len);
     exchange.uploaded_bytes = 0;
@@ -396,22 +400,22 @@ fn handOver(
     const access = types.Access{
         .hash = .{ hash.lo, hash.hi },
         .client_hash = exchange.client.hash,
-        .flags = visit.flagsOfHandedOver(exchange, request),
+        .flags = access_flags.flagsOfDispatched(exchange, request),
         .serial = serial,
     };
     exchange.account = .{ .access = access, .started_us = turn.now_us, .timed_as = .other };
-    exchange.move(.hand_over);
+    exchange.move(.dispatch);
     if (!events.pushRequest(turn, exchange, request, key, hash, is_known)) {
-        exchange.place.giveBack();
-        return refuse(turn, exchange, 503);
+        exchange.slot.release();
+        return reject(turn, exchange, 503);
     }
 }
 
-/// Whether its events go to this thread's errands first (fastpath/miss_state_machine.zig).
-fn mayFetchAlone(turn: *const Turn, site: *const Site, request: *const Request) bool {
+/// Whether the request tries the fast path first (fastpath/miss_state_machine.zig).
+fn mayUseFastPath(turn: *const LoopContext, site: *const Site, request: *const Request) bool {
     if (turn.shared.check_every.load(.monotonic) == 0 or request.is_object_api or request.is_upgrade) return false;
     if (request.content_length > types.body_chunk_bytes_max or request.expects_continue or !request.head.is_encoded) return false;
-    // Below `/.` are the paths that the node answers itself.
+    // Paths that start with `/.` include those that the node serves itself.
     if (request.target[0] != '/' or std.mem.startsWith(u8, request.target, "/.") or request.authority.length == 0) return false;
-    return !isPythons(turn, site, request);
+    return !needsPython(turn, site, request);
 }

@@ -1,7 +1,8 @@
-//! What an answer is made with: as much of a thread as those may see who answer.
+//! Per-thread context for request handlers during one event loop iteration.
 //!
-//! Owns: the turn's clocks and tables, the thread's counters and rings, and its output: heads and small bodies gather
-//! there for the one link that is being served. Never: sockets, sessions, epoll, nor any other exchange.
+//! It holds the cached clocks, the active tables, the thread's counters and rings, and an output
+//! buffer that batches heads and small bodies for the link being served. It gives no access to
+//! sockets, sessions, epoll or other exchanges.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -11,55 +12,55 @@ const types = @import("../shared/abi_types.zig");
 const queue_of = @import("../shared/queue.zig");
 const site_counts = @import("../shared/site_counts.zig");
 const sites_of = @import("../rules/sites.zig");
-const text_log = @import("../shared/access_log_ring.zig");
+const access_log_ring = @import("../shared/access_log_ring.zig");
 const Link = @import("../net/link.zig").Link;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Slab = @import("../slab/slab.zig").Slab;
 
-/// Heads and bodies of a corked batch; holds the largest head and still a small body.
+/// Size of the output buffer. It fits the largest response head plus a small body.
 const out_bytes = 131072;
 const batch_count_max = 64;
 
-/// Filled when an answer begins, recorded when it ends (accounting.zig).
+/// Access record of a response in progress; accounting.zig records it when the response ends.
 pub const Account = struct {
     access: types.Access = .{},
     started_us: u64 = 0,
     timed_as: Timed = .nothing,
-    /// Of its site; set when the answer is over.
+    /// The site's counter row, set when the response ends.
     row: u16 = 0,
 };
 
-/// Among which durations an answer counts; refusals and tunnels among none.
+/// The latency histogram that a response counts in. Rejections and tunnels count in none.
 pub const Timed = enum(u8) { hit, other, nothing };
 
-pub const Turn = struct {
+pub const LoopContext = struct {
     slab: *Slab,
     shared: *Shared,
-    /// Of the thread.
+    /// Index of this thread.
     number: u32,
     stats: types.Stats align(128) = .{},
     site_rows: []site_counts.Row = &.{},
     access_ring: queue_of.Ring(types.Access) = .{},
-    text_ring: text_log.Ring = .{},
-    /// Requests so far, and until the next one that the text log shows.
+    text_ring: access_log_ring.Ring = .{},
+    /// Last serial issued, and requests remaining until the next one is sampled for the access log.
     serial: u64 = 0,
     text_countdown: u32 = 0,
 
-    /// Events of its own requests, the oldest first.
-    own_events: std.DoublyLinkedList = .{},
+    /// Events for this thread's fast path, oldest first.
+    local_events: std.DoublyLinkedList = .{},
 
-    /// The generation of the sites; see shared/rcu.zig.
+    /// Generation of the site table that this thread has seen; see shared/rcu.zig.
     sites_seen: std.atomic.Value(u64) = .init(0),
-    /// In force for this turn.
+    /// The site table for this iteration.
     sites: *const sites_of.Table = undefined,
-    /// Clients of TLS have to show a certificate.
+    /// Whether TLS clients must present a certificate.
     requires_certificate: bool = false,
-    /// The field that tells of HTTP/3; empty where there is none.
+    /// The Alt-Svc header line; empty if HTTP/3 is disabled.
     alt_svc: []const u8 = "",
     is_draining: bool = false,
 
     now_ms: u64 = 0,
-    /// Steady microseconds of the newest clock read: set at the start of a turn and by each flush.
+    /// Monotonic time in microseconds, updated at the start of an iteration and by each flush.
     now_us: u64 = 0,
     turn_us: u64 = 0,
     wall_turn_us: u64 = 0,
@@ -73,32 +74,32 @@ pub const Turn = struct {
     target: [types.key_bytes_max]u8 = undefined,
     key: [types.key_bytes_max]u8 = undefined,
     variant_key: [types.key_bytes_max]u8 = undefined,
-    /// Finished answers that wait for their flush.
+    /// Finished responses that are recorded after the next flush.
     batch: [batch_count_max]Account = undefined,
     out: [out_bytes]u8 = undefined,
 
     // ------------------------------------------------------------ clocks
 
-    pub fn readClocks(self: *Turn) void {
-        self.turn_us = sys.steadyMicroseconds();
+    pub fn readClocks(self: *LoopContext) void {
+        self.turn_us = sys.monotonicMicroseconds();
         self.wall_turn_us = sys.wallMicroseconds();
         self.now_us = self.turn_us;
         self.now_ms = self.turn_us / 1000;
         self.wall_s = self.wall_turn_us / 1_000_000;
-        steady.note(self.wall_turn_us, sys.bootMicroseconds());
+        steady.record(self.wall_turn_us, sys.bootMicroseconds());
         self.slab.eviction.clock_s.store(@intCast(self.wall_s), .monotonic);
     }
 
-    pub fn readSteadyClock(self: *Turn) void {
-        self.now_us = sys.steadyMicroseconds();
+    pub fn readMonotonicClock(self: *LoopContext) void {
+        self.now_us = sys.monotonicMicroseconds();
     }
 
-    /// Wall microseconds of the newest clock read.
-    pub fn wallUs(self: *const Turn) u64 {
+    /// Return the wall time of the latest clock read, in microseconds.
+    pub fn wallUs(self: *const LoopContext) u64 {
         return self.wall_turn_us + (self.now_us - self.turn_us);
     }
 
-    pub fn dateText(self: *Turn) []const u8 {
+    pub fn dateText(self: *LoopContext) []const u8 {
         if (self.date_s != self.wall_s) {
             self.date_s = self.wall_s;
             date.format(&self.date_text, self.wall_s);
@@ -108,46 +109,46 @@ pub const Turn = struct {
 
     // ------------------------------------------------------------ output
 
-    pub fn written(self: *Turn) []u8 {
+    pub fn written(self: *LoopContext) []u8 {
         return self.out[0..self.out_length];
     }
 
-    /// Room for `count` bytes at the end of the output, which belongs to this link.
-    pub fn reserve(self: *Turn, link: *Link, count: usize) []u8 {
+    /// Return space for at least `count` bytes at the end of the output for `link`.
+    pub fn reserve(self: *LoopContext, link: *Link, count: usize) []u8 {
         if (self.out.len - self.out_length < count) self.spill(link);
         return self.out[self.out_length..];
     }
 
-    pub fn commit(self: *Turn, count: usize) void {
+    pub fn commit(self: *LoopContext, count: usize) void {
         self.out_length += count;
     }
 
-    pub fn emit(self: *Turn, link: *Link, bytes: []const u8) void {
+    pub fn emit(self: *LoopContext, link: *Link, bytes: []const u8) void {
         @memcpy(self.reserve(link, bytes.len)[0..bytes.len], bytes);
         self.commit(bytes.len);
     }
 
-    /// Moves the output to the link, behind what waits there.
-    pub fn spill(self: *Turn, link: *Link) void {
+    /// Move the buffered output to the end of the link's pending bytes.
+    pub fn spill(self: *LoopContext, link: *Link) void {
         if (!link.pending.append(self.written())) link.is_broken = true;
         self.out_length = 0;
     }
 
-    /// An answer that is whole in the output; `row` is that of `Exchange.takeRow`.
-    pub fn addToBatch(self: *Turn, access: *const types.Access, timed_as: Timed, row: u16) void {
+    /// Add a fully buffered response to the batch. `row` comes from `Exchange.takeRow`.
+    pub fn addToBatch(self: *LoopContext, access: *const types.Access, timed_as: Timed, row: u16) void {
         self.batch[self.batch_count] = .{ .access = access.*, .started_us = self.now_us, .timed_as = timed_as, .row = row };
         self.batch_count += 1;
     }
 
-    pub fn isBatchFull(self: *const Turn) bool {
+    pub fn isBatchFull(self: *const LoopContext) bool {
         return self.batch_count == batch_count_max or self.out_length > out_bytes / 2;
     }
 
     // ------------------------------------------------------------ rings
 
-    /// The thread's share of the rings in which finished answers and the texts of requests wait for Python. Whoever
-    /// gets an error calls `freeRings`.
-    pub fn makeRings(self: *Turn) error{NoMemory}!void {
+    /// Allocate this thread's share of the access record and text rings. On error, the caller must
+    /// call `freeRings`.
+    pub fn makeRings(self: *LoopContext) error{NoMemory}!void {
         const options = &self.shared.options;
         self.site_rows = try site_counts.create();
         if (options.access_text_bytes > 0) {
@@ -165,7 +166,7 @@ pub const Turn = struct {
         return std.math.floorPowerOfTwo(u32, @max(amount / options.thread_count, 1));
     }
 
-    pub fn freeRings(self: *Turn) void {
+    pub fn freeRings(self: *LoopContext) void {
         if (self.site_rows.len > 0) sys.free(self.site_rows.ptr);
         if (self.access_ring.slots.len > 0) sys.free(self.access_ring.slots.ptr);
         if (self.text_ring.bytes.len > 0) sys.free(self.text_ring.bytes.ptr);

@@ -1,8 +1,8 @@
-//! How far an answer's bytes are asked for from the disk before they are sent.
+//! Adaptive disk read-ahead window for one response.
 //!
-//! Owns: that window. Never: the asking. It stays shut for an answer from memory, opens when the first byte is
-//! missing, and doubles whenever the client has caught up with the disk: so it grows with the client's pace. Where
-//! bytes had to leave memory again before their client took them, it is halved.
+//! The window stays closed while the body is in memory, and opens at the first missing byte. It
+//! doubles whenever the client catches up with the disk, and halves if bytes were evicted before
+//! the client read them.
 //!
 //! Source: Wu, Xi and Xu, "On the design of a new Linux readahead framework", 2008.
 const std = @import("std");
@@ -10,12 +10,12 @@ const std = @import("std");
 const first_bytes = 1 << 20;
 const bytes_min = 128 << 10;
 const bytes_max = 8 << 20;
-/// Of the memory, a window has this part at most.
+/// A window is at most 1/64 of the memory limit.
 const memory_share = 64;
 
 pub const ReadAhead = struct {
     window_bytes: u32 = 0,
-    /// Asked for and not sent yet.
+    /// Bytes requested from disk and not yet sent.
     left_bytes: u32 = 0,
     has_moved: bool = true,
 
@@ -23,14 +23,15 @@ pub const ReadAhead = struct {
         return self.window_bytes != 0;
     }
 
-    /// Whether a window's worth is to be asked for now.
+    /// Whether the next window should be requested now.
     pub fn isDue(self: *const ReadAhead) bool {
         return self.left_bytes < self.window_bytes / 2;
     }
 
-    /// The next byte is not in memory. `is_coming`: a loader has it to do.
+    /// Resize the window because the next byte is not in memory. `is_coming` means that its read is
+    /// already queued.
     pub fn stall(self: *ReadAhead, is_coming: bool, memory_bytes: u64) void {
-        // Woken for somebody else.
+        // This was a spurious wake-up.
         if (!self.has_moved and is_coming) return;
         const is_lost = self.left_bytes != 0 and !is_coming;
         const wanted: u64 = if (!self.isOpen()) first_bytes else if (is_lost) self.window_bytes / 2 else self.window_bytes * 2;
@@ -43,23 +44,23 @@ pub const ReadAhead = struct {
     }
 };
 
-test "the window grows while its client waits for the disk, and shrinks when bytes come in vain" {
+test "the window grows on disk stalls and shrinks on wasted reads" {
     const plenty = 1 << 40;
-    var ahead: ReadAhead = .{};
-    try std.testing.expect(!ahead.isDue());
-    ahead.stall(false, plenty);
-    try std.testing.expect(ahead.isDue());
-    ahead.left_bytes = ahead.window_bytes;
-    ahead.stall(true, plenty);
-    try std.testing.expectEqual(first_bytes, ahead.window_bytes);
+    var window: ReadAhead = .{};
+    try std.testing.expect(!window.isDue());
+    window.stall(false, plenty);
+    try std.testing.expect(window.isDue());
+    window.left_bytes = window.window_bytes;
+    window.stall(true, plenty);
+    try std.testing.expectEqual(first_bytes, window.window_bytes);
     for (0..8) |_| {
-        ahead.advance(1);
-        ahead.stall(true, plenty);
+        window.advance(1);
+        window.stall(true, plenty);
     }
-    try std.testing.expectEqual(bytes_max, ahead.window_bytes);
+    try std.testing.expectEqual(bytes_max, window.window_bytes);
     for (0..8) |_| {
-        ahead.left_bytes = ahead.window_bytes;
-        ahead.stall(false, plenty);
+        window.left_bytes = window.window_bytes;
+        window.stall(false, plenty);
     }
-    try std.testing.expectEqual(bytes_min, ahead.window_bytes);
+    try std.testing.expectEqual(bytes_min, window.window_bytes);
 }

@@ -1,15 +1,15 @@
-//! Requests that join a fill: the response of another request, while its bytes arrive.
+//! Read-while-write: serves a request from an object that another request is still filling.
 //!
-//! Owns: which requests do, and the head of such an answer. Never: which fills may be joined (shared/active_fills.zig).
+//! shared/active_fills.zig lists the eligible fills.
 
 const types = @import("../shared/abi_types.zig");
-const audience = @import("shareability.zig");
+const shareability = @import("shareability.zig");
 const object_of = @import("../arena/object.zig");
-const visit = @import("access_flags.zig");
-const text_of = @import("head_writer.zig");
+const access_flags = @import("access_flags.zig");
+const head_writer = @import("head_writer.zig");
 const Site = @import("../rules/sites.zig").Site;
 const SiteFlag = @import("../rules/sites.zig").Flag;
-const Turn = @import("loop_context.zig").Turn;
+const LoopContext = @import("loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
 const Request = @import("../http/request.zig").Request;
 const Object = object_of.Object;
@@ -17,28 +17,28 @@ const Hash = object_of.Hash;
 
 const head_overhead_bytes_max = 512;
 
-/// Answers from a fill of this key, where there is one; false: nothing was done. Conditions, ranges and HEAD
-/// are left to Python: they are rare while a response is on its way.
-pub fn tryJoin(turn: *Turn, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, serial: u64) bool {
+/// Serve the request from an active fill of `key`, and return whether it did. Conditional, range
+/// and HEAD requests are rare during a fill and go to Python.
+pub fn tryJoin(turn: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, serial: u64) bool {
     if (request.method != .get or request.has(.range) or request.has(.if_none_match)) return false;
     if (request.has(.if_modified_since) or request.has(.authorization)) return false;
-    const object = turn.shared.joins.find(turn.slab, hash, key) orelse return false;
+    const object = turn.shared.active_fills.find(turn.slab, hash, key) orelse return false;
     const unfit = object_of.flag_needs_python | object_of.flag_bodiless | object_of.flag_variants;
-    if (object.flags() & unfit != 0 or turn.wall_s >= object.expires() or !audience.includes(request, object)) {
+    if (object.flags() & unfit != 0 or turn.wall_s >= object.expires() or !shareability.includes(request, object)) {
         turn.slab.unpin(object);
         return false;
     }
-    answer(turn, exchange, request, object, hash, site, serial);
+    serve(turn, exchange, request, object, hash, site, serial);
     return true;
 }
 
-fn answer(turn: *Turn, exchange: *Exchange, request: *const Request, object: *Object, hash: Hash, site: *const Site, serial: u64) void {
+fn serve(turn: *LoopContext, exchange: *Exchange, request: *const Request, object: *Object, hash: Hash, site: *const Site, serial: u64) void {
     const length = object.bodyLength();
     const is_delimited = length != types.length_unknown;
-    const is_chunked = !is_delimited and exchange.speaksChunks();
+    const is_chunked = !is_delimited and exchange.usesChunkedEncoding();
     if (!is_delimited and !is_chunked) exchange.closeAfter();
     const fields = object.fields();
-    var writer = text_of.Writer{ .buffer = turn.reserve(exchange.link, fields.len + head_overhead_bytes_max) };
+    var writer = head_writer.Writer{ .buffer = turn.reserve(exchange.link, fields.len + head_overhead_bytes_max) };
     writer.statusLine(object.status());
     if (is_delimited) writer.contentLength(length);
     if (is_chunked) writer.text("Transfer-Encoding: chunked\r\n");
@@ -56,11 +56,11 @@ fn answer(turn: *Turn, exchange: *Exchange, request: *const Request, object: *Ob
         .object = handle,
         .outcome = types.Outcome.collapsed,
         .status = object.status(),
-        .flags = visit.flagsOf(exchange, request),
+        .flags = access_flags.flagsOf(exchange, request),
         .serial = serial,
     };
     exchange.account = .{ .access = access, .started_us = turn.now_us, .timed_as = .hit };
-    exchange.move(.answer);
+    exchange.move(.respond);
     exchange.source = .{
         .kind = .object,
         .is_chunked = is_chunked,

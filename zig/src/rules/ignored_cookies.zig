@@ -1,19 +1,18 @@
-//! Which cookies say nothing about whom a response is for.
+//! Matches request cookies against a site's list of cookies that do not affect the response.
 //!
-//! Owns: a site's list of their names, and the one look at a request's cookies, which most hits of browsers pay for.
-//! Never: the names themselves, or what follows for an answer (proxy/shareability.zig). Python's twin is
-//! neuro/http/proxying/ignored_cookies.py.
+//! Most browser hits run this check, so it makes a single pass. proxy/shareability.zig uses the
+//! result. Mirrored in neuro/http/proxying/ignored_cookies.py.
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");
 const Request = @import("../http/request.zig").Request;
 
 const Name = struct {
-    /// The first eight bytes as a number in the order of texts: most comparisons need no more.
+    /// The first 8 bytes as a big-endian integer, which decides most comparisons.
     start: u64,
     text: []const u8,
-    /// Stands for any name that begins so.
-    is_open: bool = false,
+    /// Whether this matches any name that starts with `text`.
+    is_prefix: bool = false,
 
     fn of(text: []const u8) Name {
         var start: u64 = 0;
@@ -22,34 +21,34 @@ const Name = struct {
     }
 };
 
-pub const Harmless = struct {
+pub const IgnoredCookies = struct {
     names: []const Name = &.{},
     /// Patterns with a "*" before their last byte. They are rare, and tried one by one.
     wildcards: []const []const u8 = &.{},
 
-    /// Names, and beginnings of names with a "*" at their end; sorted, and none is covered by another one.
-    /// Patterns with an inner "*" come last.
-    pub fn init(memory: std.mem.Allocator, patterns: []const []const u8) error{OutOfMemory}!Harmless {
+    /// Build the matcher from names and prefixes (ending in "*"). They must be sorted, and none may
+    /// cover another. Patterns with an inner "*" come last.
+    pub fn init(memory: std.mem.Allocator, patterns: []const []const u8) error{OutOfMemory}!IgnoredCookies {
         const count = for (patterns, 0..) |pattern, index| {
             if (std.mem.indexOfScalar(u8, pattern[0..pattern.len -| 1], '*') != null) break index;
         } else patterns.len;
         const names = try memory.alloc(Name, count);
         for (patterns[0..count], names) |pattern, *name| {
-            const is_open = std.mem.endsWith(u8, pattern, "*");
-            name.* = .of(pattern[0 .. pattern.len - @intFromBool(is_open)]);
-            name.is_open = is_open;
+            const is_prefix = std.mem.endsWith(u8, pattern, "*");
+            name.* = .of(pattern[0 .. pattern.len - @intFromBool(is_prefix)]);
+            name.is_prefix = is_prefix;
         }
         return .{ .names = names, .wildcards = patterns[count..] };
     }
 
-    /// Whether none of a request's cookies may mean a person.
-    pub fn areAllOf(self: Harmless, request: *const Request) bool {
+    /// Whether all of the request's cookies are ignored, so that it has no session cookie.
+    pub fn areAllOf(self: IgnoredCookies, request: *const Request) bool {
         var lines = request.values(.cookie);
         while (lines.next()) |line| if (!self.areAllIn(line)) return false;
         return true;
     }
 
-    fn areAllIn(self: Harmless, line: []const u8) bool {
+    fn areAllIn(self: IgnoredCookies, line: []const u8) bool {
         var at: usize = 0;
         while (at < line.len) : (at += 1) {
             if (line[at] == ';' or line[at] == ' ' or line[at] == '\t') continue;
@@ -58,26 +57,26 @@ pub const Harmless = struct {
             const has_value = at < line.len and line[at] == '=';
             if (!self.has(if (has_value) line[start..at] else scan.trim(line[start..at]))) return false;
             at = scan.cookieEnd(line, at);
-            // Behind a letter that no cookie has some servers find another cookie.
+            // Some servers start a new cookie after a character that is invalid in a value.
             while (at < line.len and line[at] != ';') : (at += 1) if (line[at] == '=') return false;
         }
         return true;
     }
 
-    /// It can only be the last one that does not stand behind it.
-    fn has(self: Harmless, text: []const u8) bool {
+    /// Whether a cookie name is ignored. Only the last entry that sorts at or before it can match.
+    fn has(self: IgnoredCookies, text: []const u8) bool {
         const start = Name.of(text).start;
         var behind = self.countUpTo(start);
         while (behind > 0) : (behind -= 1) {
             const name = &self.names[behind - 1];
-            if (std.mem.startsWith(u8, text, name.text) and (name.is_open or text.len == name.text.len)) return true;
+            if (std.mem.startsWith(u8, text, name.text) and (name.is_prefix or text.len == name.text.len)) return true;
             if (name.start != start) break;
         }
         for (self.wildcards) |pattern| if (matchesWildcard(pattern, text)) return true;
         return false;
     }
 
-    fn countUpTo(self: Harmless, start: u64) usize {
+    fn countUpTo(self: IgnoredCookies, start: u64) usize {
         if (self.names.len == 0) return 0;
         var low: usize = 0;
         var count = self.names.len;
@@ -106,28 +105,28 @@ fn matchesWildcard(pattern: []const u8, name: []const u8) bool {
 
 const testing = std.testing;
 
-test "a cookie is found by its name or by how that begins" {
+test "cookies match by name or prefix" {
     const patterns = [_][]const u8{ "CookieConsent", "CookieConsentBulk-*", "CookieControl", "_ga", "_ga_*", "_pk_*" };
-    const harmless = try Harmless.init(testing.allocator, &patterns);
-    defer testing.allocator.free(harmless.names);
+    const ignored = try IgnoredCookies.init(testing.allocator, &patterns);
+    defer testing.allocator.free(ignored.names);
     for ([_][]const u8{ "CookieConsent", "CookieConsentBulk-1", "CookieControl", "_ga", "_ga_", "_ga_1", "_pk_id.1.2" }) |name| {
-        try testing.expect(harmless.has(name));
+        try testing.expect(ignored.has(name));
     }
     for ([_][]const u8{ "", "A", "_", "_g", "_gat", "_ga-1", "_pk", "_pl_", "session", "cookieconsent", "CookieCo", "CookieConsentB" }) |name| {
-        try testing.expect(!harmless.has(name));
+        try testing.expect(!ignored.has(name));
     }
-    try testing.expect(!(Harmless{}).has("_ga"));
-    const all = try Harmless.init(testing.allocator, &.{"*"});
+    try testing.expect(!(IgnoredCookies{}).has("_ga"));
+    const all = try IgnoredCookies.init(testing.allocator, &.{"*"});
     defer testing.allocator.free(all.names);
     try testing.expect(all.has("session"));
 }
 
-fn areAllInPlainly(harmless: Harmless, line: []const u8) bool {
+fn areAllInReference(ignored: IgnoredCookies, line: []const u8) bool {
     var pairs = std.mem.splitScalar(u8, line, ';');
     while (pairs.next()) |pair| {
         const text = scan.trim(pair);
         const end = std.mem.indexOfScalar(u8, text, '=') orelse text.len;
-        if (text.len > 0 and !harmless.has(text[0..end])) return false;
+        if (text.len > 0 and !ignored.has(text[0..end])) return false;
         var is_odd = false;
         for (text[end..]) |letter| switch (letter) {
             '=' => if (is_odd) return false,
@@ -138,23 +137,23 @@ fn areAllInPlainly(harmless: Harmless, line: []const u8) bool {
     return true;
 }
 
-test "one pass over a line says what a look at each of its cookies says" {
-    const harmless = try Harmless.init(testing.allocator, &.{ "a", "b*" });
-    defer testing.allocator.free(harmless.names);
+test "the single-pass check matches the reference implementation" {
+    const ignored = try IgnoredCookies.init(testing.allocator, &.{ "a", "b*" });
+    defer testing.allocator.free(ignored.names);
     const pieces = [_][]const u8{ "a", "a=", "; a=", "; b", "c", "=", ";", " ", "\t", "0123456789" };
     var generator = std.Random.DefaultPrng.init(3);
     const random = generator.random();
-    var harmless_count: usize = 0;
+    var ignored_count: usize = 0;
     for (0..200_000) |_| {
-        var room: [100]u8 = undefined;
-        var line = std.ArrayList(u8).initBuffer(&room);
+        var storage: [100]u8 = undefined;
+        var line = std.ArrayList(u8).initBuffer(&storage);
         for (0..random.uintAtMost(usize, 10)) |_| {
             const choice = random.uintAtMost(usize, pieces.len);
             line.appendSliceAssumeCapacity(if (choice < pieces.len) pieces[choice] else &.{random.int(u8)});
         }
-        const expected = areAllInPlainly(harmless, line.items);
-        try testing.expectEqual(expected, harmless.areAllIn(line.items));
-        harmless_count += @intFromBool(expected);
+        const expected = areAllInReference(ignored, line.items);
+        try testing.expectEqual(expected, ignored.areAllIn(line.items));
+        ignored_count += @intFromBool(expected);
     }
-    try testing.expect(harmless_count > 20_000 and harmless_count < 180_000);
+    try testing.expect(ignored_count > 20_000 and ignored_count < 180_000);
 }

@@ -1,16 +1,18 @@
-//! How a request asks: for what its URL stands for, as browsers and tools do, or otherwise.
+//! Implicit Vary: detects requests that may get a different response than a normal page load.
 //!
-//! Owns: one question about a request's head, on whose answer its cache key depends. Frameworks give scripts a part
-//! of a page, programs JSON and prefetches nothing, mostly without a word of it in Vary. Never: which of such
-//! answers is whose; those are variants (neuro/cache/variants.py). Python's twin is neuro/http/proxying/implicit_vary.py,
-//! with the table's sources; docs/development/decisions/0241.
+//! Frameworks return fragments to XHR, JSON to API clients and nothing to prefetches, usually
+//! without sending Vary. Such requests get a separate cache key, under which their responses are
+//! stored as variants (neuro/cache/variants.py).
+//!
+//! Mirrored in neuro/http/proxying/implicit_vary.py, which cites the sources of the tables. See
+//! docs/development/decisions/0241.
 
 const std = @import("std");
 const scan = @import("../http/scan.zig");
 const Request = @import("../http/request.zig").Request;
 
-/// No answer of a site depends on Accept, a GET's Content-Type, X-Requested-With, or Sec-Purpose and its kin. Bits of
-/// the same word as its other flags (rules/sites.zig).
+/// Site flags (rules/sites.zig) declaring that no response depends on Accept, a GET's Content-Type,
+/// X-Requested-With, or Sec-Purpose and its equivalents.
 pub const SiteFlag = struct {
     pub const any_accept: u32 = 1 << 10;
     pub const any_type: u32 = 1 << 11;
@@ -18,11 +20,11 @@ pub const SiteFlag = struct {
     pub const any_purpose: u32 = 1 << 13;
 };
 
-/// Of the key of whoever asks otherwise; no target has it.
-pub const mark = "#";
+/// Suffix of the cache key of such a request. It cannot occur in a request target.
+pub const key_suffix = "#";
 
-/// Whether the answer may be another than what others get who ask for this URL.
-pub fn isOtherwise(request: *const Request, site_flags: u32) bool {
+/// Whether the response may differ from that to a normal request for the URL.
+pub fn hasImplicitVary(request: *const Request, site_flags: u32) bool {
     if (request.has(.purpose) and site_flags & SiteFlag.any_purpose == 0) return true;
     if (request.has(.content_type) and site_flags & SiteFlag.any_type == 0) return true;
     if (request.has(.x_requested_with) and site_flags & SiteFlag.any_script == 0) {
@@ -31,12 +33,12 @@ pub fn isOtherwise(request: *const Request, site_flags: u32) bool {
     return request.has(.accept) and site_flags & SiteFlag.any_accept == 0 and !acceptsPage(request);
 }
 
-/// Whether it asks for the page, before anybody opens it: what a visitor would get is right for it too.
-pub fn isAhead(request: *const Request, site_flags: u32) bool {
-    return request.has(.purpose) and !isOtherwise(request, site_flags | SiteFlag.any_purpose);
+/// Whether this is a browser prefetch that the response to a normal request would satisfy.
+pub fn isBrowserPrefetch(request: *const Request, site_flags: u32) bool {
+    return request.has(.purpose) and !hasImplicitVary(request, site_flags | SiteFlag.any_purpose);
 }
 
-/// Android's web views send the name of their app with every request.
+/// Whether X-Requested-With is an app name, which Android WebViews send with every request.
 fn isApp(value: []const u8) bool {
     if (value.len == 0) return true;
     for (value) |letter| if (!std.ascii.isAlphanumeric(letter) and letter != '.' and letter != '_') return false;
@@ -44,8 +46,9 @@ fn isApp(value: []const u8) bool {
 }
 
 const after_html = [_][]const u8{ "application/xhtml+xml", "application/xml", "application/signed-exchange;v=b3" };
-/// Nothing but what is sent: many an application looks for `json` anywhere in the field.
-const parts = [_][]const u8{
+/// Subresource types that browsers really send. The list is exact because many applications search
+/// Accept for `json`.
+const subresource_types = [_][]const u8{
     "text/css",   "application/ogg", "application/font-woff", "application/font-woff2", "font/*",          "font/otf",
     "font/ttf",   "font/woff",       "font/woff2",            "audio/*",                "audio/aac",       "audio/mp4",
     "audio/mpeg", "audio/ogg",       "audio/wav",             "audio/webm",             "video/*",         "video/mp4",
@@ -59,7 +62,7 @@ fn isAmong(name: []const u8, known: []const []const u8) bool {
     return false;
 }
 
-/// A member of Accept without its weight. Any other parameter stays, and 0 is no weight.
+/// Strip a nonzero weight from an Accept member. Other parameters and q=0 are kept.
 fn withoutWeight(member: []const u8) []const u8 {
     const end = std.mem.lastIndexOfScalar(u8, member, ';') orelse return member;
     const parameter = scan.trim(member[end + 1 ..]);
@@ -69,9 +72,9 @@ fn withoutWeight(member: []const u8) []const u8 {
     return if (std.mem.indexOfAny(u8, parameter, "123456789") != null) scan.trim(member[0..end]) else member;
 }
 
-/// What the browsers of 2026 send for pages, styles and pictures, and tools for anything: known at a glance, as
-/// reading the list takes half as long as the rest of the head.
-const usual = [_][]const u8{
+/// Accept values of common browsers (as of 2026) and tools. They are compared verbatim, because
+/// parsing the list takes half as long as parsing the rest of the head.
+const common_values = [_][]const u8{
     "*/*",
     "text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,image/webp,image/apng,*/*;q=0.8," ++
         "application/signed-exchange;v=b3;q=0.7",
@@ -83,12 +86,13 @@ const usual = [_][]const u8{
     "text/css,*/*;q=0.1",
 };
 
-/// Whether Accept is one by which applications give the page, or what belongs to it. HTML with a weight is no such
-/// wish: among data and pages, `*/*` beside it means data. Nor is a list that begins with `*/*` and a weight: browsers
-/// end with it, and Rails knows them by that.
+/// Whether Accept makes applications return the normal page or subresource.
+///
+/// Weighted HTML does not qualify: next to `*/*`, it selects data. Nor does a leading weighted
+/// `*/*`: browsers put it last, and Rails recognizes them by that.
 fn acceptsPage(request: *const Request) bool {
     if (!request.isRepeated(.accept)) {
-        for (usual) |known| if (std.mem.eql(u8, request.value(.accept), known)) return true;
+        for (common_values) |known| if (std.mem.eql(u8, request.value(.accept), known)) return true;
     }
     var is_first = true;
     var begins_with_html = false;
@@ -106,7 +110,7 @@ fn acceptsPage(request: *const Request) bool {
                 if (is_first) begins_with_html = true;
             } else if (std.mem.eql(u8, name, "*/*")) {
                 if (!is_first or name.len == member.len) takes_anything = true;
-            } else if (!isAmong(name, &parts) and !(takes_html and isAmong(name, &after_html))) return false;
+            } else if (!isAmong(name, &subresource_types) and !(takes_html and isAmong(name, &after_html))) return false;
             is_first = false;
         }
     }
@@ -115,9 +119,9 @@ fn acceptsPage(request: *const Request) bool {
 
 const feeds = "application/rss+xml,application/atom+xml,application/rdf+xml;q=0.9,application/xml;q=0.9,text/xml;q=0.9";
 
-/// The Accept of all feed readers, if this one (its members joined by commas) is of such: RSS or Atom comes first, or
-/// after plain XML.
-pub fn findReaders(accept: []const u8) ?[]const u8 {
+/// Return the canonical feed reader Accept if `accept` (members joined by commas) lists RSS or Atom
+/// first, or after only plain XML. Otherwise return null.
+pub fn feedReaderAccept(accept: []const u8) ?[]const u8 {
     var members = std.mem.splitScalar(u8, accept, ',');
     var first = members.first();
     while (isAmong(first, &.{ "application/xml", "text/xml" })) first = members.next() orelse return null;

@@ -1,39 +1,39 @@
-//! Sites as the engine knows them: which host is whose, what its keys are made of, what Python must see.
+//! The engine's immutable site table: host lookup, cache keys, and rules that require Python.
 //!
-//! Owns: one immutable table, its look-up by host, and each request's key.
-//! Never: answers, origins, rules that need more than a request's head. Why here: a hit that is
-//! answered natively must obey the same rules as one that Python answers, and the key is made once.
+//! Native hits must follow the same rules as those that Python serves, so the table holds every
+//! rule that depends only on the request head.
 //!
-//! Keys. The cache key of a site request is its target URI: scheme, `://`, authority and origin-form target,
-//! byte for byte as sent but for dot segments, and for query parameters that the site's rules leave out or sort.
-//! Whoever asks for another answer than the page has a key with a mark at its end (rules/implicit_vary.zig).
-//! For the object API it is `cache:` + path, without the query. No other file builds keys;
-//! NC_EVENT_REQUEST hands this one to Python.
+//! The cache key of a site request is its target URI: scheme, `://`, authority and origin-form
+//! target. It is kept byte for byte, except that dot segments are removed and the site's query
+//! rules drop or sort parameters. Implicit Vary appends a suffix (rules/implicit_vary.zig). An
+//! object API key is `cache:` plus the path, without the query. The key is computed once, here, and
+//! NC_EVENT_REQUEST passes it to Python.
 
 const std = @import("std");
-const asking = @import("implicit_vary.zig");
+const implicit_vary = @import("implicit_vary.zig");
 const scan = @import("../http/scan.zig");
 const Network = @import("../net/remote_address.zig").Network;
 const Request = @import("../http/request.zig").Request;
-const Harmless = @import("ignored_cookies.zig").Harmless;
+const IgnoredCookies = @import("ignored_cookies.zig").IgnoredCookies;
 const Reader = @import("../shared/packed_reader.zig").Reader;
 const row_count = @import("../shared/site_counts.zig").row_count;
 
-/// What Python writes: version, sampling of the text log, trusted networks, count of sites, then the sites.
-/// A list of hosts may follow, each behind the 16 bits of the row in which it counts.
-/// After it may follow a word that is 1 if the forwarded host is trusted, and the hosts of the object API.
+/// Version of the table that Python serializes. The layout is: version, access log sampling,
+/// trusted networks, site count, sites. Optionally, a list of hosts follows, each prefixed with its
+/// 16-bit counter row. Optionally after that: a u32 that is 1 if the forwarded host is trusted, and
+/// the object API hosts.
 pub const format_version = 4;
 const object_api_prefix = "/cache/";
-/// More parameters than this are left as they came: sorting stays cheap.
+/// A query with more parameters is left unchanged, which keeps sorting cheap.
 const parameter_count_max = 128;
 const site_count_max = 4096;
 
 pub const Flag = struct {
     /// Every request goes to Python.
     pub const python: u32 = 1 << 0;
-    /// Requests with a Cookie field go to Python.
+    /// Requests with a Cookie header go to Python.
     pub const python_cookie: u32 = 1 << 1;
-    /// Requests with an Origin field go to Python.
+    /// Requests with an Origin header go to Python.
     pub const python_origin: u32 = 1 << 2;
     pub const query_none: u32 = 1 << 3;
     /// Only the allowed parameters are part of the key.
@@ -42,12 +42,12 @@ pub const Flag = struct {
     pub const x_cache: u32 = 1 << 6;
     /// Requests with Cache-Control or Pragma go to Python.
     pub const python_directives: u32 = 1 << 7;
-    /// Requests by http go to Python, which sends them to https.
+    /// Plaintext requests go to Python, which redirects them to HTTPS.
     pub const python_http: u32 = 1 << 8;
-    pub const any_scheme: u32 = 1 << 9; // http and https have the same keys
+    pub const any_scheme: u32 = 1 << 9; // HTTP and HTTPS share cache keys
     // Bits 10 to 13 are `SiteFlag` of rules/implicit_vary.zig.
-    /// Requests with a cookie that may mean a person go to Python.
-    pub const python_own_cookie: u32 = 1 << 14;
+    /// Requests with a session cookie go to Python.
+    pub const python_session_cookie: u32 = 1 << 14;
     const all: u32 = (1 << 15) - 1;
 };
 
@@ -59,25 +59,25 @@ pub const Site = struct {
     paths: []const []const u8 = &.{},
     /// Codings that the site compresses with, best first.
     codings: []const []const u8 = &.{},
-    cookies: Harmless = .{},
+    cookies: IgnoredCookies = .{},
 
     fn hasQueryRules(self: *const Site) bool {
         const rules = Flag.query_none | Flag.query_allow | Flag.query_sort;
         return self.flags & rules != 0 or self.deny.len != 0;
     }
 
-    /// Whether Python has to see a request for this path, whatever is stored.
+    /// Whether requests for this path must go to Python even if a response is cached.
     pub fn guardsPath(self: *const Site, target: []const u8) bool {
         if (self.paths.len == 0) return false;
         const path = target[0 .. std.mem.indexOfScalar(u8, target, '?') orelse target.len];
-        // A path with two readings: Python brings it to its normal form before it compares.
+        // The path is ambiguous. Python normalizes it before matching.
         if (std.mem.indexOfAny(u8, path, "%\\;") != null or std.mem.indexOf(u8, path, "//") != null or
             std.mem.indexOf(u8, path, "/.") != null) return true;
         for (self.paths) |pattern| if (isMatch(pattern, path)) return true;
         return false;
     }
 
-    /// Writes the cache key to `out` and gives its length, or null where it does not fit.
+    /// Write the cache key to `out` and return its length, or null if it does not fit.
     pub fn writeKey(self: *const Site, request: *const Request, out: []u8) ?usize {
         var at: usize = 0;
         if (request.is_object_api) {
@@ -89,12 +89,12 @@ pub const Site = struct {
             if (!append(out, &at, start) or !append(out, &at, request.authority.slice())) return null;
             if (!self.appendTarget(request.target, out, &at)) return null;
             const is_cacheable = request.method == .get or request.method == .head;
-            if (is_cacheable and asking.isOtherwise(request, self.flags) and !append(out, &at, asking.mark)) return null;
+            if (is_cacheable and implicit_vary.hasImplicitVary(request, self.flags) and !append(out, &at, implicit_vary.key_suffix)) return null;
         }
         return at;
     }
 
-    /// Appends the target as the key has it; false where it does not fit.
+    /// Append the target with the query rules applied. Returns false if it does not fit.
     fn appendTarget(self: *const Site, target: []const u8, out: []u8, at: *usize) bool {
         const mark = std.mem.indexOfScalar(u8, target, '?') orelse return append(out, at, target);
         if (!self.hasQueryRules()) return append(out, at, target);
@@ -105,7 +105,7 @@ pub const Site = struct {
         var parts = std.mem.splitScalar(u8, target[mark + 1 ..], '&');
         while (parts.next()) |part| {
             if (part.len == 0 or !self.keeps(nameOf(part))) continue;
-            // Python's twin (neuro/cache/key.py) has the same bound.
+            // neuro/cache/key.py has the same limit.
             if (count == kept.len) return append(out, at, target[mark..]);
             kept[count] = part;
             count += 1;
@@ -131,7 +131,7 @@ fn hasLesserName(_: void, left: []const u8, right: []const u8) bool {
     return std.mem.order(u8, nameOf(left), nameOf(right)) == .lt;
 }
 
-/// Names, and beginnings of names with a "*" at their end.
+/// Whether `name` matches an entry, which is a name or a prefix ending in "*".
 fn isListed(list: []const []const u8, name: []const u8) bool {
     for (list) |entry| {
         if (entry.len > 0 and entry[entry.len - 1] == '*') {
@@ -148,8 +148,8 @@ fn append(out: []u8, at: *usize, bytes: []const u8) bool {
     return true;
 }
 
-/// Whether the pattern stands for the whole text, whatever the case; "*" for any characters. At most one
-/// place to go back to.
+/// Whether a glob pattern ("*" only) matches all of `text`, case-insensitively. Keeps a single
+/// backtrack point.
 pub fn isMatch(pattern: []const u8, text: []const u8) bool {
     var p: usize = 0;
     var t: usize = 0;
@@ -177,23 +177,24 @@ const Host = struct { name: []const u8 = "", site: *const Site, row: u16 = 0 };
 
 pub const Table = struct {
     arena: std.heap.ArenaAllocator,
-    /// By name; a wildcard without its star, so that it begins with a dot, as no host does.
+    /// Sorted by name. A wildcard is stored without its "*", so it starts with a dot, unlike any
+    /// host.
     hosts: []Host = &.{},
     default: ?*const Site = &plain,
     default_row: u16 = 0,
-    /// One request of so many gets a line in the text log; 0: none.
+    /// One in this many requests is sampled for the access log; 0 disables it.
     text_every: u32 = 0,
-    /// Where proxies are whose word on their clients counts.
+    /// Networks of trusted proxies.
     trusted: []const Network = &.{},
     /// Whether a trusted proxy's X-Forwarded-Host or `Forwarded: host=` replaces Host.
     trusts_forwarded_host: bool = false,
-    /// Patterns of the hosts on which the object API answers although they have a site.
+    /// Host patterns that serve the object API even though they have a site.
     object_hosts: []const []const u8 = &.{},
     generation: u64 = 0,
     next: ?*Table = null,
 
     const plain = Site{};
-    /// Hosts that nobody has configured: Python says so.
+    /// The site of unconfigured hosts. Python sends the error response.
     const unknown = Site{ .flags = Flag.python };
 
     pub fn create(bytes: []const u8) error{ Invalid, OutOfMemory }!*Table {
@@ -210,12 +211,13 @@ pub const Table = struct {
         std.heap.c_allocator.destroy(self);
     }
 
-    /// The site of a normal authority.
+    /// Return the site for a normalized authority.
     pub fn find(self: *const Table, authority: []const u8) *const Site {
         return self.findHost(authority).site;
     }
 
-    /// With its row: sites that are alike are one `Site`.
+    /// Like `find`, but also return the host's counter row. Sites with equal rules share one
+    /// `Site`.
     pub fn findHost(self: *const Table, authority: []const u8) Host {
         if (self.hosts.len > 0) {
             const host = hostOf(authority);
@@ -228,7 +230,8 @@ pub const Table = struct {
         return .{ .site = self.default orelse &unknown, .row = self.default_row };
     }
 
-    /// Whether the request is for the object API: below /cache/, on a host that is listed for it or has no site.
+    /// Whether the request is for the object API: under /cache/, on a host that is listed for it or
+    /// has no site.
     pub fn isObjectApi(self: *const Table, site: *const Site, request: *const Request) bool {
         if (!std.mem.startsWith(u8, request.target, object_api_prefix)) return false;
         if (site == &unknown or site == &plain) return true;
@@ -310,7 +313,7 @@ pub const Table = struct {
     }
 };
 
-/// The host of a normal authority: brackets of an IPv6 address stay, the port goes.
+/// Strip the port from a normalized authority. IPv6 brackets are kept.
 fn hostOf(authority: []const u8) []const u8 {
     if (authority.len > 0 and authority[0] == '[') {
         return authority[0 .. (std.mem.indexOfScalar(u8, authority, ']') orelse authority.len - 1) + 1];
@@ -343,7 +346,7 @@ test "query rules choose and sort whole parameters" {
     try testing.expect(!sorting.appendTarget("/a?b", &small, &at));
 }
 
-test "patterns stand for the whole path" {
+test "patterns match the whole path" {
     for ([_][2][]const u8{ .{ "/a/*", "/a/" }, .{ "*.css", "/x/y.css" }, .{ "/*/b", "/a/b/b" }, .{ "*", "" }, .{ "/a", "/a" } }) |pair| {
         try testing.expect(isMatch(pair[0], pair[1]));
     }

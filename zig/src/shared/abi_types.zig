@@ -1,9 +1,9 @@
-//! The engine's side of neurocache.h: structures, constants and status codes of the C ABI.
+//! Zig definitions of the engine's structs, constants and status codes in neurocache.h.
 //!
-//! Owns: the byte layout shared with C. Never: behaviour. zig/test/engine_abi_check.c has the same sizes.
+//! The header documents them, and zig/test/engine_abi_check.c asserts the same layout from C.
 
 const std = @import("std");
-const Field = @import("../http/request_parser.zig").Field;
+const Field = @import("../http/request_parser.zig").Header;
 
 pub const Status = i32;
 pub const ok: Status = 0;
@@ -18,14 +18,14 @@ pub const length_unknown: u64 = std.math.maxInt(u64);
 pub const time_never: u32 = std.math.maxInt(u32);
 pub const key_bytes_max = 16384;
 pub const thread_count_max = 64;
-pub const requests_in_flight_ceiling = 16384;
-/// Indices of exchanges take 24 bits of a request's name.
-pub const connections_ceiling = 1 << 24;
-pub const answer_fields_bytes_max = 65535;
+pub const requests_in_flight_limit = 16384;
+/// The exchange index takes 24 bits of a request handle.
+pub const connections_limit = 1 << 24;
+pub const response_headers_bytes_max = 65535;
 
 pub const write_low_bytes = 65536;
 pub const body_chunk_bytes_max = 65536;
-pub const holding_count = 1 << 22;
+pub const directory_counter_count = 1 << 22;
 
 pub const Options = extern struct {
     host: ?[*:0]const u8,
@@ -53,28 +53,28 @@ pub const EventKind = struct {
     pub const body: u16 = 2;
     pub const writable: u16 = 3;
     pub const closed: u16 = 4;
-    pub const news: u16 = 5;
+    pub const fetch_event: u16 = 5;
     pub const report: u16 = 6;
 };
 
-/// NC_NEWS_*.
-pub const News = enum(i16) { dial, interim, head, body, sent, failed, question, landed, freed };
+/// NC_FETCH_EVENT_* in neurocache.h.
+pub const FetchEvent = enum(i16) { dial, interim, head, body, sent, failed, upcall, lock_released, slot_freed };
 
-/// NC_VERB_*.
-pub const Verb = enum(u32) { begin, connected, unreached, write, end, read, be_patient, close, teach };
+/// NC_FETCH_COMMAND_* in neurocache.h.
+pub const FetchCommand = enum(u32) { begin, connected, connect_failed, write, end, read, set_body_timeout, close, install_template };
 
-/// NC_WORD_*.
-pub const Word = enum(u32) {
-    go_alone,
-    begin_era,
-    mark,
-    purging,
-    holdings,
+/// NC_CONTROL_* in neurocache.h.
+pub const ControlOperation = enum(u32) {
+    set_fast_path,
+    invalidate_templates,
+    set_purge_sequence,
+    set_purging,
+    set_directory,
     hold,
-    let_go,
-    follow,
+    release_hold,
+    subscribe,
     take_over,
-    is_flying,
+    is_fetching,
     remember_uncacheable,
     forget_uncacheable,
     uncacheable_for,
@@ -102,7 +102,7 @@ pub const Event = extern struct {
     received_ms: u64 = 0,
     serial: u64 = 0,
     hash: [2]u64 = .{ 0, 0 },
-    field_count: u32 = 0,
+    header_count: u32 = 0,
     method_offset: u32 = 0,
     method_length: u32 = 0,
     target_offset: u32 = 0,
@@ -122,8 +122,8 @@ pub const Event = extern struct {
     client_family: u8 = 0,
     client_address: [16]u8 = @splat(0),
     fetch: u64 = 0,
-    note: ?[*]const u8 = null,
-    note_length: u64 = 0,
+    payload: ?[*]const u8 = null,
+    payload_length: u64 = 0,
 };
 
 pub const Outcome = struct {
@@ -138,18 +138,18 @@ pub const Outcome = struct {
     pub const count = 9;
 };
 
-pub const Answer = extern struct {
+pub const Response = extern struct {
     fields: ?[*]const u8,
     object: u64,
     offset: u64,
     length: u64,
-    fields_length: u32,
+    headers_length: u32,
     status: u16,
     outcome: u8,
     flags: u8,
 };
 
-pub const AnswerFlag = struct {
+pub const ResponseFlag = struct {
     pub const close: u8 = 1 << 0;
     pub const more: u8 = 1 << 1;
 };
@@ -160,7 +160,7 @@ pub const AccessFlag = struct {
     pub const partial: u8 = 1 << 2;
     pub const open: u8 = 1 << 3;
     pub const cookie: u8 = 1 << 4;
-    pub const robot: u8 = 1 << 5;
+    pub const bot: u8 = 1 << 5;
 };
 
 pub const Access = extern struct {
@@ -173,16 +173,16 @@ pub const Access = extern struct {
     status: u16 = 0,
     outcome: u8 = 0,
     flags: u8 = 0,
-    /// Of the request's record in the text log; 0: it has none, because it could not be read.
+    /// Serial of the request's text record; 0 if the request could not be parsed.
     serial: u64 = 0,
 };
 
-/// A request that the text log leaves out, by its sampling or for want of room.
+/// Serial of a request without a text record, because it was not sampled or the ring was full.
 pub const serial_unlogged: u64 = std.math.maxInt(u64);
 
 pub const duration_buckets = 24;
 
-/// Only 64-bit counters, so that the statistics of threads can be summed word by word.
+/// Engine counters. All are u64, so that per-thread copies can be summed word by word.
 pub const Stats = extern struct {
     connections_accepted: u64 = 0,
     connections_open: u64 = 0,
@@ -191,7 +191,7 @@ pub const Stats = extern struct {
     hits_native: u64 = 0,
     hits_not_modified: u64 = 0,
     hits_partial: u64 = 0,
-    handed_over: u64 = 0,
+    slow_path: u64 = 0,
     shed: u64 = 0,
     bytes_received: u64 = 0,
     bytes_sent: u64 = 0,
@@ -219,31 +219,31 @@ pub const Stats = extern struct {
     buffer_drops: u64 = 0,
 };
 
-/// Adds the words of `other`, which its thread may be writing.
+/// Add the counters of `other`, which its thread may be updating, to `sum`.
 pub fn addCounters(comptime Counters: type, sum: *Counters, other: *const Counters) void {
     const to: *[@sizeOf(Counters) / 8]u64 = @ptrCast(sum);
     const from: *const [to.len]u64 = @ptrCast(other);
     for (to, from) |*word, *theirs| word.* +%= @atomicLoad(u64, theirs, .monotonic);
 }
 
-/// Adds to a counter that one thread writes and others read: a plain store, no locked instruction.
+/// Add to a single-writer counter with a plain store, avoiding a locked instruction.
 pub fn bump(counter: *u64, amount: u64) void {
     @atomicStore(u64, counter, counter.* +% amount, .monotonic);
 }
 
-// The figures of zig/test/engine_abi_check.c.
+// These values match zig/test/engine_abi_check.c.
 comptime {
     std.debug.assert(@sizeOf(Options) == 80);
     std.debug.assert(@sizeOf(Field) == 16);
     std.debug.assert(@sizeOf(Event) == 176);
     std.debug.assert(@offsetOf(Event, "hash") == 56);
-    std.debug.assert(@offsetOf(Event, "field_count") == 72);
+    std.debug.assert(@offsetOf(Event, "header_count") == 72);
     std.debug.assert(@offsetOf(Event, "kind") == 108);
     std.debug.assert(@offsetOf(Event, "peer_address") == 116);
     std.debug.assert(@offsetOf(Event, "peer_port") == 132);
     std.debug.assert(@offsetOf(Event, "client_address") == 136);
-    std.debug.assert(@sizeOf(Answer) == 40);
-    std.debug.assert(@offsetOf(Answer, "status") == 36);
+    std.debug.assert(@sizeOf(Response) == 40);
+    std.debug.assert(@offsetOf(Response, "status") == 36);
     std.debug.assert(@sizeOf(Access) == 64);
     std.debug.assert(@offsetOf(Access, "status") == 52);
     std.debug.assert(@sizeOf(Stats) == 92 * 8);

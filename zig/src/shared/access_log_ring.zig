@@ -1,17 +1,17 @@
-//! The texts of requests for the access log: address, request line, Referer, User-Agent, what selects.
+//! Single-producer, single-consumer byte ring of request texts for the access log.
 //!
-//! Owns: a ring of bytes from one thread to one consumer, and the form of a record in it. Never: how a log
-//! line looks, or waiting: when the ring is full the record is dropped and counted. Why apart from the
-//! access records: those are small and of one size, written at the end of an answer, when the bytes of the
-//! request may be gone; a serial number brings the two together again.
+//! A record holds the client address, request line, Referer, User-Agent and negotiation headers. If
+//! the ring is full, the record is dropped and counted. Texts are separate from access records,
+//! which have a fixed size and are written when the response ends and the request bytes may be
+//! gone. A serial number joins the two.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
 
 const target_bytes_max = 4096;
-const field_bytes_max = 1024;
+const header_bytes_max = 1024;
 
-/// nc_access_text of neurocache.h; the texts follow in the order of their lengths.
+/// `nc_access_text` in neurocache.h, which documents the texts that follow it.
 pub const Head = extern struct {
     serial: u64,
     received_us: u64,
@@ -44,35 +44,35 @@ pub const Ring = struct {
     written: Atomic(u64) align(64) = .init(0),
     taken_seen: u64 = 0,
     taken: Atomic(u64) align(64) = .init(0),
-    /// Its length is a power of two, or nothing.
+    /// The length is a power of two, or 0.
     bytes: []u8 = &.{},
 
-    /// False: no room, the record is dropped.
+    /// Append a record. Returns false, dropping it, if the ring is full.
     pub fn push(self: *Ring, head: *const Head, texts: *const Texts) bool {
-        var whole = head.*;
+        var record = head.*;
         const parts = [_][]const u8{
             texts.method[0..@min(texts.method.len, 32)],
             texts.target[0..@min(texts.target.len, target_bytes_max)],
-            texts.authority[0..@min(texts.authority.len, field_bytes_max)],
-            texts.referer[0..@min(texts.referer.len, field_bytes_max)],
-            texts.agent[0..@min(texts.agent.len, field_bytes_max)],
+            texts.authority[0..@min(texts.authority.len, header_bytes_max)],
+            texts.referer[0..@min(texts.referer.len, header_bytes_max)],
+            texts.agent[0..@min(texts.agent.len, header_bytes_max)],
             texts.selecting,
         };
-        whole.method_length = @intCast(parts[0].len);
-        whole.target_length = @intCast(parts[1].len);
-        whole.authority_length = @intCast(parts[2].len);
-        whole.referer_length = @intCast(parts[3].len);
-        whole.agent_length = @intCast(parts[4].len);
+        record.method_length = @intCast(parts[0].len);
+        record.target_length = @intCast(parts[1].len);
+        record.authority_length = @intCast(parts[2].len);
+        record.referer_length = @intCast(parts[3].len);
+        record.agent_length = @intCast(parts[4].len);
         var length: usize = @sizeOf(Head);
         for (parts) |part| length += part.len;
-        whole.length = @intCast(length);
+        record.length = @intCast(length);
         const at = self.written.load(.monotonic);
         if (at + length - self.taken_seen > self.bytes.len) {
             self.taken_seen = self.taken.load(.acquire);
             if (at + length - self.taken_seen > self.bytes.len) return false;
         }
         var to = at;
-        self.put(&to, std.mem.asBytes(&whole));
+        self.put(&to, std.mem.asBytes(&record));
         for (parts) |part| self.put(&to, part);
         self.written.store(to, .release);
         return true;
@@ -86,7 +86,7 @@ pub const Ring = struct {
         at.* += bytes.len;
     }
 
-    /// Copies whole records while they fit; how many bytes.
+    /// Pop as many complete records as fit in `out`, and return their size in bytes.
     pub fn take(self: *Ring, out: []u8) usize {
         if (self.bytes.len == 0) return 0;
         const from = self.taken.load(.monotonic);
@@ -111,7 +111,7 @@ pub const Ring = struct {
     }
 };
 
-test "records go round whole, and are dropped when there is no room" {
+test "records wrap around intact and are dropped when the ring is full" {
     var bytes: [256]u8 = undefined;
     var ring = Ring{ .bytes = &bytes };
     var out: [256]u8 = undefined;

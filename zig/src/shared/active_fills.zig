@@ -1,10 +1,9 @@
-//! The fills that a request may join while their bytes arrive.
+//! Table of cache fills that are open for read-while-write.
 //!
-//! Owns: their table. Never: which fills those are (Python says so: storable, shared, fresh, no variants), nor the
-//! index, where no FILLING object ever stands.
-//!
-//! The table holds handles and nothing else. Python's thread writes it; a thread of the engine that reads a
-//! handle pins its object by it, and then compares the key: a handle of the past is refused by its generation.
+//! FILLING objects are not in the slab index, so Python lists the eligible ones here: cacheable,
+//! shareable, fresh and without variants. Only Python's thread writes the table, which holds only
+//! handles. An engine thread pins the object and then compares its key. A stale handle fails the
+//! generation check.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -13,45 +12,46 @@ const Slab = slab_of.Slab;
 const Object = slab_of.Object;
 const Hash = slab_of.Hash;
 
-/// Twice the fills that Python may have open; a fill that finds no place is joined through Python.
-const place_count = 1024;
+/// Twice the number of fills that Python may have open. Readers of a fill that gets no slot go
+/// through Python.
+const slot_count = 1024;
 const probe_count = 8;
 
-pub const Joins = struct {
+pub const ActiveFills = struct {
     count: Atomic(u32) align(64) = .init(0),
-    places: [place_count]Atomic(u64) = @splat(.init(0)),
+    slots: [slot_count]Atomic(u64) = @splat(.init(0)),
 
-    /// Python's thread, which holds the fill.
-    pub fn set(self: *Joins, slab: *Slab, handle: u64, is_open: bool) void {
+    /// Add or remove a fill. Called by Python's thread, which holds the fill.
+    pub fn set(self: *ActiveFills, slab: *Slab, handle: u64, is_open: bool) void {
         if (!is_open) return self.close(handle);
         const hash = if (slab.objectOf(handle)) |object| object.hash else return;
         for (0..probe_count) |step| {
-            const place = self.placeOf(hash, step);
-            if (place.load(.monotonic) != 0) continue;
-            place.store(handle, .release);
+            const slot = self.slotOf(hash, step);
+            if (slot.load(.monotonic) != 0) continue;
+            slot.store(handle, .release);
             _ = self.count.fetchAdd(1, .monotonic);
             return;
         }
     }
 
-    /// By the handle alone: its object may be gone.
-    fn close(self: *Joins, handle: u64) void {
-        for (&self.places) |*place| {
-            if (place.load(.monotonic) != handle) continue;
-            place.store(0, .release);
+    /// Remove a handle by scanning the table, because its object may be gone.
+    fn close(self: *ActiveFills, handle: u64) void {
+        for (&self.slots) |*slot| {
+            if (slot.load(.monotonic) != handle) continue;
+            slot.store(0, .release);
             _ = self.count.fetchSub(1, .monotonic);
         }
     }
 
-    fn placeOf(self: *Joins, hash: u64, step: usize) *Atomic(u64) {
-        return &self.places[@intCast((hash +% step) % place_count)];
+    fn slotOf(self: *ActiveFills, hash: u64, step: usize) *Atomic(u64) {
+        return &self.slots[@intCast((hash +% step) % slot_count)];
     }
 
-    /// The fill of this key, pinned; null: there is none to join.
-    pub fn find(self: *Joins, slab: *Slab, hash: Hash, key: []const u8) ?*Object {
+    /// Pin and return the active fill for a key, or null if there is none.
+    pub fn find(self: *ActiveFills, slab: *Slab, hash: Hash, key: []const u8) ?*Object {
         if (self.count.load(.monotonic) == 0) return null;
         for (0..probe_count) |step| {
-            const handle = self.placeOf(hash.lo, step).load(.acquire);
+            const handle = self.slotOf(hash.lo, step).load(.acquire);
             if (handle == 0) continue;
             const object = slab.pinHandle(handle) orelse continue;
             const state = object.state();

@@ -1,146 +1,150 @@
-//! Who asks an origin for which key: as much as the threads and Python must know of each other, so that only one does.
+//! Cache locks shared by the engine threads and Python, so that only one of them fetches a key.
 //!
-//! Owns: the flights that threads lead, the pages that Python is busy with, the keys whose answers cannot be shared, and
-//! the number of the newest purge. Never: who waits, or for how long; whoever finds a key taken goes to Python, where
-//! all waiting is done (neuro/cache/collapse.py).
+//! Also holds the hit-for-miss table and the newest purge's sequence number. The engine never waits
+//! for a lock: a request that finds one taken goes to Python, which collapses it
+//! (neuro/cache/collapse.py).
 //!
-//! All is kept by hash in tables of a fixed size, without a lock. Two keys that meet in one place cost a request the way
-//! through Python, and nothing else. A thread takes its place and then looks for Python; Python says that it is there
-//! and then looks at the place: one of them sees the other.
+//! The tables are fixed-size, lock-free and indexed by hash. A collision only sends a request to
+//! the slow path. A thread takes its slot and then checks for Python's hold; Python sets its hold
+//! and then checks the slot. At least one of them sees the other.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
 
-const place_count = 16384;
-/// So long the requests for a key do not wait for each other after an answer that was for one of them alone.
+const slot_count = 16384;
+/// Hit-for-miss lifetime: how long requests for a key are not collapsed after an uncacheable
+/// response.
 const uncacheable_ms = 120_000;
 const tick_ms = 100;
 
-const Place = packed struct(u64) {
-    /// Somebody in Python waits for its landing.
+const Slot = packed struct(u64) {
+    /// Whether a request in Python is waiting for the release.
     is_awaited: bool = false,
-    /// The newest purge when it left.
-    mark: u23 = 0,
-    /// Of its hash; 0: the place is free.
+    /// Low bits of the newest purge's sequence number when the fetch began.
+    purge_sequence: u23 = 0,
+    /// Bits of the key's hash; 0 if the slot is free.
     tag: u40 = 0,
 };
 
-const Memory = packed struct(u64) { until_tick: u32 = 0, tag: u32 = 0 };
+const HitForMiss = packed struct(u64) { until_tick: u32 = 0, tag: u32 = 0 };
 
-/// Hashes of what requests have in common that may wait for one answer, and of their page's primary key.
+/// Hashes of a request collapsing key and of its URL's primary key.
 pub const Key = struct {
-    flight: u64,
-    page: u64,
+    collapse: u64,
+    url: u64,
 
     fn tag(self: Key) u40 {
-        return @as(u40, @truncate(self.flight >> 24)) | 1;
+        return @as(u40, @truncate(self.collapse >> 24)) | 1;
     }
 };
 
-pub const Flights = struct {
-    mark: Atomic(u64) = .init(0),
-    /// What a purge up to `mark` means may still be found.
+pub const CacheLocks = struct {
+    purge_sequence: Atomic(u64) = .init(0),
+    /// Whether objects matched by a purge up to `purge_sequence` may still be found.
     is_purging: Atomic(bool) = .init(false),
-    places: [place_count]Atomic(Place) = @splat(.init(.{})),
-    /// By page: flights of threads; flights and fills of Python.
-    pages: [place_count]struct { flying: Atomic(u16) = .init(0), held: Atomic(u16) = .init(0) } = @splat(.{}),
-    uncacheable: [place_count]Atomic(Memory) = @splat(.init(.{})),
+    slots: [slot_count]Atomic(Slot) = @splat(.init(.{})),
+    /// Per URL: the number of locks held by threads, and of fetches and fills in Python.
+    urls: [slot_count]struct { fetching: Atomic(u16) = .init(0), held: Atomic(u16) = .init(0) } = @splat(.{}),
+    uncacheable: [slot_count]Atomic(HitForMiss) = @splat(.init(.{})),
 
-    /// A thread leads the flight of a key, until `land`. False: somebody does already.
-    pub fn tryLead(self: *Flights, key: Key, mark: u64) bool {
+    /// Try to take the lock for a key, until `unlock`. Returns false if it is taken or Python holds
+    /// the URL.
+    pub fn tryLock(self: *CacheLocks, key: Key, purge_sequence: u64) bool {
         if (self.isHeld(key)) return false;
-        const own = Place{ .tag = key.tag(), .mark = @truncate(mark) };
-        if (self.places[key.flight % place_count].cmpxchgStrong(.{}, own, .seq_cst, .monotonic) != null) return false;
-        _ = self.pages[key.page % place_count].flying.fetchAdd(1, .seq_cst);
+        const own = Slot{ .tag = key.tag(), .purge_sequence = @truncate(purge_sequence) };
+        if (self.slots[key.collapse % slot_count].cmpxchgStrong(.{}, own, .seq_cst, .monotonic) != null) return false;
+        _ = self.urls[key.url % slot_count].fetching.fetchAdd(1, .seq_cst);
         return true;
     }
 
-    /// Who leads asks this once more, and lands at once if it is.
-    pub fn isHeld(self: *const Flights, key: Key) bool {
-        return self.pages[key.page % place_count].held.load(.seq_cst) != 0;
+    /// Whether Python holds the key's URL. Check this again after `tryLock`, and unlock if it is
+    /// true.
+    pub fn isHeld(self: *const CacheLocks, key: Key) bool {
+        return self.urls[key.url % slot_count].held.load(.seq_cst) != 0;
     }
 
-    /// Whether Python has to be told.
-    pub fn land(self: *Flights, key: Key) bool {
-        _ = self.pages[key.page % place_count].flying.fetchSub(1, .seq_cst);
-        return self.places[key.flight % place_count].swap(.{}, .seq_cst).is_awaited;
+    /// Release a lock, and return whether Python must be notified.
+    pub fn unlock(self: *CacheLocks, key: Key) bool {
+        _ = self.urls[key.url % slot_count].fetching.fetchSub(1, .seq_cst);
+        return self.slots[key.collapse % slot_count].swap(.{}, .seq_cst).is_awaited;
     }
 
-    pub fn isFlying(self: *const Flights, key: Key) bool {
-        return self.pages[key.page % place_count].flying.load(.seq_cst) != 0;
+    pub fn isFetching(self: *const CacheLocks, key: Key) bool {
+        return self.urls[key.url % slot_count].fetching.load(.seq_cst) != 0;
     }
 
-    /// Python: no thread begins a flight for the page until `letGo`.
-    pub fn hold(self: *Flights, key: Key) void {
-        _ = self.pages[key.page % place_count].held.fetchAdd(1, .seq_cst);
+    /// Block fast-path fetches of the key's URL until `releaseHold`. Called by Python.
+    pub fn hold(self: *CacheLocks, key: Key) void {
+        _ = self.urls[key.url % slot_count].held.fetchAdd(1, .seq_cst);
     }
 
-    pub fn letGo(self: *Flights, key: Key) void {
-        _ = self.pages[key.page % place_count].held.fetchSub(1, .seq_cst);
+    pub fn releaseHold(self: *CacheLocks, key: Key) void {
+        _ = self.urls[key.url % slot_count].held.fetchSub(1, .seq_cst);
     }
 
-    /// Python: the mark of the flight that a thread leads, whose landing will be told; null: none does.
-    pub fn follow(self: *Flights, key: Key) ?u64 {
-        const place = &self.places[key.flight % place_count];
-        var seen = place.load(.seq_cst);
+    /// Subscribe Python to the release of a lock. Returns the holder's purge sequence number, or
+    /// null if no thread holds it.
+    pub fn subscribe(self: *CacheLocks, key: Key) ?u64 {
+        const slot = &self.slots[key.collapse % slot_count];
+        var seen = slot.load(.seq_cst);
         while (seen.tag == key.tag()) {
             var awaited = seen;
             awaited.is_awaited = true;
-            seen = place.cmpxchgWeak(seen, awaited, .seq_cst, .seq_cst) orelse {
-                const newest = self.mark.load(.monotonic);
-                return newest - (@as(u23, @truncate(newest)) -% seen.mark);
+            seen = slot.cmpxchgWeak(seen, awaited, .seq_cst, .seq_cst) orelse {
+                const newest = self.purge_sequence.load(.monotonic);
+                return newest - (@as(u23, @truncate(newest)) -% seen.purge_sequence);
             };
         }
         return null;
     }
 
-    pub fn rememberUncacheable(self: *Flights, key: Key, now_ms: u64) void {
-        const memory = Memory{ .tag = @truncate(key.flight >> 32), .until_tick = @truncate((now_ms + uncacheable_ms) / tick_ms) };
-        const place = &self.uncacheable[key.flight % place_count];
-        // A page that all threads pass on is written once in a tick.
-        if (place.load(.monotonic) != memory) place.store(memory, .monotonic);
+    pub fn rememberUncacheable(self: *CacheLocks, key: Key, now_ms: u64) void {
+        const entry = HitForMiss{ .tag = @truncate(key.collapse >> 32), .until_tick = @truncate((now_ms + uncacheable_ms) / tick_ms) };
+        const slot = &self.uncacheable[key.collapse % slot_count];
+        // Skip redundant stores, so that a hot uncacheable URL is written once per tick.
+        if (slot.load(.monotonic) != entry) slot.store(entry, .monotonic);
     }
 
-    pub fn forgetUncacheable(self: *Flights, key: Key, now_ms: u64) void {
-        if (self.uncacheableForMs(key, now_ms) > 0) self.uncacheable[key.flight % place_count].store(.{}, .monotonic);
+    pub fn forgetUncacheable(self: *CacheLocks, key: Key, now_ms: u64) void {
+        if (self.uncacheableForMs(key, now_ms) > 0) self.uncacheable[key.collapse % slot_count].store(.{}, .monotonic);
     }
 
-    pub fn uncacheableForMs(self: *const Flights, key: Key, now_ms: u64) u64 {
-        const memory = self.uncacheable[key.flight % place_count].load(.monotonic);
-        if (memory.tag != key.flight >> 32) return 0;
-        return (@as(u64, memory.until_tick) * tick_ms) -| now_ms;
+    pub fn uncacheableForMs(self: *const CacheLocks, key: Key, now_ms: u64) u64 {
+        const entry = self.uncacheable[key.collapse % slot_count].load(.monotonic);
+        if (entry.tag != key.collapse >> 32) return 0;
+        return (@as(u64, entry.until_tick) * tick_ms) -| now_ms;
     }
 };
 
 const testing = std.testing;
 
-test "one leads, and Python hears of the landing only when it waits" {
-    const flights = try testing.allocator.create(Flights);
-    defer testing.allocator.destroy(flights);
-    flights.* = .{ .mark = .init((1 << 23) + 1) };
-    const key = Key{ .flight = 7 << 40, .page = 3 };
-    try testing.expectEqual(null, flights.follow(key));
-    try testing.expect(flights.tryLead(key, 5) and !flights.tryLead(key, 5) and flights.isFlying(key));
-    try testing.expectEqual(null, flights.follow(.{ .flight = 9 << 40, .page = 3 }));
-    try testing.expect(!flights.land(key) and !flights.isFlying(key));
-    try testing.expect(flights.tryLead(key, (1 << 23) - 2));
-    flights.hold(key);
-    try testing.expectEqual((1 << 23) - 2, flights.follow(key));
-    try testing.expect(flights.land(key) and !flights.tryLead(key, 5));
-    flights.letGo(key);
-    try testing.expect(flights.tryLead(key, 5));
+test "a lock is exclusive, and notifies Python only if it is waiting" {
+    const cache_locks = try testing.allocator.create(CacheLocks);
+    defer testing.allocator.destroy(cache_locks);
+    cache_locks.* = .{ .purge_sequence = .init((1 << 23) + 1) };
+    const key = Key{ .collapse = 7 << 40, .url = 3 };
+    try testing.expectEqual(null, cache_locks.subscribe(key));
+    try testing.expect(cache_locks.tryLock(key, 5) and !cache_locks.tryLock(key, 5) and cache_locks.isFetching(key));
+    try testing.expectEqual(null, cache_locks.subscribe(.{ .collapse = 9 << 40, .url = 3 }));
+    try testing.expect(!cache_locks.unlock(key) and !cache_locks.isFetching(key));
+    try testing.expect(cache_locks.tryLock(key, (1 << 23) - 2));
+    cache_locks.hold(key);
+    try testing.expectEqual((1 << 23) - 2, cache_locks.subscribe(key));
+    try testing.expect(cache_locks.unlock(key) and !cache_locks.tryLock(key, 5));
+    cache_locks.releaseHold(key);
+    try testing.expect(cache_locks.tryLock(key, 5));
 }
 
-test "a key is uncacheable for a while, and no other one with it" {
-    const flights = try testing.allocator.create(Flights);
-    defer testing.allocator.destroy(flights);
-    flights.* = .{};
-    const key = Key{ .flight = 7 << 40, .page = 0 };
-    flights.rememberUncacheable(key, 1000);
-    flights.forgetUncacheable(.{ .flight = 9 << 40, .page = 0 }, 1000);
-    try testing.expectEqual(uncacheable_ms, flights.uncacheableForMs(key, 1000));
-    try testing.expectEqual(0, flights.uncacheableForMs(.{ .flight = 9 << 40, .page = 0 }, 1000));
-    try testing.expectEqual(0, flights.uncacheableForMs(key, 1000 + uncacheable_ms));
-    flights.forgetUncacheable(key, 1000);
-    try testing.expectEqual(0, flights.uncacheableForMs(key, 1000));
+test "hit-for-miss expires and affects only its own key" {
+    const cache_locks = try testing.allocator.create(CacheLocks);
+    defer testing.allocator.destroy(cache_locks);
+    cache_locks.* = .{};
+    const key = Key{ .collapse = 7 << 40, .url = 0 };
+    cache_locks.rememberUncacheable(key, 1000);
+    cache_locks.forgetUncacheable(.{ .collapse = 9 << 40, .url = 0 }, 1000);
+    try testing.expectEqual(uncacheable_ms, cache_locks.uncacheableForMs(key, 1000));
+    try testing.expectEqual(0, cache_locks.uncacheableForMs(.{ .collapse = 9 << 40, .url = 0 }, 1000));
+    try testing.expectEqual(0, cache_locks.uncacheableForMs(key, 1000 + uncacheable_ms));
+    cache_locks.forgetUncacheable(key, 1000);
+    try testing.expectEqual(0, cache_locks.uncacheableForMs(key, 1000));
 }

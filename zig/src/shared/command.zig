@@ -1,7 +1,7 @@
-//! What Python tells a thread about a request: one malloc'd node for each call.
+//! Commands from Python to an engine thread, one malloc'd queue node per call.
 //!
-//! Owns: the node, its copied bytes and the room for chunk framing around them. Never: effects; see
-//! downstream/commands.zig for those.
+//! A node holds a copy of its data, with space for chunk framing on both sides.
+//! downstream/commands.zig executes commands.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -17,52 +17,52 @@ pub const Kind = enum(u8) {
     finish,
     abort,
     tunnel,
-    /// BODY events came back after the bound was reached.
+    /// Resume reading the request body, because BODY events were freed after the limit was reached.
     resume_body,
-    /// Followers of fills look again; which ones is in the thread's own word.
+    /// Wake fill waiters. The thread's bitmask says which.
     wake,
-    /// For a fetch, which `request` names; `verb` says what.
+    /// Apply a fetch command to the fetch whose ID is in `request`.
     fetch,
 };
 
-/// Longest chunk header: 16 digits and CRLF; 2 more bytes for the CRLF behind the data.
-const frame_room = 18;
-const tail_room = 2;
+/// Longest chunk header: 16 hex digits and CRLF. `suffix_bytes` is for the CRLF after the data.
+const prefix_bytes = 18;
+const suffix_bytes = 2;
 
 pub const Command = struct {
     node: Node = .{},
     kind: Kind,
     request: u64,
-    /// read: bytes granted; tunnel: milliseconds of silence.
+    /// For `read`: bytes granted. For `tunnel`: idle timeout in milliseconds.
     count: u64 = 0,
-    /// tunnel: the origin's socket.
+    /// For `tunnel`: the origin socket.
     descriptor: i32 = -1,
     status: u16 = 0,
-    verb: types.Verb = .close,
-    /// write: the body ends with it.
+    fetch_command: types.FetchCommand = .close,
+    /// For `write`: whether this ends the body.
     is_last: bool = false,
-    answer: types.Answer = undefined,
-    /// answer to a socket, by its own thread: all of a short body, which is copied behind the head.
-    whole_body: []const u8 = "",
-    /// answer, and a write of stored bytes: pinned by the caller's thread.
+    answer: types.Response = undefined,
+    /// For a fast-path HTTP/1.x response: a complete small body, copied after the headers.
+    inline_body: []const u8 = "",
+    /// The body object of a response or write, pinned by the calling thread.
     object: ?*Object = null,
     handle: u64 = 0,
-    /// A write of stored bytes: where they begin in the object, and how many the kernel took. tunnel: the
-    /// length of the head in `data`.
+    /// For an object write: its start offset, and the bytes sent so far. For `tunnel`: `offset` is
+    /// the length of the head in `data`.
     offset: u64 = 0,
     taken: u64 = 0,
-    /// Bytes copied from the caller, which follow the node with room for framing; or stored bytes.
+    /// Length of the copied data that follows the node, or of the object range.
     length: usize = 0,
     framed_at: usize = 0,
     framed_end: usize = 0,
     following: ?*Command = null,
 
     pub fn create(kind: Kind, request: u64, bytes: []const u8) ?*Command {
-        const size = @sizeOf(Command) + frame_room + bytes.len + tail_room;
+        const size = @sizeOf(Command) + prefix_bytes + bytes.len + suffix_bytes;
         const raw = sys.malloc(size) orelse return null;
         const self: *Command = @ptrCast(@alignCast(raw));
         self.* = .{ .kind = kind, .request = request, .length = bytes.len };
-        @memcpy(self.area()[frame_room..][0..bytes.len], bytes);
+        @memcpy(self.area()[prefix_bytes..][0..bytes.len], bytes);
         return self;
     }
 
@@ -72,22 +72,22 @@ pub const Command = struct {
 
     fn area(self: *Command) []u8 {
         const start: [*]u8 = @ptrCast(self);
-        return start[@sizeOf(Command)..][0 .. frame_room + self.length + tail_room];
+        return start[@sizeOf(Command)..][0 .. prefix_bytes + self.length + suffix_bytes];
     }
 
     pub fn data(self: *Command) []const u8 {
-        return self.area()[frame_room..][0..self.length];
+        return self.area()[prefix_bytes..][0..self.length];
     }
 
-    /// Puts the chunk header in front of the data and CRLF behind it, or nothing.
+    /// Add chunk framing around the data if `is_chunked`.
     pub fn frameAs(self: *Command, is_chunked: bool) void {
-        self.framed_at = frame_room;
-        self.framed_end = frame_room + self.length;
+        self.framed_at = prefix_bytes;
+        self.framed_end = prefix_bytes + self.length;
         if (!is_chunked) return;
-        var header: [frame_room]u8 = undefined;
+        var header: [prefix_bytes]u8 = undefined;
         const text = std.fmt.bufPrint(&header, "{x}\r\n", .{self.length}) catch unreachable;
-        self.framed_at = frame_room - text.len;
-        @memcpy(self.area()[self.framed_at..frame_room], text);
+        self.framed_at = prefix_bytes - text.len;
+        @memcpy(self.area()[self.framed_at..prefix_bytes], text);
         @memcpy(self.area()[self.framed_end..][0..2], "\r\n");
         self.framed_end += 2;
     }

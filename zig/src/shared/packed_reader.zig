@@ -1,7 +1,6 @@
-//! Numbers and texts as Python packs them into one string of bytes: little-endian words of 32 bits, each text
-//! behind its length, each list behind its count.
+//! Bounds-checked, zero-copy reader for the binary format that Python sends to the engine.
 //!
-//! Owns: reading them within bounds. Never: copies; texts point into the bytes.
+//! Integers are little-endian. Strings are prefixed with a u32 length, and lists with a u32 count.
 
 const std = @import("std");
 
@@ -33,7 +32,7 @@ pub const Reader = struct {
 
     pub fn texts(self: *Reader, memory: std.mem.Allocator) error{ Invalid, OutOfMemory }![]const []const u8 {
         const count = try self.word();
-        // Each text takes four bytes at least, so a false count allocates nothing.
+        // Each string takes at least 4 bytes, so a bogus count is rejected before allocating.
         if (count > (self.bytes.len - self.at) / 4) return error.Invalid;
         const list = try memory.alloc([]const u8, count);
         for (list) |*one| one.* = try self.text();

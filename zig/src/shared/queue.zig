@@ -1,28 +1,29 @@
-//! Queues between the engine's threads and Python's.
+//! Queues between the engine threads and Python's thread.
 //!
-//! Owns: an unbounded intrusive multi-producer queue with a wake-up descriptor, and a bounded
-//! single-producer ring that drops. Never: bounds on what is queued: those who push keep them
-//! (requests in flight, body credit, write marks), so that no closing event can ever be lost.
-//! Source of the intrusive queue: Dmitry Vyukov, "Intrusive MPSC node-based queue".
+//! `Queue` is an unbounded intrusive MPSC queue with an eventfd. Producers enforce their own limits
+//! (requests in flight, body credit, write watermarks), so a CLOSED event is never dropped. `Ring`
+//! is a bounded SPSC ring that drops records when full.
+//!
+//! Source: Dmitry Vyukov, "Intrusive MPSC node-based queue".
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const sys = @import("../sys.zig");
 
-/// For tests: true when the descriptor becomes readable in time.
+/// For tests: return whether the descriptor becomes readable before the timeout.
 pub const waitReadable = sys.waitReadable;
 
 pub const Node = struct { next: Atomic(?*Node) = .init(null) };
 
 pub const Queue = struct {
-    /// Producers swap themselves in here; own cache line.
+    /// Producers swap their node in here. It has its own cache line.
     last: Atomic(*Node) align(64),
     signalled: Atomic(u32),
     first: *Node align(64),
     idle: Node,
     event_fd: i32,
 
-    /// The queue must not move afterwards: it points to itself.
+    /// Initialize in place. The queue points to itself, so it must not move afterwards.
     pub fn init(self: *Queue) error{System}!void {
         const fd = sys.eventfd(0, sys.EFD_CLOEXEC | sys.EFD_NONBLOCK);
         if (fd < 0) return error.System;
@@ -37,13 +38,13 @@ pub const Queue = struct {
         _ = sys.close(self.event_fd);
     }
 
-    /// Any thread.
+    /// Append a node and wake the consumer. Thread-safe.
     pub fn push(self: *Queue, node: *Node) void {
         self.link(node);
         self.wake();
     }
 
-    /// Any thread that pushes another node right behind this one, which then wakes the consumer.
+    /// Append a node without waking the consumer; the caller must do so later. Thread-safe.
     pub fn pushQuietly(self: *Queue, node: *Node) void {
         self.link(node);
     }
@@ -54,7 +55,7 @@ pub const Queue = struct {
         before.next.store(node, .release);
     }
 
-    /// Any thread: makes the descriptor readable unless it is already.
+    /// Make the eventfd readable unless it already is. Thread-safe.
     pub fn wake(self: *Queue) void {
         if (self.signalled.swap(1, .seq_cst) == 0) {
             const one: u64 = 1;
@@ -62,7 +63,8 @@ pub const Queue = struct {
         }
     }
 
-    /// The consumer. Null: empty, or a producer is between its two stores; that one wakes us later.
+    /// Remove the first node (consumer only). Returns null if the queue is empty or a push is
+    /// incomplete; that producer wakes the consumer later.
     pub fn pop(self: *Queue) ?*Node {
         var node = self.first;
         var next = node.next.load(.acquire);
@@ -81,14 +83,15 @@ pub const Queue = struct {
         return node;
     }
 
-    /// The consumer: nothing is queued and nobody is about to finish queueing.
+    /// Whether the queue is empty (consumer only).
     pub fn isEmpty(self: *const Queue) bool {
         return self.first == &self.idle and self.first.next.load(.acquire) == null;
     }
 
-    /// The consumer, before it looks for the last time: whoever pushes from here on writes the
-    /// descriptor again. The swap comes after the read, so no signal is swallowed; a producer that
-    /// writes late leaves one needless wake-up behind, and the unconditional read clears that.
+    /// Clear the wake-up signal, before the consumer's final check of the queue.
+    ///
+    /// Later pushes write the eventfd again. The swap follows the read, so no signal is lost. A
+    /// late write causes one spurious wake-up, which the unconditional read clears.
     pub fn unsignal(self: *Queue) void {
         var count: u64 = 0;
         _ = sys.read(self.event_fd, @ptrCast(&count), 8);
@@ -105,7 +108,7 @@ pub fn Ring(comptime Record: type) type {
         taken: Atomic(u64) align(64) = .init(0),
         slots: []Record = &.{},
 
-        /// False: full (or of no size), the record is dropped.
+        /// Append a record. Returns false, dropping it, if the ring is full or has no slots.
         pub fn push(self: *Self, record: *const Record) bool {
             const at = self.written.load(.monotonic);
             if (at - self.taken_seen >= self.slots.len) {
@@ -129,7 +132,7 @@ pub fn Ring(comptime Record: type) type {
     };
 }
 
-test "the ring keeps order, drops when full and goes round" {
+test "the ring keeps order, drops when full and wraps around" {
     var slots: [4]u64 = undefined;
     var ring = Ring(u64){ .slots = &slots };
     var out: [8]u64 = undefined;

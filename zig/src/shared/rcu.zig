@@ -1,9 +1,8 @@
-//! Tables that one thread writes and all others read: a new one replaces the old one as a whole.
+//! Read-copy-update (RCU) for immutable tables with one writer and many readers.
 //!
-//! Owns: which table is in force and those that a thread may still be looking at. Never: what is in them.
-//!
-//! Lifetime. Python publishes a new table and wakes the threads; each takes the newest at the start of a
-//! turn and says which generation it has seen. A table is freed when every thread has seen a later one.
+//! Python publishes a new table and wakes the threads. Each thread loads the newest table at the
+//! start of an event loop iteration and records its generation. A table is freed once every thread
+//! has seen a later one.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -25,7 +24,7 @@ pub fn Published(comptime Table: type) type {
             self.current.load(.monotonic).destroy();
         }
 
-        /// Puts a table in force for turns that begin from now on.
+        /// Make `table` the active one for iterations that start from now on.
         pub fn publish(self: *Self, table: *Table) void {
             const old = self.current.load(.monotonic);
             self.current.store(table, .release);
@@ -35,7 +34,7 @@ pub fn Published(comptime Table: type) type {
             self.generation.store(old.generation, .release);
         }
 
-        /// Frees what nobody looks at once every thread has seen `seen`.
+        /// Free retired tables, given that every thread has seen generation `seen`.
         pub fn release(self: *Self, seen: u64) void {
             var link: *?*Table = &self.retired;
             while (link.*) |table| {
@@ -46,8 +45,8 @@ pub fn Published(comptime Table: type) type {
             }
         }
 
-        /// The newest table for a turn of a thread. The generation first: whoever has seen one has its table
-        /// or a later one.
+        /// Return the active table and record its generation in `seen`. The generation is read
+        /// first, so the table is at least that new.
         pub fn take(self: *const Self, seen: *Atomic(u64)) *const Table {
             const generation = self.generation.load(.acquire);
             const table = self.current.load(.acquire);

@@ -1,9 +1,8 @@
-//! Who revalidates: at most one request a second for one stale object leaves the engine.
+//! Limits revalidation of each stale object to one request per second across all threads.
 //!
-//! Owns: short leases on objects, by hash, shared by all threads. Never: objects, clocks. A lease ends by
-//! time alone, so that a revalidation that failed, or that nobody began, is tried again; one that takes
-//! longer is met by Python's own table of fetches in progress, which lets only one through. Two objects
-//! in one place take it from each other: that costs Python a request and nothing else.
+//! Leases are indexed by hash and end only by expiring, so a failed or abandoned revalidation is
+//! retried. Python collapses the duplicates of a revalidation that takes longer. Two objects that
+//! share a slot displace each other, which only costs an extra slow-path request.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -11,13 +10,13 @@ const Atomic = std.atomic.Value;
 const slot_count = 1024;
 pub const lease_ms = 1000;
 
-/// `due` is the low half of the millisecond at which the lease ends; `tag` tells objects apart.
+/// `due` is the low 32 bits of the expiry time in milliseconds; `tag` identifies the object.
 const Lease = packed struct(u64) { due: u32 = 0, tag: u32 = 0 };
 
 pub const Leases = struct {
     slots: [slot_count]Atomic(u64) = @splat(.init(0)),
 
-    /// True for the one caller who is to revalidate the object of this hash now.
+    /// Try to take the lease for an object's hash. The caller that succeeds must revalidate it.
     pub fn tryTake(self: *Leases, hash: u64, now_ms: u64) bool {
         const slot = &self.slots[hash % slot_count];
         // 0 marks a slot that was never used.
@@ -31,13 +30,13 @@ pub const Leases = struct {
     }
 };
 
-test "one takes a lease, and it ends by time" {
+test "a lease is exclusive until it expires" {
     var leases = Leases{};
     const start = std.math.maxInt(u32) - 500; // the clock's low half wraps within the lease
     try std.testing.expect(leases.tryTake(7, start));
     for ([_]u64{ 0, 1, 500, 501, 999 }) |later| try std.testing.expect(!leases.tryTake(7, start + later));
     try std.testing.expect(leases.tryTake(8, start + 1));
     try std.testing.expect(leases.tryTake(7, start + lease_ms));
-    // Another object in the same place.
+    // A different object that maps to the same slot.
     try std.testing.expect(leases.tryTake(7 | 3 << 32, start + lease_ms));
 }

@@ -1,16 +1,16 @@
-//! What one thread has answered for each site, since its start.
+//! Per-thread response counters for each site.
 //!
-//! Owns: the rows and what an answer adds to one. Never: which site a row is; Python says so (sites.zig). No other
-//! thread writes here, so counting takes no lock and shares no cache line.
+//! Python assigns the rows (rules/sites.zig). Only the owning thread writes them, so counting needs
+//! no lock and shares no cache line.
 
 const std = @import("std");
 const types = @import("abi_types.zig");
 
-/// Rows that nobody counts in take no memory. Row 0 is of requests without a site.
+/// Unused rows take no physical memory. Row 0 counts requests without a site.
 pub const row_count = 16384;
 pub const time_buckets = 7;
 
-/// nc_site_counts of neurocache.h.
+/// `nc_site_counts` in neurocache.h.
 pub const Row = extern struct {
     requests: u64,
     body_bytes: u64,
@@ -35,7 +35,7 @@ pub const Row = extern struct {
         types.bump(&self.duration[@min((bits + 1) / 2, time_buckets - 1)], 1);
     }
 
-    /// Adds a row that its thread goes on writing.
+    /// Add a row that its thread may be updating concurrently.
     pub fn add(self: *Row, other: *const Row) void {
         const Words = [@sizeOf(Row) / 8]u64;
         for (@as(*Words, @ptrCast(self)), @as(*const Words, @ptrCast(other))) |*sum, *word| {
@@ -44,7 +44,7 @@ pub const Row = extern struct {
     }
 };
 
-/// All zero; for `sys.free`.
+/// Allocate zeroed rows. Free them with `sys.free`.
 pub fn create() error{NoMemory}![]Row {
     const rows = std.c.calloc(row_count, @sizeOf(Row)) orelse return error.NoMemory;
     return @as([*]Row, @ptrCast(@alignCast(rows)))[0..row_count];

@@ -1,14 +1,16 @@
-//! Bodies that may be on the disk: which of their bytes can be read at once, and how the others come.
+//! Residency checks and disk reads for ranges of an object's body.
 //!
-//! Owns: the way from a part of a body to the bytes of the arena that disk/residency.zig knows. Never: heads, and the
-//! bodies that lie in them: those are always in memory. The caller has the object pinned, or found it in this epoch.
+//! This file maps body ranges to the arena ranges that disk/residency.zig tracks. Heads and inline
+//! bodies are always in memory. The caller must have pinned the object or found it in the current
+//! epoch. Ranges run from `first` up to, but not including, `end`.
 const std = @import("std");
 const granules = @import("../disk/residency_bitmap.zig");
-const passages = @import("../disk/direct_io.zig");
+const direct_io = @import("../disk/direct_io.zig");
 const Slab = @import("slab.zig").Slab;
 const Object = @import("../arena/object.zig").Object;
 
-/// The runs of a part of a body, as far as it is filled; none where it is in memory for certain.
+/// Iterator over the filled, contiguous chunks of a body range. Empty if the body is always
+/// resident.
 const Runs = struct {
     slab: *Slab,
     object: *Object,
@@ -30,7 +32,7 @@ const Runs = struct {
     }
 };
 
-/// The first of the bytes from `first` up to `end` that is not in memory; null: all are.
+/// Return the offset of the first nonresident byte in the range, or null if all are resident.
 pub inline fn findAbsent(slab: *Slab, object: *Object, first: u64, end: u64) ?u64 {
     var runs = Runs.of(slab, object, first, end);
     while (runs.next()) |run| {
@@ -44,43 +46,44 @@ pub fn isInMemory(slab: *Slab, object: *Object) bool {
     return findAbsent(slab, object, 0, object.filled()) == null;
 }
 
-/// These bytes are given to somebody. The first client of an object is no sign that there will be another one.
-pub inline fn noteUse(slab: *Slab, object: *Object, first: u64, end: u64, is_loading: bool) void {
-    if (!slab.arena.residency.is_scarce or object.hits.load(.monotonic) == 0) return;
+/// Record that a range is being served. An object's first request does not count as reuse.
+pub inline fn recordAccess(slab: *Slab, object: *Object, first: u64, end: u64, is_loading: bool) void {
+    if (!slab.arena.residency.is_memory_limited or object.hits.load(.monotonic) == 0) return;
     var runs = Runs.of(slab, object, first, end);
-    while (runs.next()) |run| slab.arena.residency.noteUse(run, is_loading);
+    while (runs.next()) |run| slab.arena.residency.recordAccess(run, is_loading);
 }
 
-/// Loaders bring what is missing of them.
-pub fn ask(slab: *Slab, object: *Object, first: u64, end: u64) void {
+/// Queue reads for the nonresident parts of a range.
+pub fn request(slab: *Slab, object: *Object, first: u64, end: u64) void {
     var runs = Runs.of(slab, object, first, end);
-    while (runs.next()) |run| slab.arena.residency.ask(run);
+    while (runs.next()) |run| slab.arena.residency.request(run);
 }
 
-/// Instead of `ask`, for bytes of a complete body, 1 or more: a loader reads them into a passage, which is the caller's.
-/// Null: they are too many, some are in memory, or no passage is free.
-pub fn askThrough(slab: *Slab, object: *Object, first: u64, end: u64) ?*passages.Passage {
+/// Queue a direct read of a nonempty range of a complete body, and return the buffer, which the
+/// caller must release. Returns null if the range is too large or partly resident, or if no buffer
+/// is free.
+pub fn requestDirect(slab: *Slab, object: *Object, first: u64, end: u64) ?*direct_io.DirectBuffer {
     const residency = &slab.arena.residency;
     var at = std.mem.alignBackward(u64, first, granules.bytes);
     const last = std.mem.alignForward(u64, end, granules.bytes);
-    if (last - at > passages.buffer_bytes) return null;
-    const passage = residency.passages.take() orelse return null;
-    passage.first = at;
-    while (at < last) : (passage.part_count += 1) {
+    if (last - at > direct_io.buffer_bytes) return null;
+    const direct_buffer = residency.direct_buffers.take() orelse return null;
+    direct_buffer.first = at;
+    while (at < last) : (direct_buffer.part_count += 1) {
         const extent = slab.extentAt(object, at);
         const length = @min(extent.len, last - at);
-        if (passage.part_count == passages.parts_max or !residency.isAbsent(extent[0..length])) {
-            residency.passages.leave(passage);
+        if (direct_buffer.part_count == direct_io.parts_max or !residency.isAbsent(extent[0..length])) {
+            residency.direct_buffers.leave(direct_buffer);
             return null;
         }
-        passage.parts[passage.part_count] = .{ .offset = residency.offsetOf(extent), .length = length };
+        direct_buffer.parts[direct_buffer.part_count] = .{ .offset = residency.offsetOf(extent), .length = length };
         at += length;
     }
-    residency.askThrough(passage);
-    return passage;
+    residency.requestDirect(direct_buffer);
+    return direct_buffer;
 }
 
-/// Waits until they are in memory. False: the disk cannot read them.
+/// Load a range into memory, blocking. Returns false on a disk error.
 pub fn load(slab: *Slab, object: *Object, first: u64, end: u64) bool {
     var runs = Runs.of(slab, object, first, end);
     while (runs.next()) |run| if (!slab.arena.residency.load(run)) return false;

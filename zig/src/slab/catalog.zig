@@ -1,7 +1,6 @@
-//! The catalog: which objects are in the index and in the eviction queues.
+//! Adds objects to and removes them from the index, the eviction queues and the journal together.
 //!
-//! Owns: the steps in which an object becomes findable and ceases to be. Never: allocates or frees slots.
-//! Everything that says "locked" is called under the slab's lock.
+//! Slots are allocated and freed elsewhere (maintenance/reclaim.zig).
 
 const std = @import("std");
 const changes = @import("change_feed.zig");
@@ -10,7 +9,7 @@ const pages_module = @import("../arena/pages.zig");
 const object_module = @import("../arena/object.zig");
 const purge = @import("purge.zig");
 const quarantine = @import("maintenance/quarantine.zig");
-const seal = @import("checksum.zig");
+const checksum = @import("checksum.zig");
 const space = @import("maintenance/reclaim.zig");
 const stats = @import("stats.zig");
 const Index = @import("index.zig").Index;
@@ -18,8 +17,8 @@ const Slab = @import("slab.zig").Slab;
 const Object = object_module.Object;
 const Hash = object_module.Hash;
 
-/// The queue that an object stands in: evicting it frees at least one slot of that class. An object with
-/// extents stands with its largest one, for its head slot is the least part of it.
+/// Return the size class whose eviction queue holds the object; evicting it frees at least one slot
+/// of that class. An object with extents is queued under its largest extent.
 pub fn queueClass(slab: *Slab, object: *Object) u8 {
     if (!object.hasExtents()) return object.size_class;
     const extents = slab.extents(object);
@@ -28,19 +27,21 @@ pub fn queueClass(slab: *Slab, object: *Object) u8 {
     return @max(first, slab.pages.classOf(extents[extents.len - 1].ref));
 }
 
-/// Locked. A LIVE object becomes the one of its key; an older one leaves, and does not come back.
+/// Index a LIVE object, permanently replacing any older one with its key. Requires the slab lock.
 pub fn insert(slab: *Slab, object: *Object) void {
     const is_replacement = put(slab, object);
-    // While an earlier arena is being read, the object may replace one that has not been found yet.
-    if (is_replacement or slab.attach.is_scanning or slab.journal.find(object.hash) != .nothing) keep(slab, object);
+    // During the recovery scan, the object may replace one that has not been found yet.
+    if (is_replacement or slab.recovery.is_scanning or slab.journal.find(object.hash) != .nothing) keep(slab, object);
 }
 
-/// Locked. After a machine crash no other object of this hash is taken over.
+/// Journal this object as the only one of its hash to recover after a host crash. Requires the slab
+/// lock.
 pub fn keep(slab: *Slab, object: *Object) void {
     slab.journal.append(.keep, object.hash, slab.refOf(object), object.generation.load(.monotonic));
 }
 
-/// Locked. Into the index and the queue; whether an older object had to leave.
+/// Add an object to the index and its eviction queue, and return whether it replaced another.
+/// Requires the slab lock.
 pub fn put(slab: *Slab, object: *Object) bool {
     const ref = slab.refOf(object);
     const hash = object.hash;
@@ -51,24 +52,24 @@ pub fn put(slab: *Slab, object: *Object) bool {
         Index.replace(found.word, hash, ref);
         leave(slab, old, false);
     } else {
-        // Each round frees an entry where one is wanted, so there are few rounds.
+        // Each eviction frees an entry in the bucket that needs one, so this loop is short.
         while (slab.index.insert(&slab.failpoint, slab.epochs.now(), hash, ref)) |victim| space.evict(slab, slab.pages.object(victim));
     }
     _ = object.marks.fetchOr(object_module.mark_indexed, .monotonic);
     slab.eviction.insert(slab, object, queueClass(slab, object));
     stats.account(slab, object, .in);
-    changes.note(slab, object, .stored);
+    changes.record(slab, object, .stored);
     demand(slab, object, true);
     return is_replacement;
 }
 
-/// Locked. The object leaves the index and waits for its readers. Its state stays LIVE: whoever has it
-/// pinned may send it to the end.
+/// Remove an object from the index and retire it. It stays LIVE, so pinned readers can finish
+/// sending it. Requires the slab lock.
 pub fn unlink(slab: *Slab, object: *Object) void {
     take(slab, object, false);
 }
 
-/// Locked. As unlink, to make room: the policy may remember the object.
+/// Like `unlink`, but as an eviction, which the policy may record. Requires the slab lock.
 pub fn evict(slab: *Slab, object: *Object) void {
     take(slab, object, true);
 }
@@ -80,29 +81,29 @@ fn take(slab: *Slab, object: *Object, is_eviction: bool) void {
 
 fn leave(slab: *Slab, object: *Object, is_eviction: bool) void {
     _ = object.marks.fetchAnd(~object_module.mark_indexed, .monotonic);
-    seal.spoil(object);
-    slab.journal.departed.note(object.hash);
+    checksum.invalidate(object);
+    slab.journal.removed.add(object.hash);
     slab.eviction.remove(slab, object, queueClass(slab, object), is_eviction);
     stats.account(slab, object, .out);
-    changes.note(slab, object, .removed);
+    changes.record(slab, object, .removed);
     if (!is_eviction) demand(slab, object, false);
     space.retire(slab, object);
 }
 
-/// What an object asks of the size classes, or no longer asks.
+/// Add or remove an object's slots in the per-class demand that drives slab rebalancing.
 fn demand(slab: *Slab, object: *Object, is_new: bool) void {
     const pressure = &slab.pressure;
     const bytes = slab.arena.bytes.len;
-    if (is_new) pressure.add(object.size_class, bytes) else pressure.takeBack(object.size_class);
+    if (is_new) pressure.add(object.size_class, bytes) else pressure.cancel(object.size_class);
     if (!object.hasExtents()) return;
     for (slab.extents(object)) |extent| {
         const class = slab.pages.classOf(extent.ref);
-        if (is_new) pressure.add(class, bytes) else pressure.takeBack(class);
+        if (is_new) pressure.add(class, bytes) else pressure.cancel(class);
     }
 }
 
-/// Also where there is nothing: a copy evicted earlier may still be whole on the disk, or not read yet.
-/// Durable after slab.journal.flush().
+/// Delete the object for `key`; durable after `slab.journal.flush()`. The removal is journaled even
+/// if there is no such object, because an evicted or unscanned copy may be intact on disk.
 pub fn delete(slab: *Slab, key: []const u8) error{NotFound}!void {
     const hash = slab.hashKey(key);
     slab.lock();
@@ -114,21 +115,21 @@ pub fn delete(slab: *Slab, key: []const u8) error{NotFound}!void {
     _ = space.reclaim(slab, 64);
 }
 
-/// Whether `delete` and a flush would change nothing: the key has no object, and none can come back with a crash.
-pub fn isGoneForGood(slab: *Slab, hash: Hash, key: []const u8) bool {
+/// Whether the key has no object and none can reappear after a crash, so `delete` is unnecessary.
+pub fn isDurablyAbsent(slab: *Slab, hash: Hash, key: []const u8) bool {
     if (slab.findMatch(hash, key) != null) return false;
     if (!slab.arena.isFile()) return true;
-    if (!slab.attach.is_done.load(.acquire)) return false;
-    if (!slab.journal.departed.mayHave(hash.lo)) return true;
+    if (!slab.recovery.is_done.load(.acquire)) return false;
+    if (!slab.journal.removed.mayContain(hash.lo)) return true;
     slab.lock();
     defer slab.unlock();
     if (slab.journal.find(hash.lo) == .remove) return !slab.journal.hasUnsynced();
-    if (slab.journal.departed.isCrowded()) slab.journal.is_checkpoint_due.store(true, .release);
+    if (slab.journal.removed.isCrowded()) slab.journal.is_checkpoint_due.store(true, .release);
     return false;
 }
 
-/// Locked. The object itself, or the copy that has taken its place between the moment in which it was found
-/// and the one in which it was pinned (relocation.zig): what changes it must change that one.
+/// Return the object, or its copy if it was relocated between lookup and pin. Updates must go to
+/// the returned object. Requires the slab lock.
 pub fn current(slab: *Slab, object: *Object) *Object {
     if (object.isIndexed()) return object;
     const found = slab.findMatch(.{ .lo = object.hash, .hi = 0 }, object.key()) orelse return object;
@@ -137,7 +138,7 @@ pub fn current(slab: *Slab, object: *Object) *Object {
     return if (is_same) other else object;
 }
 
-/// The caller has it pinned. Durably the only object of its hash after the next flush.
+/// Journal a pinned object as the only one of its hash. Durable after the next flush.
 pub fn confirm(slab: *Slab, pinned: *Object) void {
     slab.lock();
     defer slab.unlock();
@@ -145,14 +146,14 @@ pub fn confirm(slab: *Slab, pinned: *Object) void {
     if (object.isIndexed()) keep(slab, object);
 }
 
-/// Finds and pins, on a thread that is no registered reader. The caller owes an unpin. An object whose body
-/// has to be checked first is checked here, unless it is long: then it is found once it has been checked.
+/// Look up and pin an object from a thread that is not a registered reader. The caller must unpin
+/// it. An unverified body is checked here if it is short; a long one is a miss until checked.
 pub fn acquire(slab: *Slab, key: []const u8, is_access: bool) ?*Object {
     const hash = slab.hashKey(key);
     slab.counters.lookups.add(1);
-    var struck: purge.Strike = .none;
-    const object = findPinned(slab, hash, key, &struck) orelse return null;
-    if (struck == .soft) purge.softenStanding(slab, object);
+    var effect: purge.Effect = .none;
+    const object = findPinned(slab, hash, key, &effect) orelse return null;
+    if (effect == .soft) purge.applySoftPurge(slab, object);
     if (!quarantine.admit(slab, object)) {
         slab.unpin(object);
         return null;
@@ -162,19 +163,19 @@ pub fn acquire(slab: *Slab, key: []const u8, is_access: bool) ?*Object {
     return object;
 }
 
-fn findPinned(slab: *Slab, hash: Hash, key: []const u8, struck: *purge.Strike) ?*Object {
+fn findPinned(slab: *Slab, hash: Hash, key: []const u8, effect: *purge.Effect) ?*Object {
     const ticket = slab.epochs.enterGuest();
     defer slab.epochs.leaveGuest(ticket);
     const found = slab.findMatch(hash, key) orelse return null;
     const object = slab.pages.object(found.ref);
-    struck.* = slab.purge.strike(object);
-    if (struck.* == .hard) return null;
+    effect.* = slab.purge.match(object);
+    if (effect.* == .hard) return null;
     slab.pin(object);
     return object;
 }
 
-/// The first indexed object at or after the cursor, pinned; the cursor moves past it. One that is copied to
-/// another slot meanwhile may be seen twice, or not at all.
+/// Pin and return the next indexed object at or after `cursor`, and advance the cursor. An object
+/// relocated during the iteration may be returned twice or not at all.
 pub fn scan(slab: *Slab, cursor: *u64) ?*Object {
     const page_units = size_class.page_bytes / object_module.unit_bytes;
     while (cursor.* / page_units < slab.arena.pageCount()) {
@@ -204,30 +205,31 @@ fn tryPinIndexed(slab: *Slab, object: *Object) ?*Object {
     return slab.pinHandle(slab.handleOf(object));
 }
 
-/// New freshness after a 304; the caller has the object pinned. Less of it is remembered: after a machine
-/// crash the header on the disk may still promise more.
+/// Update the freshness of a pinned object after a 304. A shortened lifetime is journaled, because
+/// the header on disk may still hold the longer one after a host crash.
 pub fn refresh(slab: *Slab, pinned: *Object, born: u32, expires: u32, swr_s: u32, sie_s: u32) void {
     slab.lock();
     defer slab.unlock();
     setTimes(slab, pinned, born, expires, swr_s, sie_s);
 }
 
-/// A word that must still be what it was. It is read under the slab's lock: whoever changes it and then takes that lock
-/// finds the write done, or never done.
-pub const Guard = struct {
+/// Condition for a write: `word` must still equal `expected`. It is checked under the slab lock, so
+/// a thread that changes the word and then takes the lock finds the write either complete or
+/// canceled.
+pub const Precondition = struct {
     word: *const std.atomic.Value(u64),
     expected: u64,
 
-    pub fn holds(self: Guard) bool {
+    pub fn holds(self: Precondition) bool {
         return self.word.load(.seq_cst) == self.expected;
     }
 };
 
-/// As `refresh`. False: the guard has moved, and nothing was done.
-pub fn refreshUnless(slab: *Slab, pinned: *Object, guard: Guard, born: u32, expires: u32, swr_s: u32, sie_s: u32) bool {
+/// Like `refresh`, but does nothing and returns false if the condition no longer holds.
+pub fn refreshUnless(slab: *Slab, pinned: *Object, condition: Precondition, born: u32, expires: u32, swr_s: u32, sie_s: u32) bool {
     slab.lock();
     defer slab.unlock();
-    if (!guard.holds()) return false;
+    if (!condition.holds()) return false;
     setTimes(slab, pinned, born, expires, swr_s, sie_s);
     return true;
 }
@@ -241,8 +243,8 @@ fn setTimes(slab: *Slab, pinned: *Object, born: u32, expires: u32, swr_s: u32, s
     object.setExpires(expires);
     _ = object.code_word.fetchAnd(~object_module.flag_soft_purged, .monotonic);
     if (!object.isIndexed()) return;
-    seal.seal(slab, object);
-    changes.note(slab, object, .refreshed);
+    checksum.update(slab, object);
+    changes.record(slab, object, .refreshed);
     if (!is_shorter) return;
     slab.journal.append(.stale, object.hash, slab.refOf(object), object.generation.load(.monotonic));
 }

@@ -1,8 +1,8 @@
-//! What becomes findable and what ceases to be, for whoever tells other nodes.
+//! Feed of index changes, which the control plane uses to announce objects to other nodes.
 //!
-//! Owns: a bounded ring of changes, written under the slab's lock, and the names under which other nodes
-//! know a key. Never: blocks a writer; when the ring is full the newest change is dropped and counted, and
-//! the reader walks all objects once more. Nobody pays for it before somebody watches.
+//! Changes go into a bounded ring under the slab lock. Writers never block: if the ring is full,
+//! the new change is dropped and counted, and the consumer rescans all objects. The feed is off
+//! until `watch` is called.
 
 const std = @import("std");
 const memory = @import("../memory.zig");
@@ -11,12 +11,12 @@ const Slab = @import("slab.zig").Slab;
 const Object = object_module.Object;
 const Blake2b128 = std.crypto.hash.blake2.Blake2b128;
 
-/// More would be no ring but a copy of the index.
+/// Maximum ring size. A larger ring would amount to a copy of the index.
 pub const count_max = 1 << 20;
 
 pub const Kind = enum(u32) { stored = 1, removed = 2, refreshed = 3 };
 
-/// nc_change.
+/// Mirrors `nc_change`.
 pub const Change = extern struct {
     object: u64,
     key: [16]u8,
@@ -24,8 +24,8 @@ pub const Change = extern struct {
     reserved: u32 = 0,
 };
 
-/// BLAKE2b of the key: one on all nodes, unlike the hash of the index, whose key is a secret of the arena.
-/// The twin of `hash_key` in neuro/cluster/metadata/directory_api.py.
+/// Return the BLAKE2b digest of a key. Unlike the index hash, which uses a per-arena secret, it is
+/// the same on all nodes. Mirrored by `hash_key` in neuro/cluster/metadata/directory_api.py.
 pub fn digestOf(key: []const u8) [16]u8 {
     var out: [16]u8 = undefined;
     Blake2b128.hash(key, &out, .{ .context = "nc-cache-key\x00\x00\x00\x00".* });
@@ -43,7 +43,7 @@ pub const Changes = struct {
     }
 };
 
-/// Begins anew with an empty ring of so many changes; 0 ends it.
+/// Restart the feed with an empty ring of `count` changes. 0 turns it off.
 pub fn watch(slab: *Slab, count: u32) error{ NoMemory, Invalid }!void {
     if (count > count_max) return error.Invalid;
     var ring: memory.Table(Change) = .{};
@@ -55,8 +55,8 @@ pub fn watch(slab: *Slab, count: u32) error{ NoMemory, Invalid }!void {
     old.deinit();
 }
 
-/// Locked.
-pub fn note(slab: *Slab, object: *Object, kind: Kind) void {
+/// Append a change to the feed. Requires the slab lock.
+pub fn record(slab: *Slab, object: *Object, kind: Kind) void {
     const self = &slab.changes;
     if (self.ring.items.len == 0) return;
     if (self.head - self.tail == self.ring.items.len) {
@@ -71,7 +71,8 @@ pub fn note(slab: *Slab, object: *Object, kind: Kind) void {
     self.head += 1;
 }
 
-/// The oldest ones, and how many were dropped since the last call.
+/// Move the oldest changes to `out` and return their count. `dropped` receives the number lost
+/// since the last call.
 pub fn poll(slab: *Slab, out: []Change, dropped: *u64) u32 {
     slab.lock();
     defer slab.unlock();

@@ -1,6 +1,4 @@
-//! The C ABI of changes: nc_slab_watch and nc_slab_poll_changes of include/neurocache.h.
-//!
-//! Owns: the translation. Never: what is noted.
+//! C ABI of the change feed: nc_slab_watch and nc_slab_poll_changes in include/neurocache.h.
 
 const std = @import("std");
 const abi = @import("slab_abi.zig");
@@ -8,7 +6,7 @@ const changes = @import("change_feed.zig");
 const Slab = @import("slab.zig").Slab;
 
 comptime {
-    // The same figure stands in test/abi_check.c.
+    // test/abi_check.c asserts the same size.
     std.debug.assert(@sizeOf(changes.Change) == 32);
 }
 

@@ -1,12 +1,11 @@
-//! Seals: the checksums by which a stored object is known to be whole.
+//! Integrity checks for stored objects: header checksum, header bounds and body checksum.
 //!
-//! Owns: what the header's checksum covers, the bounds that a header must keep, and the check of a body.
-//! Never: decides what becomes of a damaged object (see quarantine.zig and recovery_scan.zig).
+//! The header checksum is seeded with the arena's secret key and the object's location, so a header
+//! written elsewhere or forged inside a body does not pass. The key's SipHash must match too.
+//! Fields that change without the lock or are meaningless to another process are excluded: pins,
+//! hits, marks, state, links and the prefetched flag.
 //!
-//! The header's checksum starts from the arena's secret key and the object's place, so a header that was
-//! written elsewhere, or imitated by the bytes of a body, does not pass; the key's SipHash must agree too.
-//! Not covered is what changes without a lock or means nothing in another process: pins, visited, marks,
-//! state, links, and the flag that a hit clears.
+//! Corrupt objects are handled in maintenance/quarantine.zig and maintenance/recovery_scan.zig.
 
 const std = @import("std");
 const crc32c = @import("../crc32c.zig");
@@ -20,28 +19,29 @@ const ExtentHeader = object_module.ExtentHeader;
 const TableHeader = object_module.TableHeader;
 const unit_bytes = object_module.unit_bytes;
 
-/// Tables double: more of them than this no body can have.
+/// Extent tables double in size, so no body can have a longer chain of them.
 const tables_max = 32;
 
-/// Seals a header whose fields are final, or have just been changed under the slab's lock.
-pub fn seal(slab: *Slab, object: *Object) void {
+/// Update the checksum of a header that is final or was just changed under the slab lock.
+pub fn update(slab: *Slab, object: *Object) void {
     object.header_crc32c = checksum(slab, object);
 }
 
-/// Locked. An object that left the index: one bit that flips on the disk must not be enough to bring it back.
-pub fn spoil(object: *Object) void {
+/// Invalidate the checksum of a removed object, so that a single flipped bit on disk cannot bring
+/// it back. Requires the slab lock.
+pub fn invalidate(object: *Object) void {
     object.header_crc32c = ~object.header_crc32c;
 }
 
-/// Fields that do not change without the slab's lock; status and flags are added to them.
-const sealed_start = @offsetOf(Object, "body_crc32c");
-const sealed_end = @offsetOf(Object, "last_modified_word") + 4;
+/// Range of header bytes that change only under the slab lock. Status and flags are added to it.
+const checksummed_start = @offsetOf(Object, "body_crc32c");
+const checksummed_end = @offsetOf(Object, "last_modified_word") + 4;
 
 fn checksum(slab: *Slab, object: *const Object) u32 {
     const bytes: [*]const u8 = @ptrCast(object);
     const place = [_]u32{ slab.refOf(object), object.size_class, object.generation.load(.monotonic) };
-    var sum = crc32c.extend(slab.seal_seed, std.mem.asBytes(&place));
-    sum = crc32c.extend(sum, bytes[sealed_start..sealed_end]);
+    var sum = crc32c.extend(slab.checksum_seed, std.mem.asBytes(&place));
+    sum = crc32c.extend(sum, bytes[checksummed_start..checksummed_end]);
     const code = object.code_word.load(.monotonic) & ~object_module.flag_prefetched;
     sum = crc32c.extend(sum, std.mem.asBytes(&code));
     sum = crc32c.extend(sum, bytes[object_module.header_bytes..object.headLength()]);
@@ -50,16 +50,16 @@ fn checksum(slab: *Slab, object: *const Object) u32 {
     return crc32c.extend(sum, std.mem.sliceAsBytes(slab.extents(object)));
 }
 
-/// Whether a slot of a head page begins with a header that is whole. Looks at nothing before it knows that
-/// it is inside the arena, so any bytes may stand there. The caller knows that nobody changes the header.
-pub fn isHeaderWhole(slab: *Slab, object: *const Object, class: u8) bool {
+/// Whether a head slot holds an intact header. Every offset is bounds-checked before use, so the
+/// slot may contain arbitrary bytes. The header must not change during the call.
+pub fn isHeaderIntact(slab: *Slab, object: *const Object, class: u8) bool {
     if (object.size_class != class or object.generation.load(.monotonic) == 0) return false;
     const slot_bytes = size_class.slotBytes(class);
     const head = object.headLength();
     if (object.key_length == 0 or object.key_length > object_module.key_bytes_max) return false;
     if (head > slot_bytes) return false;
-    if (@as(u32, object.etag_offset) + object.etag_length > object.fields_length) return false;
-    // The length of a body in extents stands behind the strings.
+    if (@as(u32, object.etag_offset) + object.etag_length > object.headers_length) return false;
+    // The length of a body in extents is in the extent header, so validate that first.
     if (object.hasExtents() and !areExtentsInside(slab, object, slot_bytes)) return false;
     const length = object.bodyLength();
     if (object.filled() != length or length > slab.arena.bytes.len) return false;
@@ -97,7 +97,7 @@ fn areExtentsInside(slab: *Slab, object: *const Object, slot_bytes: usize) bool 
     return @as(u64, end) * unit_bytes >= object.bodyLength();
 }
 
-/// The class of an extent slot; null when the reference names none.
+/// Return the class of an extent slot, or null if `ref` is not one.
 fn extentClass(slab: *Slab, ref: u32) ?u8 {
     const page = pages_module.pageOf(ref);
     if (page == 0 or page >= slab.arena.pageCount()) return null;
@@ -106,9 +106,9 @@ fn extentClass(slab: *Slab, ref: u32) ?u8 {
     return if (pages_module.slotOf(ref, class) == null) null else class;
 }
 
-/// Whether the body is the one that was written. Reads all of it, and waits for what is on the disk; the caller
-/// holds a pin.
-pub fn isBodyWhole(slab: *Slab, object: *Object) bool {
+/// Whether the body matches its checksum. Reads the entire body and may block on the disk. The
+/// caller must hold a pin.
+pub fn isBodyIntact(slab: *Slab, object: *Object) bool {
     const length = object.bodyLength();
     const residency = &slab.arena.residency;
     var offset: u64 = 0;
@@ -118,14 +118,14 @@ pub fn isBodyWhole(slab: *Slab, object: *Object) bool {
         if (chunk.len == 0) return false;
         const borrowed = if (object.hasExtents()) residency.borrow(chunk) orelse return false else null;
         sum = crc32c.extend(sum, chunk);
-        if (borrowed) |span| residency.giveBack(span);
+        if (borrowed) |span| residency.release(span);
         offset += chunk.len;
     }
     return sum == object.body_crc32c;
 }
 
 comptime {
-    // Between the two ends stands nothing that changes without a lock.
-    std.debug.assert(@offsetOf(Object, "hash") == sealed_start + 4 and sealed_end == @offsetOf(Object, "header_crc32c"));
-    std.debug.assert(sealed_end - sealed_start == 48);
+    // No field in the checksummed range may change without the lock.
+    std.debug.assert(@offsetOf(Object, "hash") == checksummed_start + 4 and checksummed_end == @offsetOf(Object, "header_crc32c"));
+    std.debug.assert(checksummed_end - checksummed_start == 48);
 }

@@ -1,23 +1,24 @@
-//! Epochs: when a slot that left the index may be used again.
+//! Epoch-based reclamation, which determines when a slot removed from the index may be reused.
 //!
-//! Owns: the global epoch, one cache line for each registered reader, and the guest counters of threads
-//! that are no registered readers. Never: what is retired (see slab/maintenance/reclaim.zig).
+//! Each registered reader announces its epoch in its own cache line. Other threads enter as guests,
+//! through two shared counters. The retire lists are in maintenance/reclaim.zig.
 //!
-//! Rule: what was unlinked while the global epoch was r may be reused once it is r + 2.
-//! Why that holds: a reader announces the epoch it saw (seq_cst store), then loads index words (seq_cst).
-//! The writer clears the index word (seq_cst), then looks at the announcements (seq_cst). All four are in
-//! one total order, so either the reader's load comes after the unlink and does not see the object, or the
-//! writer sees the announcement. The epoch moves from e to e + 1 only when every active reader announced e;
-//! a reader that announced e <= r therefore holds the epoch at r + 1 or below until it leaves.
-//! leave() is a release store, read with at least acquire before the slot is reused: the reader's last
-//! loads happen before the next owner's first store.
+//! Rule: an object unlinked in global epoch r may be reused once the epoch is r + 2.
+//!
+//! Proof: a reader announces the epoch it saw (seq_cst store), then loads index words (seq_cst).
+//! The writer clears the index word (seq_cst), then loads the announcements (seq_cst). These four
+//! operations are totally ordered, so either the reader's load follows the unlink and misses the
+//! object, or the writer sees the announcement. The epoch advances from e to e + 1 only when every
+//! active reader has announced e, so a reader that announced e <= r keeps the epoch at or below r +
+//! 1 until it leaves. `leave` is a release store that is loaded with at least acquire before reuse,
+//! so the reader's last loads happen before the next owner's first store.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
 
 const inactive: u64 = 0;
 
-/// Two cache lines: adjacent-line prefetch would couple neighbours.
+/// Padded to two cache lines, because adjacent-line prefetch would cause false sharing.
 pub const Reader = extern struct {
     announced: Atomic(u64) align(128),
     taken: Atomic(u32),
@@ -59,8 +60,8 @@ pub const Epochs = struct {
         self.readers[reader].announced.store(inactive, .release);
     }
 
-    /// For threads without a reader slot: costs two atomic adds. Gives the ticket for leaveGuest.
-    /// Retries only when the epoch moved meanwhile, so somebody else made progress.
+    /// Enter an epoch without a reader slot, and return the ticket for `leaveGuest`. Costs two
+    /// atomic adds in total. Lock-free: it retries only if the epoch advanced.
     pub fn enterGuest(self: *Epochs) u1 {
         while (true) {
             const epoch = self.global.load(.seq_cst);
@@ -79,8 +80,8 @@ pub const Epochs = struct {
         return self.global.load(.seq_cst);
     }
 
-    /// Moves the epoch on by one when every active reader has seen the present one.
-    /// Called under the slab's lock, so there is one advancer at a time.
+    /// Advance the epoch if every active reader has seen the current one, and return whether it
+    /// did. Requires the slab lock.
     pub fn tryAdvance(self: *Epochs) bool {
         const epoch = self.global.load(.seq_cst);
         for (self.readers) |*reader| {

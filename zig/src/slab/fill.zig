@@ -1,11 +1,11 @@
-//! Fills: how an object is written, and how it ends (published, complete without index, aborted).
+//! Cache fills: writing a new object, and then publishing, completing or aborting it.
 //!
-//! Owns: the layout of a new object and its extents. Never: waits for the filler. One thread at a time
-//! calls these functions for one fill, but another may abort it meanwhile if the first has a pin of its own;
-//! followers read along lock-free through chunkAt.
+//! One thread at a time may write a fill. Another may abort it concurrently if the writer holds its
+//! own pin. Readers follow the fill lock-free through `Slab.chunkAt`.
 //!
-//! A body of known length is reserved whole at begin: a fill that began cannot run out of space. One of
-//! unknown length grows by extents; when it ends, a small or wasteful one is copied to a slot that fits.
+//! A body of known length is fully reserved in `begin`, so it cannot run out of space later. A body
+//! of unknown length grows by extents, and is copied to better-fitting slots at the end if it is
+//! small or wastes space.
 
 const std = @import("std");
 const size_class = @import("../size_class.zig");
@@ -14,35 +14,36 @@ const space = @import("maintenance/reclaim.zig");
 const bodies = @import("body_io.zig");
 const catalog = @import("catalog.zig");
 const crc32c = @import("../crc32c.zig");
-const seal = @import("checksum.zig");
+const checksum = @import("checksum.zig");
 const Slab = @import("slab.zig").Slab;
 const Object = object_module.Object;
 const Extent = object_module.Extent;
 const ExtentHeader = object_module.ExtentHeader;
 const TableHeader = object_module.TableHeader;
-const Patience = space.Patience;
+const Blocking = space.Blocking;
 const unit_bytes = object_module.unit_bytes;
 const length_unknown = object_module.length_unknown;
 
-/// Enough for about 5 MiB of growth before an external table is needed.
+/// Inline extent entries for a body of unknown length, enough for about 5 MiB.
 const entries_unknown = 12;
-/// More entries than this get an external table from the start.
+/// A body with more extents than this uses an external table from the start.
 const entries_inline_max = 128;
-/// Larger bodies are not copied when they end: the copy would cost more than the waste.
+/// Larger bodies are not compacted, because the copy would cost more than the wasted space.
 const compact_bytes_max = 4 << 20;
-/// Where memory is scarce only bodies up to here lie in their heads, and so stay in it; and once heads have three
-/// quarters of what they may have, only up to the second.
-const inline_bytes_scarce = size_class.granule_bytes;
+/// Limits for inline bodies, which always stay in memory, if the file is larger than memory. The
+/// second applies once heads use three quarters of their budget.
+const inline_bytes_limited = size_class.granule_bytes;
 const inline_bytes_crowded = 2048;
-/// So much of a body does not wait for what others have written. The twin is in neuro/storage/async_io.py.
+/// The first this many bytes of a body do not wait for other fills' write-back. Mirrored in
+/// neuro/storage/async_io.py.
 const early_bytes = 256 << 10;
 
 pub const Spec = struct {
     key: []const u8,
     fields: []const u8 = &.{},
-    fields_304: []const u8 = &.{},
+    headers_304: []const u8 = &.{},
     meta: []const u8 = &.{},
-    /// Bytes, or length_unknown.
+    /// Length in bytes, or `length_unknown`.
     body_length: u64,
     etag_offset: u32 = 0,
     etag_length: u32 = 0,
@@ -58,7 +59,7 @@ pub const Spec = struct {
 pub const BeginError = error{ Invalid, TooLarge } || space.Error;
 pub const BufferError = error{ WrongState, TooLarge } || space.Error;
 
-/// What a body of known length is cut into: whole pages, then at most two smaller extents.
+/// Extent layout for a body of known length: full pages, then at most two smaller extents.
 pub const Plan = struct {
     pages: u64,
     tail: [2]u8,
@@ -103,25 +104,25 @@ fn check(slab: *Slab, spec: *const Spec) BeginError!void {
     if (spec.status < 100 or spec.status > 599) return error.Invalid;
     if (spec.flags > object_module.flags_mask) return error.Invalid;
     const bound = object_module.part_bytes_max;
-    if (spec.fields.len > bound or spec.fields_304.len > bound or spec.meta.len > bound) return error.TooLarge;
+    if (spec.fields.len > bound or spec.headers_304.len > bound or spec.meta.len > bound) return error.TooLarge;
     if (@as(u64, spec.etag_offset) + spec.etag_length > spec.fields.len) return error.Invalid;
     if (spec.body_length != length_unknown and spec.body_length > slab.bodyBytesMax()) return error.TooLarge;
 }
 
-/// A FILLING object with one pin, the filler's.
-pub fn begin(slab: *Slab, spec: *const Spec, patience: Patience) BeginError!*Object {
+/// Start a fill. Returns a FILLING object with one pin, which belongs to the writer.
+pub fn begin(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
     try check(slab, spec);
-    return make(slab, spec, patience);
+    return make(slab, spec, blocking);
 }
 
 fn isInline(slab: *Slab, head: usize, body_length: u64) bool {
     if (body_length == length_unknown or head + body_length > size_class.head_bytes_max) return false;
-    if (!slab.arena.residency.is_scarce or body_length <= inline_bytes_crowded) return true;
-    return body_length <= inline_bytes_scarce and slab.pages.headPageCount() < slab.arena.headPagesMax() * 3 / 4;
+    if (!slab.arena.residency.is_memory_limited or body_length <= inline_bytes_crowded) return true;
+    return body_length <= inline_bytes_limited and slab.pages.headPageCount() < slab.arena.headPagesMax() * 3 / 4;
 }
 
-fn make(slab: *Slab, spec: *const Spec, patience: Patience) BeginError!*Object {
-    const strings = spec.key.len + spec.fields.len + spec.fields_304.len + spec.meta.len;
+fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
+    const strings = spec.key.len + spec.fields.len + spec.headers_304.len + spec.meta.len;
     const head = object_module.header_bytes + strings;
     const is_inline = isInline(slab, head, spec.body_length);
     var entries: u64 = 0;
@@ -135,7 +136,7 @@ fn make(slab: *Slab, spec: *const Spec, patience: Patience) BeginError!*Object {
     const bytes = head + if (is_inline) spec.body_length else table_bytes;
     const class = slab.head_grain.headFor(@intCast(bytes));
     if (class == size_class.none) return error.TooLarge;
-    const ref = try space.allocate(slab, class, patience);
+    const ref = try space.allocate(slab, class, blocking);
     const object = slab.pages.object(ref);
     writeHead(slab, object, spec, class, is_inline);
     if (!is_inline) {
@@ -146,7 +147,7 @@ fn make(slab: *Slab, spec: *const Spec, patience: Patience) BeginError!*Object {
             .inline_capacity = @intCast(entries),
             .filled = .init(0),
         };
-        if (spec.body_length != length_unknown) reserve(slab, object, spec.body_length, patience) catch |reason| {
+        if (spec.body_length != length_unknown) reserve(slab, object, spec.body_length, blocking) catch |reason| {
             discard(slab, object);
             return reason;
         };
@@ -154,7 +155,7 @@ fn make(slab: *Slab, spec: *const Spec, patience: Patience) BeginError!*Object {
     object.openPinned();
     object.state_word.store(@backingInt(object_module.State.filling), .release);
     var generation = slab.generation.fetchAdd(1, .monotonic) +% 1;
-    // 0 names no object. After 2^32 fills generations repeat; a handle would have to be that old.
+    // Generation 0 means no object. Generations repeat only after 2^32 fills.
     if (generation == 0) generation = slab.generation.fetchAdd(1, .monotonic) +% 1;
     object.generation.store(generation, .release);
     _ = slab.fills_open.fetchAdd(1, .acq_rel);
@@ -167,7 +168,7 @@ fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inli
     object.rank = .{ .priority = 0, .place = 0, .frequency = 0 };
     object.size_class = class;
     object.marks.store(if (is_inline) 0 else object_module.mark_extents, .monotonic);
-    object.promiseLength(spec.body_length);
+    object.setDeclaredLength(spec.body_length);
     object.hash = slab.hashKey(spec.key).lo;
     object.inline_filled.store(0, .monotonic);
     object.setBorn(spec.born);
@@ -176,8 +177,8 @@ fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inli
     object.stale_if_error_word.store(spec.stale_if_error, .monotonic);
     object.last_modified_word = spec.last_modified;
     object.key_length = @intCast(spec.key.len);
-    object.fields_length = @intCast(spec.fields.len);
-    object.fields_304_length = @intCast(spec.fields_304.len);
+    object.headers_length = @intCast(spec.fields.len);
+    object.headers_304_length = @intCast(spec.headers_304.len);
     object.meta_length = @intCast(spec.meta.len);
     object.etag_offset = @intCast(spec.etag_offset);
     object.etag_length = @intCast(spec.etag_length);
@@ -186,24 +187,24 @@ fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inli
     object.header_crc32c = 0;
     var at: usize = object_module.header_bytes;
     const base: [*]u8 = @ptrCast(object);
-    for ([_][]const u8{ spec.key, spec.fields, spec.fields_304, spec.meta }) |part| {
+    for ([_][]const u8{ spec.key, spec.fields, spec.headers_304, spec.meta }) |part| {
         @memcpy(base[at..][0..part.len], part);
         at += part.len;
     }
 }
 
-fn reserve(slab: *Slab, object: *Object, body_length: u64, patience: Patience) space.Error!void {
+fn reserve(slab: *Slab, object: *Object, body_length: u64, blocking: Blocking) space.Error!void {
     const plan = Plan.make(slab.grain, body_length);
-    for (0..plan.pages) |_| try append(slab, object, size_class.page_class, patience);
-    for (plan.tail[0..plan.tail_count]) |class| try append(slab, object, class, patience);
+    for (0..plan.pages) |_| try append(slab, object, size_class.page_class, blocking);
+    for (plan.tail[0..plan.tail_count]) |class| try append(slab, object, class, blocking);
 }
 
-/// One more extent at the end of the body's room.
-fn append(slab: *Slab, object: *Object, class: u8, patience: Patience) space.Error!void {
+/// Append one extent to the body's capacity.
+fn append(slab: *Slab, object: *Object, class: u8, blocking: Blocking) space.Error!void {
     const header = slab.extentHeader(object);
     const count = header.count.load(.monotonic);
-    if (count == header.capacity) try growTable(slab, object, header, patience);
-    const ref = try space.allocate(slab, class, patience);
+    if (count == header.capacity) try growTable(slab, object, header, blocking);
+    const ref = try space.allocate(slab, class, blocking);
     space.ownerOf(slab, ref).store(slab.refOf(object), .release);
     const table = slab.extentTable(header);
     const start = if (count == 0) 0 else table[count - 1].end;
@@ -211,18 +212,19 @@ fn append(slab: *Slab, object: *Object, class: u8, patience: Patience) space.Err
     header.count.store(count + 1, .release);
 }
 
-/// An external table of at least twice the entries. The old one stays: followers may be reading it.
-fn growTable(slab: *Slab, object: *Object, header: *ExtentHeader, patience: Patience) space.Error!void {
+/// Switch to an external table with at least twice the capacity. The old table is kept, because
+/// readers may still be using it.
+fn growTable(slab: *Slab, object: *Object, header: *ExtentHeader, blocking: Blocking) space.Error!void {
     const wanted = @sizeOf(TableHeader) + 2 * @as(u64, header.capacity) * @sizeOf(Extent);
     const class = slab.grain.extentAtLeast(wanted);
     const capacity = (size_class.slotBytes(class) - @sizeOf(TableHeader)) / @sizeOf(Extent);
     if (capacity <= header.capacity) return error.NoSpace;
-    const ref = try space.allocate(slab, class, patience);
+    const ref = try space.allocate(slab, class, blocking);
     const residency = &slab.arena.residency;
     const bytes = space.bytesOf(slab, ref);
-    if (!residency.tryHold(bytes) and (patience == .none or !residency.hold(bytes))) {
+    if (!residency.tryHold(bytes) and (blocking == .none or !residency.hold(bytes))) {
         slab.pages.give(ref);
-        return if (patience == .none) error.WouldWait else error.NoSpace;
+        return if (blocking == .none) error.WouldWait else error.NoSpace;
     }
     space.ownerOf(slab, ref).store(slab.refOf(object), .release);
     const table: *TableHeader = @ptrCast(slab.pages.object(ref));
@@ -234,13 +236,13 @@ fn growTable(slab: *Slab, object: *Object, header: *ExtentHeader, patience: Pati
     header.table.store(ref, .release);
 }
 
-/// An object that nobody has seen.
+/// Free an object that was never exposed to readers.
 fn discard(slab: *Slab, object: *Object) void {
     space.freeSlots(slab, object);
 }
 
-/// Bytes that may be written now, without growing.
-fn room(slab: *Slab, object: *Object) []u8 {
+/// Return the space that can be written without allocating.
+fn writableSpace(slab: *Slab, object: *Object) []u8 {
     const filled = object.filled();
     const length = object.bodyLength();
     if (object.state() != .filling) return &.{};
@@ -256,46 +258,47 @@ fn room(slab: *Slab, object: *Object) []u8 {
     return run[0..@min(run.len, bound - filled)];
 }
 
-/// Room for the next body bytes, 1 or more.
-pub fn buffer(slab: *Slab, object: *Object, patience: Patience) BufferError![]u8 {
+/// Return a nonempty buffer for the next body bytes, allocating an extent if needed.
+pub fn buffer(slab: *Slab, object: *Object, blocking: Blocking) BufferError![]u8 {
     const is_known = object.bodyLength() != length_unknown;
     if (object.state() != .filling) return error.WrongState;
     const filled = object.filled();
-    // The policy's bound may change at any time; what was handed out before may still be written.
+    // The admission limit may change at any time. Buffers already returned remain writable.
     const left = if (is_known) length_unknown else slab.bodyBytesMax() -| filled;
     if (left == 0) return error.TooLarge;
-    var present = room(slab, object);
+    var present = writableSpace(slab, object);
     if (present.len == 0) {
         if (is_known) return error.TooLarge;
-        // Doubling: an extent as large as all before it, up to a page.
-        try append(slab, object, slab.grain.extentAtLeast(filled), patience);
-        present = room(slab, object);
+        // Double the capacity, by at most one page at a time.
+        try append(slab, object, slab.grain.extentAtLeast(filled), blocking);
+        present = writableSpace(slab, object);
         if (present.len == 0) return error.WrongState;
     }
     return present[0..@min(present.len, left)];
 }
 
-/// `count` bytes of the buffer are written: followers may read them.
+/// Commit `count` bytes written to `buffer`, which makes them visible to readers.
 pub fn advance(slab: *Slab, object: *Object, count: u64) error{ WrongState, Invalid }!void {
     if (object.state() != .filling) return error.WrongState;
-    const present = room(slab, object);
+    const present = writableSpace(slab, object);
     if (count > present.len) return error.Invalid;
     object.body_crc32c = crc32c.extend(object.body_crc32c, present[0..@intCast(count)]);
     object.setFilled(object.filled() + count);
 }
 
-/// Takes bytes off `data` and adds them to the body, all of them unless it fails. NoSpace also: the disk refuses.
-pub fn write(slab: *Slab, object: *Object, data: *[]const u8, patience: Patience) BufferError!void {
+/// Append `data` to the body, advancing the slice past what was written. A disk error is reported
+/// as error.NoSpace.
+pub fn write(slab: *Slab, object: *Object, data: *[]const u8, blocking: Blocking) BufferError!void {
     const residency = &slab.arena.residency;
     while (data.len > 0) {
-        const present = try buffer(slab, object, patience);
+        const present = try buffer(slab, object, blocking);
         const part = data.*[0..@min(data.len, present.len)];
         const target = present[0..part.len];
-        // Through the mapping a byte waits until its page has been read, and for the kernel's bound on what is dirty.
-        if (!object.hasExtents() or (!residency.is_scarce and residency.readyLength(target) == target.len)) {
+        // A write through the mapping could block on a page fault or on dirty page throttling.
+        if (!object.hasExtents() or (!residency.is_memory_limited and residency.readyLength(target) == target.len)) {
             @memcpy(target, part);
         } else {
-            if (patience == .none) return error.WouldWait;
+            if (blocking == .none) return error.WouldWait;
             const is_early = object.filled() + part.len <= early_bytes;
             if (!residency.store(target, part, .{ .ends_slot = part.len == present.len, .is_early = is_early })) return error.NoSpace;
         }
@@ -307,13 +310,14 @@ pub fn write(slab: *Slab, object: *Object, data: *[]const u8, patience: Patience
 
 pub const EndError = error{ WrongState, Incomplete };
 
-/// LIVE and in the index. The result is the stored object with the filler's pin: `copy`, where `compact` gave one.
-/// Then `fill` stays readable, complete, for those who have pinned it.
+/// Make a complete fill LIVE and index it. Returns the stored object, with the writer's pin. If
+/// `copy` (from `compact`) is given, it is stored instead, and `fill` stays readable for those who
+/// have pinned it.
 pub fn publish(slab: *Slab, fill: *Object, copy: ?*Object) EndError!*Object {
     if (copy) |one| if (one.state() != .filling or one.filled() != fill.filled()) return error.WrongState;
     try finish(slab, fill);
     const stored = copy orelse fill;
-    seal.seal(slab, stored);
+    checksum.update(slab, stored);
     slab.lock();
     defer slab.unlock();
     enter(slab, stored);
@@ -327,11 +331,12 @@ pub fn publish(slab: *Slab, fill: *Object, copy: ?*Object) EndError!*Object {
     return stored;
 }
 
-/// As `publish`, for a body of known length that is whole. False: the guard has moved, and the fill is aborted.
-pub fn publishUnless(slab: *Slab, fill: *Object, guard: catalog.Guard) bool {
-    seal.seal(slab, fill);
+/// Like `publish`, for a complete body of known length. If the condition no longer holds, aborts
+/// the fill and returns false.
+pub fn publishUnless(slab: *Slab, fill: *Object, condition: catalog.Precondition) bool {
+    checksum.update(slab, fill);
     slab.lock();
-    const holds = guard.holds();
+    const holds = condition.holds();
     if (holds) enter(slab, fill);
     _ = space.reclaim(slab, 64);
     slab.unlock();
@@ -339,7 +344,7 @@ pub fn publishUnless(slab: *Slab, fill: *Object, guard: catalog.Guard) bool {
     return holds;
 }
 
-/// Locked.
+/// Mark an object LIVE and index it. Requires the slab lock.
 fn enter(slab: *Slab, stored: *Object) void {
     stored.state_word.store(@backingInt(object_module.State.live), .release);
     catalog.insert(slab, stored);
@@ -347,7 +352,7 @@ fn enter(slab: *Slab, stored: *Object) void {
     slab.counters.fills.add(1);
 }
 
-/// Complete for its followers, never in the index. The filler's pin remains.
+/// Complete a fill for its current readers without indexing it. The writer keeps its pin.
 pub fn completeUnindexed(slab: *Slab, fill: *Object) EndError!void {
     try finish(slab, fill);
     slab.lock();
@@ -357,7 +362,7 @@ pub fn completeUnindexed(slab: *Slab, fill: *Object) EndError!void {
     close(slab);
 }
 
-/// DEAD: followers see a failed body. Drops the filler's pin.
+/// Mark a fill DEAD, so that its readers see a failed body, and drop the writer's pin.
 pub fn abort(slab: *Slab, fill: *Object) error{WrongState}!void {
     if (fill.state() != .filling) return error.WrongState;
     end(slab, fill);
@@ -379,14 +384,14 @@ fn close(slab: *Slab) void {
     _ = slab.fills_open.fetchSub(1, .acq_rel);
 }
 
-/// The length is what came: once LIVE, that is `filled`.
+/// Check that the body is complete. For an unknown length, `filled` becomes the final length.
 fn finish(slab: *Slab, fill: *Object) EndError!void {
     if (fill.state() != .filling) return error.WrongState;
     const length = fill.bodyLength();
     if (length == length_unknown) trim(slab, fill) else if (fill.filled() < length) return error.Incomplete;
 }
 
-/// Gives back an extent in which no byte was written. No reader looks past `filled`.
+/// Free the last extent if nothing was written to it. Readers never go past `filled`.
 fn trim(slab: *Slab, fill: *Object) void {
     const entries = slab.extents(fill);
     if (entries.len == 0) return;
@@ -402,21 +407,21 @@ fn isWorthCompacting(slab: *Slab, fill: *Object) bool {
     if (isInline(slab, fill.headLength(), length)) return true;
     if (length == 0) return false;
     const reserved = length - 1 + slab.extentAt(fill, length - 1).len;
-    // What fits no better is not copied: the smallest extent, say.
+    // Skip the copy if it would not save space, as with the smallest extent.
     return reserved - length > length / 8 and Plan.make(slab.grain, length).bytes() < reserved;
 }
 
-/// For a body of unknown length that has ended: another fill, complete, in slots that fit; it is published with the
-/// first, or aborted. Null: that is not worth it, or there is no room. Corrupt: the body is not what was written any
-/// more, and the fill must be aborted.
-pub fn compact(slab: *Slab, fill: *Object, patience: Patience) error{ WouldWait, WrongState, Corrupt }!?*Object {
+/// Copy a finished body of unknown length into better-fitting slots. Returns a second fill, to be
+/// passed to `publish` or aborted, or null if copying is not worthwhile or there is no space. On
+/// error.Corrupt the body failed its checksum, and the caller must abort `fill`.
+pub fn compact(slab: *Slab, fill: *Object, blocking: Blocking) error{ WouldWait, WrongState, Corrupt }!?*Object {
     const is_worth_it = fill.hasExtents() and isWorthCompacting(slab, fill);
     if (fill.state() != .filling) return error.WrongState;
     if (!is_worth_it) return null;
-    const is_written_aside = slab.arena.residency.is_scarce and !isInline(slab, fill.headLength(), fill.filled());
-    if (patience == .none and (is_written_aside or !bodies.isInMemory(slab, fill))) return error.WouldWait;
-    const copy = make(slab, &specOf(fill), patience) catch |reason| return if (reason == error.WouldWait) error.WouldWait else null;
-    copyBody(slab, fill, copy, patience) catch |reason| {
+    const is_written_aside = slab.arena.residency.is_memory_limited and !isInline(slab, fill.headLength(), fill.filled());
+    if (blocking == .none and (is_written_aside or !bodies.isInMemory(slab, fill))) return error.WouldWait;
+    const copy = make(slab, &specOf(fill), blocking) catch |reason| return if (reason == error.WouldWait) error.WouldWait else null;
+    copyBody(slab, fill, copy, blocking) catch |reason| {
         end(slab, copy);
         if (reason == error.Corrupt) slab.counters.objects_corrupt.add(1);
         return switch (reason) {
@@ -427,12 +432,12 @@ pub fn compact(slab: *Slab, fill: *Object, patience: Patience) error{ WouldWait,
     return copy;
 }
 
-/// All of the body of `fill`, which may be a stored object too; it is read from the disk where it has to be.
-pub fn copyBody(slab: *Slab, fill: *Object, copy: *Object, patience: Patience) (BufferError || error{Corrupt})!void {
+/// Copy and verify the entire body of `fill`, which may also be a stored object. May block on disk.
+pub fn copyBody(slab: *Slab, fill: *Object, copy: *Object, blocking: Blocking) (BufferError || error{Corrupt})!void {
     if (!bodies.load(slab, fill, 0, fill.filled())) return error.Corrupt;
     while (copy.filled() < fill.filled()) {
         var chunk = slab.chunkAt(fill, copy.filled());
-        try write(slab, copy, &chunk, patience);
+        try write(slab, copy, &chunk, blocking);
     }
     if (copy.body_crc32c != fill.body_crc32c) return error.Corrupt;
 }
@@ -441,7 +446,7 @@ fn specOf(fill: *const Object) Spec {
     return .{
         .key = fill.key(),
         .fields = fill.fields(),
-        .fields_304 = fill.fields304(),
+        .headers_304 = fill.fields304(),
         .meta = fill.meta(),
         .body_length = fill.filled(),
         .etag_offset = fill.etag_offset,

@@ -1,34 +1,35 @@
-//! The index: from the hash of a key to the object.
+//! Concurrent cuckoo hash table from key hash to object reference.
 //!
-//! Owns: a power-of-two number of 64-byte buckets in memory of its own, which doubles as objects come.
-//! Never: keeps keys (the objects do) or trusts itself: whoever gets a candidate compares hash and key.
+//! The table has a power-of-two number of 64-byte buckets and doubles as it fills. It stores no
+//! keys, so the caller compares the hash and key of each candidate object.
 //!
-//! A word is tag (the upper 32 bits of the hash) and reference (32 bits); 0 is empty. Both buckets of a key
-//! follow from its tag, so words move (to the other bucket, to a larger table) without a look at an object.
-//! A key goes to its first bucket while that has room, so that most lookups read one line; then to the second;
-//! where both are full an occupant moves to its other one; where none can, `insert` names an occupant to evict.
-//! So an insertion never fails.
+//! An entry is one word: a tag (the upper 32 bits of the hash) and a 32-bit reference; 0 is empty.
+//! Both buckets of a key derive from the tag, so entries move without reading their objects. A key
+//! goes into its first bucket if possible, so most lookups read one cache line, and otherwise into
+//! its second. If both are full, one occupant moves to its alternate bucket. If none can, `insert`
+//! returns an occupant to evict, so insertion never fails.
 //!
-//! Readers take no lock and only load; writers hold the slab's lock. A word that moves is written at its
-//! new place, then `state` changes, then the old place is cleared: a reader that found nothing looks again
-//! when `state` is another than when it began, so no move makes a key look absent. Loads and stores of words
-//! are seq_cst, the proof in epoch.zig needs it (plain moves for loads on x86-64).
+//! Readers take no lock and only load; writers hold the slab lock. To move an entry, the writer
+//! stores it at the new position, changes `state`, and then clears the old position. A reader that
+//! finds nothing retries if `state` changed, so a move never causes a false miss. Entries use
+//! seq_cst, as the proof in epoch.zig requires (on x86-64 such loads are plain moves).
 //!
-//! Cost: a table grows when 13/16 full: 9.8 to 19.7 bytes an object. While it grows, readers look into both
-//! tables and each insertion moves two buckets; the old table is unmapped two epochs after it emptied.
+//! The table grows at 13/16 occupancy, which costs 9.8 to 19.7 bytes per object. During growth,
+//! readers search both tables and each insertion migrates two buckets. The old table is unmapped
+//! two epochs after it empties.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const memory = @import("../memory.zig");
 
 pub const entries_per_bucket = 8;
-/// First size: objects of 16 KiB would fill it.
+/// The initial table is sized for an arena full of 16 KiB objects.
 const arena_bytes_per_entry_first = 16 * 1024;
-/// Last size: the smallest slots (256 bytes) would fill three quarters of it.
+/// The largest table is three quarters full if the arena holds only 256-byte slots.
 const arena_bytes_per_entry_last = 192;
 const bucket_count_min = 64;
-/// Sixteenths of a table that may be full: above, evictions for want of a word begin (about one in 30,000
-/// insertions at 14), and a third of the keys stand in their second bucket.
+/// Maximum load factor, in sixteenths. At 14, about one insertion in 30,000 forces an eviction, and
+/// a third of the keys are in their second bucket.
 const full_sixteenths = 13;
 const moved_per_insert = 2;
 const table_count_max = 32;
@@ -38,7 +39,7 @@ pub const Word = Atomic(u64);
 
 const Bucket = extern struct { words: [entries_per_bucket]Word align(64) };
 
-/// Where a reference stands, and the reference that was compared (the word may change meanwhile).
+/// An index entry and the reference that matched. The entry may have changed since.
 pub const Match = struct { word: *Word, ref: u32 };
 
 const Table = struct {
@@ -55,7 +56,7 @@ const Table = struct {
     }
 };
 
-/// What readers see, in one word; any change of it makes those who found nothing look again.
+/// Table state in one atomic word. Any change makes readers that found nothing retry.
 const State = packed struct(u64) { table: u8, is_growing: bool, version: u55 };
 
 fn tagOf(hash: u64) u32 {
@@ -63,13 +64,13 @@ fn tagOf(hash: u64) u32 {
 }
 
 pub const Index = struct {
-    /// Table n is twice as large as table n - 1; while growing, both hold words.
+    /// Table n is twice the size of table n - 1. During growth, both hold entries.
     tables: [table_count_max]Table = @splat(.{}),
     state: Atomic(u64) align(64) = .init(0),
     used: Atomic(u64) align(64) = .init(0),
-    /// Buckets of the smaller table that were moved.
+    /// Number of buckets migrated from the old table.
     moved: u64 = 0,
-    /// Epoch in which the smaller table emptied; none: there is none to unmap.
+    /// Epoch in which the old table emptied, or `none` if no table awaits unmapping.
     emptied_at: u64 = none,
     bucket_count_last: u64,
 
@@ -92,7 +93,7 @@ pub const Index = struct {
         for (&self.tables) |*table| table.memory.deinit();
     }
 
-    /// Room for so many entries from the start; before the first insertion.
+    /// Size the table for `entry_count` entries. Call before the first insertion.
     pub fn reserve(self: *Index, failpoint: *memory.Failpoint, entry_count: u64) memory.Error!void {
         const wanted = std.math.ceilPowerOfTwoAssert(u64, entry_count * 16 / full_sixteenths / entries_per_bucket + 1);
         const count = @min(wanted, self.bucket_count_last);
@@ -111,26 +112,26 @@ pub const Index = struct {
         self.state.store(@bitCast(next), .seq_cst);
     }
 
-    /// Entries of the present table.
+    /// Return the number of entries that the current table can hold.
     pub fn capacity(self: *const Index) u64 {
         return (@as(u64, self.tables[self.now().table].mask) + 1) * entries_per_bucket;
     }
 
-    /// Bytes of all tables that are mapped.
+    /// Return the total size of the tables in use, in bytes.
     pub fn byteCount(self: *const Index) u64 {
         const state = self.now();
         const present = self.capacity() * @sizeOf(Word);
         return if (state.is_growing) present + present / 2 else present;
     }
 
-    /// Asks for the line that `find` will read first.
+    /// Prefetch the bucket that `find` reads first.
     pub inline fn prefetch(self: *const Index, hash: u64) void {
         @setRuntimeSafety(false);
         @prefetch(self.tables[self.now().table].first(tagOf(hash)), .{});
     }
 
-    /// The reference that `find` will most likely look at, for prefetching the object; 0 when the first bucket
-    /// has no word of the tag. Then the second one is asked for.
+    /// Return the reference with a matching tag in the first bucket, so that the caller can
+    /// prefetch the object. If there is none, prefetch the second bucket and return 0.
     pub inline fn likely(self: *const Index, hash: u64) u32 {
         @setRuntimeSafety(false);
         const table = &self.tables[self.now().table];
@@ -140,7 +141,7 @@ pub const Index = struct {
         return ref;
     }
 
-    /// As `likely`, in the other bucket, which that has asked for.
+    /// Like `likely`, for the second bucket.
     pub inline fn likelyElsewhere(self: *const Index, hash: u64) u32 {
         @setRuntimeSafety(false);
         const tag = tagOf(hash);
@@ -156,10 +157,11 @@ pub const Index = struct {
         return @truncate(ref);
     }
 
-    /// Walks the words that may name the key of this hash. `context.accepts(ref)` compares the object.
+    /// Return the first entry with a matching tag for which `context.accepts(ref)` is true, or
+    /// null.
     pub inline fn find(self: *Index, hash: u64, context: anytype) ?Match {
-        // The mask is of the table's own size and a table's number is below table_count_max: nothing here
-        // can be out of bounds, and this is half of a hit's work.
+        // The mask matches the table size and the table number is below table_count_max, so nothing
+        // can be out of bounds. This function is half of the work of a hit.
         @setRuntimeSafety(false);
         while (true) {
             const state = self.now();
@@ -182,7 +184,7 @@ pub const Index = struct {
 
     inline fn findInBucket(bucket: *Bucket, tag: u32, context: anytype) ?Match {
         @setRuntimeSafety(false);
-        // All eight are compared without a branch: which one it is cannot be predicted.
+        // Compare all eight without branching, because the position is unpredictable.
         var candidates: u32 = 0;
         inline for (0..entries_per_bucket) |at| {
             const value = bucket.words[at].load(.seq_cst);
@@ -197,8 +199,8 @@ pub const Index = struct {
         return null;
     }
 
-    /// Locked. Puts a new reference, or gives the reference of an occupant that must be removed first.
-    /// Grows the table where it is nearly full and memory allows.
+    /// Insert a reference and return null, or return an occupant that the caller must remove before
+    /// retrying. Grows a nearly full table if memory allows. Requires the slab lock.
     pub fn insert(self: *Index, failpoint: *memory.Failpoint, epoch: u64, hash: u64, ref: u32) ?u32 {
         if (self.now().is_growing) {
             if (self.move(epoch)) |victim| return victim;
@@ -225,7 +227,7 @@ pub const Index = struct {
         return true;
     }
 
-    /// Moves an occupant to its other bucket; gives the word that is free now.
+    /// Move one occupant to its alternate bucket, and return the freed entry or null.
     fn displace(self: *Index, table: *const Table, bucket: *Bucket) ?*Word {
         for (&bucket.words) |*word| {
             const value = word.load(.monotonic);
@@ -252,13 +254,13 @@ pub const Index = struct {
         const count = @as(u64, self.tables[table].mask) + 1;
         if (count >= self.bucket_count_last or self.emptied_at != none) return;
         if (table + 1 >= table_count_max) return;
-        // Without memory the table stays: it fills to the last word, then occupants go.
+        // If allocation fails, keep the table: it fills up, and then insertions evict.
         self.open(failpoint, table + 1, count * 2) catch return;
         self.moved = 0;
         self.change(table + 1, true);
     }
 
-    /// Moves some buckets of the smaller table; the reference of an occupant that found no place, or null.
+    /// Migrate a few buckets from the old table. Returns an occupant that did not fit, or null.
     fn move(self: *Index, epoch: u64) ?u32 {
         const table = self.now().table;
         const old = self.tables[table - 1].memory.items;
@@ -282,30 +284,31 @@ pub const Index = struct {
         return null;
     }
 
-    /// True while a table waits for readers.
+    /// Whether an emptied table is waiting for readers to leave.
     pub fn hasEmptied(self: *const Index) bool {
         return self.emptied_at != none;
     }
 
-    /// Locked. Unmaps the smaller table once no reader can be in it.
+    /// Unmap the old table once no reader can be using it. Requires the slab lock.
     pub fn reclaim(self: *Index, epoch: u64) void {
         if (self.emptied_at == none or self.emptied_at + 2 > epoch) return;
         self.emptied_at = none;
         self.tables[self.now().table - 1].memory.deinit();
     }
 
-    /// Locked. The same key gets another object in one store: no reader sees it missing.
+    /// Point an entry at a new object in one store, so no reader misses. Requires the slab lock.
     pub fn replace(word: *Word, hash: u64, ref: u32) void {
         word.store(@as(u64, tagOf(hash)) << 32 | ref, .seq_cst);
     }
 
-    /// Locked. `word` came from find or findRef, and nothing was inserted since.
+    /// Clear an entry returned by `find` or `findRef`, with no insertion in between. Requires the
+    /// slab lock.
     pub fn remove(self: *Index, word: *Word) void {
         word.store(0, .seq_cst);
         _ = self.used.fetchSub(1, .monotonic);
     }
 
-    /// Locked. Clears the word of a reference whose hash is lost, by looking at all of them.
+    /// Remove a reference whose hash is corrupt, by scanning all entries. Requires the slab lock.
     pub fn forget(self: *Index, ref: u32) void {
         const state = self.now();
         self.forgetIn(&self.tables[state.table], ref);
@@ -329,7 +332,7 @@ pub const Index = struct {
         }
     };
 
-    /// Locked. The word of a known object.
+    /// Return the entry that holds `ref`, or null. Requires the slab lock.
     pub fn findRef(self: *Index, hash: u64, ref: u32) ?*Word {
         const found = self.find(hash, RefIs{ .ref = ref }) orelse return null;
         return found.word;

@@ -1,10 +1,10 @@
-//! SipHash-1-3 of keys, with 128 bits of result (Aumasson and Bernstein, 2012).
+//! SipHash-1-3 of cache keys, with a 128-bit result (Aumasson and Bernstein, 2012).
 //!
-//! Owns the hash that every lookup computes. Never: the secret key. Exists beside std's because a lookup needs the
-//! lower half alone, which saves a quarter of the rounds, and because nothing here is copied or called. A test
-//! holds both equal. One round a word and three at the end, as hash tables use it: nobody sees the hashes or can
-//! time a bucket to the cycle, and with two and four rounds hashing was most of a lookup. A change of it is
-//! another schema of the file.
+//! This duplicates std's implementation because a lookup needs only the low half, which saves a
+//! quarter of the rounds, and because it is fully inlined and copies nothing. A test checks that
+//! both agree. The 1-3 variant is the usual one for hash tables: attackers neither see the hashes
+//! nor can time a bucket to the cycle, and SipHash-2-4 dominated lookup time. Changing the hash
+//! requires a new cache file schema.
 
 const std = @import("std");
 const Hash = @import("../arena/object.zig").Hash;
@@ -45,7 +45,7 @@ const State = struct {
     }
 
     inline fn absorbAll(self: *State, key: []const u8) void {
-        // Every read below is inside `key`: whole words first, then the last one, which may overlap them.
+        // All reads are inside `key`: full words first, then a last word that may overlap them.
         @setRuntimeSafety(false);
         const rest: u6 = @intCast(key.len % 8);
         var at: usize = 0;
@@ -67,7 +67,7 @@ inline fn wordAt(key: []const u8, at: usize) u64 {
     return std.mem.readInt(u64, key.ptr[at..][0..8], .little);
 }
 
-/// `of(...).lo`: all that a lookup needs.
+/// Return `of(...).lo`, which is all that a lookup needs.
 pub inline fn low(key: []const u8, secret: *const [16]u8) u64 {
     var state = State.init(secret);
     state.absorbAll(key);
@@ -84,7 +84,7 @@ pub fn of(key: []const u8, secret: *const [16]u8) Hash {
     return .{ .lo = lo, .hi = state.finish() };
 }
 
-test "equal to std's for every length" {
+test "matches std's SipHash for every key length" {
     const SipHash = std.crypto.auth.siphash.SipHash128(1, 3);
     var generator = std.Random.Xoroshiro128.init(1);
     var secret: [16]u8 = undefined;

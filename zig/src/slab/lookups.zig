@@ -1,6 +1,6 @@
-//! Lookups by key: the comparison behind each candidate of the index, and many keys at once.
+//! Key comparison for index candidates, and batched lookups with software prefetching.
 //!
-//! Owns what is fetched ahead of its use. Never: locks, or counts an access (see slab.zig).
+//! Nothing here takes a lock or counts as an access.
 
 const std = @import("std");
 const key_hash = @import("key_hash.zig");
@@ -8,13 +8,13 @@ const object_module = @import("../arena/object.zig");
 const Object = object_module.Object;
 const Slab = @import("slab.zig").Slab;
 
-/// One key of `findMany`, and what it gave.
+/// One key of a `findMany` batch, and its result.
 pub const Wanted = struct { key: []const u8, object: ?*Object = null };
 
-/// Lookups whose memory accesses overlap: about what a core has in flight at once.
+/// Lookups per group, about the number of cache misses that a core can have in flight.
 const group_size = 16;
 
-/// Whether an object has this key, for `Index.find`.
+/// Context for `Index.find` that accepts the object with this key.
 pub const KeyIs = struct {
     slab: *const Slab,
     hash: u64,
@@ -22,7 +22,7 @@ pub const KeyIs = struct {
 
     pub inline fn accepts(self: KeyIs, ref: u32) bool {
         const object = self.slab.pages.object(ref);
-        // The lengths and the key stand in the next lines: fetched while the hash arrives.
+        // Fetch the following cache lines, which hold the key, while the hash is loading.
         prefetchKey(object, self.key.len);
         if (object.hash != self.hash) return false;
         return std.mem.eql(u8, object.key(), self.key);
@@ -35,7 +35,7 @@ inline fn prefetchObject(slab: *const Slab, ref: u32, key_length: usize) void {
     prefetchKey(object, key_length);
 }
 
-/// Asks for the lines behind the first one that hold a key of this length, as far as many keys reach.
+/// Prefetch the second, and if needed the third, cache line of an object for a key of this length.
 inline fn prefetchKey(object: *const Object, key_length: usize) void {
     const bytes: [*]const u8 = @ptrCast(object);
     @prefetch(bytes + object_module.unit_bytes, .{});
@@ -44,8 +44,8 @@ inline fn prefetchKey(object: *const Object, key_length: usize) void {
     }
 }
 
-/// `Slab.find` for many keys at once; their misses of the processor's caches overlap, which makes a lookup among
-/// millions of objects several times cheaper. Call between enter and leave.
+/// Look up many keys like `Slab.find`, overlapping their CPU cache misses. With millions of objects
+/// this is several times faster per key. Call between `enter` and `leave`.
 pub fn findMany(slab: *Slab, wanted: []Wanted) void {
     var rest = wanted;
     while (rest.len != 0) {
@@ -55,14 +55,14 @@ pub fn findMany(slab: *Slab, wanted: []Wanted) void {
     }
 }
 
-/// Step by step for all of them, not key by key: hashing is a chain, and chains side by side overlap too.
+/// Run each step for all keys before the next, so that their dependency chains overlap.
 fn findGroup(slab: *Slab, group: []Wanted) void {
-    // As in Index.find: references of the index are inside the arena, and no group is longer than the arrays.
+    // Index references are inside the arena, and no group is longer than the arrays.
     @setRuntimeSafety(false);
     var hashes: [group_size]u64 = undefined;
     var refs: [group_size]u32 = undefined;
     for (group, hashes[0..group.len]) |*want, *hash| hash.* = key_hash.low(want.key, &slab.hash_key);
-    // In a loop of their own: a prefetch waits for its page's address, and only near neighbours wait together.
+    // Use a separate loop: a prefetch waits for its TLB miss, and only nearby ones overlap.
     for (hashes[0..group.len]) |hash| slab.index.prefetch(hash);
     for (group, hashes[0..group.len], refs[0..group.len]) |*want, hash, *ref| {
         ref.* = slab.index.likely(hash);
@@ -77,7 +77,7 @@ fn findGroup(slab: *Slab, group: []Wanted) void {
         const is_match = ref != 0 and (KeyIs{ .slab = slab, .hash = hash, .key = want.key }).accepts(ref);
         if (is_match) {
             const object = slab.pages.object(ref);
-            want.object = if (slab.purge.strike(object) == .none) object else null;
+            want.object = if (slab.purge.match(object) == .none) object else null;
         } else want.object = slab.find(.{ .lo = hash, .hi = 0 }, want.key);
     }
 }

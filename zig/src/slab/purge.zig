@@ -1,15 +1,14 @@
-//! Purges: which stored objects must not be used any more, and how they leave.
+//! Purges by key, prefix and tag: rules that hide objects immediately, and the sweep that applies
+//! them.
 //!
-//! Owns: the rules in force, the question whether an object is struck by one, and the sweep that makes the
-//! rules superfluous. Never: decides what is purged, orders or keeps purges (neuro.purge.purger does).
+//! A purge takes effect as soon as its rules are installed. From then on lookups miss matching
+//! objects, although they are still indexed, including objects that the recovery scan finds later.
+//! Without rules, the check costs one load per hit. A sweep then walks all headers and removes
+//! matching objects (hard purge) or marks them stale (soft purge), after which the rules can be
+//! dropped. neuro.purge.purger orders and persists purges.
 //!
-//! A purge is in force once its rules are: from then on a struck object is not found, although it is still
-//! in the index. That costs a hit one load while nothing is purged. A sweep then walks the headers and takes
-//! struck objects out (hard) or makes them stale (soft); after it the rules may go. Objects that an attach
-//! brings back meanwhile are struck as well, so nobody waits for it.
-//!
-//! A rule reaches objects up to a generation: what was stored after the purge is not meant. Texts are compared
-//! by the byte, so a tag or a path never means more than it says.
+//! A rule applies up to a generation, so objects stored after the purge are unaffected. Patterns
+//! are compared byte for byte, without wildcards.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -17,45 +16,46 @@ const memory = @import("../memory.zig");
 const catalog = @import("catalog.zig");
 const object_module = @import("../arena/object.zig");
 const pages_module = @import("../arena/pages.zig");
-const seal = @import("checksum.zig");
+const checksum = @import("checksum.zig");
 const size_class = @import("../size_class.zig");
 const space = @import("maintenance/reclaim.zig");
 const Slab = @import("slab.zig").Slab;
 const Object = object_module.Object;
 
-/// No client can ask for a key of this form: see neuro.cache.key.
+/// Prefix of variant keys. No client request can produce such a key (see neuro.cache.key).
 const variant_prefix = "vary:";
-/// Objects taken out under one hold of the lock, and pinned until then.
+/// Maximum objects pinned and then purged per acquisition of the lock.
 const batch_max = 64;
-/// Slots whose header is asked for ahead of the sweep.
+/// Prefetch distance of the sweep, in slots.
 const slots_ahead = 6;
 
-pub const Strike = enum { none, soft, hard };
+pub const Effect = enum { none, soft, hard };
 
-/// NC_PURGE: one text, and how far it reaches. 0 as a generation: not at all.
+/// One purge pattern, and the last generation that it purges hard and soft (0: none). Mirrored in
+/// neurocache.h.
 pub const Rule = extern struct {
     offset: u32,
     length: u32,
-    /// Of a prefix: the number of the next shorter one in it, plus 1; 0: none.
+    /// For a prefix rule, the index plus 1 of the longest rule that is a prefix of it, or 0.
     parent: u32,
     hard: u32,
     soft: u32,
 };
 
-/// Rules of each kind, sorted by their texts, which are different.
+/// A set of purge rules. Each list is sorted by pattern and has no duplicates.
 pub const Rules = struct {
     text: []const u8 = &.{},
     keys: []const Rule = &.{},
     prefixes: []const Rule = &.{},
     tags: []const Rule = &.{},
-    /// What a soft purge makes the end of freshness.
+    /// Wall-clock second at which soft-purged objects become stale.
     wall_s: u32 = 0,
 
     fn textOf(self: *const Rules, rule: *const Rule) []const u8 {
         return self.text[rule.offset..][0..rule.length];
     }
 
-    /// How many of the sorted rules are not greater than the text.
+    /// Return the number of rules that sort at or before `text`.
     fn countUpTo(self: *const Rules, rules: []const Rule, text: []const u8) usize {
         var low: usize = 0;
         var high: usize = rules.len;
@@ -66,58 +66,60 @@ pub const Rules = struct {
         return low;
     }
 
-    fn strikeExact(self: *const Rules, rules: []const Rule, text: []const u8, generation: u32) Strike {
+    fn matchExact(self: *const Rules, rules: []const Rule, text: []const u8, generation: u32) Effect {
         const count = self.countUpTo(rules, text);
         if (count == 0) return .none;
         const rule = &rules[count - 1];
-        return if (std.mem.eql(u8, self.textOf(rule), text)) reach(rule, generation) else .none;
+        return if (std.mem.eql(u8, self.textOf(rule), text)) effectOf(rule, generation) else .none;
     }
 
-    /// Every prefix of the text stands in the chain of parents of the greatest rule before it.
-    fn strikePrefix(self: *const Rules, text: []const u8, generation: u32) Strike {
+    /// Match prefix rules. Every prefix of `text` is in the parent chain of the last rule at or
+    /// before it.
+    fn matchPrefix(self: *const Rules, text: []const u8, generation: u32) Effect {
         var number = self.countUpTo(self.prefixes, text);
-        var found: Strike = .none;
+        var found: Effect = .none;
         while (number != 0) {
             const rule = &self.prefixes[number - 1];
-            if (std.mem.startsWith(u8, text, self.textOf(rule))) found = harder(found, reach(rule, generation));
+            if (std.mem.startsWith(u8, text, self.textOf(rule))) found = harder(found, effectOf(rule, generation));
             number = rule.parent;
         }
         return found;
     }
 
-    fn strikeTags(self: *const Rules, object: *const Object, generation: u32) Strike {
-        var found: Strike = .none;
+    fn matchTags(self: *const Rules, object: *const Object, generation: u32) Effect {
+        var found: Effect = .none;
         var tags = std.mem.tokenizeScalar(u8, tagsOf(object), 0);
-        while (tags.next()) |tag| found = harder(found, self.strikeExact(self.tags, tag, generation));
+        while (tags.next()) |tag| found = harder(found, self.matchExact(self.tags, tag, generation));
         return found;
     }
 
-    pub fn strike(self: *const Rules, object: *const Object) Strike {
+    pub fn match(self: *const Rules, object: *const Object) Effect {
         const generation = object.generation.load(.monotonic);
         const key = primaryOf(object.key());
-        var found = self.strikeExact(self.keys, key, generation);
-        if (self.prefixes.len != 0) found = harder(found, self.strikePrefix(key, generation));
-        if (self.tags.len != 0) found = harder(found, self.strikeTags(object, generation));
+        var found = self.matchExact(self.keys, key, generation);
+        if (self.prefixes.len != 0) found = harder(found, self.matchPrefix(key, generation));
+        if (self.tags.len != 0) found = harder(found, self.matchTags(object, generation));
         return found;
     }
 };
 
-fn harder(one: Strike, other: Strike) Strike {
+fn harder(one: Effect, other: Effect) Effect {
     return if (@backingInt(one) > @backingInt(other)) one else other;
 }
 
-fn reach(rule: *const Rule, generation: u32) Strike {
+fn effectOf(rule: *const Rule, generation: u32) Effect {
     if (isUpTo(generation, rule.hard)) return .hard;
     return if (isUpTo(generation, rule.soft)) .soft else .none;
 }
 
-/// Generations wrap around, and are never 0.
+/// Whether `generation` is at most `bound`, allowing for wraparound. A bound of 0 matches nothing.
 fn isUpTo(generation: u32, bound: u32) bool {
     return bound != 0 and @as(i32, @bitCast(generation -% bound)) <= 0;
 }
 
-/// The primary key inside a variant's: `vary:NONCE:`, then names and values, each with its length and a
-/// colon before it (`-`: no value), then the primary key in the same way.
+/// Return the primary key of a variant key, or any other key unchanged. A variant key is
+/// `vary:NONCE:`, then header names and values, and then the primary key, each written as
+/// `LENGTH:TEXT` (`-` for a missing value).
 pub fn primaryOf(key: []const u8) []const u8 {
     if (!std.mem.startsWith(u8, key, variant_prefix)) return key;
     var at = std.mem.indexOfScalarPos(u8, key, variant_prefix.len, ':') orelse return key;
@@ -135,7 +137,7 @@ pub fn primaryOf(key: []const u8) []const u8 {
     return key;
 }
 
-/// The tags of an object, each followed by a NUL: the end of its meta, before two bytes with their length.
+/// Return an object's NUL-terminated tags. They end its metadata, followed by their 2-byte length.
 pub fn tagsOf(object: *const Object) []const u8 {
     if (object.flags() & object_module.flag_tagged == 0) return &.{};
     const meta = object.meta();
@@ -145,70 +147,70 @@ pub fn tagsOf(object: *const Object) []const u8 {
     return meta[meta.len - 2 - length .. meta.len - 2];
 }
 
-/// Rules of the slab's own, and the line of those that readers may still look at.
-const Standing = struct {
+/// The slab's own copy of a rule set, with a link for the retire list.
+const RuleSet = struct {
     rules: Rules,
     region: memory.Region,
     retired_at: u64 = 0,
-    next: ?*Standing = null,
+    next: ?*RuleSet = null,
 };
 
 pub const Purge = struct {
-    standing: Atomic(?*Standing) = .init(null),
-    retired: ?*Standing = null,
+    active: Atomic(?*RuleSet) = .init(null),
+    retired: ?*RuleSet = null,
 
-    /// Between enter and leave, or as a guest.
-    pub inline fn strike(self: *const Purge, object: *const Object) Strike {
-        const standing = self.standing.load(.acquire) orelse return .none;
-        return standing.rules.strike(object);
+    /// Return how the active rules affect `object`. Call inside an epoch.
+    pub inline fn match(self: *const Purge, object: *const Object) Effect {
+        const active = self.active.load(.acquire) orelse return .none;
+        return active.rules.match(object);
     }
 
     pub fn deinit(self: *Purge) void {
-        if (self.standing.load(.monotonic)) |standing| memory.unmap(standing.region);
-        while (self.retired) |standing| {
-            self.retired = standing.next;
-            memory.unmap(standing.region);
+        if (self.active.load(.monotonic)) |active| memory.unmap(active.region);
+        while (self.retired) |active| {
+            self.retired = active.next;
+            memory.unmap(active.region);
         }
     }
 };
 
-/// These rules and no others from now on; none at all when there are none. Copies them.
+/// Replace the active rules with a copy of `rules`, which may be empty.
 pub fn enforce(slab: *Slab, rules: *const Rules) memory.Error!void {
     const self = &slab.purge;
     const is_any = rules.keys.len + rules.prefixes.len + rules.tags.len != 0;
     const next = if (is_any) try copy(&slab.failpoint, rules) else null;
     slab.lock();
     defer slab.unlock();
-    const old = self.standing.swap(next, .seq_cst);
-    if (old) |standing| {
-        standing.retired_at = slab.epochs.now();
-        standing.next = self.retired;
-        self.retired = standing;
+    const old = self.active.swap(next, .seq_cst);
+    if (old) |active| {
+        active.retired_at = slab.epochs.now();
+        active.next = self.retired;
+        self.retired = active;
     }
     dropRetired(slab);
 }
 
-/// Locked. What was replaced two epochs ago nobody looks at any more.
+/// Free rule sets replaced at least two epochs ago. Requires the slab lock.
 fn dropRetired(slab: *Slab) void {
     _ = slab.epochs.tryAdvance();
     _ = slab.epochs.tryAdvance();
     var link = &slab.purge.retired;
-    while (link.*) |standing| {
-        if (slab.epochs.now() -% standing.retired_at >= 2) {
-            link.* = standing.next;
-            memory.unmap(standing.region);
-        } else link = &standing.next;
+    while (link.*) |active| {
+        if (slab.epochs.now() -% active.retired_at >= 2) {
+            link.* = active.next;
+            memory.unmap(active.region);
+        } else link = &active.next;
     }
 }
 
-fn copy(failpoint: *memory.Failpoint, rules: *const Rules) memory.Error!*Standing {
+fn copy(failpoint: *memory.Failpoint, rules: *const Rules) memory.Error!*RuleSet {
     const kinds = [_][]const Rule{ rules.keys, rules.prefixes, rules.tags };
-    var bytes: usize = @sizeOf(Standing) + rules.text.len;
+    var bytes: usize = @sizeOf(RuleSet) + rules.text.len;
     for (kinds) |kind| bytes += kind.len * @sizeOf(Rule);
     const region = try memory.map(failpoint, bytes);
-    const standing: *Standing = @ptrCast(region.ptr);
+    const active: *RuleSet = @ptrCast(region.ptr);
     var copies: [kinds.len][]const Rule = undefined;
-    var at: usize = @sizeOf(Standing);
+    var at: usize = @sizeOf(RuleSet);
     for (kinds, &copies) |kind, *out| {
         const items: [*]Rule = @ptrCast(@alignCast(region.ptr + at));
         @memcpy(items[0..kind.len], kind);
@@ -217,33 +219,33 @@ fn copy(failpoint: *memory.Failpoint, rules: *const Rules) memory.Error!*Standin
     }
     const text = region[at..][0..rules.text.len];
     @memcpy(text, rules.text);
-    standing.* = .{ .region = region, .rules = .{
+    active.* = .{ .region = region, .rules = .{
         .text = text,
         .keys = copies[0],
         .prefixes = copies[1],
         .tags = copies[2],
         .wall_s = rules.wall_s,
     } };
-    return standing;
+    return active;
 }
 
-/// Makes an object stale that somebody has pinned, because the rules in force say so.
-pub fn softenStanding(slab: *Slab, object: *Object) void {
+/// Mark a pinned object stale because it matches an active soft purge rule.
+pub fn applySoftPurge(slab: *Slab, object: *Object) void {
     slab.lock();
     defer slab.unlock();
-    const standing = slab.purge.standing.load(.monotonic) orelse return;
-    soften(slab, catalog.current(slab, object), standing.rules.wall_s);
+    const active = slab.purge.active.load(.monotonic) orelse return;
+    markStale(slab, catalog.current(slab, object), active.rules.wall_s);
 }
 
-/// Locked, and pinned. Stale from then on, with its windows of staleness still before it.
-fn soften(slab: *Slab, object: *Object, wall_s: u32) void {
-    if (!object.isIndexed() or object.isLasting()) return;
+/// Expire a pinned object at `wall_s`, keeping its stale windows. Requires the slab lock.
+fn markStale(slab: *Slab, object: *Object, wall_s: u32) void {
+    if (!object.isIndexed() or object.neverExpires()) return;
     _ = object.code_word.fetchOr(object_module.flag_soft_purged, .monotonic);
     object.setExpires(@min(object.expires(), wall_s));
-    seal.seal(slab, object);
+    checksum.update(slab, object);
 }
 
-/// What a sweep saw; `sample` gets primary keys, each after its length as two bytes.
+/// Result of a sweep. `sample` receives primary keys, each prefixed with a 2-byte length.
 pub const Report = struct {
     objects: u64 = 0,
     bytes: u64 = 0,
@@ -251,7 +253,7 @@ pub const Report = struct {
     sample: []u8 = &.{},
     sampled: usize = 0,
 
-    fn note(self: *Report, object: *const Object) void {
+    fn record(self: *Report, object: *const Object) void {
         if (isMarker(object)) return;
         self.objects += 1;
         self.bytes += object.bodyLength();
@@ -264,12 +266,13 @@ pub const Report = struct {
     }
 };
 
-/// The marker of a URL's variants is no response.
+/// Whether the object is a Vary marker, which is not counted as a response.
 fn isMarker(object: *const Object) bool {
     return object.flags() & object_module.flag_variants != 0;
 }
 
-/// Walks all objects and carries the rules out, or only counts. Not under the lock, not in an epoch.
+/// Apply `rules` to all objects, or only count matches in a dry run. Call without the lock and
+/// outside any epoch.
 pub fn sweep(slab: *Slab, rules: *const Rules, is_dry_run: bool, report: *Report) void {
     beginWalk(slab);
     defer endWalk(slab);
@@ -279,7 +282,7 @@ pub fn sweep(slab: *Slab, rules: *const Rules, is_dry_run: bool, report: *Report
     }
 }
 
-/// An object that was copied from a page before the walk to one behind it would escape.
+/// Suspend relocation, which could move an object to a page that was already swept.
 fn beginWalk(slab: *Slab) void {
     slab.lock();
     defer slab.unlock();
@@ -294,21 +297,21 @@ fn endWalk(slab: *Slab) void {
 
 const Batch = struct {
     objects: [batch_max]*Object = undefined,
-    strikes: [batch_max]Strike = undefined,
+    effects: [batch_max]Effect = undefined,
     count: u32 = 0,
 };
 
-/// Up to a batch of one page's objects; whether the page has more.
+/// Sweep one batch of a page's objects, and return whether the page has more.
 fn sweepPage(slab: *Slab, rules: *const Rules, is_dry_run: bool, report: *Report, page: u32, next: *u32) bool {
     var batch: Batch = .{};
     const has_more = gather(slab, rules, is_dry_run, report, page, next, &batch);
     if (batch.count == 0) return has_more;
     slab.lock();
-    for (batch.objects[0..batch.count], batch.strikes[0..batch.count]) |object, strike| {
+    for (batch.objects[0..batch.count], batch.effects[0..batch.count]) |object, match| {
         if (!object.isIndexed()) continue;
-        report.note(object);
-        if (strike == .soft) {
-            soften(slab, object, rules.wall_s);
+        report.record(object);
+        if (match == .soft) {
+            markStale(slab, object, rules.wall_s);
             continue;
         }
         catalog.unlink(slab, object);
@@ -331,7 +334,7 @@ fn gather(
     next: *u32,
     batch: *Batch,
 ) bool {
-    // What was seen LIVE and indexed since here keeps its bytes until the ticket is given back.
+    // Inside the epoch, an object seen LIVE and indexed cannot be freed.
     const ticket = slab.epochs.enterGuest();
     defer slab.epochs.leaveGuest(ticket);
     const class = slab.pages.table.items[page].class.load(.acquire);
@@ -348,15 +351,15 @@ fn gather(
         const object = slab.pages.object(pages_module.refOf(page, class, slot));
         if (object.generation.load(.acquire) == 0 or object.state() != .live or !object.isIndexed()) continue;
         report.seen += 1;
-        const found = rules.strike(object);
+        const found = rules.match(object);
         if (found == .none) continue;
         if (is_dry_run) {
-            report.note(object);
+            report.record(object);
             continue;
         }
         const pinned = slab.pinHandle(slab.handleOf(object)) orelse continue;
         batch.objects[batch.count] = pinned;
-        batch.strikes[batch.count] = found;
+        batch.effects[batch.count] = found;
         batch.count += 1;
         if (batch.count == batch_max) return true;
     }
@@ -365,7 +368,7 @@ fn gather(
 
 const testing = std.testing;
 
-test "the primary key stands at the end of a variant's" {
+test "primaryOf extracts the primary key from a variant key" {
     const cases = [_][2][]const u8{
         .{ "http://a/x", "http://a/x" },
         .{ "vary:12:15:accept-encoding4:gzip10:http://a/x", "http://a/x" },
@@ -378,18 +381,18 @@ test "the primary key stands at the end of a variant's" {
     for (cases) |case| try testing.expectEqualStrings(case[1], primaryOf(case[0]));
 }
 
-test "a prefix strikes with all shorter ones in it" {
-    // a/, a/b, a/b/c in order of their bytes; a/b reaches softly, the others hard up to 5 and 9.
+test "a key matches every prefix rule in the parent chain" {
+    // Sorted rules: a/ (hard to generation 5), a/b (soft to 20), a/b/c (hard to 9).
     const text = "a/a/ba/b/c";
     const rules: Rules = .{ .text = text, .prefixes = &.{
         .{ .offset = 0, .length = 2, .parent = 0, .hard = 5, .soft = 0 },
         .{ .offset = 2, .length = 3, .parent = 1, .hard = 0, .soft = 20 },
         .{ .offset = 5, .length = 5, .parent = 2, .hard = 9, .soft = 0 },
     } };
-    try testing.expectEqual(Strike.hard, rules.strikePrefix("a/z", 5));
-    try testing.expectEqual(Strike.none, rules.strikePrefix("a/z", 6));
-    try testing.expectEqual(Strike.soft, rules.strikePrefix("a/bz", 6));
-    try testing.expectEqual(Strike.hard, rules.strikePrefix("a/b/c/d", 9));
-    try testing.expectEqual(Strike.soft, rules.strikePrefix("a/b/d", 9));
-    try testing.expectEqual(Strike.none, rules.strikePrefix("a", 1));
+    try testing.expectEqual(Effect.hard, rules.matchPrefix("a/z", 5));
+    try testing.expectEqual(Effect.none, rules.matchPrefix("a/z", 6));
+    try testing.expectEqual(Effect.soft, rules.matchPrefix("a/bz", 6));
+    try testing.expectEqual(Effect.hard, rules.matchPrefix("a/b/c/d", 9));
+    try testing.expectEqual(Effect.soft, rules.matchPrefix("a/b/d", 9));
+    try testing.expectEqual(Effect.none, rules.matchPrefix("a", 1));
 }

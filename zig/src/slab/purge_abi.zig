@@ -1,6 +1,6 @@
-//! The C ABI of purges: nc_purge_* and nc_slab_generation of include/neurocache.h.
+//! C ABI of purges: nc_purge_* and nc_slab_generation in include/neurocache.h.
 //!
-//! Owns: the check that rules stay inside their text and that chains of parents end. Never: what rules mean.
+//! It validates rule offsets and parent chains before passing them to purge.zig.
 
 const std = @import("std");
 const abi = @import("slab_abi.zig");
@@ -8,7 +8,7 @@ const purge = @import("purge.zig");
 const Slab = @import("slab.zig").Slab;
 
 comptime {
-    // The same figures stand in test/abi_check.c.
+    // test/abi_check.c asserts the same sizes.
     std.debug.assert(@sizeOf(purge.Rule) == 20);
     std.debug.assert(@sizeOf(PurgeRules) == 40);
     std.debug.assert(@sizeOf(PurgeReport) == 40);
@@ -38,7 +38,7 @@ fn rulesOf(given: *const PurgeRules) ?purge.Rules {
     const all: []const purge.Rule = if (count == 0) &.{} else (given.rules orelse return null)[0..count];
     for (all, 0..) |rule, number| {
         if (@as(u64, rule.offset) + rule.length > given.text_length or rule.length == 0) return null;
-        // A chain of parents ends, and stays among the prefixes.
+        // A parent must be an earlier prefix rule, so that every chain ends.
         if (rule.parent != 0 and (number < counts[0] or rule.parent > number - counts[0])) return null;
     }
     return .{
@@ -62,8 +62,8 @@ export fn nc_purge_enforce(slab: *Slab, given: *const PurgeRules) abi.Status {
 
 export fn nc_purge_sweep(slab: *Slab, given: *const PurgeRules, is_dry_run: i32, out: *PurgeReport) abi.Status {
     const rules = rulesOf(given) orelse return .invalid;
-    const room: []u8 = if (out.sample) |sample| sample[0..out.sample_length] else &.{};
-    var report: purge.Report = .{ .sample = room };
+    const target: []u8 = if (out.sample) |sample| sample[0..out.sample_length] else &.{};
+    var report: purge.Report = .{ .sample = target };
     purge.sweep(slab, &rules, is_dry_run != 0, &report);
     out.objects = report.objects;
     out.bytes = report.bytes;

@@ -1,12 +1,17 @@
-//! The slab: one arena of cached objects. This file is its read side and its life.
+//! The slab: the cache's object store. This file has its lifecycle and its read path.
 //!
-//! Owns: the parts (arena, pages, index, epochs, eviction queues, counters) and the one lock of the write
-//! side. Reads (find, touch, pin, unpin, chunkAt, objectOf) take no lock and may run on any thread; fills,
-//! deletes and evictions (fill.zig, catalog.zig, reclaim.zig) hold the lock for short steps.
-//! Never: parses, formats or interprets what an object means.
+//! A slab combines the arena (../arena), the index, epochs, eviction queues and counters. Reads
+//! (`find`, `touch`, `pin`, `unpin`, `chunkAt`, `objectOf`) are lock-free and may run on any
+//! thread. Fills, deletes and evictions (fill.zig, catalog.zig, maintenance/reclaim.zig) hold the
+//! single slab lock for short steps. The slab does not parse HTTP.
 //!
-//! Invariants: a slot is reused only when it left the index, two epochs have passed and its pins are 0;
-//! the generation is new at each use of a slot; the start of a slot in a head page is always a header.
+//! A reference (`ref`) is a slot's offset in 64-byte units. A handle is a reference plus a
+//! generation.
+//!
+//! Invariants:
+//! - A slot is reused only after it has left the index, two epochs have passed and it has no pins.
+//! - Each new object gets a new generation.
+//! - Every slot of a head page starts with an object header.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -14,11 +19,11 @@ const Mutex = @import("../threads.zig").Mutex;
 const memory = @import("../memory.zig");
 const size_class = @import("../size_class.zig");
 const arena_module = @import("../arena/arena.zig");
-const attach = @import("maintenance/recovery_scan.zig");
+const recovery = @import("maintenance/recovery_scan.zig");
 const changes = @import("change_feed.zig");
 const crc32c = @import("../crc32c.zig");
 const journal = @import("../arena/journal.zig");
-const keeper = @import("maintenance/thread.zig");
+const maintenance = @import("maintenance/thread.zig");
 const key_hash = @import("key_hash.zig");
 const lookups = @import("lookups.zig");
 const superblock = @import("../arena/superblock.zig");
@@ -46,14 +51,14 @@ const reader_count_max = 4096;
 pub const Options = struct {
     path: ?[*:0]const u8 = null,
     arena_bytes: u64,
-    /// Of a file: how many of its bytes may be in memory; 0: all.
+    /// Memory budget for a file-backed arena, in bytes. 0 means no limit.
     memory_bytes: u64 = 0,
-    /// 0: a quarter of the arena.
+    /// Largest body to store. 0 means a quarter of the arena.
     object_bytes_max: u64 = 0,
     hash_key: [2]u64 = .{ 0, 0 },
     reader_count_max: u32 = 0,
     fail_allocation: u32 = 0,
-    /// Rate at which bodies are checked in the background; 0: never.
+    /// Rate of background verification. 0 disables it.
     scrub_bytes_per_s: u64 = 0,
     policy: eviction.Settings = eviction.Settings.of(.adaptive),
 };
@@ -66,32 +71,32 @@ pub const Slab = struct {
     index: index_module.Index,
     epochs: epoch.Epochs,
     readers: memory.Table(epoch.Reader),
-    /// For each granule of an extent page: the object whose slot starts there; 0: none.
+    /// Per granule, the object that owns the extent starting there, or 0.
     owners: memory.Table(Atomic(u32)),
     eviction: eviction.Eviction,
     counters: stats.Counters = .{},
     retired: space.Retired = .{},
     pressure: page_move.Pressure = .{},
     mover: relocation.Mover = .{},
-    /// Heads have only the pages of memory.
+    /// Size classes for heads, chosen by the memory budget because heads stay in memory.
     head_grain: size_class.Grain,
     grain: size_class.Grain,
     failpoint: memory.Failpoint,
     mutex: Mutex = .{},
     hash_key: [16]u8,
-    /// Where the checksums of headers begin: made of the secret key.
-    seal_seed: u32,
+    /// Seed of header checksums, derived from the secret hash key.
+    checksum_seed: u32,
     journal: journal.Journal,
     purge: purge.Purge = .{},
     changes: changes.Changes = .{},
-    attach: attach.Attach = .{},
-    keeper: keeper.Keeper,
+    recovery: recovery.RecoveryScan = .{},
+    maintenance: maintenance.Maintenance,
     object_bytes_max: u64,
     generation: Atomic(u32) = .init(0),
     fills_open: Atomic(u32) = .init(0),
     region: memory.Region,
 
-    /// `errno` gets the reason of error.System.
+    /// Create a slab or reopen its cache file. On error.System, `errno` receives the cause.
     pub fn open(options: Options, errno: *i32) OpenError!*Slab {
         const length = options.arena_bytes / size_class.page_bytes * size_class.page_bytes;
         if (length < arena_module.pages_min * size_class.page_bytes) return error.Invalid;
@@ -136,41 +141,42 @@ pub const Slab = struct {
             .grain = size_class.Grain.of(arena.pageCount()),
             .failpoint = failpoint,
             .hash_key = hash_key,
-            .seal_seed = crc32c.of(&hash_key),
+            .checksum_seed = crc32c.of(&hash_key),
             .journal = removals,
-            .keeper = .{ .scrub_bytes_per_s = options.scrub_bytes_per_s },
+            .maintenance = .{ .scrub_bytes_per_s = options.scrub_bytes_per_s },
             .object_bytes_max = if (options.object_bytes_max == 0) length / 4 else options.object_bytes_max,
             .generation = .init(arena.block.generation),
             .region = region,
         };
-        errdefer self.attach.deinit();
+        errdefer self.recovery.deinit();
         try self.begin(options, errno);
         return self;
     }
 
     fn begin(self: *Slab, options: Options, errno: *i32) OpenError!void {
         if (options.path) |path| try self.arena.manageMemory(&self.failpoint, path, options.memory_bytes, errno);
-        if (self.arena.previous.isKept() and self.arena.previous != .clean) self.journal.departed.noteAll();
-        if (self.arena.previous.isKept()) try attach.prepare(self, &self.failpoint);
-        keeper.start(self) catch return error.NoMemory;
+        if (self.arena.previous.isReusable() and self.arena.previous != .clean) self.journal.removed.recordAll();
+        if (self.arena.previous.isReusable()) try recovery.prepare(self, &self.failpoint);
+        maintenance.start(self) catch return error.NoMemory;
     }
 
-    /// error.Busy while an object is pinned, a fill is open or a reader is registered.
+    /// Close and free the slab. Fails with error.Busy while an object is pinned, a fill is open or
+    /// a reader is registered.
     pub fn close(self: *Slab) error{Busy}!void {
         if (self.epochs.registeredCount() != 0 or self.fills_open.load(.acquire) != 0) return error.Busy;
-        keeper.stop(self);
+        maintenance.stop(self);
         self.lock();
-        // No reader is left: what only waits for one is let go, with the pins that copies hold for it.
+        // No readers remain, so free all retired objects, which also unpins their relocated copies.
         _ = space.reclaim(self, self.retired.pinned.count);
         const pinned = space.anyPinned(self);
         self.unlock();
         if (pinned) {
-            // Without a keeper the slab still serves; it only does not look after its file any more.
-            keeper.resumeWork(self);
+            // If the thread cannot restart, the slab still serves, but without maintenance.
+            maintenance.resumeWork(self);
             return error.Busy;
         }
         if (self.arena.isFile()) self.leaveFile();
-        self.attach.deinit();
+        self.recovery.deinit();
         self.purge.deinit();
         self.changes.deinit();
         self.journal.deinit();
@@ -183,13 +189,13 @@ pub const Slab = struct {
         memory.unmap(self.region);
     }
 
-    /// Bytes of bookkeeping outside the arena: index, pages, extent owners, readers.
+    /// Return the bytes of bookkeeping outside the arena: index, pages, extent owners and readers.
     pub fn sideBytes(self: *const Slab) u64 {
         return self.index.byteCount() + self.pages.byteCount() + @sizeOf(Slab) +
             self.owners.items.len * @sizeOf(u32) + self.readers.items.len * @sizeOf(epoch.Reader);
     }
 
-    /// The file says how it was left. What cannot be written is noticed at the next start.
+    /// Sync the file and mark it cleanly closed. A failure here is detected at the next start.
     fn leaveFile(self: *Slab) void {
         var errno: i32 = 0;
         self.arena.block.state = @backingInt(superblock.State.closed);
@@ -197,13 +203,13 @@ pub const Slab = struct {
         self.arena.heartbeat(self.generation.load(.monotonic));
         if (self.journal.has_failed.load(.acquire)) return;
         self.arena.sync() catch return;
-        if (self.attach.is_done.load(.acquire)) self.journal.reset();
+        if (self.recovery.is_done.load(.acquire)) self.journal.reset();
         self.arena.block.state = @backingInt(superblock.State.synced);
         self.arena.commit(&errno) catch return;
         self.arena.sync() catch return;
     }
 
-    /// No longer body is stored: the bound of the slab, or of the policy where that is lower.
+    /// Return the largest body that may be stored, under both the slab's and the policy's limit.
     pub fn bodyBytesMax(self: *const Slab) u64 {
         const permille = @atomicLoad(u32, &self.eviction.settings.admit_permille, .monotonic);
         if (permille == 1000) return self.object_bytes_max;
@@ -226,7 +232,8 @@ pub const Slab = struct {
         self.epochs.unregister(reader);
     }
 
-    /// One store. What find and objectOf give is good until leave, longer with a pin taken before it.
+    /// Enter an epoch, with one store. Objects from `find` and `objectOf` stay valid until `leave`,
+    /// or longer if pinned before it.
     pub inline fn enter(self: *Slab, reader: u32) void {
         self.epochs.enter(reader);
     }
@@ -239,12 +246,12 @@ pub const Slab = struct {
         return key_hash.of(key, &self.hash_key);
     }
 
-    /// The LIVE object of a key, unless a purge strikes it; call between enter and leave. No atomic
-    /// read-modify-write.
+    /// Return the LIVE object for a key, or null if there is none or a purge rule matches it. Call
+    /// between `enter` and `leave`. Performs no atomic read-modify-write.
     pub fn find(self: *Slab, hash: Hash, key: []const u8) ?*Object {
         const found = self.findMatch(hash, key) orelse return null;
         const object = self.pages.object(found.ref);
-        return if (self.purge.strike(object) == .none) object else null;
+        return if (self.purge.match(object) == .none) object else null;
     }
 
     pub const findMany = lookups.findMany;
@@ -253,7 +260,7 @@ pub const Slab = struct {
         return self.index.find(hash.lo, lookups.KeyIs{ .slab = self, .hash = hash.lo, .key = key });
     }
 
-    /// Counts as an access: in the object, up to a bound beyond which nothing is stored.
+    /// Record a hit for the eviction policy. Once the counter saturates, the object is not written.
     pub inline fn touch(self: *Slab, object: *Object) void {
         self.eviction.touch(self, object);
     }
@@ -266,8 +273,8 @@ pub const Slab = struct {
         return @as(u64, object.generation.load(.monotonic)) << 32 | self.refOf(object);
     }
 
-    /// The object of a handle, in any state, or null when its generation has passed. The caller is between
-    /// enter and leave, and somebody holds a pin (else use pinHandle).
+    /// Resolve a handle to its object in any state, or null if the handle is stale. Call between
+    /// `enter` and `leave` while someone holds a pin; otherwise use `pinHandle`.
     pub fn objectOf(self: *Slab, handle: u64) ?*Object {
         const ref: u32 = @truncate(handle);
         const generation: u32 = @truncate(handle >> 32);
@@ -279,7 +286,8 @@ pub const Slab = struct {
         return if (object.generation.load(.acquire) == generation) object else null;
     }
 
-    /// The caller found the object since enter, or somebody's pin is known to last during the call.
+    /// Pin an object that was found in the current epoch or is known to stay pinned during the
+    /// call.
     pub fn pin(self: *Slab, object: *Object) void {
         _ = self;
         _ = object.pins.fetchAdd(1, .acquire);
@@ -290,12 +298,11 @@ pub const Slab = struct {
         _ = object.pins.fetchSub(1, .release);
     }
 
-    /// Pins the object of a handle that nobody may have pinned, e.g. one kept from an earlier turn.
-    /// Call between enter and leave (or as a guest).
+    /// Pin the object of a handle that may be stale, or return null. Call inside an epoch.
     pub fn pinHandle(self: *Slab, handle: u64) ?*Object {
         const object = self.objectOf(handle) orelse return null;
         const before = object.pins.fetchAdd(1, .acquire);
-        // Closed: between two uses, or about to be freed. A new generation: we pinned its successor.
+        // The slot is free or being freed, or it already holds a newer object.
         if (before & object_module.pins_closed != 0 or
             object.generation.load(.acquire) != @as(u32, @truncate(handle >> 32)))
         {
@@ -305,7 +312,8 @@ pub const Slab = struct {
         return object;
     }
 
-    /// The longest contiguous run of readable body bytes at offset; empty at the end of what is filled.
+    /// Return the longest contiguous run of readable body bytes at `offset`, or an empty slice at
+    /// the end of the filled part.
     pub fn chunkAt(self: *Slab, object: *Object, offset: u64) []const u8 {
         const readable = object.filled();
         if (offset >= readable) return &.{};
@@ -326,8 +334,8 @@ pub const Slab = struct {
         return object.extentHeader();
     }
 
-    /// Entries of an object's extent table. The count is read before the table: a table only ever is
-    /// replaced by one that holds all entries of the old one and more.
+    /// Return an object's extents. The count is loaded before the table, which is safe because a
+    /// new table always contains all entries of the old one.
     pub fn extents(self: *Slab, object: *const Object) []Extent {
         const header = self.extentHeader(object);
         const count = header.count.load(.acquire);
@@ -340,7 +348,8 @@ pub const Slab = struct {
         return @ptrFromInt(@intFromPtr(self.pages.object(table)) + @sizeOf(object_module.TableHeader));
     }
 
-    /// The bytes from offset to the end of its extent, filled or not; offset is inside the extents.
+    /// Return the bytes from `offset` to the end of its extent, filled or not. `offset` must be
+    /// within the extents.
     pub fn extentAt(self: *Slab, object: *const Object, offset: u64) []u8 {
         const entries = self.extents(object);
         const unit: u32 = @intCast(offset / unit_bytes);

@@ -1,7 +1,7 @@
-//! The slab's C ABI: nc_slab_*, nc_fill_* and nc_object_* of include/neurocache.h.
+//! C ABI of the slab: nc_slab_*, nc_fill_* and nc_object_* in include/neurocache.h.
 //!
-//! Owns: translation of handles, statuses and structures. Never: logic of the slab. Handles are resolved
-//! as an epoch guest, so a stale one is refused even while its slot is being reused.
+//! Handles are resolved inside a guest epoch, so a stale handle is rejected even while its slot is
+//! being reused.
 
 const std = @import("std");
 const bodies = @import("body_io.zig");
@@ -61,7 +61,7 @@ pub const SlabOptions = extern struct {
     memory_bytes: u64,
 };
 
-pub const Attachment = extern struct {
+pub const RecoveryReport = extern struct {
     objects: u64,
     bytes: u64,
     torn: u64,
@@ -74,12 +74,12 @@ pub const Attachment = extern struct {
 pub const FillSpec = extern struct {
     key: ?[*]const u8,
     fields: ?[*]const u8,
-    fields_304: ?[*]const u8,
+    headers_304: ?[*]const u8,
     meta: ?[*]const u8,
     body_length: u64,
     key_length: u32,
-    fields_length: u32,
-    fields_304_length: u32,
+    headers_length: u32,
+    headers_304_length: u32,
     meta_length: u32,
     etag_offset: u32,
     etag_length: u32,
@@ -95,13 +95,13 @@ pub const FillSpec = extern struct {
 pub const ObjectInfo = extern struct {
     key: [*]const u8,
     fields: [*]const u8,
-    fields_304: [*]const u8,
+    headers_304: [*]const u8,
     meta: [*]const u8,
     body_length: u64,
     filled: u64,
     key_length: u32,
-    fields_length: u32,
-    fields_304_length: u32,
+    headers_length: u32,
+    headers_304_length: u32,
     meta_length: u32,
     etag_offset: u32,
     etag_length: u32,
@@ -117,11 +117,11 @@ pub const ObjectInfo = extern struct {
 };
 
 comptime {
-    // The same figures stand in test/abi_check.c.
+    // test/abi_check.c asserts the same sizes and offsets.
     std.debug.assert(@sizeOf(SlabOptions) == 64);
     std.debug.assert(@sizeOf(FillSpec) == 96);
     std.debug.assert(@offsetOf(FillSpec, "status") == 88);
-    std.debug.assert(@sizeOf(Attachment) == 48);
+    std.debug.assert(@sizeOf(RecoveryReport) == 48);
     std.debug.assert(@sizeOf(ObjectInfo) == 112);
     std.debug.assert(@offsetOf(ObjectInfo, "status") == 104);
     std.debug.assert(@sizeOf(stats.SizeClassStats) == 48);
@@ -153,7 +153,7 @@ export fn nc_slab_close(slab: *Slab) Status {
     return .ok;
 }
 
-/// What a call by handle works on, with the epoch held.
+/// An object resolved from a handle, and the guest epoch that protects it.
 const Held = struct {
     slab: *Slab,
     ticket: u1,
@@ -173,27 +173,27 @@ const Held = struct {
     }
 };
 
-/// The object of a handle that the caller has pinned: it cannot go away, so no epoch is held while the
-/// call works (a fill may have to wait for readers, and must not wait for itself).
+/// Resolve a handle that the caller has pinned. The epoch is left before returning, because a fill
+/// may wait for readers and must not wait for itself.
 fn pinned(slab: *Slab, handle: u64) ?*Object {
     const held = Held.take(slab, handle) orelse return null;
     defer held.drop();
     return if (held.object.pinCount() == 0) null else held.object;
 }
 
-fn patienceOf(may_wait: i32) space.Patience {
+fn blockingOf(may_wait: i32) space.Blocking {
     return if (may_wait == 0) .none else .waits;
 }
 
 export fn nc_fill_begin(slab: *Slab, spec: *const FillSpec, may_wait: i32, out: *u64) Status {
     out.* = 0;
     if (spec.key == null) return .invalid;
-    if ((spec.fields == null and spec.fields_length != 0) or (spec.meta == null and spec.meta_length != 0) or
-        (spec.fields_304 == null and spec.fields_304_length != 0)) return .invalid;
+    if ((spec.fields == null and spec.headers_length != 0) or (spec.meta == null and spec.meta_length != 0) or
+        (spec.headers_304 == null and spec.headers_304_length != 0)) return .invalid;
     const object = fill_module.begin(slab, &.{
         .key = slice(spec.key, spec.key_length),
-        .fields = slice(spec.fields, spec.fields_length),
-        .fields_304 = slice(spec.fields_304, spec.fields_304_length),
+        .fields = slice(spec.fields, spec.headers_length),
+        .headers_304 = slice(spec.headers_304, spec.headers_304_length),
         .meta = slice(spec.meta, spec.meta_length),
         .body_length = spec.body_length,
         .etag_offset = spec.etag_offset,
@@ -205,7 +205,7 @@ export fn nc_fill_begin(slab: *Slab, spec: *const FillSpec, may_wait: i32, out: 
         .stale_if_error = spec.stale_if_error_s,
         .flags = spec.flags,
         .status = spec.status,
-    }, patienceOf(may_wait)) catch |reason| return statusOf(reason);
+    }, blockingOf(may_wait)) catch |reason| return statusOf(reason);
     out.* = slab.handleOf(object);
     return .ok;
 }
@@ -213,9 +213,9 @@ export fn nc_fill_begin(slab: *Slab, spec: *const FillSpec, may_wait: i32, out: 
 export fn nc_fill_buffer(slab: *Slab, fill: u64, out: *[*]u8, out_length: *u64) Status {
     out_length.* = 0;
     const object = pinned(slab, fill) orelse return .not_found;
-    const room = fill_module.buffer(slab, object, .waits) catch |reason| return statusOf(reason);
-    out.* = room.ptr;
-    out_length.* = room.len;
+    const target = fill_module.buffer(slab, object, .waits) catch |reason| return statusOf(reason);
+    out.* = target.ptr;
+    out_length.* = target.len;
     return .ok;
 }
 
@@ -230,14 +230,14 @@ export fn nc_fill_write(slab: *Slab, fill: u64, bytes: ?[*]const u8, length: u64
     const object = pinned(slab, fill) orelse return .not_found;
     var rest = slice(bytes, length);
     defer out_count.* = length - rest.len;
-    fill_module.write(slab, object, &rest, patienceOf(may_wait)) catch |reason| return statusOf(reason);
+    fill_module.write(slab, object, &rest, blockingOf(may_wait)) catch |reason| return statusOf(reason);
     return .ok;
 }
 
 export fn nc_fill_compact(slab: *Slab, fill: u64, may_wait: i32, out: *u64) Status {
     out.* = 0;
     const object = pinned(slab, fill) orelse return .not_found;
-    const copy = fill_module.compact(slab, object, patienceOf(may_wait)) catch |reason| return statusOf(reason);
+    const copy = fill_module.compact(slab, object, blockingOf(may_wait)) catch |reason| return statusOf(reason);
     if (copy) |one| out.* = slab.handleOf(one);
     return .ok;
 }
@@ -285,18 +285,18 @@ export fn nc_object_unpin(slab: *Slab, handle: u64) Status {
 
 export fn nc_object_describe(slab: *Slab, handle: u64, out: *ObjectInfo) Status {
     const object = pinned(slab, handle) orelse return .not_found;
-    // The state first: whoever sees LIVE sees the final length too.
+    // Load the state first, so that LIVE implies the final length.
     const state = object.state();
     out.* = .{
         .key = object.key().ptr,
         .fields = object.fields().ptr,
-        .fields_304 = object.fields304().ptr,
+        .headers_304 = object.fields304().ptr,
         .meta = object.meta().ptr,
         .body_length = object.bodyLength(),
         .filled = object.filled(),
         .key_length = object.key_length,
-        .fields_length = object.fields_length,
-        .fields_304_length = object.fields_304_length,
+        .headers_length = object.headers_length,
+        .headers_304_length = object.headers_304_length,
         .meta_length = object.meta_length,
         .etag_offset = object.etag_offset,
         .etag_length = object.etag_length,
@@ -329,14 +329,14 @@ export fn nc_object_load(slab: *Slab, handle: u64, offset: u64, length: u64, may
     const end = offset +| length;
     if (object.isDamaged()) return .corrupt;
     if (!object.isUnverified() and bodies.findAbsent(slab, object, offset, end) == null) {
-        bodies.noteUse(slab, object, offset, end, true);
+        bodies.recordAccess(slab, object, offset, end, true);
         return .ok;
     }
     if (may_wait == 0) return .would_wait;
-    // A short one is about to be read anyway.
-    const is_whole_due = object.isUnverified() and quarantine.isShort(object);
-    if (!bodies.load(slab, object, if (is_whole_due) 0 else offset, if (is_whole_due) object.filled() else end)) {
-        quarantine.expelBody(slab, object);
+    // Load all of a short unverified body, since verification is about to read it.
+    const needs_full_load = object.isUnverified() and quarantine.isShort(object);
+    if (!bodies.load(slab, object, if (needs_full_load) 0 else offset, if (needs_full_load) object.filled() else end)) {
+        quarantine.removeCorruptBody(slab, object);
         return .corrupt;
     }
     return if (!object.isUnverified() or quarantine.verify(slab, object)) .ok else .corrupt;
@@ -373,15 +373,15 @@ export fn nc_slab_flush(slab: *Slab) Status {
     return .ok;
 }
 
-export fn nc_slab_read_attachment(slab: *Slab, out: *Attachment) void {
-    const self = &slab.attach;
+export fn nc_slab_read_recovery(slab: *Slab, out: *RecoveryReport) void {
+    const self = &slab.recovery;
     const is_done = self.is_done.load(.acquire);
     out.* = .{
         .objects = self.restored.load(.monotonic),
         .bytes = self.restored_bytes.load(.monotonic),
         .torn = self.torn.load(.monotonic),
         .superseded = self.superseded.load(.monotonic),
-        .duration_us = if (is_done) self.duration_us.load(.acquire) else sys.steadyMicroseconds() - self.started_us,
+        .duration_us = if (is_done) self.duration_us.load(.acquire) else sys.monotonicMicroseconds() - self.started_us,
         .previous = @backingInt(slab.arena.previous),
         .is_scanning = @intFromBool(!is_done),
     };

@@ -1,6 +1,6 @@
-//! Counters of the slab and the C structure they leave by.
+//! Slab counters, and the C structures that export them.
 //!
-//! Owns: relaxed atomic counters, one set for each size class. Never: locks; a reading is not one instant.
+//! Counters are relaxed atomics read without a lock, so a reading is not a consistent snapshot.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -55,7 +55,7 @@ pub const Counters = struct {
 
 pub const Direction = enum { in, out };
 
-/// Counts an object that enters or leaves the index.
+/// Update the counters for an object that enters or leaves the index.
 pub fn account(slab: *Slab, object: *Object, direction: Direction) void {
     const counters = &slab.counters;
     const body = object.bodyLength();
@@ -151,9 +151,9 @@ pub fn read(slab: *Slab, out: *SlabStats) void {
     out.pages_free = slab.pages.pool_count.load(.monotonic);
     out.index_slots = slab.index.capacity();
     out.index_used = slab.index.used.load(.monotonic);
-    out.sync_failures = slab.keeper.sync_failures.load(.monotonic);
-    out.objects_restored = slab.attach.restored.load(.monotonic);
-    out.objects_torn = slab.attach.torn.load(.monotonic);
+    out.sync_failures = slab.maintenance.sync_failures.load(.monotonic);
+    out.objects_restored = slab.recovery.restored.load(.monotonic);
+    out.objects_torn = slab.recovery.torn.load(.monotonic);
     readMemory(slab, out);
     out.size_class_count = size_class.count;
     for (&counters.classes, 0..) |*class, i| {
@@ -185,7 +185,7 @@ fn readMemory(slab: *Slab, out: *SlabStats) void {
 pub const PageInfo = extern struct { slots_taken: u32, size_class: u16, is_draining: u16 };
 pub const size_class_none = std.math.maxInt(u16);
 
-/// Pages from `first` on, without a lock: each page at some moment of the call. Gives how many there were.
+/// Describe the pages from `first` on and return their count. Lock-free, so not a snapshot.
 pub fn readPages(slab: *Slab, first: u32, out: []PageInfo) u32 {
     const total = slab.arena.pageCount();
     if (first >= total) return 0;
@@ -198,7 +198,7 @@ pub fn readPages(slab: *Slab, first: u32, out: []PageInfo) u32 {
         if (class >= size_class.count) continue;
         info.size_class = class;
         info.is_draining = @intFromBool(page.draining.load(.monotonic));
-        // A page that changes its class meanwhile may have more bits than the class had slots.
+        // A page that changes class concurrently may have more free bits than this class has slots.
         info.slots_taken = size_class.slotCount(class) -| slab.pages.freeCount(index, class);
     }
     return @intCast(count);

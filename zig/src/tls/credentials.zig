@@ -1,25 +1,26 @@
-//! With which certificate the engine answers which name, and the keys of its session tickets.
+//! Immutable table of server certificates and session ticket keys, published through
+//! shared/rcu.zig.
 //!
-//! Owns: one immutable table (see shared/rcu.zig for how a new one takes its place), OpenSSL's contexts made of
-//! it, and the choice by name: the exact one, then `*.parent`, then the first certificate. Never: files, renewal,
-//! validity in time: Python reads and checks certificates before they come here.
+//! A certificate is chosen by exact name, then by `*.parent`, and otherwise the first one is used.
+//! Python loads, validates and renews certificates before they get here.
 //!
-//! A context takes milliseconds to make, and there may be thousands. A new table takes over those of the one before,
-//! and makes one for each kind of certificate, so that what OpenSSL finds too weak is refused with the table. Any
-//! other is made by the thread whose client first asks for it: the one thing in a table that changes, once.
+//! An OpenSSL context takes milliseconds to create, and there may be thousands. So a new table
+//! reuses its predecessor's contexts, and eagerly creates one for each kind of certificate, which
+//! rejects the table if OpenSSL finds that kind too weak. The others are created on first use, the
+//! only mutation of a published table.
 
 const std = @import("std");
-const library = @import("openssl.zig");
+const openssl = @import("openssl.zig");
 const callbacks = @import("callbacks.zig");
-const Clients = @import("client_auth.zig").Clients;
+const ClientAuth = @import("client_auth.zig").ClientAuth;
 const Reader = @import("../shared/packed_reader.zig").Reader;
 
-/// What Python writes: version, ticket keys, what clients have to show and by whose word, then certificates and
-/// challenges, each a list behind its count.
+/// Version of the format that Python serializes: version, ticket keys, client certificate policy,
+/// and then count-prefixed lists of certificates and challenges.
 pub const format_version = 4;
 const certificate_count_max = 65536;
 
-/// The layout of nginx's `ssl_session_ticket_key` with 48 bytes.
+/// A session ticket key, in the 48-byte layout of nginx's `ssl_session_ticket_key`.
 pub const TicketKey = struct {
     name: [16]u8,
     cipher: [16]u8,
@@ -32,56 +33,58 @@ pub const TicketKey = struct {
 };
 
 pub const Certificate = struct {
-    /// Lower case; `*.example.org` stands for one label.
+    /// Lowercase server names. The wildcard in `*.example.org` matches one label.
     names: []const []const u8,
-    /// PEM: the certificate and those that lead to its authority.
+    /// The leaf and intermediate certificates, in PEM.
     chain: []const u8,
     key: []const u8,
-    /// What the authority said of it lately, in DER (RFC 6960); empty: nothing.
+    /// The OCSP response to staple, in DER (RFC 6960), or empty.
     staple: []const u8,
-    /// RSA or ECDSA, by OpenSSL's number.
+    /// OpenSSL's key type ID, for RSA or ECDSA.
     key_kind: c_int = 0,
-    /// Null until somebody asks.
-    context: std.atomic.Value(?*library.SSL_CTX) = .init(null),
+    /// Null until first use.
+    context: std.atomic.Value(?*openssl.SSL_CTX) = .init(null),
 
-    pub fn findContext(self: *const Certificate) ?*library.SSL_CTX {
+    pub fn findContext(self: *const Certificate) ?*openssl.SSL_CTX {
         return self.context.load(.acquire);
     }
 
-    /// By any thread. Of two that do it at once neither waits, and both get the same. Null: OpenSSL refuses it.
-    pub fn open(self: *Certificate) ?*library.SSL_CTX {
+    /// Return the OpenSSL context, creating it on first use, or null if OpenSSL rejects the
+    /// certificate. Lock-free: racing threads get the same context.
+    pub fn open(self: *Certificate) ?*openssl.SSL_CTX {
         if (self.findContext()) |context| return context;
         const made = makeContext(self.chain, self.key) orelse return null;
         const first = self.context.cmpxchgStrong(null, made, .acq_rel, .acquire) orelse return made;
-        library.SSL_CTX_free(made);
+        openssl.SSL_CTX_free(made);
         return first;
     }
 
     fn takeOver(self: *Certificate, former: *const Certificate) void {
         const context = former.findContext() orelse return;
         if (!std.mem.eql(u8, self.chain, former.chain) or !std.mem.eql(u8, self.key, former.key)) return;
-        if (library.SSL_CTX_up_ref(context) == 1) self.context = .init(context);
+        if (openssl.SSL_CTX_up_ref(context) == 1) self.context = .init(context);
     }
 
     fn deinit(self: *const Certificate) void {
-        library.SSL_CTX_free(self.findContext());
+        openssl.SSL_CTX_free(self.findContext());
     }
 };
 
-/// What a name is answered with: the first certificate that has it, and the first with another kind of key.
+/// The certificates for one name: the first match, and the first match with a different key type.
 pub const Choice = struct { first: *Certificate, other: ?*Certificate = null };
 
-/// Certificates by their names.
+/// Certificates indexed by server name.
 const Index = struct {
     all: std.ArrayList(Certificate) = .empty,
     exact: std.StringHashMapUnmanaged(Choice) = .empty,
-    /// `*.example.org` as `.example.org`.
+    /// Wildcards, with `*.example.org` stored as `.example.org`.
     below: std.StringHashMapUnmanaged(Choice) = .empty,
 
     fn read(self: *Index, reader: *Reader, memory: std.mem.Allocator, former: *const Index) error{ Invalid, OutOfMemory }!void {
         const count = try reader.word();
         if (count > certificate_count_max) return error.Invalid;
-        try self.all.ensureTotalCapacityPrecise(memory, count); // choices point into it
+        // The maps hold pointers into this list.
+        try self.all.ensureTotalCapacityPrecise(memory, count);
         var key_kinds: std.StringHashMapUnmanaged(c_int) = .empty;
         for (0..count) |_| {
             const names = try reader.texts(memory);
@@ -97,7 +100,7 @@ const Index = struct {
             }
             one.key_kind = key_kinds.get(kind) orelse tried: {
                 const context = one.open() orelse return error.Invalid;
-                const key_kind = library.EVP_PKEY_get_base_id(library.SSL_CTX_get0_privatekey(context));
+                const key_kind = openssl.EVP_PKEY_get_base_id(openssl.SSL_CTX_get0_privatekey(context));
                 if (kind.len > 0) try key_kinds.put(memory, kind, key_kind);
                 break :tried key_kind;
             };
@@ -113,7 +116,7 @@ const Index = struct {
         if (choice.other == null and choice.first.key_kind != one.key_kind) choice.other = one;
     }
 
-    /// What the first name of `one` is answered with.
+    /// Return the certificates that serve the first name of `one`.
     fn findOwn(self: *const Index, one: *const Certificate) ?Choice {
         return if (one.names.len > 0) self.exact.get(one.names[0]) else null;
     }
@@ -125,16 +128,17 @@ const Index = struct {
 
 pub const Table = struct {
     arena: std.heap.ArenaAllocator,
-    /// The first one encrypts, all decrypt.
+    /// The first key encrypts, and all of them decrypt.
     ticket_keys: []const TicketKey = &.{},
-    clients: Clients = .{},
+    clients: ClientAuth = .{},
     certificates: Index = .{},
-    /// Answers to ALPN `acme-tls/1` (RFC 8737).
+    /// Challenge certificates for ALPN `acme-tls/1` (RFC 8737).
     challenges: Index = .{},
     generation: u64 = 0,
     next: ?*Table = null,
 
-    /// Empty bytes: no TLS. `former` is the table in force, if there is one.
+    /// Deserialize a table; empty `bytes` disable TLS. Contexts are reused from `former`, the
+    /// active table, if given.
     pub fn create(bytes: []const u8, former: ?*const Table) error{ Invalid, OutOfMemory }!*Table {
         const self = try std.heap.c_allocator.create(Table);
         self.* = .{ .arena = .init(std.heap.c_allocator) };
@@ -143,7 +147,7 @@ pub const Table = struct {
         return self;
     }
 
-    /// Connections hold references to their contexts, which live on with them.
+    /// Free the table. Contexts are reference counted, so open connections keep theirs.
     pub fn destroy(self: *Table) void {
         self.certificates.deinit();
         self.challenges.deinit();
@@ -152,13 +156,14 @@ pub const Table = struct {
         std.heap.c_allocator.destroy(self);
     }
 
-    /// What a handshake begins with, before it knows a name; null: there is no TLS.
-    pub fn findFirstContext(self: *const Table) ?*library.SSL_CTX {
+    /// Return the context that a handshake uses until the server name is known, or null if TLS is
+    /// disabled.
+    pub fn findFirstContext(self: *const Table) ?*openssl.SSL_CTX {
         const all = self.certificates.all.items;
         return if (all.len > 0) all[0].findContext() else null;
     }
 
-    /// `name` in lower case, or empty; null: there is no TLS.
+    /// Return the certificates for a lowercase or empty server name, or null if TLS is disabled.
     pub fn find(self: *const Table, name: []const u8) ?Choice {
         const index = &self.certificates;
         if (index.all.items.len == 0) return null;
@@ -188,37 +193,38 @@ pub const Table = struct {
     }
 };
 
-/// Null: the texts are no PEM, the key belongs to another certificate, or it is weaker than OpenSSL allows.
-fn makeContext(chain: []const u8, key_text: []const u8) ?*library.SSL_CTX {
-    defer library.ERR_clear_error();
-    const context = library.SSL_CTX_new(library.TLS_server_method()) orelse return null;
-    if (library.harden(context) and useChain(context, chain) and useKey(context, key_text)) {
+/// Create a server context. Returns null for invalid PEM, a mismatched key, or a key that OpenSSL
+/// finds too weak.
+fn makeContext(chain: []const u8, key_text: []const u8) ?*openssl.SSL_CTX {
+    defer openssl.ERR_clear_error();
+    const context = openssl.SSL_CTX_new(openssl.TLS_server_method()) orelse return null;
+    if (openssl.harden(context) and useChain(context, chain) and useKey(context, key_text)) {
         callbacks.install(context);
         return context;
     }
-    library.SSL_CTX_free(context);
+    openssl.SSL_CTX_free(context);
     return null;
 }
 
-fn useChain(context: *library.SSL_CTX, text: []const u8) bool {
-    const bio = library.BIO_new_mem_buf(text.ptr, std.math.cast(c_int, text.len) orelse return false) orelse return false;
-    defer _ = library.BIO_free(bio);
-    // An empty password: without one OpenSSL would ask for it at the terminal.
-    const own = library.PEM_read_bio_X509(bio, null, null, @constCast("")) orelse return false;
-    defer library.X509_free(own);
-    if (library.SSL_CTX_use_certificate(context, own) != 1) return false;
-    while (library.PEM_read_bio_X509(bio, null, null, @constCast(""))) |above| {
-        if (library.addToChain(context, above)) continue;
-        library.X509_free(above);
+fn useChain(context: *openssl.SSL_CTX, text: []const u8) bool {
+    const bio = openssl.BIO_new_mem_buf(text.ptr, std.math.cast(c_int, text.len) orelse return false) orelse return false;
+    defer _ = openssl.BIO_free(bio);
+    // Pass an empty password, or OpenSSL would prompt on the terminal.
+    const own = openssl.PEM_read_bio_X509(bio, null, null, @constCast("")) orelse return false;
+    defer openssl.X509_free(own);
+    if (openssl.SSL_CTX_use_certificate(context, own) != 1) return false;
+    while (openssl.PEM_read_bio_X509(bio, null, null, @constCast(""))) |above| {
+        if (openssl.addToChain(context, above)) continue;
+        openssl.X509_free(above);
         return false;
     }
     return true;
 }
 
-fn useKey(context: *library.SSL_CTX, text: []const u8) bool {
-    const bio = library.BIO_new_mem_buf(text.ptr, std.math.cast(c_int, text.len) orelse return false) orelse return false;
-    defer _ = library.BIO_free(bio);
-    const key = library.PEM_read_bio_PrivateKey(bio, null, null, @constCast("")) orelse return false;
-    defer library.EVP_PKEY_free(key);
-    return library.SSL_CTX_use_PrivateKey(context, key) == 1 and library.SSL_CTX_check_private_key(context) == 1;
+fn useKey(context: *openssl.SSL_CTX, text: []const u8) bool {
+    const bio = openssl.BIO_new_mem_buf(text.ptr, std.math.cast(c_int, text.len) orelse return false) orelse return false;
+    defer _ = openssl.BIO_free(bio);
+    const key = openssl.PEM_read_bio_PrivateKey(bio, null, null, @constCast("")) orelse return false;
+    defer openssl.EVP_PKEY_free(key);
+    return openssl.SSL_CTX_use_PrivateKey(context, key) == 1 and openssl.SSL_CTX_check_private_key(context) == 1;
 }

@@ -1,7 +1,6 @@
-//! What the engine calls of OpenSSL 3 (libssl, libcrypto): the copy that Python's `ssl` module has loaded too.
+//! Hand-written bindings and helpers for OpenSSL 3, the same copy that Python's `ssl` module loads.
 //!
-//! Owns: declarations, and constants that are macros in C. Never: policy. Every type is opaque, so no layout is
-//! copied but that of OSSL_PARAM, which OpenSSL documents as stable.
+//! All types are opaque except OSSL_PARAM, whose layout OpenSSL documents as stable.
 
 pub const SSL = opaque {};
 pub const SSL_CTX = opaque {};
@@ -68,7 +67,7 @@ pub extern fn SSL_set_accept_state(ssl: *SSL) void;
 pub extern fn SSL_do_handshake(ssl: *SSL) c_int;
 pub extern fn SSL_is_init_finished(ssl: *const SSL) c_int;
 pub extern fn SSL_read(ssl: *SSL, to: [*]u8, count: c_int) c_int;
-/// Whether bytes were received that SSL_read has not given yet, in whole records or not.
+/// Whether OpenSSL has buffered input that SSL_read has not returned, including partial records.
 pub extern fn SSL_has_pending(ssl: *const SSL) c_int;
 pub extern fn SSL_write(ssl: *SSL, from: [*]const u8, count: c_int) c_int;
 pub extern fn SSL_shutdown(ssl: *SSL) c_int;
@@ -148,10 +147,12 @@ const option_ignore_unexpected_eof = 1 << 7;
 const option_no_compression = 1 << 17;
 const option_no_renegotiation = 1 << 30;
 
-/// TLS 1.2 with forward secrecy and authenticated encryption only, as HTTP/2 wants it (RFC 9113 section 9.2.2);
-/// those of TLS 1.3 are OpenSSL's own. The client's first one is taken: it knows what it has hardware for, and browsers
-/// name AES with 128 bits, where OpenSSL would take 256. Sessions live in tickets, so that no thread waits for a shared
-/// cache.
+/// Apply the engine's TLS settings to a context, and return whether that succeeded.
+///
+/// TLS 1.2 is limited to forward-secret AEAD ciphers, as HTTP/2 requires (RFC 9113 section 9.2.2);
+/// TLS 1.3 keeps OpenSSL's defaults. The client's cipher order wins, because it knows its hardware,
+/// and browsers prefer AES-128 where OpenSSL would choose AES-256. Resumption uses only tickets, so
+/// threads never contend for a session cache.
 pub fn harden(context: *SSL_CTX) bool {
     _ = SSL_CTX_set_options(context, option_ignore_unexpected_eof | option_no_compression | option_no_renegotiation);
     _ = SSL_CTX_ctrl(context, ctrl_mode, mode_accept_moving_write_buffer | mode_release_buffers, null);
@@ -167,37 +168,41 @@ pub fn endedWithoutAlert(ssl: *const SSL) bool {
     return BIO_ctrl(SSL_get_rbio(ssl), bio_ctrl_eof, 0, null) != 0;
 }
 
-/// SSL_write says how much the socket has taken, instead of all or nothing.
-pub fn writeInParts(context: *SSL_CTX) void {
+/// Allow SSL_write to report partial writes.
+pub fn enablePartialWrites(context: *SSL_CTX) void {
     _ = SSL_CTX_ctrl(context, ctrl_mode, mode_enable_partial_write, null);
 }
 
-/// What is left of earlier calls of this thread would be taken for an error of the next one. Looking first costs a
-/// fraction of emptying a queue that is empty.
-pub fn forgetErrors() void {
+/// Clear the thread's error queue, so that old errors are not attributed to the next call. Peeking
+/// first is much cheaper than clearing an empty queue.
+pub fn clearErrors() void {
     if (ERR_peek_error() != 0) ERR_clear_error();
 }
 
-/// The context takes over the certificate.
+/// Append an intermediate certificate to the chain. On success, the context owns it.
 pub fn addToChain(context: *SSL_CTX, certificate: *X509) bool {
     return SSL_CTX_ctrl(context, ctrl_chain_certificate, 0, certificate) == 1;
 }
 
-/// Beside the connection's own, whose key is of another kind: OpenSSL takes the one that the client can check.
+/// Add the certificate of `context`, which has a different key type, to a connection. OpenSSL picks
+/// the one that the client supports.
 pub fn offerCertificateOf(ssl: *SSL, context: *SSL_CTX) bool {
     var chain: ?*anyopaque = null;
     return SSL_CTX_ctrl(context, ctrl_get_chain, 0, @ptrCast(&chain)) == 1 and
         SSL_use_cert_and_key(ssl, SSL_CTX_get0_certificate(context), SSL_CTX_get0_privatekey(context), chain, 1) == 1;
 }
 
-/// Instead of the context's own. The connection holds a reference to it.
+/// Verify the peer against `store` instead of the context's store. The connection takes a
+/// reference.
 pub fn useVerifyStore(ssl: *SSL, store: *X509_STORE) bool {
     return SSL_ctrl(ssl, ctrl_set_verify_store, 1, store) == 1;
 }
 
-/// Goes out with this handshake. Without memory it does not: clients can ask the authority themselves.
+/// Staple an OCSP response to this handshake. It is skipped if out of memory, since clients can
+/// query the CA.
 pub fn staple(ssl: *SSL, response: []const u8) void {
     const copy = CRYPTO_malloc(response.len, "staple", 0) orelse return;
     @memcpy(copy[0..response.len], response);
-    _ = SSL_ctrl(ssl, ctrl_set_status_response, @intCast(response.len), copy); // frees it with the connection
+    // The connection frees `copy`.
+    _ = SSL_ctrl(ssl, ctrl_set_status_response, @intCast(response.len), copy);
 }

@@ -1,96 +1,102 @@
-//! One request to an origin and its response; and all that a thread has of them.
+//! The state machine of an origin request, and the per-thread scheduler that runs all of them.
 //!
-//! Owns: finding a connection, sending, receiving no faster than the response is taken, the time limits of each phase,
-//! and the one repetition that says nothing about an origin: a kept connection had died. Never: who wants the response,
-//! Python (python_fetch.zig) or the engine itself (misses/); a fetch can change hands between them at any moment.
+//! A fetch acquires a connection, sends the request, reads the response with backpressure, and
+//! enforces per-phase timeouts. It retries only if a reused connection turns out to be dead, which
+//! says nothing about the origin's health. A connection is reused only after a completely clean
+//! exchange.
 //!
-//! A connection is used again only when everything about the last exchange was clean; whoever has a doubt closes it.
+//! The response goes to a listener, either Python (python_fetch.zig) or the fast path (fastpath/).
+//! The listener can change at any time.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
-const response = @import("../http/response_parser.zig");
+const response_parser = @import("../http/response_parser.zig");
 const events = @import("../proxy/events.zig");
 const pool_of = @import("pool.zig");
 const Connection = @import("connection.zig").Connection;
 const Origin = @import("origin.zig").Origin;
-const Reading = @import("response_reader.zig").Reading;
+const ResponseReader = @import("response_reader.zig").ResponseReader;
 const Stats = @import("origin.zig").Stats;
-const Turn = @import("../proxy/loop_context.zig").Turn;
+const LoopContext = @import("../proxy/loop_context.zig").LoopContext;
 
 const memory = std.heap.c_allocator;
 pub const never = std.math.maxInt(u64);
 
-/// Steps in one turn, after the clients have been served: a hit waits for no more.
+/// Fetch steps per event loop iteration, which bounds the delay to cache hits.
 const steps_max = 16;
-/// So many steps in a millisecond, with so many fetches under way, are a torrent.
-const torrent_steps = 8;
-const torrent_fetches = 8;
-/// A walk over all fetches for their time limits comes no sooner than this after the last one.
+/// Steps per millisecond and active fetches that together count as a burst.
+const burst_steps = 8;
+const burst_fetches = 8;
+/// Minimum time between timeout scans, each of which visits every fetch.
 const scan_interval_ms_min = 5;
-/// Body bytes that may wait for whoever takes them: until he has shown that he does, and then.
+/// Limits on unconsumed body bytes: initially, and once the listener has started to read.
 pub const window_bytes_first = 65536;
 pub const window_bytes = 262144;
 /// The window under buffer pressure. It exceeds the low mark, or no WRITABLE event would reopen it.
 const window_bytes_min = types.write_low_bytes + 1;
 
-/// NC_MANNER_*.
-pub const Manner = packed struct(u8) {
+/// Properties of a request that affect retries and connection reuse. Mirrors the flags in
+/// neurocache.h.
+pub const FetchFlags = packed struct(u8) {
     is_head_method: bool = false,
-    /// It may be sent twice.
+    /// Whether the request is safe to send twice.
     is_repeatable: bool = false,
     may_upgrade: bool = false,
-    /// Who came next by its connection would get what its client may see.
-    logs_in: bool = false,
+    /// Whether the request authenticates the connection itself, so that reuse would leak the
+    /// client's access.
+    authenticates_connection: bool = false,
     has_body: bool = false,
-    /// Its method is one whose body origins read.
+    /// Whether the method is one whose body origins read.
     has_content: bool = false,
-    /// The rest of the request follows.
-    goes_on: bool = false,
+    /// Whether more of the request body will follow.
+    has_more_body: bool = false,
     unused: bool = false,
 };
 
-/// NC_FAILURE_*.
-pub const Failure = enum(u8) { unreached, closed, protocol, slow_send, slow_head, slow_body, slow_total };
+/// The reason that a fetch failed. Mirrors the constants in neurocache.h.
+pub const Failure = enum(u8) { connect_failed, closed, protocol, send_timeout, head_timeout, body_timeout, total_timeout };
 
 pub const Phase = enum { new, wanting, dialing, exchanging, done, failed };
 
 pub const Fetch = struct {
     fetches: *Fetches,
     origin: *Origin,
-    /// Called when anything has happened, as the last thing: it may destroy the fetch.
+    /// Called last in any step that made progress. It may destroy the fetch.
     listener: *const fn (*Fetch) void,
     context: ?*anyopaque = null,
-    /// By which Python knows it; 0: it does not.
+    /// The ID by which Python refers to this fetch, or 0 if it has none.
     name: u64 = 0,
     phase: Phase = .new,
-    manner: Manner = .{},
+    flags: FetchFlags = .{},
     connection: ?*Connection = null,
     retry_count: u32 = 0,
 
-    /// Kept as long as it may be needed again.
+    /// The serialized request, kept while a retry is possible.
     request: std.ArrayList(u8) = .empty,
     sent: usize = 0,
-    /// The origin has not got all of it, and never will.
-    is_cut_short: bool = false,
+    /// Whether sending was abandoned before the origin had the entire request.
+    is_send_aborted: bool = false,
 
-    reading: Reading = .{},
+    reading: ResponseReader = .{},
     received_bytes: u64 = 0,
-    /// Of the body: taken by the listener and not passed on yet, and how much may be, or wait here.
-    lent: usize = 0,
+    /// Body bytes that the listener has taken but not yet forwarded, and the limit on those plus
+    /// the bytes buffered here.
+    unforwarded_bytes: usize = 0,
     window: usize = window_bytes_first,
     failure: Failure = .closed,
-    fault: []const u8 = "",
+    error_text: []const u8 = "",
 
     started_us: u64 = 0,
     first_byte_us: u64 = 0,
     moved_ms: u64 = 0,
-    /// Between two bytes of the body, where that is longer than the origin's.
-    patience_ms: u64 = 0,
-    /// When the listener wants to be called in any case.
+    /// Overrides the origin's between-bytes timeout if it is longer.
+    body_timeout_ms: u64 = 0,
+    /// When to call the listener even if nothing has happened.
     alarm_ms: u64 = never,
-    /// Python has heard of the head, and waits to hear that the request has left.
-    is_head_told: bool = false,
+    /// Whether Python has received the headers, and whether it awaits the event that the request
+    /// was sent.
+    is_head_reported: bool = false,
     is_sending_awaited: bool = false,
 
     in_all: std.DoublyLinkedList.Node = .{},
@@ -99,10 +105,11 @@ pub const Fetch = struct {
 
     pub fn destroy(self: *Fetch) void {
         const fetches = self.fetches;
-        // Or clients that leave would have any number of connections dialed. Without the news a time limit ends it.
-        if (self.phase == .dialing) events.pushNews(fetches.turn, .{ .news = .failed, .fetch = self.name }) catch {};
+        // Cancel the dial, or clients that disconnect could cause unlimited dials. If the event is
+        // lost, the dial times out.
+        if (self.phase == .dialing) events.pushFetchEvent(fetches.turn, .{ .fetch_event = .failed, .fetch = self.name }) catch {};
         self.dropConnection();
-        if (self.name != 0) _ = fetches.named.remove(self.name);
+        if (self.name != 0) _ = fetches.by_id.remove(self.name);
         if (self.is_due) fetches.due.remove(&self.in_due);
         fetches.all.remove(&self.in_all);
         fetches.count -= 1;
@@ -112,16 +119,16 @@ pub const Fetch = struct {
     }
 
     pub fn stats(self: *const Fetch) *Stats {
-        return &self.origin.lanes[self.fetches.pool.number].stats;
+        return &self.origin.per_thread[self.fetches.pool.number].stats;
     }
 
     pub fn hasHead(self: *const Fetch) bool {
         return self.reading.state != .head;
     }
 
-    /// Whether the origin is held back, because nobody takes what it has sent.
+    /// Whether reading is paused because the window is full of unconsumed body bytes.
     pub fn isHeld(self: *const Fetch) bool {
-        return self.reading.body.items.len + self.lent >= self.window;
+        return self.reading.body.items.len + self.unforwarded_bytes >= self.window;
     }
 
     /// Set the read-ahead window for a body that is passed on as it arrives.
@@ -129,9 +136,10 @@ pub const Fetch = struct {
         self.window = if (self.fetches.turn.shared.buffer_budget.isUnderPressure()) window_bytes_min else window_bytes;
     }
 
-    /// Bytes of the request: first its head, with or without its body, and then, where it goes on, more of that.
+    /// Queue request bytes: first the headers with any part of the body, and then the rest of the
+    /// body.
     pub fn write(self: *Fetch, bytes: []const u8) error{OutOfMemory}!void {
-        if (self.is_cut_short) return;
+        if (self.is_send_aborted) return;
         if (self.sent > 0 and self.sent == self.request.items.len) {
             self.request.clearRetainingCapacity();
             self.sent = 0;
@@ -139,15 +147,15 @@ pub const Fetch = struct {
         try self.request.appendSlice(memory, bytes);
     }
 
-    pub fn start(self: *Fetch, manner: Manner) void {
-        self.manner = manner;
-        self.reading = .{ .is_head_method = manner.is_head_method, .may_upgrade = manner.may_upgrade };
+    pub fn start(self: *Fetch, flags: FetchFlags) void {
+        self.flags = flags;
+        self.reading = .{ .is_head_method = flags.is_head_method, .may_upgrade = flags.may_upgrade };
         self.phase = .wanting;
         self.started_us = self.fetches.turn.now_us;
         self.wake();
     }
 
-    /// Whoever has changed anything calls this: it goes on in this turn or a later one, and its time runs anew.
+    /// Schedule the fetch for a step and restart its timeout. Call this after any change to it.
     pub fn wake(self: *Fetch) void {
         self.moved_ms = self.fetches.turn.now_ms;
         self.queue();
@@ -155,16 +163,16 @@ pub const Fetch = struct {
 
     pub fn setAlarm(self: *Fetch, after_ms: u64) void {
         self.alarm_ms = self.fetches.turn.now_ms + after_ms;
-        self.fetches.lookAt(self.alarm_ms);
+        self.fetches.scheduleScan(self.alarm_ms);
     }
 
     pub fn hasAlarm(self: *const Fetch) bool {
         return self.alarm_ms != never;
     }
 
-    /// The connection that was dialed for it, or a kept one.
+    /// Attach a newly dialed or pooled connection.
     pub fn connect(self: *Fetch, connection: *Connection) void {
-        connection.wire.user = self;
+        connection.transport.user = self;
         self.connection = connection;
         self.phase = .exchanging;
         self.moved_ms = self.fetches.turn.now_ms;
@@ -176,9 +184,9 @@ pub const Fetch = struct {
         self.failure = failure;
     }
 
-    /// Gives it a name for Python, unless it has one.
-    pub fn getName(self: *Fetch) error{OutOfMemory}!u64 {
-        if (self.name == 0) try self.fetches.enter(self, self.fetches.makeName());
+    /// Return the fetch's ID for Python, assigning one if necessary.
+    pub fn ensureId(self: *Fetch) error{OutOfMemory}!u64 {
+        if (self.name == 0) try self.fetches.enter(self, self.fetches.makeId());
         return self.name;
     }
 
@@ -192,10 +200,10 @@ pub const Fetch = struct {
         if (self.phase == .wanting) self.findConnection() catch self.fail(.closed);
         if (self.phase == .exchanging) self.send();
         const before = self.received_bytes;
-        if (self.phase == .exchanging and self.connection.?.wire.is_readable and !self.isHeld()) self.receive();
+        if (self.phase == .exchanging and self.connection.?.transport.is_readable and !self.isHeld()) self.receive();
         if (self.phase == .exchanging) {
-            if (self.connection.?.wire.is_readable and !self.isHeld()) self.queue();
-            self.fetches.lookAt(self.deadline().at_ms);
+            if (self.connection.?.transport.is_readable and !self.isHeld()) self.queue();
+            self.fetches.scheduleScan(self.deadline().at_ms);
         }
         const is_over = self.phase == .done or self.phase == .failed;
         if (is_over or self.received_bytes != before or self.is_sending_awaited) self.listener(self);
@@ -204,8 +212,9 @@ pub const Fetch = struct {
     fn findConnection(self: *Fetch) error{OutOfMemory}!void {
         const pool = &self.fetches.pool;
         const options = &self.origin.options;
-        // What cannot be repeated takes no connection that the origin may be closing at this very moment.
-        const since_ms = if (self.manner.is_repeatable) 0 else self.fetches.turn.now_ms -| options.fresh_ms;
+        // A request that cannot be retried avoids long-idle connections, which the origin may be
+        // closing.
+        const since_ms = if (self.flags.is_repeatable) 0 else self.fetches.turn.now_ms -| options.fresh_ms;
         if (pool.take(self.origin, since_ms)) |connection| {
             types.bump(&self.stats().reused, 1);
             return self.connect(connection);
@@ -214,7 +223,7 @@ pub const Fetch = struct {
             if (pool.take(self.origin, 0)) |old| pool.all.destroy(old);
         }
         self.phase = .dialing;
-        try events.pushNews(self.fetches.turn, .{ .news = .dial, .fetch = try self.getName(), .number = @intFromPtr(self.origin) });
+        try events.pushFetchEvent(self.fetches.turn, .{ .fetch_event = .dial, .fetch = try self.ensureId(), .number = @intFromPtr(self.origin) });
     }
 
     fn unsent(self: *const Fetch) []const u8 {
@@ -226,13 +235,14 @@ pub const Fetch = struct {
     }
 
     fn send(self: *Fetch) void {
-        const wire = &self.connection.?.wire;
-        if (self.isSent() or !wire.is_writable) return;
-        const count = wire.send(self.unsent()) orelse {
-            // An origin that answers need not read what is left of its request; the answer may wait to be received.
-            self.is_cut_short = true;
+        const transport = &self.connection.?.transport;
+        if (self.isSent() or !transport.is_writable) return;
+        const count = transport.send(self.unsent()) orelse {
+            // An origin may respond without reading the entire request, so a response may still be
+            // waiting.
+            self.is_send_aborted = true;
             self.sent = self.request.items.len;
-            return wire.note(sys.EPOLLRDHUP);
+            return transport.recordEvent(sys.EPOLLRDHUP);
         };
         self.sent += count;
         types.bump(&self.stats().bytes_sent, count);
@@ -241,16 +251,16 @@ pub const Fetch = struct {
 
     fn receive(self: *Fetch) void {
         const inbox = &self.fetches.inbox;
-        switch (self.connection.?.wire.receive(inbox)) {
+        switch (self.connection.?.transport.receive(inbox)) {
             .nothing => return,
             .bytes => |count| self.take(inbox[0..count]),
             .end => {
                 // Over TLS, only close_notify completes a close-delimited body (RFC 9112 section 9.8). An upgraded
                 // connection has its own framing.
-                if (!self.connection.?.wire.mayBeTruncated() or self.reading.head.status == 101) self.reading.takeEnd();
-                if (self.reading.state != .done) return self.lose();
+                if (!self.connection.?.transport.mayBeTruncated() or self.reading.head.status == 101) self.reading.takeEnd();
+                if (self.reading.state != .done) return self.handleConnectionLost();
             },
-            .failed => return self.lose(),
+            .failed => return self.handleConnectionLost(),
         }
         if (self.phase == .exchanging and self.reading.state == .done) self.finish();
     }
@@ -262,8 +272,8 @@ pub const Fetch = struct {
         self.moved_ms = self.fetches.turn.now_ms;
         types.bump(&self.stats().bytes_received, bytes.len);
         self.reading.take(bytes, &self.origin.options) catch |reason| {
-            self.fault = if (reason == error.OutOfMemory) "out of memory" else response.describe(@errorCast(reason));
-            // Nobody is told of a head with which something malformed has come.
+            self.error_text = if (reason == error.OutOfMemory) "out of memory" else response_parser.describe(@errorCast(reason));
+            // Do not report headers that arrived together with malformed data.
             if (!had_head) self.reading.state = .head;
             return self.fail(.protocol);
         };
@@ -271,18 +281,18 @@ pub const Fetch = struct {
         const status = self.reading.head.status;
         self.first_byte_us = self.fetches.turn.now_us -| self.started_us;
         self.stats().recordHead(status, self.first_byte_us);
-        const wire = &self.connection.?.wire;
-        if (!wire.is_reused) if (wire.ssl) |ssl| self.origin.tls.remember(ssl);
-        // What an origin has not read of a request is its next one.
-        const is_whole = self.isSent() and !self.manner.goes_on and !self.is_cut_short;
-        const is_read = is_whole and (!self.manner.has_body or (self.manner.has_content and status < 400));
-        if (!is_read or self.manner.logs_in) self.reading.keeps_alive = false;
+        const transport = &self.connection.?.transport;
+        if (!transport.is_reused) if (transport.ssl) |ssl| self.origin.tls.remember(ssl);
+        // The origin would parse any unread part of this request as the next one.
+        const is_complete = self.isSent() and !self.flags.has_more_body and !self.is_send_aborted;
+        const is_read = is_complete and (!self.flags.has_body or (self.flags.has_content and status < 400));
+        if (!is_read or self.flags.authenticates_connection) self.reading.keeps_alive = false;
     }
 
     fn finish(self: *Fetch) void {
         self.phase = .done;
         const connection = self.connection.?;
-        if (self.reading.keeps_alive and connection.wire.is_readable) switch (connection.wire.probe()) {
+        if (self.reading.keeps_alive and connection.transport.is_readable) switch (connection.transport.probe()) {
             .nothing => {},
             .bytes => self.reading.takeExtra(&self.origin.options),
             .end, .failed => self.reading.keeps_alive = false,
@@ -292,16 +302,16 @@ pub const Fetch = struct {
         self.fetches.keep(connection);
     }
 
-    /// The connection has ended before the response.
-    fn lose(self: *Fetch) void {
-        const had_died = self.connection.?.wire.is_reused and self.received_bytes == 0;
-        const may_repeat = self.manner.is_repeatable and self.retry_count < self.origin.options.retries_max;
+    /// Handle a connection that ended before the response did: retry if that is safe, or else fail.
+    fn handleConnectionLost(self: *Fetch) void {
+        const had_died = self.connection.?.transport.is_reused and self.received_bytes == 0;
+        const may_repeat = self.flags.is_repeatable and self.retry_count < self.origin.options.retries_max;
         if (!had_died or !may_repeat or self.origin.is_closed.load(.monotonic)) return self.fail(.closed);
         self.dropConnection();
         self.retry_count += 1;
         types.bump(&self.stats().retries, 1);
         self.sent = 0;
-        self.is_cut_short = false;
+        self.is_send_aborted = false;
         self.phase = .wanting;
         self.wake();
     }
@@ -309,50 +319,51 @@ pub const Fetch = struct {
     fn dropConnection(self: *Fetch) void {
         const connection = self.connection orelse return;
         // The kernel would keep an abandoned upload for as long as the origin does not read it.
-        if (self.phase != .done and sys.hasLongSendQueue(connection.wire.fd)) sys.dropOnClose(connection.wire.fd);
+        if (self.phase != .done and sys.hasLongSendQueue(connection.transport.fd)) sys.dropOnClose(connection.transport.fd);
         self.fetches.pool.all.destroy(connection);
         self.connection = null;
     }
 
-    const Deadline = struct { at_ms: u64 = never, failure: Failure = .slow_total };
+    const Deadline = struct { at_ms: u64 = never, failure: Failure = .total_timeout };
 
-    /// Time in which the origin waits for us is not counted, but for the limit on all of it.
+    /// Return the next timeout. Time that the origin spends waiting for us counts only toward the
+    /// total timeout.
     fn deadline(self: *const Fetch) Deadline {
         const options = &self.origin.options;
         if (self.phase != .exchanging or self.reading.head.status == 101) return .{};
         const total = Deadline{ .at_ms = if (options.total_ms == 0) never else self.started_us / 1000 + options.total_ms };
-        if (self.isHeld() or (self.isSent() and self.manner.goes_on and !self.is_cut_short)) return total;
+        if (self.isHeld() or (self.isSent() and self.flags.has_more_body and !self.is_send_aborted)) return total;
         const own: Deadline = if (self.hasHead())
-            .{ .at_ms = self.moved_ms + @max(options.between_bytes_ms, self.patience_ms), .failure = .slow_body }
+            .{ .at_ms = self.moved_ms + @max(options.between_bytes_ms, self.body_timeout_ms), .failure = .body_timeout }
         else if (self.isSent())
-            .{ .at_ms = self.moved_ms + options.first_byte_ms, .failure = .slow_head }
+            .{ .at_ms = self.moved_ms + options.first_byte_ms, .failure = .head_timeout }
         else
-            .{ .at_ms = self.moved_ms + options.between_bytes_ms, .failure = .slow_send };
+            .{ .at_ms = self.moved_ms + options.between_bytes_ms, .failure = .send_timeout };
         return if (total.at_ms < own.at_ms) total else own;
     }
 };
 
-/// Those of one thread.
+/// All fetches of one thread, with their run queue and connection pool.
 pub const Fetches = struct {
-    turn: *Turn,
+    turn: *LoopContext,
     pool: pool_of.Pool,
     all: std.DoublyLinkedList = .{},
     count: usize = 0,
     due: std.DoublyLinkedList = .{},
-    /// Steps in the millisecond before `counted_ms`, and in that one.
+    /// Steps run in the millisecond before `counted_ms`, and in `counted_ms` itself.
     step_counts: [2]u32 = .{ 0, 0 },
     counted_ms: u64 = 0,
-    named: std.AutoHashMapUnmanaged(u64, *Fetch) = .empty,
-    name_count: u48 = 0,
+    by_id: std.AutoHashMapUnmanaged(u64, *Fetch) = .empty,
+    id_count: u48 = 0,
     received_bytes: u64 = 0,
     next_scan_ms: u64 = never,
     next_sweep_ms: u64 = never,
     inbox: [window_bytes_first]u8 = undefined,
 
-    /// When nobody listens to any of them any more.
+    /// Destroy all fetches and idle connections, without calling any listener.
     pub fn closeAll(self: *Fetches) void {
         while (self.all.first) |node| @as(*Fetch, @fieldParentPtr("in_all", node)).destroy();
-        self.named.clearAndFree(memory);
+        self.by_id.clearAndFree(memory);
         _ = self.pool.sweep(null);
     }
 
@@ -364,14 +375,15 @@ pub const Fetches = struct {
         return fetch;
     }
 
-    /// As that of a request it begins with the thread's number. Python's own have bit 48 clear.
-    pub fn makeName(self: *Fetches) u64 {
-        self.name_count +%= 1;
-        return @as(u64, self.pool.number) << 56 | 1 << 48 | self.name_count;
+    /// Generate a fetch ID. As in request IDs, the top byte is the thread number. IDs chosen by
+    /// Python have bit 48 clear.
+    pub fn makeId(self: *Fetches) u64 {
+        self.id_count +%= 1;
+        return @as(u64, self.pool.number) << 56 | 1 << 48 | self.id_count;
     }
 
     pub fn enter(self: *Fetches, fetch: *Fetch, name: u64) error{OutOfMemory}!void {
-        try self.named.put(memory, name, fetch);
+        try self.by_id.put(memory, name, fetch);
         fetch.name = name;
     }
 
@@ -380,11 +392,12 @@ pub const Fetches = struct {
         if (self.next_sweep_ms == never) self.next_sweep_ms = self.turn.now_ms + pool_of.sweep_interval_ms;
     }
 
-    /// An event of epoll is only noted: clients come first.
-    pub fn note(self: *Fetches, tag: u64, ready: u32) void {
-        const wire = &(self.pool.findUsed(tag, ready) orelse return).wire;
-        wire.note(ready);
-        @as(*Fetch, @ptrCast(@alignCast(wire.user.?))).queue();
+    /// Record an epoll event and schedule its fetch. The work is deferred so that clients are
+    /// served first.
+    pub fn recordEvent(self: *Fetches, tag: u64, ready: u32) void {
+        const transport = &(self.pool.findUsed(tag, ready) orelse return).transport;
+        transport.recordEvent(ready);
+        @as(*Fetch, @ptrCast(@alignCast(transport.user.?))).queue();
     }
 
     pub fn work(self: *Fetches) void {
@@ -404,37 +417,37 @@ pub const Fetches = struct {
         if (now_ms >= self.next_sweep_ms) self.next_sweep_ms = if (self.pool.sweep(now_ms)) now_ms + pool_of.sweep_interval_ms else never;
     }
 
-    /// Memory that all fetches hold in the engine, in the kernel and in Python's queues.
+    /// Return the bytes that all fetches hold in the engine, in the kernel and in Python's queues.
     pub fn bufferedBytes(self: *const Fetches) u64 {
         var sum: u64 = 0;
         var next = self.all.first;
         while (next) |node| : (next = node.next) {
             const fetch: *const Fetch = @fieldParentPtr("in_all", node);
-            sum += fetch.request.capacity + fetch.reading.begun.capacity + fetch.reading.body.capacity;
-            // On the fast path, lent bytes are in the client's queue and are counted there.
-            if (fetch.context == null) sum += fetch.lent;
-            if (fetch.connection) |connection| sum += sys.queuedMemory(connection.wire.fd).total();
+            sum += fetch.request.capacity + fetch.reading.partial_head.capacity + fetch.reading.body.capacity;
+            // On the fast path, unforwarded bytes are in the client's queue and are counted there.
+            if (fetch.context == null) sum += fetch.unforwarded_bytes;
+            if (fetch.connection) |connection| sum += sys.queuedMemory(connection.transport.fd).total();
         }
         return sum;
     }
 
-    /// Whether the next answers are microseconds away, and nothing is left to do until then.
-    pub fn isTorrent(self: *const Fetches) bool {
-        return self.due.first == null and self.count >= torrent_fetches and self.step_counts[0] >= torrent_steps;
+    /// Whether more responses are expected within microseconds and no fetch is runnable now.
+    pub fn isBurst(self: *const Fetches) bool {
+        return self.due.first == null and self.count >= burst_fetches and self.step_counts[0] >= burst_steps;
     }
 
-    /// How long the thread may sleep for all that they care; null: for ever.
+    /// Return how long the thread may sleep before a fetch needs attention, or null for no limit.
     pub fn sleepMs(self: *const Fetches) ?u64 {
         if (self.due.first != null) return 0;
         const next_ms = @min(self.next_scan_ms, self.next_sweep_ms);
         return if (next_ms == never) null else next_ms -| self.turn.now_ms;
     }
 
-    fn lookAt(self: *Fetches, at_ms: u64) void {
+    fn scheduleScan(self: *Fetches, at_ms: u64) void {
         self.next_scan_ms = @min(self.next_scan_ms, @max(at_ms, self.turn.now_ms + scan_interval_ms_min));
     }
 
-    /// A listener destroys no fetch but its own.
+    /// Fire expired timeouts and alarms. A listener may destroy only its own fetch.
     fn scan(self: *Fetches, now_ms: u64) void {
         self.next_scan_ms = never;
         var next = self.all.first;
@@ -443,12 +456,12 @@ pub const Fetches = struct {
             const fetch: *Fetch = @fieldParentPtr("in_all", node);
             const deadline = fetch.deadline();
             const at_ms = @min(deadline.at_ms, fetch.alarm_ms);
-            // What waits for its step may have its bytes already.
+            // A fetch that is scheduled for a step may already have data waiting.
             if (now_ms < at_ms or fetch.is_due) {
-                self.lookAt(at_ms);
+                self.scheduleScan(at_ms);
                 continue;
             }
-            if (now_ms >= deadline.at_ms) fetch.fail(deadline.failure) else self.lookAt(deadline.at_ms);
+            if (now_ms >= deadline.at_ms) fetch.fail(deadline.failure) else self.scheduleScan(deadline.at_ms);
             fetch.alarm_ms = never;
             fetch.listener(fetch);
         }

@@ -1,14 +1,14 @@
-//! One origin, or another node, as all threads know it: its limits, its counters, how many may ask it alone.
+//! State of one origin or peer node, shared by all threads: limits, counters and fast path quota.
 //!
-//! Owns: that record, which lasts as long as the engine, so that nobody has to count who names it. Never: its address
-//! or its health; Python dials it and judges it (neuro/upstream).
+//! The record lives as long as the engine, so it needs no reference count. Python does the dialing
+//! and health checks (neuro/upstream).
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const types = @import("../shared/abi_types.zig");
 const Client = @import("../tls/origin_tls.zig").Client;
 
-/// nc_origin_options.
+/// Limits and timeouts for an origin. Mirrors `nc_origin_options`.
 pub const Options = extern struct {
     connections_max: u32,
     idle_max: u32,
@@ -26,7 +26,8 @@ pub const Options = extern struct {
 
 pub const first_byte_buckets = 27;
 
-/// nc_origin_stats. Only 64-bit counters, so that those of threads can be summed word by word.
+/// Mirrors `nc_origin_stats`. All members are 64-bit counters, so per-thread copies can be summed
+/// generically.
 pub const Stats = extern struct {
     connections_open: u64 = 0,
     connections_idle: u64 = 0,
@@ -34,10 +35,10 @@ pub const Stats = extern struct {
     reused: u64 = 0,
     retries: u64 = 0,
     unsolicited: u64 = 0,
-    taken_from_clients: u64 = 0,
+    connections_preempted: u64 = 0,
     bytes_sent: u64 = 0,
     bytes_received: u64 = 0,
-    alone: u64 = 0,
+    fast_path_responses: u64 = 0,
     first_byte_sum_us: u64 = 0,
     status_class: [6]u64 = @splat(0),
     first_byte: [first_byte_buckets]u64 = @splat(0),
@@ -49,57 +50,59 @@ pub const Stats = extern struct {
     }
 };
 
-/// What one thread has of an origin.
-pub const Lane = struct {
+/// One thread's counters and idle connections for an origin.
+pub const ThreadState = struct {
     stats: Stats align(64) = .{},
-    /// Connections, the newest last; under the lock of that thread's pool.
+    /// Idle connections, newest last. Guarded by the lock of that thread's pool.
     idle: std.DoublyLinkedList = .{},
     idle_count: Atomic(u32) = .init(0),
 };
 
 pub const Origin = struct {
     options: Options,
-    lanes: []Lane,
+    per_thread: []ThreadState,
     tls: Client = .{},
     next: ?*Origin = null,
     is_closed: Atomic(bool) = .init(false),
-    /// So many exchanges the engine may have with it by itself; Python says so.
+    /// The limit on concurrent fast path fetches, set by Python.
     allowed: Atomic(u32) = .init(0),
-    /// Python has requests that wait for a connection.
+    /// Whether Python has requests waiting for a connection.
     is_scarce: Atomic(bool) = .init(false),
-    alone_count: Atomic(u32) align(64) = .init(0),
+    fast_path_count: Atomic(u32) align(64) = .init(0),
     open_count: Atomic(u32) = .init(0),
     idle_count: Atomic(u32) = .init(0),
 
     pub fn create(options: *const Options, thread_count: usize) error{OutOfMemory}!*Origin {
         const self = try std.heap.c_allocator.create(Origin);
         errdefer std.heap.c_allocator.destroy(self);
-        self.* = .{ .options = options.*, .lanes = try std.heap.c_allocator.alloc(Lane, thread_count) };
-        @memset(self.lanes, .{});
+        self.* = .{ .options = options.*, .per_thread = try std.heap.c_allocator.alloc(ThreadState, thread_count) };
+        @memset(self.per_thread, .{});
         return self;
     }
 
     pub fn destroy(self: *Origin) void {
         self.tls.deinit();
-        std.heap.c_allocator.free(self.lanes);
+        std.heap.c_allocator.free(self.per_thread);
         std.heap.c_allocator.destroy(self);
     }
 
-    /// Counted before it is compared: Python, who allows fewer before it counts, sees the one or is seen.
-    pub fn tryGoAlone(self: *Origin) bool {
+    /// Acquire a fast path slot, and return whether one was free. This increments before it
+    /// compares, and Python lowers the limit before it reads the count, so one side always sees the
+    /// other.
+    pub fn tryAcquireFastPathSlot(self: *Origin) bool {
         if (self.allowed.load(.monotonic) == 0) return false;
-        if (self.alone_count.fetchAdd(1, .seq_cst) < self.allowed.load(.seq_cst)) return true;
-        _ = self.alone_count.fetchSub(1, .seq_cst);
+        if (self.fast_path_count.fetchAdd(1, .seq_cst) < self.allowed.load(.seq_cst)) return true;
+        _ = self.fast_path_count.fetchSub(1, .seq_cst);
         return false;
     }
 
     pub fn readStats(self: *const Origin, out: *Stats) void {
         out.* = .{ .connections_open = self.open_count.load(.monotonic), .connections_idle = self.idle_count.load(.monotonic) };
-        for (self.lanes) |*lane| types.addCounters(Stats, out, &lane.stats);
+        for (self.per_thread) |*thread| types.addCounters(Stats, out, &thread.stats);
     }
 };
 
-// The figures of zig/test/engine_abi_check.c.
+// These values must match zig/test/engine_abi_check.c.
 comptime {
     std.debug.assert(@sizeOf(Options) == 48);
     std.debug.assert(@sizeOf(Stats) == 44 * 8);

@@ -1,10 +1,11 @@
-//! Connections that wait for their next request.
+//! Per-thread pools of idle keep-alive connections to origins.
 //!
-//! Owns: which thread has which, for how long, and the records of all. Never: dialing, or how many may be in use.
+//! A connection stays with the thread that last used it, under a lock that is uncontended while all
+//! threads are busy. A thread with no idle connection takes one from another thread, as in
+//! HAProxy's takeover, so a lightly loaded node needs few.
 //!
-//! A connection stays with the thread that used it last, under that thread's lock, which nobody else wants while all
-//! have work. Who has none takes one from another thread, so that a quiet node has few. The model is HAProxy's takeover.
-//! An idle connection on which the origin speaks is closed: those bytes would be taken for the next answer.
+//! An idle connection that receives data is closed, because those bytes would be mistaken for the
+//! next response.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -17,51 +18,52 @@ const Origin = @import("origin.zig").Origin;
 
 pub const sweep_interval_ms = 1000;
 
-/// Of all threads. Records are not freed while any runs: a late event may name one.
+/// The pools of all threads. Connection records are recycled but not freed while threads run, since
+/// a late epoll event may refer to one.
 pub const Pools = struct {
     each: [types.thread_count_max]*Pool = undefined,
     mutex: Mutex = .{},
     free: std.DoublyLinkedList = .{},
-    /// Python's thread.
+    /// All origins, as a linked list. Used only by Python's thread.
     origins: ?*Origin = null,
 
     pub fn deinit(self: *Pools) void {
-        while (self.free.pop()) |node| std.heap.c_allocator.destroy(@as(*Connection, @fieldParentPtr("in_lane", node)));
+        while (self.free.pop()) |node| std.heap.c_allocator.destroy(@as(*Connection, @fieldParentPtr("in_origin", node)));
         while (self.origins) |origin| {
             self.origins = origin.next;
             origin.destroy();
         }
     }
 
-    /// Any thread. The record owns the wire if this succeeds.
-    pub fn create(self: *Pools, wire: connection_of.Wire) ?*Connection {
+    /// Allocate a connection record, which owns `transport` on success. Thread-safe.
+    pub fn create(self: *Pools, transport: connection_of.Transport) ?*Connection {
         self.mutex.lock();
         const node = self.free.pop();
         self.mutex.unlock();
-        const connection: *Connection = if (node) |one| @fieldParentPtr("in_lane", one) else made: {
+        const connection: *Connection = if (node) |one| @fieldParentPtr("in_origin", one) else made: {
             const made = std.heap.c_allocator.create(Connection) catch return null;
             made.* = .{};
             break :made made;
         };
-        connection.wire = wire;
-        _ = wire.origin.open_count.fetchAdd(1, .monotonic);
+        connection.transport = transport;
+        _ = transport.origin.open_count.fetchAdd(1, .monotonic);
         return connection;
     }
 
-    /// Any thread, for one that is not idle.
+    /// Close a connection that is not in an idle list, and recycle its record. Thread-safe.
     pub fn destroy(self: *Pools, connection: *Connection) void {
         connection.holder.store(.{}, .release);
-        connection.wire.close();
-        _ = connection.wire.origin.open_count.fetchSub(1, .monotonic);
+        connection.transport.close();
+        _ = connection.transport.origin.open_count.fetchSub(1, .monotonic);
         self.mutex.lock();
         defer self.mutex.unlock();
-        self.free.append(&connection.in_lane);
+        self.free.append(&connection.in_origin);
     }
 
-    /// Any thread: no connection to it is kept from now on.
+    /// Close an origin's idle connections and stop pooling new ones. Thread-safe.
     pub fn close(self: *Pools, origin: *Origin) void {
         origin.is_closed.store(true, .seq_cst);
-        for (self.each[0..origin.lanes.len]) |pool| {
+        for (self.each[0..origin.per_thread.len]) |pool| {
             while (pool.takeNewest(origin, 0)) |connection| self.destroy(connection);
         }
     }
@@ -72,20 +74,21 @@ pub const Pool = struct {
     number: u24,
     epoll: i32,
     mutex: Mutex = .{},
-    /// Of all origins.
+    /// Idle connections to all origins.
     idle: std.DoublyLinkedList = .{},
 
-    /// One that has been idle since `since_ms` at most, for this thread to use; null: a new one is needed.
+    /// Take a connection that became idle at or after `since_ms`, from this thread or another.
+    /// Returns null if there is none.
     pub fn take(self: *Pool, origin: *Origin, since_ms: u64) ?*Connection {
-        for (0..origin.lanes.len) |step| {
-            const other = self.all.each[(self.number + step) % origin.lanes.len];
-            while (origin.lanes[other.number].idle_count.load(.monotonic) > 0) {
+        for (0..origin.per_thread.len) |step| {
+            const other = self.all.each[(self.number + step) % origin.per_thread.len];
+            while (origin.per_thread[other.number].idle_count.load(.monotonic) > 0) {
                 const connection = other.takeNewest(origin, since_ms) orelse break;
                 if (other == self) {
                     connection.holder.store(self.holder(.used), .release);
                     return connection;
                 }
-                sys.unwatch(other.epoll, connection.wire.fd);
+                sys.unwatch(other.epoll, connection.transport.fd);
                 if (self.isSilent(connection) and self.adopt(connection)) return connection;
                 self.all.destroy(connection);
             }
@@ -93,21 +96,23 @@ pub const Pool = struct {
         return null;
     }
 
-    /// A connection that no thread watches becomes this one's. False: the caller destroys it.
+    /// Register an unwatched connection with this thread's epoll. On false, the caller must destroy
+    /// it.
     pub fn adopt(self: *Pool, connection: *Connection) bool {
         connection.holder.store(self.holder(.used), .release);
-        return sys.watch(self.epoll, connection.wire.fd, connection_of.watched, @intFromPtr(connection) | connection_of.mark);
+        return sys.watch(self.epoll, connection.transport.fd, connection_of.watched, @intFromPtr(connection) | connection_of.mark);
     }
 
-    /// Keeps a connection of this thread for the next request, or closes it.
+    /// Return a connection to this thread's pool, or close it if it is too old or its origin is
+    /// closed.
     pub fn keep(self: *Pool, connection: *Connection, now_ms: u64) void {
-        const wire = &connection.wire;
-        const origin = wire.origin;
-        // The name may mean another address by now.
-        const is_old = origin.options.life_ms != 0 and now_ms -| wire.made_ms > origin.options.life_ms;
-        wire.user = null;
-        wire.is_reused = true;
-        wire.idle_since_ms = now_ms;
+        const transport = &connection.transport;
+        const origin = transport.origin;
+        // The origin's host name may resolve to a different address by now.
+        const is_old = origin.options.life_ms != 0 and now_ms -| transport.made_ms > origin.options.life_ms;
+        transport.user = null;
+        transport.is_reused = true;
+        transport.idle_since_ms = now_ms;
         self.mutex.lock();
         const is_kept = !is_old and !origin.is_closed.load(.seq_cst);
         if (is_kept) self.link(connection);
@@ -115,21 +120,22 @@ pub const Pool = struct {
         if (!is_kept) self.all.destroy(connection);
     }
 
-    /// The connection of an event, if this thread uses it. An idle one is looked at.
+    /// Return the connection for an epoll event if this thread is using it. An idle one is instead
+    /// probed, and closed if it has data or EOF.
     pub fn findUsed(self: *Pool, tag: u64, ready: u32) ?*Connection {
         const connection: *Connection = @ptrFromInt(tag & ~connection_of.mark);
         if (connection.holder.load(.acquire) == self.holder(.used)) return connection;
         if (ready == sys.EPOLLOUT) return null;
         self.mutex.lock();
-        const is_spoilt = connection.holder.load(.acquire) == self.holder(.idle) and !self.isSilent(connection);
-        if (is_spoilt) self.unlink(connection);
+        const is_unusable = connection.holder.load(.acquire) == self.holder(.idle) and !self.isSilent(connection);
+        if (is_unusable) self.unlink(connection);
         self.mutex.unlock();
-        if (is_spoilt) self.all.destroy(connection);
+        if (is_unusable) self.all.destroy(connection);
         return null;
     }
 
-    /// Closes what was idle for too long, and what has not been needed lately of more than an origin keeps; everything
-    /// where no time is given. Whether any is left.
+    /// Close expired idle connections, and those above an origin's idle limit that were not used
+    /// recently. A null `now_ms` closes all. Returns whether any remain.
     pub fn sweep(self: *Pool, now_ms: ?u64) bool {
         self.mutex.lock();
         defer self.mutex.unlock();
@@ -137,10 +143,10 @@ pub const Pool = struct {
         while (next) |node| {
             next = node.next;
             const connection: *Connection = @fieldParentPtr("in_pool", node);
-            const origin = connection.wire.origin;
+            const origin = connection.transport.origin;
             const is_surplus = origin.idle_count.load(.monotonic) > origin.options.idle_max;
             const limit_ms = if (is_surplus) @min(sweep_interval_ms, origin.options.idle_ms) else origin.options.idle_ms;
-            if (now_ms) |now| if (now -| connection.wire.idle_since_ms < limit_ms) continue;
+            if (now_ms) |now| if (now -| connection.transport.idle_since_ms < limit_ms) continue;
             self.unlink(connection);
             self.all.destroy(connection);
         }
@@ -152,37 +158,37 @@ pub const Pool = struct {
     }
 
     fn isSilent(self: *const Pool, connection: *Connection) bool {
-        const received = connection.wire.probe();
-        if (received == .bytes) types.bump(&connection.wire.origin.lanes[self.number].stats.unsolicited, 1);
+        const received = connection.transport.probe();
+        if (received == .bytes) types.bump(&connection.transport.origin.per_thread[self.number].stats.unsolicited, 1);
         return received == .nothing;
     }
 
-    /// Any thread.
+    /// Remove the newest idle connection, unless it became idle before `since_ms`. Thread-safe.
     fn takeNewest(self: *Pool, origin: *Origin, since_ms: u64) ?*Connection {
         self.mutex.lock();
         defer self.mutex.unlock();
-        const connection: *Connection = @fieldParentPtr("in_lane", origin.lanes[self.number].idle.last orelse return null);
-        if (connection.wire.idle_since_ms < since_ms) return null;
+        const connection: *Connection = @fieldParentPtr("in_origin", origin.per_thread[self.number].idle.last orelse return null);
+        if (connection.transport.idle_since_ms < since_ms) return null;
         self.unlink(connection);
         return connection;
     }
 
-    /// Locked, as `unlink`.
+    /// Add a connection to the idle lists. The caller must hold the lock, as for `unlink`.
     fn link(self: *Pool, connection: *Connection) void {
-        const origin = connection.wire.origin;
-        origin.lanes[self.number].idle.append(&connection.in_lane);
+        const origin = connection.transport.origin;
+        origin.per_thread[self.number].idle.append(&connection.in_origin);
         self.idle.append(&connection.in_pool);
-        _ = origin.lanes[self.number].idle_count.fetchAdd(1, .monotonic);
+        _ = origin.per_thread[self.number].idle_count.fetchAdd(1, .monotonic);
         _ = origin.idle_count.fetchAdd(1, .monotonic);
         connection.holder.store(self.holder(.idle), .release);
     }
 
     fn unlink(self: *Pool, connection: *Connection) void {
-        const origin = connection.wire.origin;
+        const origin = connection.transport.origin;
         connection.holder.store(.{}, .release);
-        origin.lanes[self.number].idle.remove(&connection.in_lane);
+        origin.per_thread[self.number].idle.remove(&connection.in_origin);
         self.idle.remove(&connection.in_pool);
-        _ = origin.lanes[self.number].idle_count.fetchSub(1, .monotonic);
+        _ = origin.per_thread[self.number].idle_count.fetchSub(1, .monotonic);
         _ = origin.idle_count.fetchSub(1, .monotonic);
     }
 };

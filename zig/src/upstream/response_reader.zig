@@ -1,90 +1,92 @@
-//! A response as it arrives: bytes in; interim heads, the final head and the body out.
+//! Incremental sans-IO reader of origin responses: interim responses, final headers and the decoded
+//! body.
 //!
-//! Owns: where a response ends, and whether its connection can be trusted with another one (RFC 9112 sections 6.3 and
-//! 9.3). Never: sockets or clocks. The same bytes give the same response however they were split.
+//! It determines where a response ends and whether the connection can be reused (RFC 9112 sections
+//! 6.3 and 9.3). The result does not depend on how the input was split.
 
 const std = @import("std");
-const response = @import("../http/response_parser.zig");
+const response_parser = @import("../http/response_parser.zig");
 const Decoder = @import("../http/body.zig").Decoder;
 const Options = @import("origin.zig").Options;
 
 const memory = std.heap.c_allocator;
 
-/// An origin that says "wait" for ever is broken.
+/// Limit on 1xx responses, against an origin that sends them forever.
 const interim_count_max = 16;
 
-pub const Error = response.Fault || error{OutOfMemory};
+pub const Error = response_parser.ParseError || error{OutOfMemory};
 
-pub const Reading = struct {
+pub const ResponseReader = struct {
     state: enum { head, body, until_close, done } = .head,
     is_head_method: bool = false,
     may_upgrade: bool = false,
-    /// Of a head that is not whole.
-    begun: std.ArrayList(u8) = .empty,
-    /// Those that nobody has taken yet; their lines are their own.
-    interims: std.ArrayList(response.Head) = .empty,
+    /// The bytes of an incomplete response head.
+    partial_head: std.ArrayList(u8) = .empty,
+    /// Unconsumed 1xx responses. Each owns its `lines`.
+    interims: std.ArrayList(response_parser.Head) = .empty,
     interim_count: u8 = 0,
-    head: response.Head = .{},
+    head: response_parser.Head = .{},
     decoder: Decoder = .{},
-    /// What nobody has taken yet, without its framing.
+    /// Decoded body bytes that have not been consumed.
     body: std.ArrayList(u8) = .empty,
     keeps_alive: bool = false,
-    /// More came than was announced: right for who asked, nothing to keep.
+    /// Whether the origin sent more than it declared. The response may be forwarded but must not be
+    /// cached.
     has_extra_bytes: bool = false,
 
-    pub fn deinit(self: *Reading) void {
+    pub fn deinit(self: *ResponseReader) void {
         while (self.interims.items.len > 0) self.dropInterim();
         self.interims.deinit(memory);
-        self.begun.deinit(memory);
+        self.partial_head.deinit(memory);
         self.body.deinit(memory);
         memory.free(self.head.lines);
     }
 
-    pub fn dropInterim(self: *Reading) void {
+    pub fn dropInterim(self: *ResponseReader) void {
         memory.free(self.interims.orderedRemove(0).lines);
     }
 
-    pub fn take(self: *Reading, fresh: []const u8, options: *const Options) Error!void {
+    pub fn take(self: *ResponseReader, fresh: []const u8, options: *const Options) Error!void {
         var rest = fresh;
-        var known = self.begun.items.len;
+        var known = self.partial_head.items.len;
         if (known > 0) {
-            try self.begun.appendSlice(memory, fresh);
-            rest = self.begun.items;
+            try self.partial_head.appendSlice(memory, fresh);
+            rest = self.partial_head.items;
         }
         while (self.state == .head) : (known = 0) {
-            const end = try response.findEnd(rest, known);
+            const end = try response_parser.findEnd(rest, known);
             if ((end orelse rest.len) > options.head_bytes_max) return error.HeadLength;
-            if (end == null) return self.keepBegun(rest);
-            try self.takeHead(rest[0..end.?], options);
+            if (end == null) return self.savePartialHead(rest);
+            try self.parseHead(rest[0..end.?], options);
             rest = rest[end.?..];
         }
-        try self.takeBody(rest, options);
-        self.begun.clearAndFree(memory);
+        try self.decodeBody(rest, options);
+        self.partial_head.clearAndFree(memory);
     }
 
-    /// The origin has closed its side.
-    pub fn takeEnd(self: *Reading) void {
+    /// Handle EOF, which completes a close-delimited body.
+    pub fn takeEnd(self: *ResponseReader) void {
         if (self.state == .until_close) self.state = .done;
     }
 
-    /// Bytes behind the end of the response.
-    pub fn takeExtra(self: *Reading, options: *const Options) void {
+    /// Handle bytes that follow the end of the response.
+    pub fn takeExtra(self: *ResponseReader, options: *const Options) void {
         self.keeps_alive = false;
-        // Section 6.3 allows to cut a body at its announced length.
+        // Section 6.3 allows truncating a body at its declared length.
         self.has_extra_bytes = options.is_lenient == 0 or (self.head.content_length orelse 0) == 0;
     }
 
-    /// `rest` may be a part of what is kept already.
-    fn keepBegun(self: *Reading, rest: []const u8) Error!void {
-        if (self.begun.items.len == 0) return self.begun.appendSlice(memory, rest);
-        std.mem.copyForwards(u8, self.begun.items, rest);
-        self.begun.shrinkRetainingCapacity(rest.len);
+    /// Save an incomplete head. `rest` may point into the saved bytes.
+    fn savePartialHead(self: *ResponseReader, rest: []const u8) Error!void {
+        if (self.partial_head.items.len == 0) return self.partial_head.appendSlice(memory, rest);
+        std.mem.copyForwards(u8, self.partial_head.items, rest);
+        self.partial_head.shrinkRetainingCapacity(rest.len);
     }
 
-    fn takeHead(self: *Reading, bytes: []const u8, options: *const Options) Error!void {
-        const room = try memory.alloc(u8, 2 * bytes.len);
-        defer memory.free(room);
-        var head = try response.parse(bytes, .{ .field_count_max = options.field_count_max, .is_lenient = options.is_lenient != 0 }, room);
+    fn parseHead(self: *ResponseReader, bytes: []const u8, options: *const Options) Error!void {
+        const buffer = try memory.alloc(u8, 2 * bytes.len);
+        defer memory.free(buffer);
+        var head = try response_parser.parse(bytes, .{ .field_count_max = options.field_count_max, .is_lenient = options.is_lenient != 0 }, buffer);
         const is_interim = head.status < 200 and head.status != 101;
         if (is_interim) {
             self.interim_count += 1;
@@ -96,14 +98,14 @@ pub const Reading = struct {
         if (is_interim) self.interims.appendAssumeCapacity(head) else self.head = head;
     }
 
-    fn frame(self: *Reading, head: *response.Head) Error!void {
-        self.keeps_alive = head.minor_version == 1 and !head.says_close and !self.may_upgrade;
+    fn frame(self: *ResponseReader, head: *response_parser.Head) Error!void {
+        self.keeps_alive = head.minor_version == 1 and !head.has_connection_close and !self.may_upgrade;
         if (head.status == 101) {
-            if (!self.may_upgrade or !head.says_websocket) return error.Switch;
+            if (!self.may_upgrade or !head.has_websocket_upgrade) return error.Switch;
             head.content_length = null;
             head.is_chunked = false;
         } else if (self.is_head_method or head.status == 204 or head.status == 304) {
-            // It ends here, but whoever announces a body may send one.
+            // This response has no body, but an origin that declares one might send it.
             if (head.is_chunked or (head.status == 204 and head.content_length orelse 0 != 0)) self.keeps_alive = false;
             self.state = .body;
             return;
@@ -113,7 +115,7 @@ pub const Reading = struct {
         self.state = .body;
         if (head.is_chunked) {
             self.decoder = .initChunked();
-            self.decoder.allows_blanks = true;
+            self.decoder.allows_whitespace = true;
         } else if (head.content_length) |length| {
             self.decoder = .initLength(length);
         } else {
@@ -122,12 +124,13 @@ pub const Reading = struct {
         }
     }
 
-    fn takeBody(self: *Reading, bytes: []const u8, options: *const Options) Error!void {
+    fn decodeBody(self: *ResponseReader, bytes: []const u8, options: *const Options) Error!void {
         if (self.state == .until_close) return self.body.appendSlice(memory, bytes);
         var rest = bytes;
         while (rest.len > 0 and !self.decoder.isDone()) {
             const step = self.decoder.next(rest, std.math.maxInt(u64)) catch return error.Chunk;
-            // Most come whole, and small ones from the allocator's fastest list.
+            // Most bodies arrive in one piece, and an exact size keeps small ones on the
+            // allocator's fast path.
             if (self.body.capacity == 0) try self.body.ensureTotalCapacityPrecise(memory, step.data.len);
             try self.body.appendSlice(memory, step.data);
             rest = rest[step.consumed..];
@@ -151,7 +154,7 @@ test "a response is the same wherever it is split" {
         .{ .text = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhelloEXTRA", .keeps_alive = false },
         .{ .text = "HTTP/1.1 100 C\r\n\r\nHTTP/1.1 103\r\nLink: a\r\n\r\nHTTP/1.1 204 N\r\n\r\n", .body = "", .interims = 2 },
     }) |case| for (1..case.text.len + 1) |step| {
-        var reading = Reading{};
+        var reading = ResponseReader{};
         defer reading.deinit();
         var pieces = std.mem.window(u8, case.text, step, step);
         while (pieces.next()) |piece| try reading.take(piece, &options);

@@ -1,13 +1,11 @@
-//! The slab's eviction: a policy for each size class, what hits leave for it, and what has expired.
+//! Connects the slab to the eviction policies, and finds expired objects.
 //!
-//! Owns: the policies of the classes, their settings, the sample of accesses that the adaptive policy
-//! learns from, and the cursor that looks for expired objects. Never: removes an object from the index or
-//! frees it, and never moves pages (reclaim.zig does both).
+//! Each size class has its own policy, because a freed slot can only be reused by its class.
+//! `densityOf` compares classes for slab rebalancing. This file only selects objects; reclaim.zig
+//! removes them.
 //!
-//! Why a policy for each class: a slot can only be reused by its own class, so a victim has to come from
-//! there. What a class is worth against others decides where pages go: see `densityOf`. Called under the
-//! slab's lock, except `touch`, which any thread may call: it counts in the object, up to a bound beyond
-//! which it stores nothing, and leaves one access in 2^n (by key) for the adaptive policy.
+//! Everything requires the slab lock except `touch`, which any thread may call. It increments the
+//! object's saturating hit counter, and samples one key in 2^n for the adaptive policy's tuner.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -17,28 +15,28 @@ const pages_module = @import("../../arena/pages.zig");
 const lists = @import("../../eviction/list.zig");
 const policy = @import("../../eviction/policy.zig");
 const eviction_settings = @import("../../eviction/settings.zig");
-const Advisor = @import("../../eviction/adaptive.zig").Advisor;
+const Tuner = @import("../../eviction/adaptive.zig").Tuner;
 const Slab = @import("../slab.zig").Slab;
 const Object = @import("../../arena/object.zig").Object;
 
 pub const Settings = eviction_settings.Settings;
 
-/// An entry of a class's ghost queue for so many bytes of the arena, within bounds.
+/// Arena bytes per ghost queue entry of each class, within the limits below.
 const remembered_bytes = 16 * 1024;
 const remembered_min = 1024;
 const remembered_max = 1 << 20;
-/// Mean bytes of an object that the adaptive policy's advisor is sized for.
-const advised_bytes = 16 * 1024;
+/// Mean object size assumed when sizing the adaptive policy's tuner.
+const assumed_object_bytes = 16 * 1024;
 const sample_count = 4096;
-/// Headers looked at for expired objects each time room is wanted.
+/// Headers checked for expiry per search, when space is needed.
 const expiry_steps = 32;
-/// Heads that are compared when one of them has to go.
+/// Heads compared to select one for eviction.
 const compared_count = 16;
-/// An expired object that has a validator may be revalidated; it is kept at least so long, or for as long
-/// as it was fresh.
+/// An expired object with a validator can be revalidated, so it is kept for this long or for its
+/// freshness lifetime, whichever is longer.
 const validator_grace_s = 3600;
 
-/// How the policies see the slab.
+/// Adapter that presents the slab as a store (eviction/list.zig) to the policies.
 pub const Store = struct {
     slab: *Slab,
 
@@ -59,7 +57,7 @@ pub const Store = struct {
     }
 };
 
-/// Bytes of slots that an object takes.
+/// Return the total size of an object's slots in bytes.
 pub fn footprint(slab: *Slab, object: *const Object) u64 {
     const head = size_class.slotBytes(object.size_class);
     if (!object.hasExtents()) return head;
@@ -70,20 +68,20 @@ pub fn footprint(slab: *Slab, object: *const Object) u64 {
 const Sample = extern struct { hash: Atomic(u64), bytes: Atomic(u64) };
 
 pub const Eviction = struct {
-    /// Read by every hit.
+    /// Read on every hit.
     hits_max: u8 = 1,
     sample_mask: u64 = std.math.maxInt(u64),
     settings: Settings = .{},
     policies: memory.Table(policy.Policy) = .{},
-    advisor: ?*Advisor = null,
+    tuner: ?*Tuner = null,
     samples: memory.Table(Sample) = .{},
     sample_end: Atomic(u64) = .init(0),
     sample_first: u64 = 0,
-    /// Wall seconds as the engine last saw them; 0: unknown, and nothing expires.
+    /// Wall-clock seconds at the engine's last tick. While it is 0, nothing expires.
     clock_s: Atomic(u32) = .init(0),
     expiry_page: u32 = 0,
     expiry_slot: u32 = 0,
-    /// Where `leastAsked` goes on, for each class of heads.
+    /// CLOCK hand of `leastHit` for each head class.
     hands: [size_class.head_count]struct { page: u32 = 0, slot: u32 = 0 } = @splat(.{}),
 
     pub fn init(failpoint: *memory.Failpoint, settings: Settings, arena_bytes: u64) memory.Error!Eviction {
@@ -99,48 +97,48 @@ pub const Eviction = struct {
             one.* = try policy.Policy.init(failpoint, ofClass(settings), size_class.page_bytes, remembered);
             made += 1;
         }
-        try self.advise(failpoint, arena_bytes);
+        try self.updateTuner(failpoint, arena_bytes);
         return self;
     }
 
-    /// A class has no advisor of its own: all follow the slab's.
+    /// Return the settings for one class. Classes run GDSF and share the slab's tuner.
     fn ofClass(settings: Settings) Settings {
         var own = settings;
         if (own.kind == @backingInt(eviction_settings.Kind.adaptive)) own.kind = @backingInt(eviction_settings.Kind.gdsf);
         return own;
     }
 
-    fn advise(self: *Eviction, failpoint: *memory.Failpoint, arena_bytes: u64) memory.Error!void {
+    fn updateTuner(self: *Eviction, failpoint: *memory.Failpoint, arena_bytes: u64) memory.Error!void {
         const is_adaptive = self.settings.kind == @backingInt(eviction_settings.Kind.adaptive);
-        if (is_adaptive and self.advisor == null) {
-            self.advisor = try Advisor.create(failpoint, self.settings, arena_bytes, arena_bytes / advised_bytes);
-        } else if (!is_adaptive) if (self.advisor) |advisor| {
-            advisor.destroy();
-            self.advisor = null;
+        if (is_adaptive and self.tuner == null) {
+            self.tuner = try Tuner.create(failpoint, self.settings, arena_bytes, arena_bytes / assumed_object_bytes);
+        } else if (!is_adaptive) if (self.tuner) |tuner| {
+            tuner.destroy();
+            self.tuner = null;
         };
-        @atomicStore(u64, &self.sample_mask, if (self.advisor) |advisor| advisor.sample_mask else ~@as(u64, 0), .monotonic);
+        @atomicStore(u64, &self.sample_mask, if (self.tuner) |tuner| tuner.sample_mask else ~@as(u64, 0), .monotonic);
         @atomicStore(u8, &self.hits_max, self.policies.items[0].hitsMax(), .monotonic);
     }
 
     pub fn deinit(self: *Eviction) void {
         for (self.policies.items) |*one| one.deinit();
-        if (self.advisor) |advisor| advisor.destroy();
+        if (self.tuner) |tuner| tuner.destroy();
         self.policies.deinit();
         self.samples.deinit();
     }
 
-    /// Other settings from here on. Objects move to a new policy's queues little by little.
+    /// Apply new settings. Objects migrate to a new policy incrementally.
     pub fn change(self: *Eviction, slab: *Slab, settings: Settings) memory.Error!void {
         const before = self.settings;
         self.assign(settings);
         errdefer self.assign(before);
-        if (settings.kind != before.kind) try self.advise(&slab.failpoint, slab.arena.bytes.len);
+        if (settings.kind != before.kind) try self.updateTuner(&slab.failpoint, slab.arena.bytes.len);
         for (self.policies.items) |*one| one.change(Store{ .slab = slab }, ofClass(settings));
         @atomicStore(u8, &self.hits_max, self.policies.items[0].hitsMax(), .monotonic);
-        if (self.advisor) |advisor| self.follow(advisor);
+        if (self.tuner) |tuner| self.follow(tuner);
     }
 
-    /// Fills read the bound of admission without the lock.
+    /// Store the settings. `admit_permille` is atomic, because fills read it without the lock.
     fn assign(self: *Eviction, settings: Settings) void {
         const admit = settings.admit_permille;
         @atomicStore(u32, &self.settings.admit_permille, admit, .monotonic);
@@ -153,10 +151,10 @@ pub const Eviction = struct {
         const count = object.hits.load(.monotonic);
         if (count < @atomicLoad(u8, &self.hits_max, .monotonic)) object.hits.store(count + 1, .monotonic);
         const mask = @atomicLoad(u64, &self.sample_mask, .monotonic);
-        if (Advisor.mix(object.hash) & mask == 0) self.sample(object.hash, footprint(slab, object));
+        if (Tuner.mix(object.hash) & mask == 0) self.sample(object.hash, footprint(slab, object));
     }
 
-    /// Any thread. When the ring is full the oldest samples are lost.
+    /// Record an access for the tuner. Thread-safe; a full ring overwrites its oldest samples.
     fn sample(self: *Eviction, hash: u64, bytes: u64) void {
         const entry = &self.samples.items[self.sample_end.fetchAdd(1, .monotonic) % sample_count];
         entry.bytes.store(bytes, .monotonic);
@@ -164,21 +162,21 @@ pub const Eviction = struct {
     }
 
     fn drainSamples(self: *Eviction) void {
-        const advisor = self.advisor orelse return;
+        const tuner = self.tuner orelse return;
         const end = self.sample_end.load(.monotonic);
         var at = @max(self.sample_first, end -| sample_count);
         while (at != end) : (at += 1) {
             const entry = &self.samples.items[at % sample_count];
             const hash = entry.hash.swap(0, .acquire);
-            // 0: still being written. A mixed entry of two writers is one wrong sample.
+            // 0 means a write is in progress. A torn entry only produces one wrong sample.
             if (hash == 0) continue;
-            if (advisor.observe(hash, entry.bytes.load(.monotonic), self.settings.goal_permille)) self.follow(advisor);
+            if (tuner.observe(hash, entry.bytes.load(.monotonic), self.settings.goal_permille)) self.follow(tuner);
         }
         self.sample_first = end;
     }
 
-    fn follow(self: *Eviction, advisor: *const Advisor) void {
-        for (self.policies.items) |*one| one.follow(advisor.knobs());
+    fn follow(self: *Eviction, tuner: *const Tuner) void {
+        for (self.policies.items) |*one| one.follow(tuner.knobs());
     }
 
     pub fn objectWeight(self: *const Eviction) u32 {
@@ -193,8 +191,8 @@ pub const Eviction = struct {
     }
 
     pub fn insert(self: *Eviction, slab: *Slab, object: *Object, class: u8) void {
-        if (self.advisor) |advisor| {
-            if (advisor.isSampled(object.hash)) self.sample(object.hash, footprint(slab, object));
+        if (self.tuner) |tuner| {
+            if (tuner.isSampled(object.hash)) self.sample(object.hash, footprint(slab, object));
             self.drainSamples();
         }
         self.of(slab, class).insert(Store{ .slab = slab }, slab.refOf(object));
@@ -206,15 +204,15 @@ pub const Eviction = struct {
         if (is_eviction) one.evict(store, slab.refOf(object)) else one.remove(store, slab.refOf(object));
     }
 
-    /// The object of a class to evict next; null when each one looked at is pinned.
+    /// Return the next object to evict from a class, or null if all candidates are pinned.
     pub fn victim(self: *Eviction, slab: *Slab, class: u8) ?*Object {
         const ref = self.of(slab, class).victim(Store{ .slab = slab });
         return if (ref == 0) null else slab.pages.object(ref);
     }
 
-    /// Of the next few heads of a class, in whichever queue they stand, the one with the fewest hits; those of the
-    /// others are halved. Null: all are pinned.
-    pub fn leastAsked(self: *Eviction, slab: *Slab, class: u8) ?*Object {
+    /// Return the object with the fewest hits among the next few heads of a class, regardless of
+    /// their queues, and halve their counts. Returns null if all are pinned.
+    pub fn leastHit(self: *Eviction, slab: *Slab, class: u8) ?*Object {
         const hand = &self.hands[class];
         var least: ?*Object = null;
         var least_hits: u8 = 0;
@@ -240,19 +238,18 @@ pub const Eviction = struct {
         return least;
     }
 
-    /// Would the object's loss be felt? Asked before it is copied out of a page that changes its class.
+    /// Whether an object should be relocated, not evicted, when its page changes class.
     pub fn isWorthKeeping(self: *const Eviction, slab: *Slab, object: *Object, class: u8) bool {
         return self.policies.items[class].isWorthKeeping(Store{ .slab = slab }, slab.refOf(object));
     }
 
-    /// `to` is a copy of `from`, header and all, in another slot of the class, and takes its place in the
-    /// queues. After this nothing of the policies refers to `from`.
+    /// Replace `from` in the queues with `to`, its full copy in another slot of the same class.
     pub fn replace(self: *Eviction, slab: *Slab, from: *Object, to: *Object, class: u8) void {
         self.policies.items[class].replace(Store{ .slab = slab }, slab.refOf(from), slab.refOf(to));
     }
 
-    /// What a byte of this class is worth against a byte of others, per turnover of its contents. Policies
-    /// that rank by size give small objects more; to the others all bytes are equal.
+    /// Return the relative value of a byte in this class, for slab rebalancing. Size-aware policies
+    /// favor small objects; the others value all bytes equally.
     pub fn densityOf(self: *const Eviction, slab: *Slab, class: u8) u64 {
         const unit = 1 << 20;
         const one = &self.policies.items[class];
@@ -266,7 +263,7 @@ pub const Eviction = struct {
         return (by_objects * self.objectWeight() + unit * (1000 - @as(u64, self.objectWeight()))) / 1000;
     }
 
-    /// Looks at some headers for objects that nobody may be answered from any more. Null: none found.
+    /// Check a few headers and return an object that can no longer be served, or null.
     pub fn nextExpired(self: *Eviction, slab: *Slab) ?*Object {
         const now = self.clock_s.load(.monotonic);
         if (now == 0) return null;
@@ -286,8 +283,8 @@ pub const Eviction = struct {
     }
 };
 
-/// Wall second from which an object can serve nobody: past its freshness, the windows in which it may be
-/// served stale (RFC 5861), and, with a validator, a time in which a 304 could make it fresh again.
+/// Return the wall-clock second at which an object becomes useless: after its freshness lifetime,
+/// its stale windows (RFC 5861) and, if it has a validator, a grace period for revalidation.
 pub fn uselessFrom(object: *const Object) u32 {
     const expires = object.expires();
     if (expires == std.math.maxInt(u32)) return expires;

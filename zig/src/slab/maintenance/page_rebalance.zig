@@ -1,7 +1,7 @@
-//! Page moves: which size class gives a page to which.
+//! Slab rebalancing: decides when a size class gets a page from another class, and which page.
 //!
-//! Owns: the measure of how hard each class is pressed, and the choice of the page that goes. Never: empties
-//! the page (relocation.zig does). Everything is called under the slab's lock; every search has a bound.
+//! relocation.zig empties the chosen page. Everything requires the slab lock, and every search is
+//! bounded.
 
 const std = @import("std");
 const size_class = @import("../../size_class.zig");
@@ -10,24 +10,24 @@ const relocation = @import("relocation.zig");
 const Slab = @import("../slab.zig").Slab;
 const Object = @import("../../arena/object.zig").Object;
 
-/// Objects looked at when a class gives up a page, and pages of the arena looked at after that.
+/// Search limits for a page to move: eviction candidates, then arena pages, and donor classes.
 const candidates_max = 64;
 const pages_scanned_max = 4096;
 const donors_max = 4;
-/// A class is compared with others so often for each page's worth of its calls for room.
+/// A class is compared with the others this many times per page's worth of requests for space.
 const calls_per_page = 8;
 
-/// What the fills of late asked of each class: slots, halved whenever they took as much as a quarter of the arena
-/// holds. An object that left for another reason than to make room takes its demand back: who replaces it needs
-/// no further slot.
+/// Recent slot demand of each class, halved whenever fills have consumed a quarter of the arena.
+/// Removing an object for a reason other than eviction cancels its demand, because its replacement
+/// needs no extra slot.
 pub const Pressure = struct {
     demand: [size_class.count]u64 = @splat(0),
     demanded_bytes: u64 = 0,
-    /// Calls for room since the class was last compared with others.
+    /// Requests for space since each class was last compared with the others.
     calls: [size_class.count]u32 = @splat(0),
     page_cursor: u32 = 0,
 
-    /// Locked. A slot of the class went to an object that is stored now.
+    /// Record that a newly stored object uses a slot of `class`.
     pub fn add(self: *Pressure, class: u8, arena_bytes: u64) void {
         self.demand[class] += 1;
         self.demanded_bytes += size_class.slotBytes(class);
@@ -36,21 +36,22 @@ pub const Pressure = struct {
         for (&self.demand) |*count| count.* /= 2;
     }
 
-    /// Locked.
-    pub fn takeBack(self: *Pressure, class: u8) void {
+    /// Cancel the demand for one slot of `class`.
+    pub fn cancel(self: *Pressure, class: u8) void {
         self.demand[class] -|= 1;
     }
 };
 
-/// How fast the class would turn over with so many pages, times what a byte of it is worth: what it loses by
-/// being as small as that. Equal everywhere, no page would be better off elsewhere.
+/// Return the turnover rate of a class with `pages` pages, weighted by its value per byte. The
+/// allocation of pages is optimal when this is equal for all classes.
 fn turnover(slab: *Slab, class: u8, pages: u32) u64 {
     if (pages == 0) return std.math.maxInt(u64);
     const bytes = slab.pressure.demand[class] *| size_class.slotBytes(class);
     return bytes / pages *| slab.eviction.densityOf(slab, class) >> 10;
 }
 
-/// Would the class, with a page more, still turn over faster than another with a page less? Asked now and then.
+/// Whether the class, with one more page, would still turn over faster than a donor with one fewer.
+/// Only every few calls perform the comparison; the rest return false.
 pub fn isStarved(slab: *Slab, class: u8) bool {
     const calls = &slab.pressure.calls[class];
     calls.* += 1;
@@ -62,16 +63,16 @@ pub fn isStarved(slab: *Slab, class: u8) bool {
     return turnover(slab, class, own + 1) / 3 > turnover(slab, donor, others - 1) / 2;
 }
 
-/// The class that would turn over most slowly with a page less (of the most pages among equals), those in
-/// `tried` left out.
-fn coldest(slab: *Slab, taker: u8, tried: u64) ?u8 {
+/// Return the class with the lowest turnover after losing a page, preferring the largest on a tie.
+/// Classes in the bit mask `tried` are skipped.
+fn coldest(slab: *Slab, recipient: u8, tried: u64) ?u8 {
     var best: ?u8 = null;
     var best_turnover: u64 = 0;
     var best_pages: u32 = 0;
     for (0..size_class.count) |at| {
         const class: u8 = @intCast(at);
         const pages = slab.pages.page_counts[class].load(.monotonic);
-        if (!mayGive(slab, class, taker) or pages == 0 or tried >> @intCast(class) & 1 != 0) continue;
+        if (!mayGive(slab, class, recipient) or pages == 0 or tried >> @intCast(class) & 1 != 0) continue;
         const value = turnover(slab, class, pages - 1);
         if (best == null or value < best_turnover or (value == best_turnover and pages > best_pages)) {
             best = class;
@@ -82,18 +83,20 @@ fn coldest(slab: *Slab, taker: u8, tried: u64) ?u8 {
     return best;
 }
 
-/// Where memory is scarce a page of heads is worth far more than one of the disk, and there are only so many of them.
-fn mayGive(slab: *const Slab, donor: u8, taker: u8) bool {
-    if (donor == taker) return false;
-    if (!slab.arena.residency.is_scarce) return true;
-    return if (size_class.isHead(donor)) size_class.isHead(taker) else !slab.pages.isAtBound(taker);
+/// Whether a page may move between these classes. If the file is larger than memory, head pages are
+/// limited and worth far more than disk-backed ones.
+fn mayGive(slab: *const Slab, donor: u8, recipient: u8) bool {
+    if (donor == recipient) return false;
+    if (!slab.arena.residency.is_memory_limited) return true;
+    return if (size_class.isHead(donor)) size_class.isHead(recipient) else !slab.pages.isAtBound(recipient);
 }
 
-/// Locked. Starts to empty a page of another class; its slots come by reclaim.
-pub fn movePage(slab: *Slab, taker: u8, is_forced: bool) bool {
+/// Start emptying a page of another class, and return whether one was found. It becomes free
+/// through `reclaim`.
+pub fn movePage(slab: *Slab, recipient: u8, is_forced: bool) bool {
     var tried: u64 = 0;
     for (0..donors_max) |_| {
-        const donor = coldest(slab, taker, tried) orelse break;
+        const donor = coldest(slab, recipient, tried) orelse break;
         tried |= @as(u64, 1) << @intCast(donor);
         const pages = slab.pages.page_counts[donor].load(.monotonic);
         if (!is_forced and pages < 2) continue;
@@ -104,7 +107,7 @@ pub fn movePage(slab: *Slab, taker: u8, is_forced: bool) bool {
     for (0..@min(pages_scanned_max, total)) |_| {
         slab.pressure.page_cursor = (slab.pressure.page_cursor + 1) % total;
         const class = slab.pages.table.items[slab.pressure.page_cursor].class.load(.monotonic);
-        if (class == size_class.none or !mayGive(slab, class, taker)) continue;
+        if (class == size_class.none or !mayGive(slab, class, recipient)) continue;
         if (relocation.begin(slab, slab.pressure.page_cursor)) return countMove(slab);
     }
     return false;
@@ -115,7 +118,7 @@ fn countMove(slab: *Slab) bool {
     return true;
 }
 
-/// Tries the pages of the objects that the donor would evict next.
+/// Try to empty a page that holds one of the donor's next eviction victims.
 fn emptyColdPage(slab: *Slab, donor: u8) bool {
     var ref = slab.eviction.policies.items[donor].candidate();
     var last_page = pages_module.none;

@@ -1,96 +1,100 @@
-//! Quarantine: what becomes of an object whose bytes are not those that were written.
+//! Verifies objects before they are served, and removes corrupt ones from the index.
 //!
-//! Owns: the check before a first serve and the way out of the index for a damaged object. Never: repairs;
-//! the next request misses and fetches it again. Slots of damaged objects are not used again before the
-//! next start, up to a bound: memory or a disk that has lost a bit may lose the next one too.
+//! Nothing is repaired: the next request misses and refetches the object. Up to a limit, the slots
+//! of corrupt objects are not reused until the next restart, because faulty memory or disk may fail
+//! again.
 
 const std = @import("std");
 const bodies = @import("../body_io.zig");
 const catalog = @import("../catalog.zig");
 const object_module = @import("../../arena/object.zig");
-const seal = @import("../checksum.zig");
+const checksum = @import("../checksum.zig");
 const Slab = @import("../slab.zig").Slab;
 const Object = object_module.Object;
 
-/// Bodies up to this length are checked by whoever asks for them; longer ones by the keeper's thread alone.
+/// Bodies up to this size are verified on request. Only the maintenance thread verifies longer
+/// ones.
 const inline_bytes_max = 1 << 20;
-/// Bodies up to this length are compared with their checksum at each serve. The engine copies these, so their
-/// bytes are read anyway.
+/// Bodies up to this size are verified on every hit. The engine copies them, so it reads them
+/// anyway.
 const always_bytes_max = 16 * 1024;
-/// Of the hits of longer bodies one in so many compares, so that damage is not served for long.
-const turn_count = 32;
-/// Slots kept out of use; beyond, damaged objects leave like others.
+/// One in this many hits verifies a longer body, so that corruption is not served for long.
+const spot_check_interval = 32;
+/// Maximum quarantined bytes. Beyond it, the slots of corrupt objects are freed normally.
 const withheld_bytes_max = 16 << 20;
 
-/// Whether the first to ask for a body can check it. A long one that nothing speaks against is served meanwhile.
+/// Whether a body is small enough to be verified by the first request for it. A longer one is
+/// served before verification unless there is reason to suspect it.
 pub fn isShort(object: *const Object) bool {
     return object.bodyLength() <= inline_bytes_max;
 }
 
-pub const Verdict = enum {
+pub const Decision = enum {
     servable,
-    /// It is to be checked before it is served, and has to come from the disk for that.
-    in_doubt,
-    /// Damaged, or too long to be checked here for the first time.
+    /// The body must be read from disk and verified before it is served.
+    needs_load,
+    /// The body is corrupt, or is unverified and too long to verify here.
     refused,
 };
 
-/// For each hit; lock-free, and it waits for no disk. `turn` counts hits. Whoever acquires a damaged object expels it.
-pub fn judge(slab: *Slab, object: *Object, turn: u64) Verdict {
+/// Decide whether a hit may be served. Lock-free and nonblocking. `hit_count` selects the hits to
+/// spot-check. A corrupt object is only marked here, and is removed by `admit`.
+pub fn classify(slab: *Slab, object: *Object, hit_count: u64) Decision {
     const length = object.bodyLength();
     const marks = object.marks.load(.monotonic);
     if (marks & object_module.mark_damaged != 0) return .refused;
     const is_unverified = marks & object_module.mark_unverified != 0;
     if (!isShort(object)) return if (is_unverified) .refused else .servable;
-    if (!is_unverified and length > always_bytes_max and turn % turn_count != 0) return .servable;
-    if (object.hasExtents() and !bodies.isInMemory(slab, object)) return if (is_unverified) .in_doubt else .servable;
-    if (!seal.isBodyWhole(slab, object)) {
+    if (!is_unverified and length > always_bytes_max and hit_count % spot_check_interval != 0) return .servable;
+    if (object.hasExtents() and !bodies.isInMemory(slab, object)) return if (is_unverified) .needs_load else .servable;
+    if (!checksum.isBodyIntact(slab, object)) {
         object.markDamaged();
         return .refused;
     }
-    if (is_unverified) clearDoubt(slab, object);
+    if (is_unverified) markVerified(slab, object);
     return .servable;
 }
 
-/// False: Python is to ask.
-pub fn isServable(slab: *Slab, object: *Object, turn: u64) bool {
-    return judge(slab, object, turn) == .servable;
+/// Whether the engine may serve this hit. If not, the request falls back to Python.
+pub fn isServable(slab: *Slab, object: *Object, hit_count: u64) bool {
+    return classify(slab, object, hit_count) == .servable;
 }
 
-/// The caller has it pinned. One that is in doubt is admitted: whoever reads it checks it first.
+/// Whether a pinned object may be returned from a lookup; removes it if it is corrupt. An object
+/// that needs a disk read is admitted, and its reader verifies it first.
 pub fn admit(slab: *Slab, object: *Object) bool {
-    if (judge(slab, object, slab.counters.lookups.get()) != .refused) return true;
-    if (object.isDamaged()) expelBody(slab, object);
+    if (classify(slab, object, slab.counters.lookups.get()) != .refused) return true;
+    if (object.isDamaged()) removeCorruptBody(slab, object);
     return false;
 }
 
-/// The caller has it pinned. Reads the whole body; a damaged object leaves the index.
+/// Verify the entire body of a pinned object. If it is corrupt, remove it and return false.
 pub fn verify(slab: *Slab, object: *Object) bool {
-    if (!seal.isBodyWhole(slab, object)) {
-        expelBody(slab, object);
+    if (!checksum.isBodyIntact(slab, object)) {
+        removeCorruptBody(slab, object);
         return false;
     }
-    if (object.isUnverified()) clearDoubt(slab, object);
+    if (object.isUnverified()) markVerified(slab, object);
     return true;
 }
 
-fn clearDoubt(slab: *Slab, object: *Object) void {
+fn markVerified(slab: *Slab, object: *Object) void {
     const marks = object.marks.fetchAnd(~object_module.mark_unverified, .release);
     if (marks & object_module.mark_unverified != 0) slab.counters.objects_verified.add(1);
 }
 
-/// Header and body; the caller has it pinned. For the scrubber, which also looks at what nobody asks for.
-pub fn verifyWhole(slab: *Slab, object: *Object) bool {
+/// Verify the header and body of a pinned object. Used by the scrubber.
+pub fn verifyObject(slab: *Slab, object: *Object) bool {
     const class = slab.pages.classOf(slab.refOf(object));
     slab.lock();
-    const is_whole = seal.isHeaderWhole(slab, object, class);
-    if (!is_whole) expelHeader(slab, object);
+    const is_intact = checksum.isHeaderIntact(slab, object, class);
+    if (!is_intact) removeCorruptHeader(slab, object);
     slab.unlock();
-    return is_whole and verify(slab, object);
+    return is_intact and verify(slab, object);
 }
 
-/// The header is whole, so the object can leave in the usual way.
-pub fn expelBody(slab: *Slab, object: *Object) void {
+/// Remove an object with a corrupt body. Its header is intact, so it is unlinked normally.
+pub fn removeCorruptBody(slab: *Slab, object: *Object) void {
     object.markDamaged();
     slab.lock();
     defer slab.unlock();
@@ -104,9 +108,9 @@ pub fn expelBody(slab: *Slab, object: *Object) void {
     catalog.unlink(slab, object);
 }
 
-/// Locked. Nothing in the header can be trusted, its links least of all that matter: the object is made
-/// unfindable and pinned for good, which keeps every hand off it until the next start.
-pub fn expelHeader(slab: *Slab, object: *Object) void {
+/// Remove an object with a corrupt header. Its links cannot be trusted, so it is only dropped from
+/// the index and pinned until the next restart. Requires the slab lock.
+pub fn removeCorruptHeader(slab: *Slab, object: *Object) void {
     if (!object.isIndexed()) return;
     slab.counters.objects_corrupt.add(1);
     _ = object.marks.fetchAnd(~object_module.mark_indexed, .monotonic);

@@ -1,12 +1,12 @@
-//! Space: where a free slot comes from when none is free, and when a dead object's slots are free again.
+//! Slot allocation under memory pressure, and reclamation of removed objects.
 //!
-//! Owns: the retire list (left the index, waiting for epochs), the list of those that epochs let go but a
-//! pin holds, and eviction. Never: blocks a reader, or decides which page changes its class (page_rebalance.zig).
-//! Everything is bounded: steps of a hand, waits for readers; past the bounds the answer is error.NoSpace.
-//! Everything that says "locked" is called under the slab's lock.
+//! A removed object waits on the retire list for two epochs, and then on a second list while it is
+//! pinned. When no slot is free, allocation evicts objects or asks page_rebalance.zig for a page.
+//! All searches and waits are bounded and end in error.NoSpace. Readers are never blocked.
 //!
-//! A thread that serves never waits here. The keeper makes room ahead, by what fills have taken of late; where that
-//! was too little the answer is error.WouldWait, and the call is made again on a thread that has time.
+//! Serving threads never wait here. The maintenance thread frees slots in advance, based on recent
+//! demand. If that is not enough, allocation returns error.WouldWait, and the caller retries on a
+//! thread that may block.
 
 const std = @import("std");
 const size_class = @import("../../size_class.zig");
@@ -18,31 +18,32 @@ const Slab = @import("../slab.zig").Slab;
 const Object = @import("../../arena/object.zig").Object;
 const TableHeader = @import("../../arena/object.zig").TableHeader;
 
-/// Waits for readers to leave: yields, then naps; about 20 ms in all.
+/// Backoff while waiting for readers: yields, then sleeps, about 20 ms in total.
 const waits_max = 200;
 const yields_max = 20;
 const nap_ns = 100_000;
-/// Reclaims that a page takes from its last eviction to the pool, where no reader delays it: its victims, the
-/// copies of its other objects, the page itself.
+/// Reclaim passes needed to free a moved page if no reader delays it: one each for its evicted
+/// objects, its relocated objects and the page itself.
 const reclaims_per_move = 3;
 
-/// Of the slots of a class, this part is freed ahead at most, unless whole pages are unused; and so many.
+/// Limits on slots freed in advance: 1/ahead_share of a class unless the pool has spare pages, and
+/// never more than ahead_max.
 const ahead_share = 64;
 const ahead_max = 2048;
-/// Unused pages that are left to those who need one now.
+/// Pool pages reserved for immediate allocations.
 const pool_kept = 16;
 
-/// Whether the calling thread may wait: for readers to leave, or for the disk.
-pub const Patience = enum { none, waits };
+/// Whether the calling thread may block, for readers to leave or for the disk.
+pub const Blocking = enum { none, waits };
 pub const Error = error{ NoSpace, WouldWait };
 
-/// First in, first out, linked through the headers.
-const Line = struct {
+/// Intrusive FIFO of objects, linked through their headers.
+const ObjectQueue = struct {
     first: u32 = 0,
     last: u32 = 0,
     count: u32 = 0,
 
-    fn push(self: *Line, slab: *Slab, object: *Object) void {
+    fn push(self: *ObjectQueue, slab: *Slab, object: *Object) void {
         const ref = slab.refOf(object);
         object.setNext(0);
         if (self.last == 0) self.first = ref else slab.pages.object(self.last).setNext(ref);
@@ -50,7 +51,7 @@ const Line = struct {
         self.count += 1;
     }
 
-    fn pop(self: *Line, slab: *Slab) *Object {
+    fn pop(self: *ObjectQueue, slab: *Slab) *Object {
         const object = slab.pages.object(self.first);
         self.first = object.next();
         if (self.first == 0) self.last = 0;
@@ -60,18 +61,19 @@ const Line = struct {
 };
 
 pub const Retired = struct {
-    waiting: Line = .{},
-    pinned: Line = .{},
+    waiting: ObjectQueue = .{},
+    pinned: ObjectQueue = .{},
 };
 
-/// Locked. The object has left the index, or never was in it.
+/// Queue an unindexed object to be freed once readers have left. Requires the slab lock.
 pub fn retire(slab: *Slab, object: *Object) void {
     object.setPrev(@truncate(slab.epochs.now()));
     slab.retired.waiting.push(slab, object);
     slab.counters.objects_retired.add(1);
 }
 
-/// Locked. Frees what neither an epoch nor a pin holds; looks at no more than `pinned_max` pinned ones.
+/// Free retired objects that no epoch or pin protects, and return how many. Rechecks at most
+/// `pinned_max` pinned objects. Requires the slab lock.
 pub fn reclaim(slab: *Slab, pinned_max: u32) u64 {
     const waiting = &slab.retired.waiting;
     if (waiting.count != 0 or slab.pages.hasRetired() or slab.index.hasEmptied()) {
@@ -102,10 +104,10 @@ fn release(slab: *Slab, object: *Object) u64 {
     return 1;
 }
 
-/// Gives back the slots of an object whose pins are closed; not those of a damaged one, nor the extents that a
-/// copy of it has taken over.
+/// Free the slots of an object whose pins are closed, except for quarantined slots and extents that
+/// now belong to a relocated copy.
 pub fn freeSlots(slab: *Slab, object: *Object) void {
-    if (object.isMoved()) relocation.letGo(slab, object);
+    if (object.isMoved()) relocation.unpinCopy(slab, object);
     if (object.isQuarantined()) return object.close();
     const own = slab.refOf(object);
     if (object.hasExtents()) {
@@ -127,7 +129,7 @@ fn giveExtentOf(slab: *Slab, owner: u32, ref: u32) void {
 }
 
 pub fn giveExtent(slab: *Slab, ref: u32) void {
-    slab.arena.residency.letGo(bytesOf(slab, ref));
+    slab.arena.residency.releaseHold(bytesOf(slab, ref));
     ownerOf(slab, ref).store(0, .release);
     slab.pages.give(ref);
 }
@@ -141,19 +143,19 @@ pub fn ownerOf(slab: *Slab, ref: u32) *std.atomic.Value(u32) {
     return &slab.owners.items[@as(u64, ref) * 64 / size_class.granule_bytes];
 }
 
-/// A slot of the class, evicting if need be. Called without the lock, outside epochs.
-pub fn allocate(slab: *Slab, class: u8, patience: Patience) Error!u32 {
-    if (patience == .none) _ = slab.keeper.taken[class].fetchAdd(1, .monotonic);
-    const found = if (slab.failpoint.passes()) take(slab, class, patience) else error.NoSpace;
+/// Allocate a slot of `class`, evicting if necessary. Call without the lock and outside any epoch.
+pub fn allocate(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
+    if (blocking == .none) _ = slab.maintenance.taken[class].fetchAdd(1, .monotonic);
+    const found = if (slab.failpoint.passes()) take(slab, class, blocking) else error.NoSpace;
     if (found == error.NoSpace) slab.counters.allocation_failures.add(1);
     return found;
 }
 
-/// The keeper: slots are free for three times what threads that serve have taken since the last call. It takes them as a
-/// fill would, and gives them back.
-pub fn makeRoomAhead(slab: *Slab) void {
+/// Free three times as many slots as serving threads requested since the last call, by allocating
+/// and releasing them. Runs on the maintenance thread.
+pub fn freeSpaceAhead(slab: *Slab) void {
     var refs: [ahead_max]u32 = undefined;
-    for (&slab.keeper.taken, 0..) |*taken, at| {
+    for (&slab.maintenance.taken, 0..) |*taken, at| {
         const class: u8 = @intCast(at);
         if (taken.load(.monotonic) == 0) continue;
         const owned = @as(u64, slab.pages.page_counts[class].load(.monotonic)) * size_class.slotCount(class);
@@ -168,24 +170,24 @@ pub fn makeRoomAhead(slab: *Slab) void {
     }
 }
 
-fn take(slab: *Slab, class: u8, patience: Patience) Error!u32 {
+fn take(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
     if (slab.pages.tryTake(class)) |ref| return ref;
     slab.lock();
     defer slab.unlock();
     var waits: u32 = 0;
     while (true) {
-        if (try takeFree(slab, class, patience)) |ref| return ref;
+        if (try takeFree(slab, class, blocking)) |ref| return ref;
         _ = reclaim(slab, slab.retired.pinned.count);
-        if (try takeFree(slab, class, patience)) |ref| return ref;
-        // While something waits for readers, more evictions would only empty the cache further.
+        if (try takeFree(slab, class, blocking)) |ref| return ref;
+        // While objects are waiting for readers, more evictions would only shrink the cache.
         const pending = slab.retired.waiting.count != 0 or slab.pages.hasRetired() or slab.mover.isActive();
         if (!pending or waits % 16 == 15) {
-            const made = makeRoom(slab, class);
+            const made = freeSpace(slab, class);
             if (!made and !pending) return error.NoSpace;
             for (0..reclaims_per_move) |_| _ = reclaim(slab, 0);
-            if (try takeFree(slab, class, patience)) |ref| return ref;
+            if (try takeFree(slab, class, blocking)) |ref| return ref;
         }
-        if (patience == .none) return error.WouldWait;
+        if (blocking == .none) return error.WouldWait;
         if (waits == waits_max) return error.NoSpace;
         waits += 1;
         slab.unlock();
@@ -194,11 +196,12 @@ fn take(slab: *Slab, class: u8, patience: Patience) Error!u32 {
     }
 }
 
-/// Locked, but not while a page of the pool is read from the disk to take heads.
-fn takeFree(slab: *Slab, class: u8, patience: Patience) Error!?u32 {
+/// Allocate a slot without evicting. Requires the slab lock, but releases it while a pool page is
+/// read from disk for a head class.
+fn takeFree(slab: *Slab, class: u8, blocking: Blocking) Error!?u32 {
     if (slab.pages.take(class)) |ref| return ref;
     const page = slab.pages.takeFromPool(class) orelse return null;
-    if (patience == .none) {
+    if (blocking == .none) {
         slab.pages.giveToPool(page);
         return error.WouldWait;
     }
@@ -206,11 +209,11 @@ fn takeFree(slab: *Slab, class: u8, patience: Patience) Error!?u32 {
     slab.unlock();
     const is_held = slab.arena.residency.hold(bytes);
     slab.lock();
-    // One that cannot be read stays out of the pool until the next start.
+    // An unreadable page stays out of the pool until the next restart.
     if (!is_held) return error.NoSpace;
     slab.pages.giveToPool(page);
     const ref = slab.pages.take(class);
-    if (ref == null or pages_module.pageOf(ref.?) != page) slab.arena.residency.letGo(bytes);
+    if (ref == null or pages_module.pageOf(ref.?) != page) slab.arena.residency.releaseHold(bytes);
     return ref;
 }
 
@@ -223,8 +226,9 @@ fn pause(waits: u32) void {
     }
 }
 
-/// Locked. Sends something toward the class's free slots; false when nothing can go.
-fn makeRoom(slab: *Slab, class: u8) bool {
+/// Take one step toward freeing a slot of `class`. Returns false if nothing can be freed. Requires
+/// the slab lock.
+fn freeSpace(slab: *Slab, class: u8) bool {
     if (slab.mover.isActive()) {
         relocation.abandon(slab);
         return true;
@@ -242,8 +246,8 @@ fn makeRoom(slab: *Slab, class: u8) bool {
         catalog.unlink(slab, object);
         if (reclaimed) return true;
     }
-    // The queue of a class of heads does not have those with extents, which may be all of them.
-    if (slab.pages.isAtBound(class)) if (slab.eviction.leastAsked(slab, class)) |object| {
+    // A head class's queue omits objects with extents, which may be all of its objects.
+    if (slab.pages.isAtBound(class)) if (slab.eviction.leastHit(slab, class)) |object| {
         evict(slab, object);
         return true;
     };
@@ -255,7 +259,7 @@ fn makeRoom(slab: *Slab, class: u8) bool {
     return evicted != 0 or page_move.movePage(slab, class, true);
 }
 
-/// Locked.
+/// Evict an object and update the counters. Requires the slab lock.
 pub fn evict(slab: *Slab, object: *Object) void {
     slab.counters.classes[catalog.queueClass(slab, object)].evictions.add(1);
     slab.counters.evictions.add(1);
@@ -263,7 +267,7 @@ pub fn evict(slab: *Slab, object: *Object) void {
     catalog.evict(slab, object);
 }
 
-/// The object that a slot belongs to; null: taken, but not yet given to one.
+/// Return the object that owns an allocated slot, or null if it has no owner yet.
 pub fn occupant(slab: *Slab, page: u32, class: u8, slot: u32) ?*Object {
     const ref = pages_module.refOf(page, class, slot);
     if (size_class.isHead(class)) return slab.pages.object(ref);
@@ -271,7 +275,7 @@ pub fn occupant(slab: *Slab, page: u32, class: u8, slot: u32) ?*Object {
     return if (owner == 0) null else slab.pages.object(owner);
 }
 
-/// Locked.
+/// Whether any object outside quarantine is pinned. Requires the slab lock.
 pub fn anyPinned(slab: *Slab) bool {
     for (slab.pages.table.items, 0..) |*page, index| {
         const class = page.class.load(.monotonic);

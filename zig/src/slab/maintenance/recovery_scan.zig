@@ -1,12 +1,12 @@
-//! Attach: the objects of an earlier process are found again.
+//! Recovery scan: rebuilds the index from an existing cache file while the slab is already serving.
 //!
-//! Owns: the scan of the head pages, by a few threads, while the slab serves; which objects are taken over;
-//! and the free slots of the pages that were in use. Never: believes a byte before it was checked.
+//! A few threads scan the head pages and validate every header before using it. Until it is
+//! scanned, a head page has no class and is not in the pool, so no allocation, eviction or handle
+//! can reach it. Its objects then enter the index together, under the slab lock. A key requested
+//! earlier misses and is refetched, and the older object is discarded when the scan reaches it.
 //!
-//! Until a head page has been read it has no class and is in no pool: no allocation, eviction or handle gets
-//! near it. Its objects appear in the index all at once, under the slab's lock. A key that misses before is
-//! fetched again; the object found later is older and gives way. Pages of extents have their class from the
-//! start, but no free slots: those that no object claims become free when the last head page has been read.
+//! Extent pages have their class from the start, but no free slots. Slots that no object claims are
+//! freed after the last head page is scanned.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -17,7 +17,7 @@ const pages_module = @import("../../arena/pages.zig");
 const quarantine = @import("quarantine.zig");
 const catalog = @import("../catalog.zig");
 const reopen = @import("../../arena/page_recovery.zig");
-const seal = @import("../checksum.zig");
+const checksum = @import("../checksum.zig");
 const space = @import("reclaim.zig");
 const superblock = @import("../../arena/superblock.zig");
 const sys = @import("../../sys.zig");
@@ -30,44 +30,44 @@ const TableHeader = object_module.TableHeader;
 const helpers_max = 3;
 const slots_max = size_class.page_bytes / 256;
 const Bits = [slots_max / 64]u64;
-/// Headers asked for before the one that is being checked, and lines of each: header, key and most fields.
+/// Prefetch distance in slots, and cache lines per slot (header, key and most response headers).
 const heads_ahead = 3;
 const lines_ahead = 8;
-/// Objects whose place in the index is asked for before the one that is being entered.
+/// Prefetch distance for index buckets, in slots.
 const entries_ahead = 8;
 
-pub const Attach = struct {
-    /// Slots of extent pages that objects were found to own; a page has at most 64 of them.
+pub const RecoveryScan = struct {
+    /// Per extent page, the bitmap of slots claimed by recovered objects (at most 64 per page).
     claimed: memory.Table(u64) = .{},
-    /// The class of every page when the arena was opened: what new fills do to other pages is not to be read.
+    /// The class of every page at open, so that pages assigned by new fills are not scanned.
     classes: memory.Table(u8) = .{},
     next_page: Atomic(u32) = .init(1),
-    /// Threads that still read pages.
+    /// Number of threads still scanning.
     readers: Atomic(u32) = .init(0),
     stop: Atomic(bool) = .init(false),
-    /// Changes under the slab's lock.
+    /// Protected by the slab lock.
     is_scanning: bool = false,
     is_done: Atomic(bool) = .init(true),
-    /// Whether bodies must be checked before they are served.
+    /// Whether the host crashed, so that all bodies must be verified before they are served.
     is_suspect: bool = false,
-    /// An object was taken over whose body has to be checked.
+    /// Number of objects recovered.
     restored: Atomic(u64) = .init(0),
     restored_bytes: Atomic(u64) = .init(0),
-    /// Headers that said LIVE and were not whole, and whole ones that had been removed or replaced.
+    /// Counts of corrupt LIVE headers, and of intact ones that had been removed or replaced.
     torn: Atomic(u64) = .init(0),
     superseded: Atomic(u64) = .init(0),
     started_us: u64 = 0,
     duration_us: Atomic(u64) = .init(0),
 
-    pub fn deinit(self: *Attach) void {
+    pub fn deinit(self: *RecoveryScan) void {
         self.claimed.deinit();
         self.classes.deinit();
     }
 };
 
-/// Before anybody else uses the slab: pages of the earlier process wait to be read.
+/// Set up the scan. Call before any other use of the slab.
 pub fn prepare(slab: *Slab, failpoint: *memory.Failpoint) memory.Error!void {
-    const self = &slab.attach;
+    const self = &slab.recovery;
     self.claimed = try memory.Table(u64).init(failpoint, slab.arena.pageCount());
     self.classes = try memory.Table(u8).init(failpoint, slab.arena.pageCount());
     forgetSurplusHeads(&slab.arena);
@@ -75,7 +75,7 @@ pub fn prepare(slab: *Slab, failpoint: *memory.Failpoint) memory.Error!void {
     self.is_suspect = slab.arena.previous == .crashed;
     self.is_scanning = true;
     self.is_done.store(false, .release);
-    self.started_us = sys.steadyMicroseconds();
+    self.started_us = sys.monotonicMicroseconds();
     reopen.prepare(&slab.pages);
     var slots: u64 = 0;
     for (self.classes.items[1..]) |class| {
@@ -84,9 +84,10 @@ pub fn prepare(slab: *Slab, failpoint: *memory.Failpoint) memory.Error!void {
     try slab.index.reserve(failpoint, slots);
 }
 
-/// The earlier process may have had more memory. The pages of the largest slots go: they have the fewest objects.
+/// Discard head pages that exceed the memory budget, which may have shrunk since the last run.
+/// Classes with the largest slots go first, because they hold the fewest objects.
 fn forgetSurplusHeads(arena: *Arena) void {
-    if (!arena.residency.is_scarce) return;
+    if (!arena.residency.is_memory_limited) return;
     var left = arena.headPagesMax();
     for (0..size_class.head_count) |class| for (1..arena.pageCount()) |page| {
         if (arena.recordedClass(@intCast(page)) != class) continue;
@@ -94,9 +95,9 @@ fn forgetSurplusHeads(arena: *Arena) void {
     };
 }
 
-/// Reads all pages, with helpers where there are CPUs for them. Returns early when the slab is closed.
+/// Scan all pages, with helper threads if CPUs are available. Returns early if the slab is closed.
 pub fn run(slab: *Slab) void {
-    const self = &slab.attach;
+    const self = &slab.recovery;
     slab.arena.block.attempts +|= 1;
     slab.arena.heartbeat(slab.generation.load(.monotonic));
     for (self.classes.items, 0..) |class, page| {
@@ -117,71 +118,72 @@ pub fn run(slab: *Slab) void {
         reopen.offerUnclaimed(&slab.pages, @intCast(index), self.classes.items[index], self.claimed.items[index]);
     }
     self.is_scanning = false;
-    // Pages that nothing claimed join the pool: the first turn retires them, the second one's epochs end their grace.
+    // Return unclaimed pages to the pool: one pass retires them, the next ends their grace period.
     for (0..2) |_| _ = space.reclaim(slab, 0);
     slab.unlock();
-    self.duration_us.store(sys.steadyMicroseconds() - self.started_us, .release);
+    self.duration_us.store(sys.monotonicMicroseconds() - self.started_us, .release);
     self.is_done.store(true, .release);
 }
 
 fn readPages(slab: *Slab) void {
-    const self = &slab.attach;
+    const self = &slab.recovery;
     const count = slab.arena.pageCount();
     while (!self.stop.load(.acquire)) {
         const index = self.next_page.fetchAdd(1, .monotonic);
         if (index >= count) return;
         const class = self.classes.items[index];
-        // One that the disk cannot read stays without a class, and out of the pool.
+        // An unreadable page gets no class and stays out of the pool.
         if (class < size_class.head_count and slab.arena.residency.hold(slab.arena.pageBytes(index))) readPage(slab, index, class);
     }
 }
 
 fn readPage(slab: *Slab, index: u32, class: u8) void {
-    var whole: Bits = @splat(0);
+    var intact: Bits = @splat(0);
     const slots = size_class.slotCount(class);
     var count: u32 = 0;
     for (0..slots) |slot| {
         if (slot + heads_ahead < slots) prefetchHead(slab, pages_module.refOf(index, class, @intCast(slot + heads_ahead)));
         const object = slab.pages.object(pages_module.refOf(index, class, @intCast(slot)));
         if (object.state_word.load(.monotonic) == @backingInt(object_module.State.live) and object.isIndexed()) {
-            if (seal.isHeaderWhole(slab, object, class)) {
-                whole[slot / 64] |= @as(u64, 1) << @intCast(slot % 64);
+            if (checksum.isHeaderIntact(slab, object, class)) {
+                intact[slot / 64] |= @as(u64, 1) << @intCast(slot % 64);
                 count += 1;
                 continue;
             }
-            _ = slab.attach.torn.fetchAdd(1, .monotonic);
+            _ = slab.recovery.torn.fetchAdd(1, .monotonic);
         }
         if (!object.isFormatted()) object.format();
     }
     slab.lock();
     defer slab.unlock();
     if (count == 0) return reopen.adoptEmpty(&slab.pages, index);
-    reopen.adopt(&slab.pages, index, class, &whole);
+    reopen.adopt(&slab.pages, index, class, &intact);
     for (0..slots) |slot| {
         if (slot + entries_ahead < slots) {
             const later = slab.pages.object(pages_module.refOf(index, class, @intCast(slot + entries_ahead)));
             slab.index.prefetch(later.hash);
         }
-        if (whole[slot / 64] >> @intCast(slot % 64) & 1 == 0) continue;
+        if (intact[slot / 64] >> @intCast(slot % 64) & 1 == 0) continue;
         const ref = pages_module.refOf(index, class, @intCast(slot));
         const object = slab.pages.object(ref);
         if (restore(slab, object)) continue;
         object.format();
         slab.pages.give(ref);
     }
-    // Also lets the index grow.
+    // This also unmaps an old index table, which lets the index grow again.
     _ = space.reclaim(slab, 0);
 }
 
-/// Memory answers while the headers before are checked.
+/// Prefetch a head while earlier ones are being checked.
 fn prefetchHead(slab: *Slab, ref: u32) void {
     const bytes: [*]const u8 = @ptrCast(slab.pages.object(ref));
     for (0..lines_ahead) |line| @prefetch(bytes + line * object_module.unit_bytes, .{});
 }
 
-/// Locked. False: the object was removed or replaced, or somebody else owns its extents.
+/// Index a recovered object. Returns false if it was removed or replaced, or if another object owns
+/// its extents. Requires the slab lock.
 fn restore(slab: *Slab, object: *Object) bool {
-    const self = &slab.attach;
+    const self = &slab.recovery;
     const generation = object.generation.load(.monotonic);
     var is_stale = false;
     switch (slab.journal.find(object.hash)) {
@@ -192,7 +194,7 @@ fn restore(slab: *Slab, object: *Object) bool {
             is_stale = kept.is_stale;
         },
     }
-    // Records were lost, and no header says what was removed. Fail closed.
+    // Journal records were lost, so this object may have been removed. Fail closed.
     if (slab.journal.hasLostSince(self.is_suspect)) return supersede(self);
     if (slab.findMatch(.{ .lo = object.hash, .hi = 0 }, object.key())) |found| {
         const other = slab.pages.object(found.ref).generation.load(.monotonic);
@@ -205,7 +207,7 @@ fn restore(slab: *Slab, object: *Object) bool {
     if (self.is_suspect or quarantine.isShort(object)) _ = object.marks.fetchOr(object_module.mark_unverified, .monotonic);
     if (is_stale and object.expires() > object.born()) {
         object.setExpires(object.born());
-        seal.seal(slab, object);
+        checksum.update(slab, object);
     }
     _ = catalog.put(slab, object);
     _ = self.restored.fetchAdd(1, .monotonic);
@@ -213,13 +215,13 @@ fn restore(slab: *Slab, object: *Object) bool {
     return true;
 }
 
-fn supersede(self: *Attach) bool {
+fn supersede(self: *RecoveryScan) bool {
     _ = self.superseded.fetchAdd(1, .monotonic);
     return false;
 }
 
-/// Locked. Takes the extents and tables of an object, all or none: after a machine crash the header of an
-/// object that was evicted long ago may name slots that have another owner.
+/// Claim all of an object's extents and tables, or none. After a host crash, the header of a
+/// long-evicted object may refer to slots with a new owner. Requires the slab lock.
 fn claimAll(slab: *Slab, object: *Object) bool {
     if (!object.hasExtents()) return true;
     const owner = slab.refOf(object);
@@ -252,7 +254,7 @@ const Place = struct { word: *u64, mask: u64 };
 
 fn placeOf(slab: *Slab, ref: u32) Place {
     const slot = pages_module.slotOf(ref, slab.pages.classOf(ref)).?;
-    const word = &slab.attach.claimed.items[pages_module.pageOf(ref)];
+    const word = &slab.recovery.claimed.items[pages_module.pageOf(ref)];
     return .{ .word = word, .mask = @as(u64, 1) << @intCast(slot) };
 }
 

@@ -1,22 +1,19 @@
-//! Relocation: the live objects of a page that changes its size class move to other slots.
+//! Empties a page that is changing size class, by relocating its live objects.
 //!
-//! Owns: the one page that is being emptied and the copies made for it. Never: chooses the page or who
-//! gets it (page_rebalance.zig), and never frees a slot itself: what was copied waits for readers and pins like
-//! any object that left the index.
+//! The class first evicts a page's worth of objects in normal policy order, wherever they are.
+//! Objects left on the page are then copied into the freed slots, and the originals are retired
+//! like any removed object. A copy keeps the generation, eviction queue position and body checksum,
+//! so purges apply to it unchanged. Its handle differs, so pinned objects are never copied. A pin
+//! that races with the switch keeps the old slot intact until it is dropped (see catalog.current).
 //!
-//! The class loses a page's worth of objects, the ones its policy would evict next wherever they lie; those
-//! left on the page are copied to the slots that become free. A copy is the same object to everybody: it
-//! keeps the generation, the place in the eviction queue and the body's checksum, so purges reach it by the
-//! same rule. Its handle is another, which is why a pinned object is never copied. A pin taken in the
-//! moment of the switch keeps the old slot whole until it is dropped (see catalog.current).
+//! The order of steps leaves one valid copy if the process dies: (1) complete the copy, checksum it
+//! and mark it indexed; (2) update the journal, if it mentions the object; (3) switch the index
+//! entry in one store; (4) unmark the original. If both are marked, their generations are equal and
+//! the recovery scan keeps the first it finds. The slab lock is held throughout, so no removal can
+//! intervene.
 //!
-//! Order, so that a process that dies in the midst leaves one valid copy: the copy is whole, sealed and
-//! marked as indexed; then the journal names it, where it names the object at all; then the index word
-//! changes in one store; then the old mark goes. Two marked copies have equal generations: an attach takes
-//! the one it finds first. All of it happens under the slab's lock, so no removal comes between.
-//!
-//! A body in extents is not copied, but for the extents on the page: the copy of its head takes the others
-//! over, and holds a pin of its own until the old head has lost its last reader.
+//! Only extents on the page are copied. The new head takes over the other extents, and stays pinned
+//! until the old head has no readers.
 
 const std = @import("std");
 const bodies = @import("../body_io.zig");
@@ -25,7 +22,7 @@ const changes = @import("../change_feed.zig");
 const object_module = @import("../../arena/object.zig");
 const pages_module = @import("../../arena/pages.zig");
 const quarantine = @import("quarantine.zig");
-const seal = @import("../checksum.zig");
+const checksum = @import("../checksum.zig");
 const size_class = @import("../../size_class.zig");
 const space = @import("reclaim.zig");
 const Index = @import("../index.zig").Index;
@@ -36,18 +33,18 @@ const ExtentHeader = object_module.ExtentHeader;
 const TableHeader = object_module.TableHeader;
 const none = pages_module.none;
 
-/// Extents of one object on one page: its smallest slots are granules.
+/// Maximum extents of one object on one page, since the smallest extent is a granule.
 const replaced_max = size_class.granules_per_page;
 
 pub const Mover = struct {
-    /// The page being emptied; none: no move is under way. Locked, like the rest.
+    /// The page being emptied, or `none`. All fields are protected by the slab lock.
     page: u32 = none,
     class: u8 = size_class.none,
-    /// Slots before this one are done with.
+    /// First slot that still needs processing.
     first: u32 = 0,
-    /// Tests look at the arena between the steps of a copy: a process may die at each of them.
+    /// Test hook, called between the steps of a copy to simulate a crash at each.
     watch: ?*const fn (slab: *Slab) void = null,
-    /// Walks of all objects under way, in the order of slots: nothing may move past them.
+    /// Number of slot-order scans in progress. Nothing is relocated while there are any.
     walks: u32 = 0,
 
     fn show(self: *const Mover, slab: *Slab) void {
@@ -59,7 +56,8 @@ pub const Mover = struct {
     }
 };
 
-/// Locked. Starts to empty a page; false when a pinned, filling or damaged object is on it.
+/// Start emptying a page. Returns false if another move is active, or if the page holds a pinned,
+/// filling or quarantined object. Requires the slab lock.
 pub fn begin(slab: *Slab, index: u32) bool {
     const page = &slab.pages.table.items[index];
     if (slab.mover.isActive() or page.draining.load(.monotonic)) return false;
@@ -75,39 +73,39 @@ pub fn begin(slab: *Slab, index: u32) bool {
     slab.mover.page = index;
     slab.mover.class = class;
     slab.mover.first = 0;
-    if (mayCopy(slab)) makeWay(slab);
+    if (mayCopy(slab)) evictForRelocation(slab);
     advance(slab);
     return true;
 }
 
-/// Indexed, or retired already: not pinned, not filling, not just being made.
+/// Whether an object can be moved or evicted: it is indexed or retired, and not pinned.
 fn mayLeave(object: *Object) bool {
     const state = object.state();
     if (object.isQuarantined()) return false;
     return (state == .live or state == .dead) and object.pins.load(.acquire) == 0;
 }
 
-/// While an earlier arena is being read, or a purge walks the slots, what moved could be missed. Extents on a disk
-/// are not worth reading and writing for it, least of all under the lock.
+/// Whether relocation is allowed now. A recovery scan or purge sweep could miss a moved object, and
+/// on-disk extents are not worth the I/O, especially under the lock.
 fn mayCopy(slab: *const Slab) bool {
-    if (slab.arena.residency.is_scarce and !size_class.isHead(slab.mover.class)) return false;
-    return !slab.attach.is_scanning and slab.mover.walks == 0;
+    if (slab.arena.residency.is_memory_limited and !size_class.isHead(slab.mover.class)) return false;
+    return !slab.recovery.is_scanning and slab.mover.walks == 0;
 }
 
-/// Evicts what the class would evict next, until what stays on the page will find room elsewhere.
-fn makeWay(slab: *Slab) void {
+/// Evict in policy order until the objects remaining on the page fit elsewhere.
+fn evictForRelocation(slab: *Slab) void {
     const class = slab.mover.class;
     var staying = Tally.of(slab);
-    var room = spareSlots(slab, class);
-    while (room < staying.slots) {
+    var free_slots = spareSlots(slab, class);
+    while (free_slots < staying.slots) {
         const victim = slab.eviction.victim(slab, class) orelse break;
         const here = slotsOnPage(slab, victim, slab.mover.page);
-        room += slotsOfClass(slab, victim, class) - here;
+        free_slots += slotsOfClass(slab, victim, class) - here;
         staying.slots -|= here;
         space.evict(slab, victim);
     }
     if (size_class.isHead(class)) return;
-    // An extent's object needs a new head as well, of a class that may be full.
+    // Relocating an extent also needs a new head slot, whose class may be full.
     staying = Tally.of(slab);
     for (staying.heads, 0..) |wanted, head_class| {
         var spare = spareSlots(slab, @intCast(head_class));
@@ -117,7 +115,7 @@ fn makeWay(slab: *Slab) void {
     }
 }
 
-/// What is still to be copied from the page.
+/// Slots needed to relocate what remains on the page.
 const Tally = struct {
     slots: u64 = 0,
     heads: [size_class.head_count]u32 = @splat(0),
@@ -126,7 +124,7 @@ const Tally = struct {
         var tally: Tally = .{};
         var before: ?*Object = null;
         for (0..size_class.slotCount(slab.mover.class)) |slot| {
-            const object = standing(slab, @intCast(slot)) orelse continue;
+            const object = indexedOwner(slab, @intCast(slot)) orelse continue;
             tally.slots += 1;
             if (object != before) tally.heads[object.size_class] += 1;
             before = object;
@@ -135,15 +133,15 @@ const Tally = struct {
     }
 };
 
-/// The indexed object that a slot of the page belongs to.
-fn standing(slab: *Slab, slot: u32) ?*Object {
+/// Return the indexed object that owns a slot of the page, or null.
+fn indexedOwner(slab: *Slab, slot: u32) ?*Object {
     const self = &slab.mover;
     if (!slab.pages.isTaken(self.page, slot)) return null;
     const object = space.occupant(slab, self.page, self.class, slot) orelse return null;
     return if (object.isIndexed()) object else null;
 }
 
-/// Free slots of a class on other pages, about: those of objects being filled or retired count as free.
+/// Estimate the free slots of a class on other pages. Filling and retired objects count as free.
 fn spareSlots(slab: *Slab, class: u8) u64 {
     const pages = slab.pages.page_counts[class].load(.monotonic);
     const others = if (class == slab.mover.class) pages -| 1 else pages;
@@ -166,37 +164,38 @@ fn slotsOfClass(slab: *Slab, object: *Object, class: u8) u64 {
     return count;
 }
 
-/// Locked. Copies what there is room for. The move is over when nothing indexed is left on the page: its
-/// slots come back by reclaim.
+/// Relocate as many objects as fit. The move ends when no indexed object remains on the page, and
+/// `reclaim` then frees it. Requires the slab lock.
 pub fn advance(slab: *Slab) void {
     const self = &slab.mover;
     if (!mayCopy(slab)) return abandon(slab);
     var left: ?u32 = null;
     for (self.first..size_class.slotCount(self.class)) |at| {
         const slot: u32 = @intCast(at);
-        const object = standing(slab, slot) orelse continue;
+        const object = indexedOwner(slab, slot) orelse continue;
         const outcome = if (object.pins.load(.acquire) != 0) .pinned else relocate(slab, object);
         if (outcome == .impossible) space.evict(slab, object);
-        if (outcome == .pinned or outcome == .no_room) left = left orelse slot;
-        // Slots of the class itself come back one by one: the rest of the page waits as well.
-        if (outcome == .no_room) break;
+        if (outcome == .pinned or outcome == .no_space) left = left orelse slot;
+        // Free slots arrive one at a time, so the rest of the page has to wait too.
+        if (outcome == .no_space) break;
     }
     self.first = left orelse 0;
     if (left == null) self.page = none;
 }
 
-/// Locked. Evicts what is left on the page: room was too long in coming, or copies are not allowed now.
+/// End the move by evicting what remains on the page. Used if space took too long to appear or
+/// relocation is not allowed. Requires the slab lock.
 pub fn abandon(slab: *Slab) void {
     const self = &slab.mover;
     for (0..size_class.slotCount(self.class)) |slot| {
-        if (standing(slab, @intCast(slot))) |object| space.evict(slab, object);
+        if (indexedOwner(slab, @intCast(slot))) |object| space.evict(slab, object);
     }
     self.page = none;
 }
 
-const Outcome = enum { done, no_room, pinned, impossible };
+const Outcome = enum { done, no_space, pinned, impossible };
 
-/// The slots of a copy, taken before anything is written.
+/// The slots for a copy, all allocated before anything is written.
 const Slots = struct {
     head: u32 = 0,
     table: u32 = 0,
@@ -208,17 +207,18 @@ const Slots = struct {
         self.head = takeElsewhere(slab, object.size_class) orelse return null;
         if (!object.hasExtents()) return self;
         const table = slab.extentHeader(object).table.load(.monotonic);
-        if (table != 0) self.table = takeElsewhere(slab, slab.pages.classOf(table)) orelse return self.giveBack(slab);
+        if (table != 0) self.table = takeElsewhere(slab, slab.pages.classOf(table)) orelse return self.release(slab);
         for (slab.extents(object)) |extent| {
             if (pages_module.pageOf(extent.ref) != slab.mover.page) continue;
-            const ref = takeElsewhere(slab, slab.mover.class) orelse return self.giveBack(slab);
+            const ref = takeElsewhere(slab, slab.mover.class) orelse return self.release(slab);
             self.extents[self.extent_count] = ref;
             self.extent_count += 1;
         }
         return self;
     }
 
-    /// A magazine may hold slots of the page from before its drain; given back, they stay there.
+    /// Allocate a slot on another page. A magazine may still hold slots of the draining page;
+    /// freeing them returns them to that page.
     fn takeElsewhere(slab: *Slab, class: u8) ?u32 {
         while (slab.pages.tryTake(class)) |ref| {
             if (pages_module.pageOf(ref) != slab.mover.page) return ref;
@@ -227,7 +227,7 @@ const Slots = struct {
         return null;
     }
 
-    /// Whether the copy waits for no disk; its table is held from then on.
+    /// Whether the copy can be made without disk I/O. If so, its table is now held in memory.
     fn areInMemory(self: *const Slots, slab: *Slab, object: *Object) bool {
         const residency = &slab.arena.residency;
         for (self.extents[0..self.extent_count]) |ref| {
@@ -238,7 +238,7 @@ const Slots = struct {
         return self.table == 0 or residency.tryHold(space.bytesOf(slab, self.table));
     }
 
-    fn giveBack(self: *const Slots, slab: *Slab) ?Slots {
+    fn release(self: *const Slots, slab: *Slab) ?Slots {
         slab.pages.give(self.head);
         if (self.table != 0) slab.pages.give(self.table);
         for (self.extents[0..self.extent_count]) |ref| slab.pages.give(ref);
@@ -246,19 +246,19 @@ const Slots = struct {
     }
 };
 
-/// Locked. The object is indexed and was seen without a pin.
+/// Relocate an indexed object that was just seen unpinned. Requires the slab lock.
 fn relocate(slab: *Slab, object: *Object) Outcome {
-    // The sweep after a start, which checks bodies, would miss what moves past it.
+    // The verification pass after startup could miss an object that moves.
     if (object.isUnverified()) return .impossible;
-    // A seal made anew must not cover damage that the old one would have shown.
-    if (!seal.isHeaderWhole(slab, object, slab.pages.classOf(slab.refOf(object)))) {
-        quarantine.expelHeader(slab, object);
+    // Verify first, so that the new checksum cannot hide existing corruption.
+    if (!checksum.isHeaderIntact(slab, object, slab.pages.classOf(slab.refOf(object)))) {
+        quarantine.removeCorruptHeader(slab, object);
         return .done;
     }
     const word = slab.index.findRef(object.hash, slab.refOf(object)) orelse return .impossible;
-    const slots = Slots.take(slab, object) orelse return .no_room;
+    const slots = Slots.take(slab, object) orelse return .no_space;
     if (!slots.areInMemory(slab, object)) {
-        _ = slots.giveBack(slab);
+        _ = slots.release(slab);
         return .impossible;
     }
     const copy = copyHead(slab, object, slots.head);
@@ -266,19 +266,19 @@ fn relocate(slab: *Slab, object: *Object) Outcome {
     copy.openPinned();
     copy.state_word.store(@backingInt(object_module.State.live), .release);
     copy.generation.store(object.generation.load(.monotonic), .release);
-    seal.seal(slab, copy);
+    checksum.update(slab, copy);
     slab.mover.show(slab);
     _ = copy.marks.fetchOr(object_module.mark_indexed, .release);
     slab.mover.show(slab);
-    name(slab, copy);
+    journalCopy(slab, copy);
     slab.mover.show(slab);
     Index.replace(word, object.hash, slots.head);
-    leaveTo(slab, object, copy);
+    retireOriginal(slab, object, copy);
     return .done;
 }
 
-/// Where the journal speaks of the object, it must speak of the copy from now on.
-fn name(slab: *Slab, copy: *Object) void {
+/// If the journal has a record for the object, append one that refers to the copy.
+fn journalCopy(slab: *Slab, copy: *Object) void {
     const is_stale = switch (slab.journal.find(copy.hash)) {
         .nothing => return,
         .remove => false,
@@ -288,15 +288,15 @@ fn name(slab: *Slab, copy: *Object) void {
     slab.journal.append(if (is_stale) .stale else .keep, copy.hash, slab.refOf(copy), generation);
 }
 
-/// The old head leaves as an evicted object does, without leaving the queues: its place there is the copy's.
-fn leaveTo(slab: *Slab, object: *Object, copy: *Object) void {
+/// Retire the old head, and give its position in the eviction queue to the copy.
+fn retireOriginal(slab: *Slab, object: *Object, copy: *Object) void {
     const class = catalog.queueClass(slab, object);
     _ = object.marks.fetchAnd(~object_module.mark_indexed, .release);
-    seal.spoil(object);
+    checksum.invalidate(object);
     slab.eviction.replace(slab, object, copy, class);
-    // To those who keep handles it is a replacement.
-    changes.note(slab, object, .removed);
-    changes.note(slab, copy, .stored);
+    // The handle changes, so the change feed reports a replacement.
+    changes.record(slab, object, .removed);
+    changes.record(slab, copy, .stored);
     slab.counters.objects_relocated.add(1);
     slab.counters.relocated_bytes.add(copy.headLength() + if (copy.hasExtents()) 0 else copy.filled());
     if (object.hasExtents()) {
@@ -307,12 +307,14 @@ fn leaveTo(slab: *Slab, object: *Object, copy: *Object) void {
     space.retire(slab, object);
 }
 
-/// Locked. The old head has lost its last reader: extents that both had are the copy's alone.
-pub fn letGo(slab: *Slab, object: *Object) void {
+/// Drop the copy's pin once the old head has no readers, after which the copy alone owns the shared
+/// extents. Requires the slab lock.
+pub fn unpinCopy(slab: *Slab, object: *Object) void {
     slab.unpin(slab.pages.object(object.inline_filled.load(.monotonic)));
 }
 
-/// All but state, pins and generation, which show the copy, its eviction node included; field by field, for hits change some of them.
+/// Copy a head, except for the state, pins and generation, which would expose the copy. Fields are
+/// copied individually because concurrent hits modify some of them.
 fn copyHead(slab: *Slab, from: *Object, ref: u32) *Object {
     const to = slab.pages.object(ref);
     to.hits.store(from.hits.load(.monotonic), .monotonic);
@@ -322,8 +324,8 @@ fn copyHead(slab: *Slab, from: *Object, ref: u32) *Object {
     to.body_crc32c = from.body_crc32c;
     to.hash = from.hash;
     to.key_length = from.key_length;
-    to.fields_length = from.fields_length;
-    to.fields_304_length = from.fields_304_length;
+    to.headers_length = from.headers_length;
+    to.headers_304_length = from.headers_304_length;
     to.meta_length = from.meta_length;
     to.etag_offset = from.etag_offset;
     to.etag_length = from.etag_length;
@@ -345,7 +347,7 @@ fn copyHead(slab: *Slab, from: *Object, ref: u32) *Object {
     return to;
 }
 
-/// The copy's table names the same extents, but copies of those on the page.
+/// Build the copy's extent table, which shares all extents except those on the page.
 fn copyExtents(slab: *Slab, from: *Object, to: *Object, slots: *const Slots) void {
     const owner = slab.refOf(to);
     const old = slab.extentHeader(from);
@@ -356,7 +358,7 @@ fn copyExtents(slab: *Slab, from: *Object, to: *Object, slots: *const Slots) voi
     new.inline_capacity = old.inline_capacity;
     new.filled.store(old.filled.load(.monotonic), .monotonic);
     if (slots.table != 0) {
-        // Nobody follows the copy while it grows: it needs no tables before this one.
+        // The copy has no readers yet, so it needs no chain of older tables.
         const before: *const TableHeader = @ptrCast(slab.pages.object(old.table.load(.monotonic)));
         const table: *TableHeader = @ptrCast(slab.pages.object(slots.table));
         table.* = .{ .previous = 0, .capacity = before.capacity };

@@ -1,6 +1,4 @@
-//! The simulator's C ABI: nc_simulator_*, nc_policy_* and the slab's knobs of include/neurocache.h.
-//!
-//! Owns: checks of arguments and the cut into windows. Never: logic of the simulator.
+//! C ABI of the cache simulator and the eviction settings; see include/neurocache.h.
 
 const std = @import("std");
 const memory = @import("../../memory.zig");
@@ -11,11 +9,11 @@ const Slab = @import("../slab.zig").Slab;
 const Simulator = simulator.Simulator;
 const Settings = eviction.Settings;
 
-/// Objects told apart at most; the tables are mapped, and touched only where they are used.
+/// Maximum number of distinct objects. The tables consume memory only where they are used.
 const objects_max = 1 << 28;
 
 export fn nc_policy_defaults(kind: u32, out: *Settings) Status {
-    if (kind >= eviction.kind_count) return .invalid;
+    if (std.enums.fromInt(eviction.Kind, kind) == null) return .invalid;
     out.* = Settings.of(@fromBackingInt(kind));
     return .ok;
 }
@@ -42,20 +40,20 @@ export fn nc_slab_tick(slab: *Slab, wall_s: u32) void {
 export fn nc_simulator_create(
     settings: [*]const Settings,
     capacities: [*]const u64,
-    lane_count: u32,
+    cache_count: u32,
     object_count: u64,
     out: *?*Simulator,
 ) Status {
     out.* = null;
-    if (lane_count == 0 or lane_count > simulator.lane_count_max) return .invalid;
+    if (cache_count == 0 or cache_count > simulator.cache_count_max) return .invalid;
     if (object_count == 0 or object_count > objects_max) return .invalid;
-    for (settings[0..lane_count], capacities[0..lane_count]) |*setting, capacity| {
+    for (settings[0..cache_count], capacities[0..cache_count]) |*setting, capacity| {
         if (!setting.isValid() or capacity == 0 or capacity >= 1 << 48) return .invalid;
     }
     var failpoint: memory.Failpoint = .{};
     const self = Simulator.create(&failpoint, object_count) catch return .no_memory;
-    for (settings[0..lane_count], capacities[0..lane_count]) |setting, capacity| {
-        self.addLane(&failpoint, setting, capacity, object_count) catch {
+    for (settings[0..cache_count], capacities[0..cache_count]) |setting, capacity| {
+        self.addCache(&failpoint, setting, capacity, object_count) catch {
             self.destroy();
             return .no_memory;
         };
@@ -68,18 +66,18 @@ export fn nc_simulator_destroy(self: *Simulator) void {
     self.destroy();
 }
 
-export fn nc_simulator_change(self: *Simulator, lane: u32, settings: *const Settings) Status {
-    if (lane >= self.lane_count or !settings.isValid()) return .invalid;
-    self.lanes[lane].change(&self.directory, settings.*);
+export fn nc_simulator_change(self: *Simulator, cache: u32, settings: *const Settings) Status {
+    if (cache >= self.cache_count or !settings.isValid()) return .invalid;
+    self.caches[cache].change(&self.directory, settings.*);
     return .ok;
 }
 
-export fn nc_simulator_holds(self: *const Simulator, lane: u32, hash: u64, now: u32) u32 {
-    return @intFromBool(lane < self.lane_count and self.holds(lane, hash, now));
+export fn nc_simulator_holds(self: *const Simulator, cache: u32, hash: u64, now: u32) u32 {
+    return @intFromBool(cache < self.cache_count and self.holds(cache, hash, now));
 }
 
-/// Runs `count` requests; after each `window` of them (0: only at the end) the figures of all lanes go to
-/// `out`, window by window.
+/// Simulate `count` requests. After every `window` requests (0: only at the end), appends the
+/// statistics of each simulated cache to `out`.
 export fn nc_simulator_run(
     self: *Simulator,
     hashes: [*]const u64,
@@ -88,12 +86,12 @@ export fn nc_simulator_run(
     ttls: ?[*]const u64,
     count: u64,
     window: u64,
-    out: [*]simulator.Figures,
+    out: [*]simulator.Stats,
     out_count: u64,
 ) Status {
     const size_max = 1 << 40;
     const windows = if (window == 0) 1 else (count + window - 1) / window;
-    if (out_count < windows * self.lane_count) return .invalid;
+    if (out_count < windows * self.cache_count) return .invalid;
     var written: usize = 0;
     for (0..count) |at| {
         if (sizes[at] >= size_max) return .invalid;
@@ -104,9 +102,9 @@ export fn nc_simulator_run(
             .ttl = if (ttls) |given| @intCast(@min(given[at], std.math.maxInt(u32))) else 0,
         });
         if (at + 1 != count and (window == 0 or (at + 1) % window != 0)) continue;
-        for (self.lanes[0..self.lane_count]) |*lane| {
-            out[written] = lane.figures;
-            out[written].object_weight_permille = lane.policy.objectWeight();
+        for (self.caches[0..self.cache_count]) |*cache| {
+            out[written] = cache.stats;
+            out[written].object_weight_permille = cache.policy.objectWeight();
             written += 1;
         }
     }
@@ -114,7 +112,7 @@ export fn nc_simulator_run(
 }
 
 comptime {
-    // The same figures stand in test/abi_check.c.
-    std.debug.assert(@sizeOf(Settings) == 48);
-    std.debug.assert(@sizeOf(simulator.Figures) == 96);
+    // test/abi_check.c asserts the same sizes.
+    std.debug.assert(@sizeOf(Settings) == 40);
+    std.debug.assert(@sizeOf(simulator.Stats) == 96);
 }
