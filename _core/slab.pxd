@@ -60,7 +60,7 @@ cdef extern from "neurocache.h" nogil:
         uint64_t evictions
         uint64_t evicted_bytes
         uint64_t expirations
-        uint64_t refusals
+        uint64_t refusals "rejections"  # the Cython name is the dictionary key
         uint64_t ghost_hits
         uint64_t objects
         uint64_t used_bytes

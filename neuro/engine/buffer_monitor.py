@@ -11,7 +11,7 @@ import logging
 import math
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.abi_constants import Word
+from neuro.engine.abi_constants import Control
 from neuro.rules.compress import ENCODER_MEMORY
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ class BufferMonitor:
     def _report(self) -> None:
         loop = asyncio.get_running_loop()
         self._timer = loop.call_later(REPORT_INTERVAL_S, self._report)
-        drops = self._engine.say(Word.ENCODER_BYTES, b"", ENCODER_MEMORY.used_bytes)
+        drops = self._engine.say(Control.ENCODER_BYTES, b"", ENCODER_MEMORY.used_bytes)
         if drops > self._logged_drops and loop.time() - self._logged_s >= WARNING_INTERVAL_S:
             _log.warning(
                 "buffer budget exceeded, slowest connections closed",

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.cache import WORDS, Outcome
-from neuro.engine.abi_constants import News, Verb, Word
+from neuro.engine.abi_constants import Control, FetchCommand, FetchEventKind
 from neuro.fastpath.request_templates import PYTHONS, Way, find_route
 from neuro.fastpath.response_templates import Question, find_verdict
 from neuro.fastpath.shadow_check import FORWARDS, STORED_DIFFERS, Report, find_difference
@@ -75,9 +75,9 @@ class Errands:
 
     def start(self) -> None:
         """From now on the engine fetches by itself what it has been taught to."""
-        self._engine.say(Word.GO_ALONE, number=self._check_every)
+        self._engine.say(Control.SET_FAST_PATH, number=self._check_every)
         if self.find_nodes is not None:
-            self._engine.say(Word.HOLDINGS, number=native.HOLDINGS_ADDRESS)
+            self._engine.say(Control.SET_DIRECTORY, number=native.HOLDINGS_ADDRESS)
             self._watch_group()
 
     def stop(self) -> None:
@@ -93,7 +93,7 @@ class Errands:
 
     def begin_era(self) -> None:
         """Sites or nodes have changed: all that the engine was taught is void."""
-        self._era = self._engine.say(Word.BEGIN_ERA)
+        self._era = self._engine.say(Control.INVALIDATE_TEMPLATES)
 
     def note_group(self) -> None:
         """Looks whether other nodes own other keys by now."""
@@ -103,11 +103,11 @@ class Errands:
 
     def take_news(self, event: NewsEvent) -> None:
         """An event that is of no request."""
-        if event.news == News.QUESTION:
+        if event.news == FetchEventKind.UPCALL:
             self._questions.append(event)
             if len(self._questions) == 1:
                 asyncio.get_running_loop().call_soon(self._teach)
-        elif event.news == News.LANDED:
+        elif event.news == FetchEventKind.LOCK_RELEASED:
             self._flights.note_landing(event.note, is_shared=event.number == 0)
         else:
             self._exchanges.take_news(event)
@@ -207,7 +207,7 @@ class Errands:
         if self._questions:
             asyncio.get_running_loop().call_soon(self._teach)
         said = event.note + self._answer(event.note)
-        self._engine.command(event.fetch, Verb.TEACH, len(event.note), said)
+        self._engine.command(event.fetch, FetchCommand.INSTALL_TEMPLATE, len(event.note), said)
 
     def _answer(self, note: bytes) -> bytes:
         self.question_count += 1

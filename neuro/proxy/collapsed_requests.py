@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cache import Role
 from neuro.cache.key import primary_of
-from neuro.engine.abi_constants import Word
+from neuro.engine.abi_constants import Control
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -54,11 +54,11 @@ class Flights:
 
     def is_uncacheable(self, key: bytes) -> bool:
         """Whether requests for this key do not wait for each other."""
-        return self._say(Word.UNCACHEABLE_FOR, key) > 0
+        return self._say(Control.UNCACHEABLE_FOR, key) > 0
 
     def uncacheable_for_ms(self, key: bytes) -> int:
         """How long that lasts yet."""
-        return max(0, self._say(Word.UNCACHEABLE_FOR, key))
+        return max(0, self._say(Control.UNCACHEABLE_FOR, key))
 
     def waiting(self, key: bytes) -> int | None:
         """How many wait for a fetch of this key; None: nobody fetches it."""
@@ -67,24 +67,24 @@ class Flights:
 
     def remember_uncacheable(self, key: bytes) -> None:
         """From now on they do not."""
-        self._say(Word.REMEMBER_UNCACHEABLE, key)
+        self._say(Control.REMEMBER_UNCACHEABLE, key)
 
     def forget_uncacheable(self, key: bytes) -> None:
         """From now on they do."""
-        self._say(Word.FORGET_UNCACHEABLE, key)
+        self._say(Control.FORGET_UNCACHEABLE, key)
 
     def hold(self, key: bytes) -> None:
         """Until `let_go` the engine leaves requests for the page of this key to Python."""
-        self._say(Word.HOLD, key)
+        self._say(Control.HOLD, key)
 
     def let_go(self, key: bytes) -> None:
         """Once for each `hold`."""
-        self._say(Word.LET_GO, key)
+        self._say(Control.RELEASE_HOLD, key)
 
     def meet(self, key: bytes) -> None:
         """Enters the flight that a thread of the engine leads, if there is one: before a look at
         the slab, so that what it stores is either found or waited for."""
-        mark = -1 if key in self._held else self._say(Word.FOLLOW, key)
+        mark = -1 if key in self._held else self._say(Control.SUBSCRIBE, key)
         if mark >= 0 and not self._purges.is_struck(mark, primary_of(key), ()):
             self._enter(key, _ENGINE, is_cold=True)
 
@@ -98,7 +98,7 @@ class Flights:
             self._table.pass_lead(key, request)
         elif key not in self._held and not self._purges.is_struck(mark, primary_of(key), ()):
             self._enter(key, request, is_cold=True)
-        self._say(Word.TAKE_OVER, key)
+        self._say(Control.TAKE_OVER, key)
         return self._table.leads(key, request)
 
     def join(self, key: bytes, request: int, *, is_cold: bool = False) -> Role:
@@ -155,7 +155,7 @@ class Flights:
         """The page has changed: what is under way for it may not be shared. Whether anything is."""
         wakes = self._table.strike(primary)
         if wakes is None:
-            return self._say(Word.IS_FLYING, primary) > 0
+            return self._say(Control.IS_FETCHING, primary) > 0
         self._wake(wakes)
         self._note_end(*self._held)
         return True

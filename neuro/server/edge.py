@@ -16,7 +16,7 @@ from neuro import native
 from neuro.cache import CollapseTable
 from neuro.cache.key import SITE_PREFIX, normalize_prefix, site_key, target_of_key
 from neuro.cache.purge_rule import Kind, Selector
-from neuro.engine.abi_constants import Word
+from neuro.engine.abi_constants import Control
 from neuro.engine.access_events import AccessFeed
 from neuro.engine.background_tasks import Background
 from neuro.engine.buffer_monitor import BufferMonitor
@@ -112,8 +112,8 @@ class EdgeService:
         self._background = Background()
         self.costs = Costs(clock)
         self._shelf = Shelf(store, Decisions(clock), self.costs)
-        self._shelf.purges.on_mark = partial(self._engine.say, Word.MARK, b"")
-        self._shelf.purges.on_pending = partial(self._engine.say, Word.PURGING, b"")
+        self._shelf.purges.on_mark = partial(self._engine.say, Control.SET_PURGE_SEQUENCE, b"")
+        self._shelf.purges.on_pending = partial(self._engine.say, Control.SET_PURGING, b"")
         table = CollapseTable(wait_timeout_ms=settings.limits.collapse_wait_ms)
         self._flights = Flights(table, self._engine, self._shelf.purges, clock)
         self._exchanges = Exchanges(self._engine)

@@ -18,7 +18,7 @@ import socket
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
-from neuro.engine.abi_constants import Shake
+from neuro.engine.abi_constants import Handshake
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -120,11 +120,13 @@ async def greet(
         descriptor = own.detach()
     try:
         shaken, said = connection.shake()
-        while shaken in (Shake.WANTS_BYTES, Shake.WANTS_ROOM):
-            await _wait_until_ready(descriptor, is_reading=shaken == Shake.WANTS_BYTES)
+        while shaken in (Handshake.WANT_READ, Handshake.WANT_WRITE):
+            await _wait_until_ready(descriptor, is_reading=shaken == Handshake.WANT_READ)
             shaken, said = connection.shake()
-        if shaken != Shake.DONE:
-            raise OSError(_explain(said.decode("ascii"), is_untrusted=shaken == Shake.UNTRUSTED))
+        if shaken != Handshake.DONE:
+            raise OSError(
+                _explain(said.decode("ascii"), is_untrusted=shaken == Handshake.UNTRUSTED)
+            )
     except BaseException:
         connection.close()
         raise

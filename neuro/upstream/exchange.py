@@ -14,7 +14,7 @@ import socket
 from itertools import count
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from neuro.engine.abi_constants import Failure, Manner, News, Note, Verb
+from neuro.engine.abi_constants import Failure, FetchCommand, FetchEventKind, FetchFlag, Note
 from neuro.errors import (
     NeuroCacheError,
     UploadBroken,
@@ -123,13 +123,13 @@ class Exchanges:
     def take_news(self, event: NewsEvent) -> None:
         """An event of a fetch or of an origin."""
         exchange = self._going.get(event.fetch)
-        if event.news == News.FAILED and event.fetch in self._dials:
+        if event.news == FetchEventKind.FAILED and event.fetch in self._dials:
             self._dials[event.fetch].cancel()
-        if event.news == News.FREED:
+        if event.news == FetchEventKind.SLOT_FREED:
             self.pools[event.number].note_freed()
         elif exchange is not None:
             exchange.take_news(event)
-        elif event.news == News.DIAL and event.fetch >> 48 & 1:  # one of the engine's own
+        elif event.news == FetchEventKind.DIAL and event.fetch >> 48 & 1:  # one of the engine's own
             task = self._dials[event.fetch] = self.pools[event.number].dial(event.fetch, None)
             task.add_done_callback(lambda _: self._dials.pop(event.fetch, None))
         elif event.has_socket and event.length is not None:
@@ -137,7 +137,7 @@ class Exchanges:
 
     def connect(self, fetch: int, connection: Connection | None) -> None:
         """What has come of dialing for a fetch."""
-        verb = Verb.UNREACHED if connection is None else Verb.CONNECTED
+        verb = FetchCommand.CONNECT_FAILED if connection is None else FetchCommand.CONNECTED
         self.engine.command(fetch, verb, about=connection)
 
     def forget(self, fetch: int) -> bool:
@@ -180,14 +180,16 @@ class Exchange:
         """Sends a request, whose head is given as bytes."""
         has_body = request.body is not None
         manner = (
-            Manner.HEAD.value * (request.method == b"HEAD")
-            | Manner.REPEATABLE.value * request.is_retryable
-            | Manner.UPGRADE.value * request.is_upgrade
-            | Manner.LOGS_IN.value * request.logs_in
-            | Manner.CONTENT.value * (request.method in METHODS_WITH_CONTENT)
-            | (Manner.BODY.value | Manner.GOES_ON.value) * has_body
+            FetchFlag.HEAD.value * (request.method == b"HEAD")
+            | FetchFlag.RETRYABLE.value * request.is_retryable
+            | FetchFlag.UPGRADE.value * request.is_upgrade
+            | FetchFlag.CONNECTION_AUTH.value * request.logs_in
+            | FetchFlag.CONTENT.value * (request.method in METHODS_WITH_CONTENT)
+            | (FetchFlag.BODY.value | FetchFlag.STREAMING.value) * has_body
         )
-        self._exchanges.engine.command(self._fetch, Verb.BEGIN, manner, head, self.pool.origin)
+        self._exchanges.engine.command(
+            self._fetch, FetchCommand.BEGIN, manner, head, self.pool.origin
+        )
         if request.body is not None:
             self._tasks.append(self._loop.create_task(self._send_body(request, request.body)))
 
@@ -208,7 +210,7 @@ class Exchange:
             raise
         self.is_live = not self._is_done and is_live_stream(self._head.fields)
         if self.is_live:
-            self._say(Verb.BE_PATIENT, LIVE_SILENT_MS)
+            self._say(FetchCommand.SET_BODY_TIMEOUT, LIVE_SILENT_MS)
         return UpstreamResponse(self, self._head)
 
     async def read_body(self) -> bytes:
@@ -221,7 +223,9 @@ class Exchange:
             self.close()
             raise
         if not self._is_done:
-            self._say(Verb.READ, sum(max(len(piece), EVENT_BYTES_MIN) for piece in self._pieces))
+            self._say(
+                FetchCommand.READ, sum(max(len(piece), EVENT_BYTES_MIN) for piece in self._pieces)
+            )
         data = self._take_pieces()
         self._given_bytes = len(data)
         self._client_wait.begin(self._loop.time())
@@ -247,7 +251,7 @@ class Exchange:
     def close(self) -> None:
         """Gives up what has not been read. Idempotent."""
         if self._exchanges.forget(self._fetch):
-            self._say(Verb.CLOSE)
+            self._say(FetchCommand.CLOSE)
             self._fail(
                 UpstreamClosed(f"request to origin {self.origin} was cancelled", origin=self.origin)
             )
@@ -285,13 +289,13 @@ class Exchange:
     def take_news(self, event: NewsEvent) -> None:
         """An event of its fetch."""
         news = event.news
-        if news in (News.HEAD, News.BODY):
+        if news in (FetchEventKind.HEAD, FetchEventKind.BODY):
             self._take_response(event)
-        elif news == News.SENT:
+        elif news == FetchEventKind.SENT:
             self._departure.release()
-        elif news == News.INTERIM:
+        elif news == FetchEventKind.INTERIM:
             self._inform(event.number, Fields.from_bytes(event.note))
-        elif news == News.DIAL:
+        elif news == FetchEventKind.DIAL:
             connect_ms = self.pool.settings.timeouts.connect_ms
             timeout_ms = self._request.limit_connect_ms(connect_ms) if self._request else None
             self._tasks.append(self.pool.dial(self._fetch, timeout_ms))
@@ -301,7 +305,7 @@ class Exchange:
             self.close()
 
     def _take_response(self, event: NewsEvent) -> None:
-        if event.news == News.HEAD:
+        if event.news == FetchEventKind.HEAD:
             length = event.length
             if event.has_socket and length is not None:
                 self._socket, length = socket.socket(fileno=length), None
@@ -324,7 +328,7 @@ class Exchange:
 
     def _make_error(self, failure: Failure, event: NewsEvent) -> UpstreamError:
         origin, timeouts = self.origin, self.pool.settings.timeouts
-        if failure is Failure.UNREACHED:
+        if failure is Failure.CONNECT_FAILED:
             return self.pool.dial_failure.with_traceback(None)
         if failure is Failure.PROTOCOL:
             text = (
@@ -337,7 +341,7 @@ class Exchange:
             return UpstreamClosed(
                 text, origin=origin, received_bytes=received, is_retryable=received == 0
             )
-        phase = failure.name.removeprefix("SLOW_").lower()
+        phase = failure.name.removesuffix("_TIMEOUT").lower()
         silent_ms = max(timeouts.between_bytes_ms, LIVE_SILENT_MS * self.is_live)
         limits_ms = {"head": timeouts.first_byte_ms, "total": timeouts.total_ms}
         timeout_ms = limits_ms.get(phase, silent_ms)
@@ -361,7 +365,7 @@ class Exchange:
                 unsent += len(data)
                 is_much = unsent >= WRITE_HIGH_BYTES and missing != 0
                 framed = b"%x\r\n%b\r\n" % (len(data), data) if missing is None and data else data
-                self._say(Verb.WRITE, is_much, framed)
+                self._say(FetchCommand.WRITE, is_much, framed)
                 if is_much:
                     unsent = 0
                     await self._departure.acquire()
@@ -372,10 +376,12 @@ class Exchange:
                 self._fail(UpstreamProtocolError(text, origin=self.origin))
                 self.close()
             elif missing is None:
-                self._say(Verb.WRITE, 0, b"0\r\n\r\n")
-            self._say(Verb.END)
+                self._say(FetchCommand.WRITE, 0, b"0\r\n\r\n")
+            self._say(FetchCommand.END)
         except BodyWithheld:
-            self._say(Verb.END, 1)  # the answer goes on without it, and has its own time limits
+            self._say(
+                FetchCommand.END, 1
+            )  # the answer goes on without it, and has its own time limits
         except NeuroCacheError as error:  # the client left: it waits for nothing any more
             self._fail(UploadBroken(f"request body failed: {error}", origin=self.origin))
             self.close()
@@ -391,7 +397,7 @@ class Exchange:
         async def send() -> None:
             with contextlib.suppress(OSError):
                 while data := await self._loop.sock_recv(near, WRITE_HIGH_BYTES):
-                    self._say(Verb.WRITE, 1, data)
+                    self._say(FetchCommand.WRITE, 1, data)
                     await self._departure.acquire()
             self.close()
 
@@ -414,7 +420,7 @@ class Exchange:
         pieces, self._pieces = self._pieces, []
         return b"".join(pieces)
 
-    def _say(self, verb: Verb, number: int = 0, data: bytes = b"") -> None:
+    def _say(self, verb: FetchCommand, number: int = 0, data: bytes = b"") -> None:
         self._exchanges.engine.command(self._fetch, verb, number, data)
 
     def _fail(self, error: UpstreamError) -> None:

@@ -213,10 +213,18 @@ async def test_a_mismatch_suspends_only_what_it_affects_and_only_for_a_time(
             assert await is_fetched_natively(edge, b"/a?3", b"X-Odd: 1")
 
 
-@pytest.mark.parametrize("name", ["News", "Verb", "Manner", "Shake", "Failure", "Word"])
-def test_python_counts_as_the_header_does(name: str) -> None:
+@pytest.mark.parametrize(
+    ("name", "prefix"),
+    [
+        ("FetchEventKind", "NC_FETCH_EVENT"),
+        ("FetchCommand", "NC_FETCH_COMMAND"),
+        ("FetchFlag", "NC_FETCH_FLAG"),
+        ("Handshake", "NC_HANDSHAKE"),
+        ("Failure", "NC_FAILURE"),
+        ("Control", "NC_CONTROL"),
+    ],
+)
+def test_python_counts_as_the_header_does(name: str, prefix: str) -> None:
     header = (Path(__file__).parents[2] / "zig/include/neurocache.h").read_text()
     code = re.sub(r"/\*.*?\*/", "", header, flags=re.DOTALL)
-    assert re.findall(rf"NC_{name.upper()}_(\w+)", code) == list(
-        getattr(abi_constants, name).__members__
-    )
+    assert re.findall(rf"{prefix}_(\w+)", code) == list(getattr(abi_constants, name).__members__)

@@ -151,7 +151,7 @@ const Reader = struct {
     }
 
     fn oneBatch(self: *Reader, first: u64) void {
-        var wanted: [batch_size]slab_api.Wanted = undefined;
+        var wanted: [batch_size]slab_api.Lookup = undefined;
         for (self.keys[first..][0..batch_size], &wanted) |*key, *want| want.* = .{ .key = &key.text };
         self.slab.findMany(&wanted);
         for (&wanted) |*want| self.found += @intFromBool(want.object != null);

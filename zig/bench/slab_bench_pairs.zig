@@ -109,7 +109,7 @@ const Worker = struct {
 
     fn free(self: *Worker, entry: *Entry) void {
         const slab = self.slab orelse return std.c.free(entry.pointer);
-        for (entry.refs[0..entry.count]) |ref| slab.pages.give(ref);
+        for (entry.refs[0..entry.count]) |ref| slab.pages.freeSlot(ref);
     }
 
     fn fillShare(self: *Worker) void {

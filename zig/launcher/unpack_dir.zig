@@ -137,7 +137,7 @@ fn removeOlder(root: [:0]const u8, id: []const u8) void {
                 newest_at = used_at;
                 @memcpy(&newest, name);
             } else if (!std.mem.eql(u8, name, &newest)) {
-                // Rename first, so that nobody starts a partly deleted program.
+                // Rename first, so that a partly deleted program cannot be started.
                 const old = libc.join(&buffer[1], "{s}/new", .{root});
                 if (libc.rename(path, old) == 0) removeTree(old);
             }

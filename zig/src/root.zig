@@ -30,7 +30,7 @@ pub const slab = struct {
     pub const stats = @import("slab/stats.zig");
     pub const Options = @import("slab/slab.zig").Options;
     pub const Slab = @import("slab/slab.zig").Slab;
-    pub const Wanted = @import("slab/lookups.zig").Wanted;
+    pub const Lookup = @import("slab/lookups.zig").Lookup;
 };
 
 /// The HTTP/1 request parser, exposed for zig/test.

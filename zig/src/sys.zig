@@ -197,7 +197,7 @@ pub fn receive(fd: c_int, to: []u8) isize {
 /// Result of a nonblocking read from a transport.
 pub const Received = union(enum) { bytes: usize, nothing, end, failed };
 
-pub fn take(fd: c_int, to: []u8) Received {
+pub fn tryReceive(fd: c_int, to: []u8) Received {
     const result = receive(fd, to);
     if (result > 0) return .{ .bytes = @intCast(result) };
     if (result == 0) return .end;
@@ -217,7 +217,7 @@ pub fn sendVectors(fd: c_int, vectors: []const Vector) isize {
 }
 
 /// Send without blocking. Returns the bytes accepted, or null if the connection has failed.
-pub fn give(fd: c_int, vectors: []const Vector) ?usize {
+pub fn trySend(fd: c_int, vectors: []const Vector) ?usize {
     while (true) {
         const result = sendVectors(fd, vectors);
         if (result >= 0) return @intCast(result);

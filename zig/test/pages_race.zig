@@ -34,10 +34,10 @@ const Shared = struct {
 };
 
 fn takeOne(shared: *Shared, class: u8) ?u32 {
-    if (shared.pages.tryTake(class)) |ref| return ref;
+    if (shared.pages.tryAllocate(class)) |ref| return ref;
     shared.lock();
     defer shared.unlock();
-    if (shared.pages.take(class)) |ref| return ref;
+    if (shared.pages.allocate(class)) |ref| return ref;
     _ = shared.pages.emptyMagazines();
     _ = shared.pages.retireIdle(shared.epoch);
     shared.epoch += 2;
@@ -72,7 +72,7 @@ fn work(shared: *Shared, seed: u64) void {
 
 fn give(shared: *Shared, ref: u32, seed: u64) void {
     if (shared.owners[ref].swap(0, .acq_rel) != seed + 1) _ = shared.faults.fetchAdd(1, .monotonic);
-    shared.pages.give(ref);
+    shared.pages.freeSlot(ref);
 }
 
 fn drain(shared: *Shared) void {

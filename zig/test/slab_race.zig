@@ -21,7 +21,7 @@ const Shared = struct {
     offers: [thread_count]Atomic(u64) = @splat(.init(0)),
     hits: Atomic(u64) = .init(0),
     fills: Atomic(u64) = .init(0),
-    refusals: Atomic(u64) = .init(0),
+    rejections: Atomic(u64) = .init(0),
     followed: Atomic(u64) = .init(0),
     faults: Atomic(u64) = .init(0),
 };
@@ -149,19 +149,19 @@ fn fillOne(shared: *Shared, index: usize, random: std.Random) void {
         .meta = &meta,
         .body_length = if (is_known) length else slab_api.object.length_unknown,
     }, .waits) catch {
-        _ = shared.refusals.fetchAdd(1, .monotonic);
+        _ = shared.rejections.fetchAdd(1, .monotonic);
         return;
     };
     shared.offers[index].store(shared.slab.handleOf(object), .release);
     defer shared.offers[index].store(0, .release);
     var offset: u64 = 0;
     while (offset < length) {
-        const room = fill.buffer(shared.slab, object, .waits) catch {
-            _ = shared.refusals.fetchAdd(1, .monotonic);
+        const target = fill.buffer(shared.slab, object, .waits) catch {
+            _ = shared.rejections.fetchAdd(1, .monotonic);
             return fill.abort(shared.slab, object) catch fault(shared);
         };
-        const count: usize = @intCast(@min(room.len, length - offset, 1 + random.uintLessThan(u64, 200_000)));
-        for (room[0..count], 0..) |*byte, at| byte.* = byteAt(number, length, offset + at);
+        const count: usize = @intCast(@min(target.len, length - offset, 1 + random.uintLessThan(u64, 200_000)));
+        for (target[0..count], 0..) |*byte, at| byte.* = byteAt(number, length, offset + at);
         fill.advance(shared.slab, object, count) catch return fault(shared);
         offset += count;
     }
@@ -211,7 +211,7 @@ fn fillsWanted() u64 {
 /// objects. A slab that never does so reaches ten times the wanted fills, and fails the test's checks.
 fn isDone(shared: *Shared) bool {
     const fills = shared.fills.load(.monotonic);
-    if (fills + shared.refusals.load(.monotonic) >= 10 * fillsWanted()) return true;
+    if (fills + shared.rejections.load(.monotonic) >= 10 * fillsWanted()) return true;
     const counters = &shared.slab.counters;
     return fills >= fillsWanted() and counters.evictions.get() > 100 and counters.objects_relocated.get() > 0;
 }
@@ -232,7 +232,7 @@ test "eight threads never see a byte of another object" {
     slab_api.stats.read(slab, &stats);
     std.debug.print("{d} hits, {d} fills, {d} followed, {d} refused, {d} evictions, {d} pages moved, {d} relocated\n", .{
         shared.hits.raw,         shared.fills.raw, shared.followed.raw,
-        shared.refusals.raw,     stats.evictions,  stats.pages_moved,
+        shared.rejections.raw,   stats.evictions,  stats.pages_moved,
         stats.objects_relocated,
     });
     try testing.expectEqual(0, shared.faults.raw);

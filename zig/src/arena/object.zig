@@ -1,6 +1,6 @@
 //! Layout of a cached object: the 80-byte object header at the start of each head slot.
 //!
-//! The header is followed by the key, the response headers (`fields`), their subset for 304
+//! The header is followed by the key, the response headers (`headers`), their subset for 304
 //! responses (`headers_304`), opaque metadata, and then the body or an extent table. A hit reads
 //! only two cache lines of header plus the key. Extents are resolved in slab/slab.zig.
 //!
@@ -111,11 +111,11 @@ pub const Object = extern struct {
     }
     /// Return the response header lines, each ending in CRLF. Framing headers, Age, Cache-Status
     /// and Connection are excluded.
-    pub fn fields(self: *const Object) []const u8 {
+    pub fn headers(self: *const Object) []const u8 {
         return self.part(self.key_length, self.headers_length);
     }
     /// Return the header lines to send in a 304 response.
-    pub fn fields304(self: *const Object) []const u8 {
+    pub fn headers304(self: *const Object) []const u8 {
         return self.part(@as(usize, self.key_length) + self.headers_length, self.headers_304_length);
     }
     pub fn meta(self: *const Object) []const u8 {
@@ -124,7 +124,7 @@ pub const Object = extern struct {
     }
     /// Return the ETag including quotes and any W/ prefix, or an empty slice if there is none.
     pub fn etag(self: *const Object) []const u8 {
-        return self.fields()[self.etag_offset..][0..self.etag_length];
+        return self.headers()[self.etag_offset..][0..self.etag_length];
     }
     /// Return the size of the object header and strings, after which the body or extent header
     /// starts.

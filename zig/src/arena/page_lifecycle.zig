@@ -15,11 +15,11 @@ const none = pages_module.none;
 
 /// Allocate a slot from a page of the class, or else from a new pool page, which must be resident
 /// for a head class. Returns null if neither is available.
-pub fn take(self: *Pages, class: u8) ?u32 {
-    if (self.tryTake(class)) |ref| return ref;
+pub fn allocate(self: *Pages, class: u8) ?u32 {
+    if (self.tryAllocate(class)) |ref| return ref;
     const index = takeFromPool(self, class) orelse return null;
     if (size_class.isHead(class) and !self.arena.residency.tryHold(self.arena.pageBytes(index))) {
-        giveToPool(self, index);
+        returnToPool(self, index);
         return null;
     }
     assign(self, index, class);
@@ -38,7 +38,7 @@ pub fn takeFromPool(self: *Pages, class: u8) ?u32 {
 }
 
 /// Push a page onto the free pool.
-pub fn giveToPool(self: *Pages, index: u32) void {
+pub fn returnToPool(self: *Pages, index: u32) void {
     const count = self.pool_count.load(.monotonic);
     self.pool.items[count] = index;
     self.pool_count.store(count + 1, .monotonic);
@@ -204,7 +204,7 @@ pub fn reclaim(self: *Pages, epoch: u64) void {
     while (self.retired_first != none) {
         const page = &self.table.items[self.retired_first];
         if (page.retired_at + 2 > epoch) return;
-        giveToPool(self, self.retired_first);
+        returnToPool(self, self.retired_first);
         self.retired_first = page.next_idle;
         if (page.next_idle == none) self.retired_last = none;
     }

@@ -41,7 +41,7 @@ pub fn adopt(pages: *Pages, index: u32, class: u8, taken: []const u64) void {
 /// Return a scanned head page without objects to the pool. Requires the slab lock.
 pub fn adoptEmpty(pages: *Pages, index: u32) void {
     pages.arena.recordClass(index, size_class.none);
-    pages.giveToPool(index);
+    pages.returnToPool(index);
 }
 
 /// Free the slots of an extent page that no object claimed, once the scan is complete. Only a fully

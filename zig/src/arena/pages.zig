@@ -204,7 +204,7 @@ pub const Pages = struct {
     }
 
     /// Allocate a slot lock-free: from the thread's magazine, then its own bin, then other bins.
-    pub fn tryTake(self: *Pages, class: u8) ?u32 {
+    pub fn tryAllocate(self: *Pages, class: u8) ?u32 {
         const own = threadNumber();
         if (self.magazines[own % magazine_count][class].pop()) |ref| return ref;
         for (0..self.shard_mask + 1) |step| {
@@ -283,12 +283,12 @@ pub const Pages = struct {
     }
 
     /// Free a slot. Lock-free.
-    pub fn give(self: *Pages, ref: u32) void {
+    pub fn freeSlot(self: *Pages, ref: u32) void {
         const page = &self.table.items[pageOf(ref)];
         const class = page.class.load(.monotonic);
         const magazine = &self.magazines[threadNumber() % magazine_count][class];
         if (!page.draining.load(.monotonic) and magazine.push(ref, self.magazine_capacity[class])) return;
-        self.giveToPage(ref);
+        self.freeToPage(ref);
     }
 
     /// Return all magazine slots to their pages, and report whether there were any. Lock-free.
@@ -298,14 +298,14 @@ pub const Pages = struct {
             for (row) |*magazine| {
                 while (magazine.pop()) |ref| {
                     found = true;
-                    self.giveToPage(ref);
+                    self.freeToPage(ref);
                 }
             }
         }
         return found;
     }
 
-    fn giveToPage(self: *Pages, ref: u32) void {
+    fn freeToPage(self: *Pages, ref: u32) void {
         const index = pageOf(ref);
         const page = &self.table.items[index];
         // The slot is still held, so class and retired_count are stable until the bit is set.
@@ -328,9 +328,9 @@ pub const Pages = struct {
     }
 
     // These require the slab lock; see page_lifecycle.zig.
-    pub const take = lifecycle.take;
+    pub const allocate = lifecycle.allocate;
     pub const takeFromPool = lifecycle.takeFromPool;
-    pub const giveToPool = lifecycle.giveToPool;
+    pub const returnToPool = lifecycle.returnToPool;
     pub const isAtBound = lifecycle.isAtBound;
     pub const headPageCount = lifecycle.headPageCount;
     pub const beginDrain = lifecycle.beginDrain;

@@ -79,14 +79,14 @@ pub const Residency = struct {
         self.count_max = (self.bytes_max - buffer_count * direct_io.buffer_bytes) / granules.bytes;
         const page_count = file.bytes.len / size_class.page_bytes;
         self.pages = try .init(failpoint, page_count);
-        self.replacement.queue.places = try .init(failpoint, page_count);
-        self.io_threads.queue.places = try .init(failpoint, page_count + buffer_count);
+        self.replacement.queue.ring = try .init(failpoint, page_count);
+        self.io_threads.queue.ring = try .init(failpoint, page_count + buffer_count);
     }
 
     pub fn deinit(self: *Residency) void {
         self.io_threads.stop();
-        self.io_threads.queue.places.deinit();
-        self.replacement.queue.places.deinit();
+        self.io_threads.queue.ring.deinit();
+        self.replacement.queue.ring.deinit();
         self.direct_buffers.deinit();
         self.pages.deinit();
         if (self.file.descriptor >= 0) _ = std.c.close(self.file.descriptor);

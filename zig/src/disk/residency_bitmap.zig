@@ -57,21 +57,21 @@ pub const Run = struct { offset: u64, length: u64, mask: u64 };
 
 /// FIFO of page or job numbers. The caller provides locking and prevents duplicates.
 pub const Queue = struct {
-    places: memory.Table(u32) = .{},
+    ring: memory.Table(u32) = .{},
     first: usize = 0,
     count: usize = 0,
 
     pub fn push(self: *Queue, page: u32) void {
-        std.debug.assert(self.count < self.places.items.len);
-        self.places.items[(self.first + self.count) % self.places.items.len] = page;
+        std.debug.assert(self.count < self.ring.items.len);
+        self.ring.items[(self.first + self.count) % self.ring.items.len] = page;
         self.count += 1;
     }
 
     pub fn pop(self: *Queue) ?u32 {
         if (self.count == 0) return null;
-        defer self.first = (self.first + 1) % self.places.items.len;
+        defer self.first = (self.first + 1) % self.ring.items.len;
         self.count -= 1;
-        return self.places.items[self.first];
+        return self.ring.items[self.first];
     }
 };
 

@@ -39,7 +39,7 @@ pub fn execute(worker: *Worker, command: *Command) void {
     switch (command.kind) {
         .inform => inform(worker, exchange, command),
         .read => grant(worker, exchange, command.count),
-        .answer => beginResponse(worker, exchange, command),
+        .respond => beginResponse(worker, exchange, command),
         .write => return write(worker, exchange, command),
         .finish => finish(worker, exchange),
         .abort => teardown.close(worker, exchange.link),
@@ -51,7 +51,7 @@ pub fn execute(worker: *Worker, command: *Command) void {
 
 /// Free a command whose request has ended, along with its pin and file descriptor.
 pub fn discard(worker: *Worker, command: *Command) void {
-    if (command.object) |object| worker.turn.slab.unpin(object);
+    if (command.object) |object| worker.loop.slab.unpin(object);
     if (command.descriptor >= 0) _ = sys.close(command.descriptor);
     command.destroy();
 }
@@ -68,13 +68,13 @@ fn inform(worker: *Worker, exchange: *Exchange, command: *Command) void {
     if (exchange.minor_version == 0 or exchange.state != .dispatched) return;
     const headers = command.data();
     var writer = head_writer.Writer{
-        .buffer = worker.turn.reserve(exchange.link, headers.len + head_overhead_bytes_max),
+        .buffer = worker.loop.reserve(exchange.link, headers.len + head_overhead_bytes_max),
     };
     writer.statusLine(command.status);
     writer.text(headers);
     writer.text("\r\n");
-    worker.turn.commit(writer.length);
-    types.bump(&worker.turn.stats.status_class[1], 1);
+    worker.loop.commit(writer.length);
+    types.bump(&worker.loop.stats.status_class[1], 1);
     if (command.status == 100) _ = endExpecting(exchange);
     proceed(worker, exchange);
 }
@@ -91,28 +91,28 @@ fn grant(worker: *Worker, exchange: *Exchange, count: u64) void {
     exchange.credit +|= count;
     // A client that is already sending needs no 100 Continue (RFC 9110 section 10.1.1).
     if (endExpecting(exchange) and exchange.link.input.length() == 0) {
-        worker.turn.emit(exchange.link, "HTTP/1.1 100 Continue\r\n\r\n");
-        types.bump(&worker.turn.stats.status_class[1], 1);
+        worker.loop.emit(exchange.link, "HTTP/1.1 100 Continue\r\n\r\n");
+        types.bump(&worker.loop.stats.status_class[1], 1);
     }
     request_body.deliver(worker, exchange);
     if (exchange.isOpen()) proceed(worker, exchange);
 }
 
 fn beginResponse(worker: *Worker, exchange: *Exchange, command: *Command) void {
-    const response = &command.answer;
+    const response = &command.response;
     if (exchange.state != .dispatched) {
-        if (command.object) |object| worker.turn.slab.unpin(object);
+        if (command.object) |object| worker.loop.slab.unpin(object);
         return;
     }
-    exchange.move(if (exchange.decoder.isDone()) .answer else .respond_early);
-    exchange.slot.trade(&worker.turn.shared.responding);
+    exchange.move(if (exchange.decoder.isDone()) .respond else .respond_early);
+    exchange.slot.trade(&worker.loop.shared.responding);
     const access = &exchange.account.access;
     access.status = response.status;
     access.outcome = response.outcome;
     access.object = response.object;
     if (response.status == 206) access.flags |= types.AccessFlag.partial;
     if (response.status == 304) access.flags |= types.AccessFlag.not_modified;
-    if (response.flags & types.ResponseFlag.close != 0 or worker.turn.is_draining) exchange.closeAfter();
+    if (response.flags & types.ResponseFlag.close != 0 or worker.loop.is_draining) exchange.closeAfter();
     // A client waiting for 100 Continue gets the final response instead and sends no body.
     _ = endExpecting(exchange);
     // More of the body may be in flight. Closing on it would reset the connection and discard the
@@ -125,9 +125,9 @@ fn beginResponse(worker: *Worker, exchange: *Exchange, command: *Command) void {
     if (!is_delimited and !is_bodiless and !is_chunked) exchange.closeAfter();
     writeHead(worker, exchange, command, length, is_chunked);
     if (is_bodiless or length == 0) {
-        if (command.object) |object| worker.turn.slab.unpin(object);
+        if (command.object) |object| worker.loop.slab.unpin(object);
     } else if (command.inline_body.len > 0) {
-        worker.turn.emit(exchange.link, command.inline_body);
+        worker.loop.emit(exchange.link, command.inline_body);
         exchange.source = .{ .sent = length };
     } else if (command.object) |object| {
         exchange.source = .{
@@ -141,8 +141,8 @@ fn beginResponse(worker: *Worker, exchange: *Exchange, command: *Command) void {
             .end = if (is_delimited) response.offset + length else types.length_unknown,
         };
     } else {
-        exchange.source = .{ .kind = .stream, .is_chunked = is_chunked, .promised = length };
-        if (response.flags & types.ResponseFlag.more != 0) return worker.turn.spill(exchange.link);
+        exchange.source = .{ .kind = .stream, .is_chunked = is_chunked, .declared_length = length };
+        if (response.flags & types.ResponseFlag.more != 0) return worker.loop.spill(exchange.link);
     }
     proceed(worker, exchange);
 }
@@ -155,7 +155,7 @@ fn beginTunnel(worker: *Worker, exchange: *Exchange, command: *Command) void {
 
 /// Return the response body length from the command or its cached object, or `length_unknown`.
 fn bodyLengthOf(command: *const Command) u64 {
-    const response = &command.answer;
+    const response = &command.response;
     if (response.length != types.length_unknown) return response.length;
     const object = command.object orelse return types.length_unknown;
     const length = object.bodyLength();
@@ -171,9 +171,9 @@ fn writeHead(
     is_chunked: bool,
 ) void {
     const headers = command.data();
-    const status = command.answer.status;
+    const status = command.response.status;
     var writer = head_writer.Writer{
-        .buffer = worker.turn.reserve(exchange.link, headers.len + head_overhead_bytes_max),
+        .buffer = worker.loop.reserve(exchange.link, headers.len + head_overhead_bytes_max),
     };
     writer.statusLine(status);
     // RFC 9110 section 8.6: 204 has no Content-Length; 304 and HEAD carry that of a 200 to GET.
@@ -182,8 +182,8 @@ fn writeHead(
     }
     if (is_chunked) writer.text("Transfer-Encoding: chunked\r\n");
     writer.text(headers);
-    writer.endHeadFor(&worker.turn, exchange);
-    worker.turn.commit(writer.length);
+    writer.endHeadFor(&worker.loop, exchange);
+    worker.loop.commit(writer.length);
 }
 
 fn write(worker: *Worker, exchange: *Exchange, command: *Command) void {

@@ -30,17 +30,17 @@ pub fn Fairness(comptime Record: type) type {
 
         /// Choose a record for the caller to close so that `newcomer` gets a slot. Returns null if
         /// no client holds too many, or if the newcomer already holds half as many as the heaviest.
-        pub fn pickVictim(self: *Self, turn: *LoopContext, table: *const RecordPool(Record), newcomer: u64) ?*Record {
-            if (turn.now_ms >= self.next_scan_ms) self.scan(turn, table);
+        pub fn pickVictim(self: *Self, loop: *LoopContext, table: *const RecordPool(Record), newcomer: u64) ?*Record {
+            if (loop.now_ms >= self.next_scan_ms) self.scan(loop, table);
             if (self.client == 0 or self.client == newcomer) return null;
-            const most = self.countOf(turn, self.client);
-            const own = self.countOf(turn, newcomer);
+            const most = self.countOf(loop, self.client);
+            const own = self.countOf(loop, newcomer);
             if (own != most and own.* * 2 >= most.*) return null;
             for (0..table.used) |_| {
                 self.cursor = (self.cursor + 1) % table.used;
                 const record = table.at(self.cursor);
-                if (clientOf(turn, record) != self.client) continue;
-                types.bump(&turn.stats.shed, 1);
+                if (clientOf(loop, record) != self.client) continue;
+                types.bump(&loop.stats.shed, 1);
                 most.* -|= 1;
                 own.* += 1;
                 return record;
@@ -52,23 +52,23 @@ pub fn Fairness(comptime Record: type) type {
         /// Return the network of a record's peer, or null for a free record or a trusted proxy. The
         /// peer address is used for every protocol, because in HTTP/2 only requests name the
         /// forwarded client.
-        fn clientOf(turn: *const LoopContext, record: *const Record) ?u64 {
+        fn clientOf(loop: *const LoopContext, record: *const Record) ?u64 {
             const address = &(record.holder() orelse return null).client.address;
-            return if (remote_address.isTrusted(turn.sites.trusted, address)) null else address.network();
+            return if (remote_address.isTrusted(loop.sites.trusted, address)) null else address.network();
         }
 
-        fn countOf(self: *Self, turn: *const LoopContext, client: u64) *u32 {
-            return &self.counts[turn.slab.hashKey(std.mem.asBytes(&client)).lo % self.counts.len];
+        fn countOf(self: *Self, loop: *const LoopContext, client: u64) *u32 {
+            return &self.counts[loop.slab.hashKey(std.mem.asBytes(&client)).lo % self.counts.len];
         }
 
         /// Find the heaviest client approximately by hash, and then count its slots exactly.
-        fn scan(self: *Self, turn: *const LoopContext, table: *const RecordPool(Record)) void {
-            self.next_scan_ms = turn.now_ms + scan_interval_ms;
+        fn scan(self: *Self, loop: *const LoopContext, table: *const RecordPool(Record)) void {
+            self.next_scan_ms = loop.now_ms + scan_interval_ms;
             self.counts = @splat(0);
             var most: u32 = 0;
             for (0..table.used) |index| {
-                const client = clientOf(turn, table.at(index)) orelse continue;
-                const count = self.countOf(turn, client);
+                const client = clientOf(loop, table.at(index)) orelse continue;
+                const count = self.countOf(loop, client);
                 count.* += 1;
                 if (count.* > most) self.client = client;
                 most = @max(most, count.*);
@@ -77,7 +77,7 @@ pub fn Fairness(comptime Record: type) type {
             var own: usize = 0;
             for (0..table.used) |index| {
                 held += @intFromBool(table.at(index).holder() != null);
-                own += @intFromBool(clientOf(turn, table.at(index)) == self.client);
+                own += @intFromBool(clientOf(loop, table.at(index)) == self.client);
             }
             if (own * 2 <= held and own <= @max(exempt_count, held / exempt_divisor)) self.client = 0;
         }

@@ -28,7 +28,7 @@ pub inline fn read(worker: *Worker, socket: *Socket) sys.Received {
     const space = reserveInput(worker, socket) orelse return .failed;
     const limit = request_body.receiveLimit(socket.exchange.?, space.len);
     if (limit == 0) return .{ .bytes = 0 };
-    const received = socket.receive(space, limit, &worker.turn.stats);
+    const received = socket.receive(space, limit, &worker.loop.stats);
     if (received == .bytes) socket.link.input.end += @intCast(received.bytes);
     return received;
 }

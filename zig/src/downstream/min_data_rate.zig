@@ -13,7 +13,7 @@ const Worker = @import("worker.zig").Worker;
 
 /// Start a window of `window_ms` in which the client must read or send data.
 pub fn begin(worker: *Worker, link: *Link, window_ms: u64) void {
-    link.deadline_ms = worker.turn.now_ms + window_ms;
+    link.deadline_ms = worker.loop.now_ms + window_ms;
     link.window_ms = window_ms;
     link.window_start = moved(link);
 }
@@ -25,7 +25,7 @@ pub fn block(worker: *Worker, link: *Link, moves: bool) void {
     link.is_blocked = true;
     if (is_new or moves) begin(worker, link, worker.options.send_timeout_ms);
     if (!is_new) return;
-    link.blocked_since_ms = worker.turn.now_ms;
+    link.blocked_since_ms = worker.loop.now_ms;
     link.blocked_start_bytes = link.window_start;
 }
 
@@ -54,7 +54,7 @@ pub fn renewWindow(worker: *Worker, link: *Link) bool {
 
 /// Drop a client that reads too slowly. A socket is reset, which also frees its kernel buffers.
 pub fn dropClient(worker: *Worker, link: *Link) void {
-    types.bump(&worker.turn.stats.timeouts_send, 1);
+    types.bump(&worker.loop.stats.timeouts_send, 1);
     if (Socket.of(link)) |socket| return teardown.resetSocket(worker, socket);
     teardown.close(worker, link);
 }

@@ -29,7 +29,7 @@ pub const Progress = enum { done, blocked, starved, dead };
 pub fn sendProbe(worker: *Worker, socket: *Socket) void {
     // Unsent bytes of earlier responses already serve as a probe.
     if (!socket.link.is_blocked and !socket.is_probe_sent) {
-        worker.turn.emit(&socket.link, "H");
+        worker.loop.emit(&socket.link, "H");
         if (flush(worker, socket) == .dead) socket.link.is_broken = true;
         socket.is_probe_sent = true;
     }
@@ -39,10 +39,10 @@ pub fn sendProbe(worker: *Worker, socket: *Socket) void {
 /// Send as much as the kernel accepts: pending bytes, then the thread's output buffer, then the
 /// response body.
 pub fn flush(worker: *Worker, socket: *Socket) Progress {
-    const turn = &worker.turn;
+    const loop = &worker.loop;
     const link = &socket.link;
     const source = sourceOf(socket);
-    if (socket.is_probe_sent and link.pending.slice().len + turn.out_length > 0) {
+    if (socket.is_probe_sent and link.pending.slice().len + loop.out_length > 0) {
         socket.is_probe_sent = false;
         if (!consume(worker, socket, 1)) return .dead;
     }
@@ -53,16 +53,16 @@ pub fn flush(worker: *Worker, socket: *Socket) Progress {
         if (socket.hasPendingCiphertext()) return if (consume(worker, socket, 0)) wait(worker, source, .blocked) else .dead;
         var vectors = body_source.Vectors{};
         vectors.add(link.pending.slice());
-        vectors.add(turn.written());
-        const state = if (source) |from| from.gather(turn.slab, &vectors, send_bytes_max) else .finished;
+        vectors.add(loop.written());
+        const state = if (source) |from| from.gather(loop.slab, &vectors, send_bytes_max) else .finished;
         if (vectors.count == 0) {
             if (state == .failed) return .dead; // All earlier bytes have been sent.
             return if (state == .starved) wait(worker, source, .starved) else .done;
         }
-        const count = socket.send(vectors.items[0..vectors.count], &turn.stats) orelse return .dead;
+        const count = socket.send(vectors.items[0..vectors.count], &loop.stats) orelse return .dead;
         socket.sent_in_iteration +|= @intCast(count);
         if (count == vectors.bytes and source == null) {
-            turn.out_length = 0;
+            loop.out_length = 0;
             link.pending.deinit();
             return if (socket.hasPendingCiphertext()) .blocked else .done;
         }
@@ -85,21 +85,21 @@ fn sourceOf(socket: *Socket) ?*body_source.Source {
 
 /// Pin the body, which must outlive this event loop iteration, and return the given status.
 fn wait(worker: *Worker, source: ?*body_source.Source, progress: Progress) Progress {
-    if (source) |from| from.pin(worker.turn.slab);
+    if (source) |from| from.pin(worker.loop.slab);
     return progress;
 }
 
 fn consume(worker: *Worker, socket: *Socket, count: usize) bool {
-    const turn = &worker.turn;
+    const loop = &worker.loop;
     const pending = &socket.link.pending;
     const waiting = @min(pending.slice().len, count);
     pending.skip(waiting);
-    const from_out = @min(turn.out_length, count - waiting);
-    const rest = turn.written()[from_out..];
-    turn.out_length = 0;
+    const from_out = @min(loop.out_length, count - waiting);
+    const rest = loop.written()[from_out..];
+    loop.out_length = 0;
     if (!pending.append(rest)) return false;
     const left = count - waiting - from_out;
-    if (left > 0) sourceOf(socket).?.advance(turn.slab, left);
+    if (left > 0) sourceOf(socket).?.advance(loop.slab, left);
     return true;
 }
 
@@ -113,10 +113,10 @@ pub fn proceed(worker: *Worker, socket: *Socket) void {
     worker.followers.remove(exchange);
     while (true) {
         const progress = flush(worker, socket);
-        accounting.recordBatch(&worker.turn);
+        accounting.recordBatch(&worker.loop);
         switch (progress) {
             .dead => {
-                worker.turn.out_length = 0;
+                worker.loop.out_length = 0;
                 return teardown.closeSocket(worker, socket);
             },
             .blocked => {
@@ -129,7 +129,7 @@ pub fn proceed(worker: *Worker, socket: *Socket) void {
             .starved => {
                 link.is_blocked = false;
                 if (!notifyWritable(worker, exchange)) return teardown.closeSocket(worker, socket);
-                if (exchange.source.isAwaitingData() and !worker.followers.park(worker.turn.slab, exchange)) continue;
+                if (exchange.source.isAwaitingData() and !worker.followers.park(worker.loop.slab, exchange)) continue;
                 break;
             },
             .done => {
@@ -153,14 +153,14 @@ pub fn proceed(worker: *Worker, socket: *Socket) void {
 }
 
 fn notifyWritable(worker: *Worker, exchange: *Exchange) bool {
-    return !exchange.source.takeWritable() or events.pushWritable(&worker.turn, exchange);
+    return !exchange.source.takeWritable() or events.pushWritable(&worker.loop, exchange);
 }
 
 fn endResponse(worker: *Worker, socket: *Socket, exchange: *Exchange) void {
     const body_bytes = exchange.source.sent;
-    exchange.source.release(worker.turn.slab);
-    accounting.recordEnd(&worker.turn, exchange, body_bytes);
-    events.endRequest(&worker.turn, exchange, 0);
+    exchange.source.release(worker.loop.slab);
+    accounting.recordEnd(&worker.loop, exchange, body_bytes);
+    events.endRequest(&worker.loop, exchange, 0);
     // Otherwise the rest of the body would be parsed as the next request.
     if (!exchange.decoder.isDone() and !request_body.drop(exchange)) exchange.closeAfter();
     exchange.move(.response_end);
@@ -180,7 +180,7 @@ fn settle(worker: *Worker, socket: *Socket, exchange: *const Exchange) void {
     if (!worker.buffers.saveLeftover(&link.input)) return teardown.closeSocket(worker, socket);
     if (link.is_blocked) return updateInterest(worker, socket);
     const options = &worker.options;
-    const now_ms = worker.turn.now_ms;
+    const now_ms = worker.loop.now_ms;
     if (socket.inflow == .ended) {
         // The rest of this body can never arrive, and the socket is no longer watched.
         const is_cut = exchange.state == .dispatched and !exchange.decoder.isDone() and link.input.length() == 0;

@@ -13,25 +13,25 @@ const Worker = @import("worker.zig").Worker;
 /// was consumed, in which case there may be output to send.
 pub fn serveRequests(worker: *Worker, socket: *Socket) bool {
     if (socket.phase != .http1) return false;
-    const turn = &worker.turn;
+    const loop = &worker.loop;
     const link = &socket.link;
     const exchange = socket.exchange.?;
     const request = &worker.request;
     var is_taken = false;
-    while (exchange.state == .head and !exchange.disposition.isEnd() and link.input.length() > 0 and !turn.isBatchFull()) {
+    while (exchange.state == .head and !exchange.disposition.isEnd() and link.input.length() > 0 and !loop.isBatchFull()) {
         const bytes = link.input.slice();
         switch (request_parser.parse(bytes, worker.limits, &worker.headers, &request.head)) {
             .incomplete => {
                 socket.parsed_length = @intCast(bytes.len);
                 break;
             },
-            .rejected => |status| hit.reject(turn, exchange, status),
+            .rejected => |status| hit.reject(loop, exchange, status),
             .complete => |length| {
                 socket.parsed_length = 0;
                 link.awaited = .nothing;
                 const status = request_of.interpret(request);
                 link.input.skip(length);
-                if (status != 0) hit.reject(turn, exchange, status) else hit.handleRequest(turn, exchange, request);
+                if (status != 0) hit.reject(loop, exchange, status) else hit.handleRequest(loop, exchange, request);
                 // Short bodies are read eagerly and usually arrive together with the headers.
                 if (exchange.isBodyWanted()) request_body.deliver(worker, exchange);
             },

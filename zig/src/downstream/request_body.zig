@@ -58,7 +58,7 @@ pub fn deliver(worker: *Worker, exchange: *Exchange) void {
             exchange.move(.body_end);
         }
         const count = builder.length;
-        builder.push(&worker.turn, is_last);
+        builder.push(&worker.loop, is_last);
         if (Stream.of(exchange.link)) |stream| stream.credit(count);
     }
 }
@@ -66,8 +66,8 @@ pub fn deliver(worker: *Worker, exchange: *Exchange) void {
 /// Fail a request with a malformed body, so that its reader cannot mistake it for complete.
 fn reject(worker: *Worker, exchange: *Exchange) void {
     if (exchange.isResponding()) return teardown.close(worker, exchange.link);
-    events.endRequest(&worker.turn, exchange, -1);
-    hit.reject(&worker.turn, exchange, 400);
+    events.endRequest(&worker.loop, exchange, -1);
+    hit.reject(&worker.loop, exchange, 400);
 }
 
 /// Whether the rest of the request body is buffered, so that the next request can be located.

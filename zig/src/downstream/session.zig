@@ -139,7 +139,7 @@ pub const Stream = struct {
         self.uncredited -= @intCast(count);
         if (count == 0) return;
         const worker = parent.worker;
-        const may_widen = worker.wide_count < wide_max and !worker.turn.shared.buffer_budget.isUnderPressure();
+        const may_widen = worker.wide_count < wide_max and !worker.loop.shared.buffer_budget.isUnderPressure();
         if (!self.is_wide and self.exchange.isBodyOpen() and may_widen) {
             // The body has a reader, so enlarge the window to keep latency from limiting the
             // upload.

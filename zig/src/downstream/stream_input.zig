@@ -27,7 +27,7 @@ pub fn open(parent: *BaseSession, id: i64) ?*Stream {
     const worker = parent.worker;
     if (worker.stream_count >= worker.streams.capacity) {
         const newcomer = parent.peer.client.address.network();
-        teardown.resetStream(worker, worker.stream_fairness.pickVictim(&worker.turn, &worker.streams, newcomer) orelse return null);
+        teardown.resetStream(worker, worker.stream_fairness.pickVictim(&worker.loop, &worker.streams, newcomer) orelse return null);
     }
     const stream = worker.streams.take() orelse return null;
     stream.exchange = worker.exchanges.take() orelse {
@@ -56,12 +56,12 @@ pub fn begin(stream: *Stream, head: *HeadBuilder, is_ended: bool) void {
 }
 
 fn reject(worker: *Worker, stream: *Stream, status: u16) void {
-    hit.reject(&worker.turn, stream.exchange, status);
+    hit.reject(&worker.loop, stream.exchange, status);
     stream_output.proceed(worker, stream);
 }
 
 fn dispatch(worker: *Worker, stream: *Stream, is_ended: bool) void {
-    hit.handleRequest(&worker.turn, stream.exchange, &worker.request);
+    hit.handleRequest(&worker.loop, stream.exchange, &worker.request);
     // The end of the stream delimits this body, not a header.
     if (stream.exchange.state == .dispatched and !is_ended) stream.exchange.decoder = .initLength(types.length_unknown);
     stream_output.proceed(worker, stream);
@@ -102,7 +102,7 @@ fn hold(worker: *Worker, stream: *Stream, text: []const u8) bool {
     @memcpy(own[0..text.len], text);
     stream.link.input = .{ .buffer = own, .end = @intCast(text.len), .is_owned = true };
     stream.link.awaited = .head;
-    stream.link.deadline_ms = worker.turn.now_ms + worker.options.header_timeout_ms;
+    stream.link.deadline_ms = worker.loop.now_ms + worker.options.header_timeout_ms;
     return true;
 }
 

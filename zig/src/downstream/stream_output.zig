@@ -19,11 +19,11 @@ const Worker = @import("worker.zig").Worker;
 pub fn proceed(worker: *Worker, stream: *Stream) void {
     worker.followers.remove(stream.exchange);
     const parent = stream.parent.?;
-    accounting.recordBatch(&worker.turn);
+    accounting.recordBatch(&worker.loop);
     if (!stream.has_head) {
         if (stream.link.is_broken or !sendHeads(worker, stream)) {
             // A partial response head must not leak to the next client.
-            worker.turn.out_length = 0;
+            worker.loop.out_length = 0;
             return teardown.resetStream(worker, stream);
         }
         if (!stream.isOpen()) return;
@@ -31,7 +31,7 @@ pub fn proceed(worker: *Worker, stream: *Stream) void {
     if (stream.has_head) {
         if (!stream.link.is_blocked) {
             // The body may not be pulled until a later event loop iteration.
-            stream.exchange.source.pin(worker.turn.slab);
+            stream.exchange.source.pin(worker.loop.slab);
             min_data_rate.block(worker, &stream.link, false);
         }
         parent.operations.wake(parent, stream);
@@ -42,9 +42,9 @@ pub fn proceed(worker: *Worker, stream: *Stream) void {
 fn sendHeads(worker: *Worker, stream: *Stream) bool {
     const parent = stream.parent.?;
     const is_kept = stream.link.pending.slice().len > 0;
-    if (is_kept) worker.turn.spill(&stream.link);
-    const text = if (is_kept) stream.link.pending.buffer[stream.link.pending.at..] else worker.turn.written();
-    worker.turn.out_length = 0;
+    if (is_kept) worker.loop.spill(&stream.link);
+    const text = if (is_kept) stream.link.pending.buffer[stream.link.pending.at..] else worker.loop.written();
+    worker.loop.out_length = 0;
     var at: usize = 0;
     while (at < text.len and !stream.has_head) {
         const head = header_list.readResponse(text[at..], &worker.pairs) orelse return false;
@@ -72,16 +72,16 @@ pub fn pull(stream: *Stream, out: []u8) session_of.PullResult {
     const state: body_source.State = while (count < out.len) {
         var vectors = body_source.Vectors{};
         vectors.add(stream.link.pending.slice());
-        const state = if (exchange.source.kind == .none) .finished else exchange.source.gather(worker.turn.slab, &vectors, out.len - count);
+        const state = if (exchange.source.kind == .none) .finished else exchange.source.gather(worker.loop.slab, &vectors, out.len - count);
         if (vectors.count == 0) {
             if (state != .starved) break state;
-            if (exchange.source.isAwaitingData() and !worker.followers.park(worker.turn.slab, exchange)) continue;
+            if (exchange.source.isAwaitingData() and !worker.followers.park(worker.loop.slab, exchange)) continue;
             break state;
         }
         count += take(worker, stream, &vectors, out[count..]);
     } else if (isOver(stream)) .finished else .more;
     stream.parent.?.moved += count;
-    if (exchange.source.takeWritable() and !events.pushWritable(&worker.turn, exchange)) return fail(stream);
+    if (exchange.source.takeWritable() and !events.pushWritable(&worker.loop, exchange)) return fail(stream);
     switch (state) {
         // Send the bytes copied so far before failing.
         .failed => if (count == 0) return fail(stream),
@@ -91,7 +91,7 @@ pub fn pull(stream: *Stream, out: []u8) session_of.PullResult {
         },
         .starved => if (count == 0) {
             stream.link.is_blocked = false;
-            exchange.source.pin(worker.turn.slab);
+            exchange.source.pin(worker.loop.slab);
             settle(worker, stream);
             return .waiting;
         },
@@ -111,7 +111,7 @@ fn take(worker: *Worker, stream: *Stream, vectors: *const body_source.Vectors, o
     }
     const waiting = @min(stream.link.pending.slice().len, count);
     stream.link.pending.skip(waiting);
-    if (count > waiting) stream.exchange.source.advance(worker.turn.slab, count - waiting);
+    if (count > waiting) stream.exchange.source.advance(worker.loop.slab, count - waiting);
     return count;
 }
 

@@ -29,8 +29,8 @@ pub fn close(worker: *Worker, link: *Link) void {
 fn releaseExchange(worker: *Worker, exchange: *Exchange, status: i16) void {
     worker.followers.remove(exchange);
     releaseTunnel(worker, exchange);
-    events.endRequest(&worker.turn, exchange, status);
-    exchange.source.release(worker.turn.slab);
+    events.endRequest(&worker.loop, exchange, status);
+    exchange.source.release(worker.loop.slab);
     worker.exchanges.give(exchange);
 }
 
@@ -39,9 +39,9 @@ fn releaseTunnel(worker: *Worker, exchange: *Exchange) void {
     const pipe = exchange.tunnel orelse return;
     for (&pipe.flows) |*flow| flow.pending.deinit();
     _ = sys.close(pipe.origin_fd);
-    accounting.recordEnd(&worker.turn, exchange, pipe.sent -| pipe.head_bytes);
+    accounting.recordEnd(&worker.loop, exchange, pipe.sent -| pipe.head_bytes);
     sys.free(pipe);
-    events.endRequest(&worker.turn, exchange, 0);
+    events.endRequest(&worker.loop, exchange, 0);
 }
 
 // ---------------------------------------------------------------- sockets
@@ -59,7 +59,7 @@ pub fn dropExchange(worker: *Worker, socket: *Socket) void {
 pub fn closeSocket(worker: *Worker, socket: *Socket) void {
     if (isTruncating(socket)) return resetSocket(worker, socket);
     releaseContents(worker, socket);
-    if (worker.turn.is_draining or !hasLongSendQueue(socket)) return releaseSocket(worker, socket);
+    if (worker.loop.is_draining or !hasLongSendQueue(socket)) return releaseSocket(worker, socket);
     socket.phase = .closing;
     _ = sys.shutdown(socket.descriptor.fd, sys.SHUT_WR);
     // Edge-triggered, because a socket that both ends have shut down reports EPOLLHUP until it is closed.
@@ -67,7 +67,7 @@ pub fn closeSocket(worker: *Worker, socket: *Socket) void {
     const timeout_ms = worker.options.send_timeout_ms;
     socket.link = .{
         .carrier = .socket,
-        .deadline_ms = worker.turn.now_ms + timeout_ms,
+        .deadline_ms = worker.loop.now_ms + timeout_ms,
         .window_ms = timeout_ms,
         .window_start = socket.descriptor.moved(),
     };
@@ -110,8 +110,8 @@ fn releaseContents(worker: *Worker, socket: *Socket) void {
 /// Close the descriptor and free the record of a socket that carries nothing any more.
 pub fn releaseSocket(worker: *Worker, socket: *Socket) void {
     _ = sys.close(socket.descriptor.fd);
-    _ = worker.turn.shared.connection_count.fetchSub(1, .monotonic);
-    types.bump(&worker.turn.stats.connections_open, @as(u64, 0) -% 1);
+    _ = worker.loop.shared.connection_count.fetchSub(1, .monotonic);
+    types.bump(&worker.loop.stats.connections_open, @as(u64, 0) -% 1);
     worker.sockets.give(socket);
 }
 
@@ -124,7 +124,7 @@ pub fn linger(worker: *Worker, socket: *Socket) void {
     _ = sys.shutdown(socket.descriptor.fd, sys.SHUT_WR);
     if (socket.inflow == .ended) return closeSocket(worker, socket);
     worker.buffers.clear(&socket.link.input);
-    socket.link.window_ms = worker.turn.now_ms + linger_total_ms;
+    socket.link.window_ms = worker.loop.now_ms + linger_total_ms;
     discard(worker, socket);
     if (socket.isOpen()) socket.watch(worker.epoll, sys.EPOLLIN);
 }
@@ -132,7 +132,7 @@ pub fn linger(worker: *Worker, socket: *Socket) void {
 /// Read and discard input during a lingering close. Without this, a client that sends a large body
 /// before it reads would lose the response to a reset.
 pub fn discard(worker: *Worker, socket: *Socket) void {
-    socket.link.deadline_ms = @min(worker.turn.now_ms + linger_silence_ms, socket.link.window_ms);
+    socket.link.deadline_ms = @min(worker.loop.now_ms + linger_silence_ms, socket.link.window_ms);
     const result = sys.receive(socket.descriptor.fd, worker.inbox);
     if (result < 0 and sys.errno() == sys.errno_again) return;
     if (result <= 0) closeSocket(worker, socket);
@@ -143,7 +143,7 @@ pub fn discard(worker: *Worker, socket: *Socket) void {
 /// Log and free a stream whose last response byte has been passed to the session.
 pub fn finishStream(worker: *Worker, stream: *Stream) void {
     const exchange = stream.exchange;
-    if (exchange.isResponding() and exchange.tunnel == null) accounting.recordEnd(&worker.turn, exchange, exchange.source.sent);
+    if (exchange.isResponding() and exchange.tunnel == null) accounting.recordEnd(&worker.loop, exchange, exchange.source.sent);
     releaseStream(worker, stream, 0);
 }
 

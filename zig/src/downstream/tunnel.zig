@@ -46,7 +46,7 @@ pub fn prepare(worker: *Worker, exchange: *Exchange, command: *Command) bool {
     tunnel.* = .{ .origin_fd = command.descriptor, .idle_ms = command.count };
     exchange.tunnel = tunnel;
     exchange.move(.respond);
-    exchange.slot.trade(&worker.turn.shared.responding);
+    exchange.slot.trade(&worker.loop.shared.responding);
     const is_stream = link.carrier == .stream;
     exchange.decoder = .{};
     exchange.account.timed_as = .nothing;
@@ -76,7 +76,7 @@ pub fn start(worker: *Worker, exchange: *Exchange) void {
     flush(worker, exchange, .client);
     flush(worker, exchange, .origin);
     renewDeadline(worker, exchange);
-    if (worker.turn.is_draining) return end(worker, exchange);
+    if (worker.loop.is_draining) return end(worker, exchange);
     settle(worker, exchange);
 }
 
@@ -151,9 +151,9 @@ fn socketOf(exchange: *const Exchange, side: Side) ?*Socket {
 fn receive(worker: *Worker, exchange: *Exchange, side: Side) void {
     const flow = exchange.tunnel.?.from(side);
     const received = if (socketOf(exchange, side)) |socket|
-        socket.receive(worker.inbox, piece_bytes_max, &worker.turn.stats)
+        socket.receive(worker.inbox, piece_bytes_max, &worker.loop.stats)
     else
-        sys.take(exchange.tunnel.?.origin_fd, worker.inbox[0..piece_bytes_max]);
+        sys.tryReceive(exchange.tunnel.?.origin_fd, worker.inbox[0..piece_bytes_max]);
     switch (received) {
         .bytes => |count| {
             const piece = worker.inbox[0..count];
@@ -191,7 +191,7 @@ fn flush(worker: *Worker, exchange: *Exchange, side: Side) void {
 fn send(worker: *Worker, exchange: *Exchange, side: Side, bytes: []const u8) ?usize {
     const tunnel = exchange.tunnel.?;
     const vectors = [_]sys.Vector{.{ .base = bytes.ptr, .length = bytes.len }};
-    const sent = if (socketOf(exchange, side)) |socket| socket.send(&vectors, &worker.turn.stats) else sys.give(tunnel.origin_fd, &vectors);
+    const sent = if (socketOf(exchange, side)) |socket| socket.send(&vectors, &worker.loop.stats) else sys.trySend(tunnel.origin_fd, &vectors);
     const count = sent orelse {
         tunnel.from(side.other()).drop();
         return null;
@@ -208,7 +208,7 @@ fn renewDeadline(worker: *Worker, exchange: *Exchange) void {
     const tunnel = exchange.tunnel.?;
     const is_half = tunnel.flows[0].is_ended or tunnel.flows[1].is_ended;
     const limit_ms = if (is_half) @min(tunnel.idle_ms, half_closed_ms_max) else tunnel.idle_ms;
-    exchange.link.deadline_ms = worker.turn.now_ms + limit_ms;
+    exchange.link.deadline_ms = worker.loop.now_ms + limit_ms;
 }
 
 /// Propagate half-closes and update epoll interest. Close the tunnel when both directions have

@@ -28,7 +28,7 @@ const streams_min = 4096;
 
 pub const Worker = struct {
     /// The part of the worker that the proxy layer uses.
-    turn: LoopContext,
+    loop: LoopContext,
     options: types.Options,
     limits: request_parser.Limits,
     epoll: i32 = -1,
@@ -59,8 +59,8 @@ pub const Worker = struct {
     pub fn init(self: *Worker, slab: *Slab, shared: *Shared, number: u32) error{ System, NoMemory }!void {
         const options = &shared.options;
         self.* = .{
-            .turn = .{ .slab = slab, .shared = shared, .number = number },
-            .tls = .{ .stats = &self.turn.stats },
+            .loop = .{ .slab = slab, .shared = shared, .number = number },
+            .tls = .{ .stats = &self.loop.stats },
             .options = options.*,
             .limits = .{
                 .request_line_bytes_max = options.request_line_bytes_max,
@@ -78,7 +78,7 @@ pub const Worker = struct {
         self.buffers.large_bytes = @max(inbox_bytes, self.limits.headBytesMax() + channel_of.receive_bytes);
         const raw = sys.malloc(self.buffers.large_bytes) orelse return error.NoMemory;
         self.inbox = @as([*]u8, @ptrCast(raw))[0..self.buffers.large_bytes];
-        try self.turn.makeRings();
+        try self.loop.makeRings();
     }
 
     /// Free the worker's memory. All clients must already be closed.
@@ -89,7 +89,7 @@ pub const Worker = struct {
         self.buffers.deinit();
         self.blocks.deinit();
         if (self.inbox.len > 0) sys.free(self.inbox.ptr);
-        self.turn.freeRings();
+        self.loop.freeRings();
         _ = sys.close(self.epoll);
     }
 };

@@ -166,7 +166,7 @@ export fn nc_engine_read_site_counts(engine: *Engine, out: [*]site_counts.Row, c
     @memset(out[0..count], std.mem.zeroes(site_counts.Row));
     const known = @min(count, site_counts.row_count);
     for (engine.threads) |thread| {
-        for (out[0..known], thread.worker.turn.site_rows[0..known]) |*sum, *row| sum.add(row);
+        for (out[0..known], thread.worker.loop.site_rows[0..known]) |*sum, *row| sum.add(row);
     }
 }
 

@@ -39,15 +39,15 @@ const IdleCandidates = struct {
                 // It may have sent a request since the scan, or have one waiting to be read.
                 const is_same = isIdle(item.socket) and item.socket.link.deadline_ms == item.deadline_ms;
                 if (!is_same or sys.hasBytes(item.socket.descriptor.fd)) continue;
-                types.bump(&worker.turn.stats.timeouts_idle, 1);
+                types.bump(&worker.loop.stats.timeouts_idle, 1);
                 teardown.closeSocket(worker, item.socket);
                 // Its client is still reading the last response, so its slot is not free yet.
                 if (item.socket.phase == .closing) continue;
                 return true;
             }
-            if (worker.turn.now_ms < self.next_scan_ms) return false;
+            if (worker.loop.now_ms < self.next_scan_ms) return false;
             self.find(worker);
-            if (self.count == 0) self.next_scan_ms = worker.turn.now_ms + scan_pause_ms;
+            if (self.count == 0) self.next_scan_ms = worker.loop.now_ms + scan_pause_ms;
         }
         return false;
     }
@@ -108,7 +108,7 @@ pub const Acceptor = struct {
 
     /// Watch the listeners again if the accept pause has ended.
     pub fn resumeIfDue(self: *Acceptor, worker: *Worker) void {
-        if (self.resumes_ms == 0 or worker.turn.now_ms < self.resumes_ms) return;
+        if (self.resumes_ms == 0 or worker.loop.now_ms < self.resumes_ms) return;
         self.resumes_ms = 0;
         self.listeners.rewatch(worker.epoll, sys.EPOLLIN);
     }
@@ -125,16 +125,16 @@ pub const Acceptor = struct {
             if (self.idle_candidates.close(worker)) return true;
             // The listener stays readable, so pause to avoid spinning.
             self.listeners.rewatch(worker.epoll, 0);
-            self.resumes_ms = worker.turn.now_ms + accept_pause_ms;
+            self.resumes_ms = worker.loop.now_ms + accept_pause_ms;
             return false;
         }
-        types.bump(&worker.turn.stats.connections_accepted, 1);
+        types.bump(&worker.loop.stats.connections_accepted, 1);
         const peer = remote_address.Peer{
-            .client = .at(.from(&address), worker.turn.slab),
+            .client = .at(.from(&address), worker.loop.slab),
             .port = address.port(),
             .is_beside_http3 = self.listeners.was_first,
         };
-        const count = &worker.turn.shared.connection_count;
+        const count = &worker.loop.shared.connection_count;
         const has_slot = count.fetchAdd(1, .monotonic) < worker.options.connections_max or self.freeSlot(worker, &peer);
         if (has_slot and adopt(worker, fd, &peer)) return true;
         _ = count.fetchSub(1, .monotonic);
@@ -145,7 +145,7 @@ pub const Acceptor = struct {
     fn freeSlot(self: *Acceptor, worker: *Worker, peer: *const remote_address.Peer) bool {
         if (self.idle_candidates.close(worker)) return true;
         const newcomer = peer.client.address.network();
-        const socket = self.fairness.pickVictim(&worker.turn, &worker.sockets, newcomer) orelse return false;
+        const socket = self.fairness.pickVictim(&worker.loop, &worker.sockets, newcomer) orelse return false;
         teardown.closeSocket(worker, socket);
         if (socket.phase == .closing) teardown.resetSocket(worker, socket);
         return true;
@@ -162,7 +162,7 @@ fn adopt(worker: *Worker, fd: i32, peer: *const remote_address.Peer) bool {
     }
     sys.sendWithoutDelay(fd);
     const expects_proxy_header = worker.options.proxy_protocol != 0 and
-        remote_address.isTrusted(worker.turn.sites.trusted, &peer.client.address);
+        remote_address.isTrusted(worker.loop.sites.trusted, &peer.client.address);
     socket.* = .{
         .descriptor = .{ .fd = fd },
         .watched = sys.EPOLLIN,
@@ -170,17 +170,17 @@ fn adopt(worker: *Worker, fd: i32, peer: *const remote_address.Peer) bool {
         .peer = peer.*,
         .exchange = exchange,
     };
-    socket.descriptor.limitSendQueue(worker.turn.shared.buffer_budget.isUnderPressure());
+    socket.descriptor.limitSendQueue(worker.loop.shared.buffer_budget.isUnderPressure());
     exchange.?.open(&socket.link, &socket.peer);
-    socket.link.deadline_ms = worker.turn.now_ms + worker.options.idle_timeout_ms;
-    types.bump(&worker.turn.stats.connections_open, 1);
+    socket.link.deadline_ms = worker.loop.now_ms + worker.options.idle_timeout_ms;
+    types.bump(&worker.loop.stats.connections_open, 1);
     return true;
 }
 
 fn shed(worker: *Worker, fd: i32) void {
-    types.bump(&worker.turn.stats.connections_refused, 1);
-    types.bump(&worker.turn.stats.shed, 1);
-    const text = hit.formatRejection(&worker.turn, 503, &worker.turn.out);
+    types.bump(&worker.loop.stats.connections_refused, 1);
+    types.bump(&worker.loop.stats.shed, 1);
+    const text = hit.formatRejection(&worker.loop, 503, &worker.loop.out);
     _ = sys.sendVectors(fd, &.{.{ .base = text.ptr, .length = text.len }});
     _ = sys.shutdown(fd, sys.SHUT_WR);
     // Read pending input, or close() would send a reset and discard the response.

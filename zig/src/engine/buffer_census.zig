@@ -123,21 +123,21 @@ pub const BufferCensus = struct {
 
     /// Take a census if one is due. It may close any connection, so call it only between two events.
     pub inline fn runIfDue(self: *BufferCensus, thread: *Thread) void {
-        if (thread.worker.turn.now_ms >= self.due_ms or trafficBytes(thread) >= self.due_traffic_bytes) self.run(thread);
+        if (thread.worker.loop.now_ms >= self.due_ms or trafficBytes(thread) >= self.due_traffic_bytes) self.run(thread);
     }
 
     fn trafficBytes(thread: *const Thread) u64 {
-        const stats = &thread.worker.turn.stats;
+        const stats = &thread.worker.loop.stats;
         return stats.bytes_sent + stats.bytes_received + thread.fetches.received_bytes;
     }
 
     noinline fn run(self: *BufferCensus, thread: *Thread) void {
-        const turn = &thread.worker.turn;
+        const loop = &thread.worker.loop;
         const threads = thread.engine.threads;
         const budget = thread.worker.options.buffer_bytes_max;
         self.measure(thread);
         const used = usedBytes(threads);
-        const under_pressure = &turn.shared.buffer_budget.under_pressure;
+        const under_pressure = &loop.shared.buffer_budget.under_pressure;
         if (under_pressure.load(.monotonic)) {
             // Freed heap memory would otherwise stay charged to the cgroup, and kernel buffers cannot reuse it.
             if (used < budget / 4 and under_pressure.swap(false, .monotonic)) sys.trimHeap();
@@ -147,11 +147,11 @@ pub const BufferCensus = struct {
         limitSendQueues(thread);
         const next_threshold = if (under_pressure.load(.monotonic)) budget else budget / 2;
         self.due_traffic_bytes = trafficBytes(thread) + @max(next_threshold -| used, budget / 8) / threads.len;
-        self.due_ms = turn.now_ms + interval_ms * (1 + turn.stats.connections_open / connections_per_interval);
+        self.due_ms = loop.now_ms + interval_ms * (1 + loop.stats.connections_open / connections_per_interval);
     }
 
     fn measure(self: *BufferCensus, thread: *Thread) void {
-        const now_ms = thread.worker.turn.now_ms;
+        const now_ms = thread.worker.loop.now_ms;
         var bytes: u64 = 0;
         var request_count: u64 = 0;
         self.round +%= 1;
@@ -180,7 +180,7 @@ pub const BufferCensus = struct {
             shared_bytes -|= one.census.totals.connection_bytes.load(.monotonic);
             request_count += one.census.totals.request_count.load(.monotonic);
         }
-        const half_lives = (thread.worker.turn.now_ms - self.releasing_ms) / release_half_life_ms;
+        const half_lives = (thread.worker.loop.now_ms - self.releasing_ms) / release_half_life_ms;
         self.releasing_bytes = std.math.shr(u64, self.releasing_bytes, half_lives);
         self.releasing_ms += half_lives * release_half_life_ms;
         const chargeable_bytes: u64 = @max(shared_bytes -| self.releasing_bytes * threads.len, @min(shared_bytes, request_count * usual_shared_bytes));
@@ -202,7 +202,7 @@ pub const BufferCensus = struct {
             if (excess == 0) break;
             excess -|= candidate.bytes;
             self.releasing_bytes += candidate.bytes - candidate.connection.usage().sample.bytes();
-            types.bump(&thread.worker.turn.stats.buffer_drops, 1);
+            types.bump(&thread.worker.loop.stats.buffer_drops, 1);
             switch (candidate.connection) {
                 .tcp => |socket| teardown.resetSocket(&thread.worker, socket),
                 .quic => |session| session.close(h3_excessive_load),

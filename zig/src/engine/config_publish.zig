@@ -74,7 +74,7 @@ fn release(engine: *Engine, tables: anytype, comptime seenBy: fn (*const Thread)
 }
 
 fn sitesSeenBy(thread: *const Thread) u64 {
-    return thread.worker.turn.sites_seen.load(.acquire);
+    return thread.worker.loop.sites_seen.load(.acquire);
 }
 
 fn credentialsSeenBy(thread: *const Thread) u64 {

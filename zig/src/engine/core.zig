@@ -60,7 +60,7 @@ pub const Engine = struct {
                 .options = options.*,
                 .events = undefined,
                 .waiting = .{ .count_max = options.requests_in_flight_max },
-                .answered = .{ .count_max = options.connections_max },
+                .responding = .{ .count_max = options.connections_max },
             },
             .sites = undefined,
             .credentials = undefined,
@@ -285,9 +285,9 @@ pub const Engine = struct {
         if (spec.headers_length > types.response_headers_bytes_max) return types.invalid;
         const exchange = self.exchangeOf(request) orelse return types.not_found;
         if (exchange.seen.responded_request == request) return types.wrong_state;
-        const headers: []const u8 = if (spec.fields) |pointer| pointer[0..spec.headers_length] else "";
-        const command = Command.create(.answer, request, headers) orelse return types.no_memory;
-        command.answer = spec.*;
+        const headers: []const u8 = if (spec.headers) |pointer| pointer[0..spec.headers_length] else "";
+        const command = Command.create(.respond, request, headers) orelse return types.no_memory;
+        command.response = spec.*;
         if (spec.object != 0) {
             const object = self.slab.pinHandle(spec.object) orelse {
                 command.destroy();
@@ -391,19 +391,19 @@ pub const Engine = struct {
 
     pub fn pollAccess(self: *Engine, out: []types.Access) usize {
         var count: usize = 0;
-        for (self.threads) |thread| count += thread.worker.turn.access_ring.take(out[count..]);
+        for (self.threads) |thread| count += thread.worker.loop.access_ring.take(out[count..]);
         return count;
     }
 
     pub fn pollAccessText(self: *Engine, out: []u8) usize {
         var count: usize = 0;
-        for (self.threads) |thread| count += thread.worker.turn.text_ring.take(out[count..]);
+        for (self.threads) |thread| count += thread.worker.loop.text_ring.take(out[count..]);
         return count;
     }
 
     pub fn readStats(self: *const Engine, out: *types.Stats) void {
         out.* = .{};
-        for (self.threads) |thread| types.addCounters(types.Stats, out, &thread.worker.turn.stats);
+        for (self.threads) |thread| types.addCounters(types.Stats, out, &thread.worker.loop.stats);
         out.requests_in_flight = self.shared.waiting.taken.load(.monotonic);
         out.buffer_bytes = buffer_census.usedBytes(self.threads);
         out.buffer_pressure = @intFromBool(self.shared.buffer_budget.isUnderPressure());

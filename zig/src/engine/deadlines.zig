@@ -13,7 +13,7 @@ const Session = @import("../http2/session.zig").Session;
 const Worker = @import("../downstream/worker.zig").Worker;
 
 pub fn scan(worker: *Worker) void {
-    const now_ms = worker.turn.now_ms;
+    const now_ms = worker.loop.now_ms;
     for (0..worker.sockets.used) |index| {
         const socket = worker.sockets.at(index);
         if (socket.phase == .closing) teardown.releaseIfSent(worker, socket);
@@ -33,7 +33,7 @@ pub fn scan(worker: *Worker) void {
 
 fn expire(worker: *Worker, exchange: *Exchange) void {
     const link = exchange.link;
-    const stats = &worker.turn.stats;
+    const stats = &worker.loop.stats;
     if (exchange.tunnel != null) return timeOut(worker, exchange, &stats.timeouts_idle);
     if ((link.is_blocked or exchange.isBodyOpen()) and min_data_rate.renewWindow(worker, link)) return;
     if (link.is_blocked) return min_data_rate.dropClient(worker, link);
@@ -42,13 +42,13 @@ fn expire(worker: *Worker, exchange: *Exchange) void {
         .head => if (link.awaited != .head) return timeOut(worker, exchange, &stats.timeouts_idle),
         .dispatched => {
             types.bump(&stats.timeouts_body, 1);
-            events.endRequest(&worker.turn, exchange, -1);
+            events.endRequest(&worker.loop, exchange, -1);
         },
         .responding, .responding_early => {
             return timeOut(worker, exchange, if (exchange.isBodyOpen()) &stats.timeouts_body else &stats.timeouts_send);
         },
     }
-    hit.reject(&worker.turn, exchange, 408);
+    hit.reject(&worker.loop, exchange, 408);
     commands.proceed(worker, exchange);
 }
 

@@ -81,15 +81,15 @@ pub export fn nc_fetch_command(engine: *Engine, fetch: u64, fetch_command: u32, 
     return types.ok;
 }
 
-pub export fn nc_engine_control(engine: *Engine, word: u32, number: u64, key_start: [*]const u8, length: u64) i64 {
+pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, key_start: [*]const u8, length: u64) i64 {
     const shared = &engine.shared;
     const cache_locks = &shared.cache_locks;
     // The slab may already be closed, and no thread is running.
     if (engine.state == .stopped) return -1;
     const text = key_start[0..@intCast(length)];
-    const key = LockKey{ .collapse =engine.slab.hashKey(text).lo, .url =engine.slab.hashKey(purge.primaryOf(text)).lo };
+    const key = LockKey{ .collapse = engine.slab.hashKey(text).lo, .url = engine.slab.hashKey(purge.primaryOf(text)).lo };
     const now_ms = sys.monotonicMicroseconds() / 1000;
-    switch (std.enums.fromInt(types.ControlOperation, word) orelse return -1) {
+    switch (std.enums.fromInt(types.ControlOperation, operation) orelse return -1) {
         .set_fast_path => shared.check_every.store(number, .monotonic),
         .invalidate_templates => return shared.template_generation.fetchAdd(1, .release) +% 1,
         .set_purge_sequence => cache_locks.purge_sequence.store(number, .seq_cst),
@@ -106,7 +106,7 @@ pub export fn nc_engine_control(engine: *Engine, word: u32, number: u64, key_sta
         .encoder_bytes => {
             shared.buffer_budget.encoder_bytes.store(number, .monotonic);
             var drops: u64 = 0;
-            for (engine.threads) |thread| drops += @atomicLoad(u64, &thread.worker.turn.stats.buffer_drops, .monotonic);
+            for (engine.threads) |thread| drops += @atomicLoad(u64, &thread.worker.loop.stats.buffer_drops, .monotonic);
             return @intCast(drops);
         },
     }

@@ -39,9 +39,9 @@ pub const PinLimit = struct {
     pressure: u64 = 0,
 
     pub fn enforce(self: *PinLimit, worker: *Worker, threads: []const *Thread) void {
-        if (worker.turn.now_ms < self.next_scan_ms) return;
-        self.next_scan_ms = worker.turn.now_ms + scan_interval_ms * (1 + worker.exchanges.used / exchanges_per_interval);
-        const counters = &worker.turn.slab.counters;
+        if (worker.loop.now_ms < self.next_scan_ms) return;
+        self.next_scan_ms = worker.loop.now_ms + scan_interval_ms * (1 + worker.exchanges.used / exchanges_per_interval);
+        const counters = &worker.loop.slab.counters;
         const pressure = counters.evictions.get() +% counters.allocation_failures.get();
         if (pressure == self.pressure) return;
         self.pressure = pressure;
@@ -71,11 +71,11 @@ pub const PinLimit = struct {
     /// Return how many pinned bytes this thread must release. While the total is over the limit, at
     /// least one thread is over its share.
     fn excessOf(worker: *Worker, threads: []const *Thread, own: u64) u64 {
-        const most = worker.turn.slab.arena.bytes.len / slab_share;
+        const most = worker.loop.slab.arena.bytes.len / slab_share;
         var all: u64 = 0;
         for (threads) |one| {
             // A thread without connections sleeps, so its value is stale.
-            if (@atomicLoad(u64, &one.worker.turn.stats.connections_open, .monotonic) > 0) all += one.pin_limit.bytes.load(.monotonic);
+            if (@atomicLoad(u64, &one.worker.loop.stats.connections_open, .monotonic) > 0) all += one.pin_limit.bytes.load(.monotonic);
         }
         return @min(all -| most, own -| most / threads.len);
     }
@@ -102,7 +102,7 @@ pub const PinLimit = struct {
 };
 
 fn heldBy(worker: *Worker, exchange: *const Exchange) u64 {
-    return if (exchange.link.is_blocked) exchange.source.heldBytes(worker.turn.slab) else 0;
+    return if (exchange.link.is_blocked) exchange.source.heldBytes(worker.loop.slab) else 0;
 }
 
 /// Return the exchange of the next stream in the same session, if any.
@@ -137,7 +137,7 @@ const Weight = struct {
             held += more;
         }
         if (held == 0) return null;
-        return evaluate(held, worker.turn.now_ms - oldest.link.blocked_since_ms, min_data_rate.moved(oldest.link) -% oldest.link.blocked_start_bytes);
+        return evaluate(held, worker.loop.now_ms - oldest.link.blocked_since_ms, min_data_rate.moved(oldest.link) -% oldest.link.blocked_start_bytes);
     }
 
     /// Return `bytes`, discounted if the response became blocked only recently.

@@ -23,7 +23,7 @@ pub fn receive(worker: *Worker, socket: *Socket) void {
         if (received == .failed and channel.hasRejectedClient()) return teardown.linger(worker, socket);
         if (channel.is_established and (received == .bytes or received == .nothing)) {
             socket.link.awaited = .nothing;
-            socket.link.deadline_ms = worker.turn.now_ms + worker.options.idle_timeout_ms;
+            socket.link.deadline_ms = worker.loop.now_ms + worker.options.idle_timeout_ms;
             if (channel.isHttp2()) return beginHttp2(worker, socket);
             socket.phase = .http1;
         }
@@ -48,13 +48,13 @@ fn parseProxyHeader(worker: *Worker, socket: *Socket) void {
         .incomplete => {},
         .malformed => {
             socket.phase = .http1;
-            hit.reject(&worker.turn, exchange, 400);
+            hit.reject(&worker.loop, exchange, 400);
         },
         .complete => |found| {
             socket.phase = .fresh;
             socket.link.input.skip(found.length);
             const named = found.client orelse return;
-            socket.peer.client = .at(named.address, worker.turn.slab);
+            socket.peer.client = .at(named.address, worker.loop.slab);
             socket.peer.port = named.port;
             socket.peer.scheme = if (named.is_secure) .https else .http;
             exchange.client = socket.peer.client;
@@ -79,7 +79,7 @@ fn beginTls(worker: *Worker, socket: *Socket) bool {
     socket.peer.scheme = .https;
     // The header timeout also covers the handshake.
     link.awaited = .head;
-    link.deadline_ms = worker.turn.now_ms + worker.options.header_timeout_ms;
+    link.deadline_ms = worker.loop.now_ms + worker.options.header_timeout_ms;
     defer worker.buffers.clear(&link.input);
     return channel.begin(link.input.slice());
 }

@@ -69,14 +69,14 @@ pub const Thread = struct {
     pub fn run(self: *Thread) void {
         threads.begin("nc-edge");
         const worker = &self.worker;
-        const turn = &worker.turn;
+        const loop = &worker.loop;
         var ready: [event_count_max]sys.EpollEvent = undefined;
         while (!self.engine.is_stopping.load(.acquire)) {
             const count = sys.epoll_wait(worker.epoll, &ready, event_count_max, self.timeoutMs());
-            turn.readClocks();
+            loop.readClocks();
             worker.tls.hello_count = 0;
             self.loadTables();
-            turn.slab.enter(self.reader);
+            loop.slab.enter(self.reader);
             for (ready[0..@intCast(@max(count, 0))]) |event| {
                 self.serve(event.events, event.data.u64);
                 self.census.runIfDue(self);
@@ -89,24 +89,24 @@ pub const Thread = struct {
             if (self.acceptor.is_due) self.acceptor.acceptClients(worker);
             worker.followers.wake(worker, commands.proceed);
             self.acceptor.resumeIfDue(worker);
-            if (turn.now_ms >= self.next_scan_ms) {
-                self.next_scan_ms = turn.now_ms + self.scan_interval_ms;
+            if (loop.now_ms >= self.next_scan_ms) {
+                self.next_scan_ms = loop.now_ms + self.scan_interval_ms;
                 deadlines.scan(worker);
             }
             self.pin_limit.enforce(worker, self.engine.threads);
-            if (!turn.is_draining and self.engine.is_draining.load(.acquire)) self.beginDrain();
+            if (!loop.is_draining and self.engine.is_draining.load(.acquire)) self.beginDrain();
             self.census.runIfDue(self);
             self.flushSessions();
-            while (turn.local_events.first != null) {
+            while (loop.local_events.first != null) {
                 miss_state_machine.processEvents(&self.fast_path);
                 self.flushSessions();
             }
-            turn.slab.leave(self.reader);
+            loop.slab.leave(self.reader);
             if (count < event_count_few and self.fetches.isBurst()) _ = std.c.nanosleep(&coalescing_sleep, null);
         }
-        turn.slab.enter(self.reader);
+        loop.slab.enter(self.reader);
         self.closeAll();
-        turn.slab.leave(self.reader);
+        loop.slab.leave(self.reader);
     }
 
     /// Flush all scheduled sessions. A flush may end a fill that other sessions read, which
@@ -116,21 +116,21 @@ pub const Thread = struct {
     }
 
     fn loadTables(self: *Thread) void {
-        const turn = &self.worker.turn;
+        const loop = &self.worker.loop;
         const tls = &self.worker.tls;
-        turn.sites = self.engine.sites.take(&turn.sites_seen);
+        loop.sites = self.engine.sites.take(&loop.sites_seen);
         tls.credentials = self.engine.credentials.take(&tls.credentials_seen);
-        turn.requires_certificate = tls.credentials.clients.mode == .required;
+        loop.requires_certificate = tls.credentials.clients.mode == .required;
         if (self.quic.load(.acquire)) |endpoint| if (!endpoint.is_watched) {
             endpoint.watch(tag_datagrams, tag_alarm);
-            turn.alt_svc = endpoint.altSvc();
+            loop.alt_svc = endpoint.altSvc();
         };
     }
 
     fn timeoutMs(self: *Thread) c_int {
         const own: ?u64 = if (self.acceptor.resumes_ms != 0)
             scan_interval_ms_min
-        else if (self.worker.turn.stats.connections_open == 0 and self.census.ownBytes() == 0) null else self.scan_interval_ms;
+        else if (self.worker.loop.stats.connections_open == 0 and self.census.ownBytes() == 0) null else self.scan_interval_ms;
         const fetch_sleep_ms = self.fetches.sleepMs() orelse return if (own) |sleep_ms| @intCast(sleep_ms) else -1;
         return @intCast(@min(fetch_sleep_ms, own orelse std.math.maxInt(c_int)));
     }
@@ -169,7 +169,7 @@ pub const Thread = struct {
 
     fn beginDrain(self: *Thread) void {
         const worker = &self.worker;
-        worker.turn.is_draining = true;
+        worker.loop.is_draining = true;
         self.acceptor.drain(worker);
         if (self.quic.load(.acquire)) |endpoint| endpoint.drain();
         for (0..worker.exchanges.used) |index| {
@@ -197,7 +197,7 @@ pub const Thread = struct {
             if (socket.phase == .closing) teardown.releaseSocket(worker, socket);
         }
         miss_state_machine.processEvents(&self.fast_path);
-        self.fast_path.memory.deinit();
+        self.fast_path.templates.deinit();
         self.fetches.closeAll();
         while (self.commands.pop()) |node| {
             const command: *Command = @fieldParentPtr("node", node);
@@ -227,12 +227,12 @@ pub const Thread = struct {
         errdefer self.commands.deinit();
         try self.worker.init(engine.slab, &engine.shared, number);
         errdefer self.worker.deinit();
-        self.fetches = .{ .turn = &self.worker.turn, .pool = .{ .all = &engine.pools, .number = @intCast(number), .epoll = self.worker.epoll } };
+        self.fetches = .{ .loop = &self.worker.loop, .pool = .{ .all = &engine.pools, .number = @intCast(number), .epoll = self.worker.epoll } };
         engine.pools.each[number] = &self.fetches.pool;
         var random: [2]u64 = undefined;
         if (!sys.fillRandom(std.mem.asBytes(&random))) return error.System;
         // A random start keeps the nonces of different threads and process runs far apart.
-        self.fast_path = .{ .worker = &self.worker, .fetches = &self.fetches, .nonce = random[0] >> 2, .memory = .{ .hashing = .{ .seed = random[1] } } };
+        self.fast_path = .{ .worker = &self.worker, .fetches = &self.fetches, .nonce = random[0] >> 2, .templates = .{ .hashing = .{ .seed = random[1] } } };
         if (!sys.watch(self.worker.epoll, self.commands.event_fd, sys.EPOLLIN, tag_commands)) return error.System;
         try self.acceptor.listeners.open(self.worker.epoll, address);
     }

@@ -127,7 +127,7 @@ pub const Stats = extern struct {
     evictions: u64 = 0,
     evicted_bytes: u64 = 0,
     expirations: u64 = 0,
-    refusals: u64 = 0,
+    rejections: u64 = 0,
     ghost_hits: u64 = 0,
     objects: u64 = 0,
     used_bytes: u64 = 0,
@@ -187,7 +187,7 @@ pub const SimulatedCache = struct {
             self.drop(directory, ref);
         }
         if (!self.policy.admits(request.bytes)) {
-            self.stats.refusals += 1;
+            self.stats.rejections += 1;
             return false;
         }
         // GDSF inserts first, so a new object with the lowest value is itself the victim.
@@ -226,7 +226,7 @@ pub const SimulatedCache = struct {
         self.policy.evict(store, victim);
         self.stats.evictions += 1;
         self.stats.evicted_bytes += self.own.items[victim].bytes;
-        if (victim == requested) self.stats.refusals += 1;
+        if (victim == requested) self.stats.rejections += 1;
         self.drop(directory, victim);
         if (victim != requested and directory.entries.items[victim].holders == 0) directory.release(victim);
     }

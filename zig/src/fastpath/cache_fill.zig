@@ -43,16 +43,16 @@ pub const EvaluatedResponse = struct {
     times: response_template.Times,
     case: response_template.Case,
 
-    fn specOf(self: *const EvaluatedResponse, key: []const u8, status: u16, fields: []const u8, headers_304: []const u8, meta: []const u8, length: u64) fill.Spec {
-        const etag = if (self.timestamps.etag.len > 0) Lines.find(fields, "etag") else null;
+    fn specOf(self: *const EvaluatedResponse, key: []const u8, status: u16, headers: []const u8, headers_304: []const u8, meta: []const u8, length: u64) fill.Spec {
+        const etag = if (self.timestamps.etag.len > 0) Lines.find(headers, "etag") else null;
         return .{
             .key = key,
             .status = status,
-            .fields = fields,
+            .headers = headers,
             .headers_304 = headers_304,
             .meta = meta,
             .body_length = length,
-            .etag_offset = if (etag) |line| @intCast(line.value.ptr - fields.ptr) else 0,
+            .etag_offset = if (etag) |line| @intCast(line.value.ptr - headers.ptr) else 0,
             .etag_length = if (etag) |line| @intCast(line.value.len) else 0,
             .last_modified = @intCast(@min(self.timestamps.modified_s orelse 0, types.time_never - 2)),
             .born = @intCast(self.times.born_s),
@@ -66,8 +66,8 @@ pub const EvaluatedResponse = struct {
     fn isNotModifiedFor(self: *const EvaluatedResponse, request: *const Request, spec: *const fill.Spec) bool {
         const stored = conditional.Stored{
             .status = spec.status,
-            .fields = spec.fields,
-            .etag = spec.fields[spec.etag_offset..][0..spec.etag_length],
+            .headers = spec.headers,
+            .etag = spec.headers[spec.etag_offset..][0..spec.etag_length],
             .last_modified_s = spec.last_modified,
             .length = spec.body_length,
         };
@@ -91,30 +91,30 @@ pub fn hasBody(miss: *FastMiss, object_bytes_max: u64) Fallback!bool {
 }
 
 pub fn store(miss: *FastMiss, request: *const Request, evaluated: *const EvaluatedResponse) Fallback!void {
-    const turn = miss.turn();
+    const loop = miss.loop();
     const template = evaluated.template;
     const head = &miss.fetch.?.reading.head;
     const body = miss.fetch.?.reading.body.items;
-    var fields = Text{ .out = &miss.fast_path.stored[0] };
+    var headers = Text{ .out = &miss.fast_path.stored[0] };
     var headers_304 = Text{ .out = &miss.fast_path.stored[1] };
     var shown = Text{ .out = &miss.fast_path.shown };
-    try template.putLines(&fields, head.lines, .{ .is_stored = true }, turn.dateText());
-    try template.putLines(&headers_304, head.lines, .{ .is_stored = true, .is_in_304 = true }, turn.dateText());
+    try template.putLines(&headers, head.lines, .{ .is_stored = true }, loop.dateText());
+    try template.putLines(&headers_304, head.lines, .{ .is_stored = true, .is_in_304 = true }, loop.dateText());
     var placement = Placement{};
     try placement.find(miss, request, evaluated);
-    const spec = evaluated.specOf(placement.key, head.status, fields.written(), headers_304.written(), placement.meta, body.len);
+    const spec = evaluated.specOf(placement.key, head.status, headers.written(), headers_304.written(), placement.meta, body.len);
     const is_not_modified = evaluated.isNotModifiedFor(request, &spec);
-    try template.putLines(&shown, head.lines, .{ .is_shown = true, .is_in_304 = is_not_modified }, turn.dateText());
+    try template.putLines(&shown, head.lines, .{ .is_shown = true, .is_in_304 = is_not_modified }, loop.dateText());
     const age_s = evaluated.timestamps.response_time_s - evaluated.times.born_s;
-    const answer = try response_head.makeStored(miss, &shown, if (is_not_modified) 304 else head.status, .MISS, age_s);
-    errdefer answer.destroy();
-    const marker = if (placement.marker) |*one| try write(turn.slab, one, placement.recipe) else null;
-    errdefer if (marker) |one| fill.abort(turn.slab, one) catch unreachable;
-    const object = try write(turn.slab, &spec, body);
+    const command = try response_head.makeStored(miss, &shown, if (is_not_modified) 304 else head.status, .MISS, age_s);
+    errdefer command.destroy();
+    const marker = if (placement.marker) |*one| try write(loop.slab, one, placement.recipe) else null;
+    errdefer if (marker) |one| fill.abort(loop.slab, one) catch unreachable;
+    const object = try write(loop.slab, &spec, body);
     try publish(miss, object);
     // If the marker cannot be published, the variant is only unreachable.
-    if (marker) |one| if (publish(miss, one)) turn.slab.unpin(one) else |_| {};
-    response_head.sendStored(miss, answer, object, evaluated.timestamps, evaluated.case.reason);
+    if (marker) |one| if (publish(miss, one)) loop.slab.unpin(one) else |_| {};
+    response_head.sendStored(miss, command, object, evaluated.timestamps, evaluated.case.reason);
 }
 
 /// Cache key and metadata of a response, plus the Vary marker if it is a URL's first variant.
@@ -150,7 +150,7 @@ const Placement = struct {
     }
 
     fn mark(self: *Placement, miss: *const FastMiss, evaluated: *const EvaluatedResponse, nonce: u64, suffix: []const u8) Fallback!void {
-        const slab = miss.turn().slab;
+        const slab = miss.loop().slab;
         const primary = miss.primaryKey();
         if (slab.findMatch(slab.hashKey(primary), primary) != null) return error.Unsupported;
         const now_s = evaluated.timestamps.response_time_s;
@@ -188,7 +188,7 @@ const Placement = struct {
 /// Return the headers of a stale response as a hit would send them, with rebased dates.
 pub fn readStale(stale: *const Object, scratch: []u8) Fallback!response_parser.Head {
     var lines = Text{ .out = scratch };
-    try lines.put(stale.fields());
+    try lines.put(stale.headers());
     if (stale.bodyLength() > date_rebase.moved_body_bytes) date_rebase.move(scratch[0..lines.at], stale.born(), stale.born());
     return .{ .status = stale.status(), .lines = lines.written() };
 }
@@ -196,22 +196,22 @@ pub fn readStale(stale: *const Object, scratch: []u8) Fallback!response_parser.H
 /// Update the stale response from a 304 and serve it (RFC 9111 sections 3.2 and 4.3.4). `known`
 /// holds its stored headers.
 pub fn revalidate(miss: *FastMiss, request: *const Request, evaluated: *const EvaluatedResponse, known: []u8) Fallback!void {
-    const slab = miss.turn().slab;
+    const slab = miss.loop().slab;
     const stale = miss.stale.?;
-    var fields = Text{ .out = &miss.fast_path.stored[0] };
+    var headers = Text{ .out = &miss.fast_path.stored[0] };
     var headers_304 = Text{ .out = &miss.fast_path.stored[1] };
     var shown = Text{ .out = &miss.fast_path.shown };
-    const actions = try merge(&fields, known, miss.fetch.?.reading.head.lines, evaluated.template.actions);
-    try response_template.putChosen(&headers_304, fields.written(), actions, .{ .is_in_304 = true });
+    const actions = try merge(&headers, known, miss.fetch.?.reading.head.lines, evaluated.template.actions);
+    try response_template.putChosen(&headers_304, headers.written(), actions, .{ .is_in_304 = true });
     var meta = Text{ .out = &miss.fast_path.key };
     try evaluated.template.meta.putBegin(&meta, evaluated.timestamps.request_time_s, evaluated.timestamps.response_time_s);
     try meta.put((try entry_meta.Stored.read(stale.meta())).rest);
-    const spec = evaluated.specOf(stale.key(), stale.status(), fields.written(), headers_304.written(), meta.written(), stale.bodyLength());
+    const spec = evaluated.specOf(stale.key(), stale.status(), headers.written(), headers_304.written(), meta.written(), stale.bodyLength());
     const is_not_modified = evaluated.isNotModifiedFor(request, &spec);
-    try shown.put(if (is_not_modified) spec.headers_304 else spec.fields);
+    try shown.put(if (is_not_modified) spec.headers_304 else spec.headers);
     const age_s = evaluated.timestamps.response_time_s - evaluated.times.born_s;
-    const answer = try response_head.makeStored(miss, &shown, if (is_not_modified) 304 else spec.status, .REVALIDATED, age_s);
-    errdefer answer.destroy();
+    const command = try response_head.makeStored(miss, &shown, if (is_not_modified) 304 else spec.status, .REVALIDATED, age_s);
+    errdefer command.destroy();
     const transient_flags = object_of.flag_soft_purged | object_of.flag_prefetched;
     var object = stale;
     if (spec.flags == stale.flags() & ~transient_flags and areOnlyLater(known, &spec, evaluated.timestamps)) {
@@ -221,7 +221,7 @@ pub fn revalidate(miss: *FastMiss, request: *const Request, evaluated: *const Ev
         object = try copy(slab, &spec, stale);
         try publish(miss, object);
     }
-    response_head.sendStored(miss, answer, object, evaluated.timestamps, evaluated.case.reason);
+    response_head.sendStored(miss, command, object, evaluated.timestamps, evaluated.case.reason);
 }
 
 /// Write the stored headers, replacing those that the 304 updates. Returns the actions for the
@@ -253,10 +253,10 @@ fn merge(out: *Text, known: []const u8, received: []const u8, actions: []const u
 /// ones. Overwrites `known`.
 fn areOnlyLater(known: []u8, spec: *const fill.Spec, timestamps: *const response_template.Timestamps) bool {
     const date_s = timestamps.date_s orelse return false;
-    if (std.mem.eql(u8, known, spec.fields)) return true;
+    if (std.mem.eql(u8, known, spec.headers)) return true;
     if (spec.body_length <= kept_body_bytes or spec.born > date_s) return false;
     date_rebase.move(known, date_s, date_s);
-    return std.mem.eql(u8, known, spec.fields);
+    return std.mem.eql(u8, known, spec.headers);
 }
 
 fn copy(slab: *Slab, spec: *const fill.Spec, source: *Object) Fallback!*Object {
@@ -282,9 +282,9 @@ fn write(slab: *Slab, spec: *const fill.Spec, body: []const u8) Fallback!*Object
 /// Return a guard that fails if a purge arrived after the fetch began. Only Python can tell whether
 /// that purge matches.
 fn guardOf(miss: *const FastMiss) catalog.Precondition {
-    return .{ .word = &miss.turn().shared.cache_locks.purge_sequence, .expected = miss.purge_sequence };
+    return .{ .word = &miss.loop().shared.cache_locks.purge_sequence, .expected = miss.purge_sequence };
 }
 
 fn publish(miss: *const FastMiss, object: *Object) Fallback!void {
-    if (!fill.publishUnless(miss.turn().slab, object, guardOf(miss))) return error.Unsupported;
+    if (!fill.publishUnless(miss.loop().slab, object, guardOf(miss))) return error.Unsupported;
 }

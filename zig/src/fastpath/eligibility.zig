@@ -31,7 +31,7 @@ pub fn start(miss: *FastMiss, request: *const Request, template: *const RequestT
     if (request.has(.authorization) and std.ascii.startsWithIgnoreCase(request.value(.authorization), "n")) return error.Unsupported;
     miss.is_counted = template.origin.tryAcquireFastPathSlot();
     if (!miss.is_counted) return error.Unsupported;
-    miss.purge_sequence = miss.turn().shared.cache_locks.purge_sequence.load(.seq_cst);
+    miss.purge_sequence = miss.loop().shared.cache_locks.purge_sequence.load(.seq_cst);
     miss.kind = try allocator.dupe(u8, template.kind);
     const origin_request: request_template.OriginRequest = if (request.method == .get)
         try plan(miss, request, template)
@@ -55,18 +55,18 @@ pub fn start(miss: *FastMiss, request: *const Request, template: *const RequestT
 }
 
 fn plan(miss: *FastMiss, request: *const Request, template: *const RequestTemplate) Fallback!request_template.OriginRequest {
-    const turn = miss.turn();
-    const cache_locks = &turn.shared.cache_locks;
+    const loop = miss.loop();
+    const cache_locks = &loop.shared.cache_locks;
     const key = miss.primaryKey();
     miss.collapse_key = try allocator.dupe(u8, try writeCollapseKey(miss, request, template));
     const url_hash = miss.blob.?.event.hash[0];
-    miss.key = .{ .url = url_hash, .collapse = if (miss.collapse_key.len == key.len) url_hash else turn.slab.hashKey(miss.collapse_key).lo };
+    miss.key = .{ .url = url_hash, .collapse = if (miss.collapse_key.len == key.len) url_hash else loop.slab.hashKey(miss.collapse_key).lo };
     // Read this after the purge sequence number and before the lookup. A revalidated copy would be
     // too new for the pending purge to match.
     const is_purging = cache_locks.is_purging.load(.seq_cst);
     const stale = try findStale(miss, request, template);
     if (is_purging and stale != null) return error.Unsupported;
-    miss.may_collapse = !request.has(.authorization) and cache_locks.uncacheableForMs(miss.key, turn.now_ms) == 0;
+    miss.may_collapse = !request.has(.authorization) and cache_locks.uncacheableForMs(miss.key, loop.now_ms) == 0;
     if (miss.may_collapse) {
         if (template.nodes.len > 0) try checkCluster(miss, template.nodes, stale != null);
         miss.is_leader = cache_locks.tryLock(miss.key, miss.purge_sequence);
@@ -79,7 +79,7 @@ fn plan(miss: *FastMiss, request: *const Request, template: *const RequestTempla
     miss.forward = .@"uri-miss";
     const object = stale orelse return .{ .target = target, .keeps_conditions = !miss.is_leader };
     if (!miss.is_leader) return error.Unsupported;
-    turn.slab.pin(object);
+    loop.slab.pin(object);
     miss.stale = object;
     miss.forward = .stale;
     return .{ .target = target, .keeps_conditions = false, .stale = object, .codings = variant.codingsOf(object.key()) };
@@ -87,15 +87,15 @@ fn plan(miss: *FastMiss, request: *const Request, template: *const RequestTempla
 
 /// Return the stale object to revalidate, or null if nothing is stored for the URL.
 fn findStale(miss: *const FastMiss, request: *const Request, template: *const RequestTemplate) Fallback!?*Object {
-    const turn = miss.turn();
+    const loop = miss.loop();
     const key = miss.primaryKey();
     const hash = object_of.Hash{ .lo = miss.key.url, .hi = miss.blob.?.event.hash[1] };
-    if (turn.slab.findMatch(hash, key) == null) return null;
-    const primary = turn.slab.find(hash, key) orelse return error.Unsupported;
-    const object = hit.select(turn, request, miss.site, primary, key) orelse return error.Unsupported;
+    if (loop.slab.findMatch(hash, key) == null) return null;
+    const primary = loop.slab.find(hash, key) orelse return error.Unsupported;
+    const object = hit.select(loop, request, miss.site, primary, key) orelse return error.Unsupported;
     const is_plain = object.flags() & object_of.flag_needs_python == 0 and !object.isUnverified() and !object.isDamaged() and
         std.mem.endsWith(u8, object.meta(), template.meta_end);
-    const is_spent = turn.wall_s >= @as(u64, object.expires()) + object.staleWhileRevalidate();
+    const is_spent = loop.wall_s >= @as(u64, object.expires()) + object.staleWhileRevalidate();
     if (!is_plain or !is_spent or !shareability.includes(request, object)) return error.Unsupported;
     const has_directives = request.has(.cache_control) or request.has(.pragma);
     if (has_directives and (try entry_meta.Stored.read(object.meta())).isHeuristic()) return error.Unsupported;
@@ -127,7 +127,7 @@ fn checkCluster(miss: *const FastMiss, nodes: []const u8, is_stored: bool) Fallb
     while (names.next()) |name| if (scoreOf(name, key) >= own) return error.Unsupported;
     // Peers revalidate against the owner, so none of them has a newer copy.
     if (is_stored) return;
-    const counts = miss.turn().shared.directory_counters.load(.acquire) orelse return error.Unsupported;
+    const counts = miss.loop().shared.directory_counters.load(.acquire) orelse return error.Unsupported;
     const placement = std.mem.readInt(u32, change_feed.digestOf(key)[4..8], .little) % types.directory_counter_count;
     if (@atomicLoad(u8, &counts[placement], .monotonic) != 0) return error.Unsupported;
 }

@@ -63,8 +63,8 @@ pub const FastPath = struct {
     /// Return the current template generation, which combines the site table's generation and
     /// Python's counter. Templates of other generations are invalid.
     pub fn generation(self: *const FastPath) u64 {
-        const turn = &self.worker.turn;
-        return @as(u64, @as(u32, @truncate(turn.sites_seen.raw))) << 32 | turn.shared.template_generation.load(.acquire);
+        const loop = &self.worker.loop;
+        return @as(u64, @as(u32, @truncate(loop.sites_seen.raw))) << 32 | loop.shared.template_generation.load(.acquire);
     }
 };
 
@@ -143,9 +143,9 @@ pub const FastMiss = struct {
         self.awaited = null;
         if (self.fetch) |fetch| fetch.destroy();
         self.fetch = null;
-        if (self.stale) |object| self.turn().slab.unpin(object);
+        if (self.stale) |object| self.loop().slab.unpin(object);
         self.stale = null;
-        if (self.is_long) _ = self.turn().shared.long_count.fetchSub(1, .monotonic);
+        if (self.is_long) _ = self.loop().shared.long_count.fetchSub(1, .monotonic);
         self.is_long = false;
         if (!self.is_counted) return;
         self.is_counted = false;
@@ -153,8 +153,8 @@ pub const FastMiss = struct {
         if (self.origin.is_scarce.load(.seq_cst)) self.notifyPython(.{ .fetch_event = .slot_freed, .number = @intFromPtr(self.origin) });
     }
 
-    pub fn turn(self: *const FastMiss) *LoopContext {
-        return &self.fast_path.worker.turn;
+    pub fn loop(self: *const FastMiss) *LoopContext {
+        return &self.fast_path.worker.loop;
     }
 
     /// Whether the client is still connected. If not, a CLOSED event is pending.
@@ -176,7 +176,7 @@ pub const FastMiss = struct {
 
     /// Return the cached template for an upcall, or null if the miss now has to wait for Python.
     pub fn lookUpTemplate(self: *FastMiss, upcall: []const u8) Fallback!?[]const u8 {
-        const entry = try self.fast_path.templates.find(self.turn(), upcall);
+        const entry = try self.fast_path.templates.find(self.loop(), upcall);
         if (entry.template) |template| return if (template.len == 0) error.Unsupported else template;
         self.awaited = entry;
         entry.waiting.append(&self.in_waiting);
@@ -187,18 +187,18 @@ pub const FastMiss = struct {
     pub fn countAsLong(self: *FastMiss) Fallback!void {
         if (self.is_long) return;
         self.is_long = true;
-        if (self.turn().shared.long_count.fetchAdd(1, .monotonic) >= long_count_max) return error.Unsupported;
+        if (self.loop().shared.long_count.fetchAdd(1, .monotonic) >= long_count_max) return error.Unsupported;
     }
 
     /// Release the cache lock if this miss holds it, and notify any waiters in Python.
     pub fn releaseLock(self: *FastMiss, result: FetchResult) void {
         if (!self.is_leader) return;
         self.is_leader = false;
-        if (self.turn().shared.cache_locks.unlock(self.key)) self.notifyPython(.{ .fetch_event = .lock_released, .number = @backingInt(result), .payload =self.collapse_key });
+        if (self.loop().shared.cache_locks.unlock(self.key)) self.notifyPython(.{ .fetch_event = .lock_released, .number = @backingInt(result), .payload = self.collapse_key });
     }
 
     fn notifyPython(self: *const FastMiss, fetch_event: events.FetchEvent) void {
-        events.pushFetchEvent(self.turn(), fetch_event) catch @panic("out of memory queuing an event for Python");
+        events.pushFetchEvent(self.loop(), fetch_event) catch @panic("out of memory queuing an event for Python");
     }
 
     pub fn command(self: *const FastMiss, kind: CommandKind, bytes: []const u8) Fallback!*Command {
@@ -217,8 +217,8 @@ pub const FastMiss = struct {
         if (fetch) |one| self.attach(blob, one) catch @panic("out of memory moving a fetch to the slow path");
         self.blob = null;
         self.has_fallen_back = true;
-        events.sendToPython(self.turn(), blob);
-        if (self.upload.items.len > 0) events.sendBodyToPython(self.turn(), self.name, self.upload.items, self.is_upload_complete);
+        events.sendToPython(self.loop(), blob);
+        if (self.upload.items.len > 0) events.sendBodyToPython(self.loop(), self.name, self.upload.items, self.is_upload_complete);
         if (fetch) |one| python.adopt(one);
         if (!self.isPresent()) return self.retire();
         self.exchange.miss = null;
@@ -232,7 +232,7 @@ pub const FastMiss = struct {
         var payload = Text{ .out = try allocator.alloc(u8, 64 + self.collapse_key.len + head.len) };
         try payload.putWide(@intFromPtr(self.origin));
         try payload.putWide(self.purge_sequence);
-        try payload.putWide((self.turn().now_us -| fetch.started_us) / 1000);
+        try payload.putWide((self.loop().now_us -| fetch.started_us) / 1000);
         try payload.putText(if (self.is_leader) self.collapse_key else "");
         try payload.putText(head);
         blob.event.fetch = try fetch.ensureId();

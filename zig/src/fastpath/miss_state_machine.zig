@@ -31,19 +31,19 @@ const upload_ms = 250;
 
 /// Process the thread's fast-path events. Those that no miss consumes go to Python, in order.
 pub fn processEvents(fast_path: *FastPath) void {
-    const turn = &fast_path.worker.turn;
-    while (events.popLocal(turn)) |blob| {
+    const loop = &fast_path.worker.loop;
+    while (events.popLocal(loop)) |blob| {
         const exchange = blob.exchange.?;
         const is_present = exchange.request == blob.event.request;
         if (blob.event.kind == types.EventKind.request) {
             if (is_present) if (FastMiss.create(fast_path, blob)) |miss| {
-                if (!events.isCompleteBodyNext(turn, exchange)) advance(miss);
+                if (!events.isCompleteBodyNext(loop, exchange)) advance(miss);
                 continue;
             };
         } else if (if (is_present) exchange.miss else blob.miss) |found| {
             if (take(@ptrCast(@alignCast(found)), blob)) continue;
         }
-        events.sendToPython(turn, blob);
+        events.sendToPython(loop, blob);
     }
 }
 
@@ -105,7 +105,7 @@ fn prepare(miss: *FastMiss) Fallback!void {
     const fast_path = miss.fast_path;
     const request = miss.request;
     miss.generation = fast_path.generation();
-    miss.site = miss.turn().sites.find(request.authority.slice());
+    miss.site = miss.loop().sites.find(request.authority.slice());
     const template = try request_template.find(miss, request) orelse return;
     if (miss.fetch) |fetch| {
         if (fetch.origin != template.origin or (!miss.is_upload_complete and !fetch.hasAlarm())) return error.Unsupported;
@@ -119,13 +119,13 @@ fn prepare(miss: *FastMiss) Fallback!void {
 }
 
 fn evaluate(miss: *FastMiss) Fallback!void {
-    const turn = miss.turn();
+    const loop = miss.loop();
     const fetch = miss.fetch.?;
     if (fetch.phase == .failed or miss.generation != miss.fast_path.generation()) return error.Unsupported;
     const request = miss.request;
     // Use whole elapsed seconds. Two readings of a seconds clock would add one across each tick.
-    const elapsed_s = (turn.now_us -| fetch.started_us) / std.time.us_per_s;
-    var timestamps = response_template.Timestamps{ .request_time_s = turn.wall_s - elapsed_s, .response_time_s = turn.wall_s };
+    const elapsed_s = (loop.now_us -| fetch.started_us) / std.time.us_per_s;
+    var timestamps = response_template.Timestamps{ .request_time_s = loop.wall_s - elapsed_s, .response_time_s = loop.wall_s };
     if (!try inform(miss, request, timestamps) or !fetch.hasHead()) return;
     const head = &fetch.reading.head;
     const scratch = &miss.fast_path.known;
@@ -134,7 +134,7 @@ fn evaluate(miss: *FastMiss) Fallback!void {
     // Oversized responses are subject to rules that the template does not cover.
     if (request.method == .get and head.content_length orelse 0 > template.object_bytes_max) return error.Unsupported;
     const times = try template.freshness.apply(&timestamps);
-    const evaluated = cache_fill.EvaluatedResponse{ .template = &template, .timestamps = &timestamps, .times = times, .case = template.caseOf(times, turn.wall_s) };
+    const evaluated = cache_fill.EvaluatedResponse{ .template = &template, .timestamps = &timestamps, .times = times, .case = template.caseOf(times, loop.wall_s) };
     switch (evaluated.case.kind) {
         .python => return error.Unsupported,
         .pass, .pass_uncacheable, .pass_invalidating => try passthrough.begin(miss, request, &template, evaluated.case, &timestamps),

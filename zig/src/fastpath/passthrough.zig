@@ -27,7 +27,7 @@ const poll_interval_ms = 500;
 const short_bytes_max = 16384;
 
 pub fn begin(miss: *FastMiss, request: *const Request, template: *const response_template.ResponseTemplate, case: response_template.Case, timestamps: *const response_template.Timestamps) Fallback!void {
-    const turn = miss.turn();
+    const loop = miss.loop();
     const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
     // The client's conditional headers were not forwarded, so Python has to evaluate them.
@@ -35,29 +35,29 @@ pub fn begin(miss: *FastMiss, request: *const Request, template: *const response
     if (case.kind == .pass_invalidating and !try isUnknown(miss)) return error.Unsupported;
     if (fetch.phase != .done) try miss.countAsLong();
     var lines = Text{ .out = &miss.fast_path.shown };
-    try template.putLines(&lines, head.lines, .{ .is_passed = true }, turn.dateText());
-    const answer = if (miss.forward == .method)
+    try template.putLines(&lines, head.lines, .{ .is_passed = true }, loop.dateText());
+    const command = if (miss.forward == .method)
         try response_head.makeResponse(miss, &lines, head.status, .BYPASS, &.{})
     else
         try response_head.makeResponse(miss, &lines, head.status, .MISS, &.{ "; detail=", case.reason });
     const is_bodiless = head.status == 204 or head.status == 304;
-    if (!is_bodiless) answer.answer.length = head.content_length orelse types.length_unknown;
-    if (fetch.reading.body.items.len > 0) answer.answer.flags = types.ResponseFlag.more;
-    if (case.kind == .pass_uncacheable) turn.shared.cache_locks.rememberUncacheable(miss.key, turn.now_ms);
+    if (!is_bodiless) command.response.length = head.content_length orelse types.length_unknown;
+    if (fetch.reading.body.items.len > 0) command.response.flags = types.ResponseFlag.more;
+    if (case.kind == .pass_uncacheable) loop.shared.cache_locks.rememberUncacheable(miss.key, loop.now_ms);
     miss.releaseLock(.fetch_separately);
-    report.emit(miss, answer, timestamps, case.reason);
+    report.emit(miss, command, timestamps, case.reason);
     if (isShort(miss)) {
         var body = fetch.reading.body;
         defer body.deinit(std.heap.c_allocator);
         fetch.reading.body = .empty;
-        answer.inline_body = body.items;
+        command.inline_body = body.items;
         miss.retire();
-        return miss.execute(answer);
+        return miss.execute(command);
     }
     miss.stage = .passing;
     fetch.openWindow();
     fetch.alarm_ms = fetch_of.never;
-    miss.execute(answer);
+    miss.execute(command);
     pump(miss);
     if (miss.fetch) |going| going.wake();
 }
@@ -85,7 +85,7 @@ pub fn pump(miss: *FastMiss) void {
     }
     if (fetch.phase == .failed) return abort(miss);
     if (!fetch.isHeld() or fetch.hasAlarm()) return;
-    const is_needed = miss.origin.is_scarce.load(.monotonic) and miss.turn().now_ms - fetch.moved_ms > slow_client_ms;
+    const is_needed = miss.origin.is_scarce.load(.monotonic) and miss.loop().now_ms - fetch.moved_ms > slow_client_ms;
     if (!is_needed) return fetch.setAlarm(poll_interval_ms);
     types.bump(&fetch.stats().connections_preempted, 1);
     abort(miss);
@@ -109,10 +109,10 @@ fn abort(miss: *FastMiss) void {
 /// implicit Vary. Mirrors `all_keys` in neuro/cache/key.py. Locks are checked first, because a
 /// fetch stores its response before it releases its lock.
 fn isUnknown(miss: *const FastMiss) Fallback!bool {
-    const turn = miss.turn();
+    const loop = miss.loop();
     const own = miss.primaryKey();
     const rest = own[std.mem.indexOf(u8, own, "://").?..];
-    const cache_locks = &turn.shared.cache_locks;
+    const cache_locks = &loop.shared.cache_locks;
     var scratch = Text{ .out = &miss.fast_path.shown };
     var keys: [4][]const u8 = undefined;
     var hashes: [4]Hash = undefined;
@@ -120,15 +120,15 @@ fn isUnknown(miss: *const FastMiss) Fallback!bool {
         const start = scratch.at;
         try scratch.putAll(&.{ if (number < 2) "http" else "https", rest, if (number % 2 == 0) "" else implicit_vary.key_suffix });
         key.* = scratch.written()[start..];
-        hash.* = turn.slab.hashKey(key.*);
+        hash.* = loop.slab.hashKey(key.*);
         // Prefetch: done one after another, these memory loads would take 2% of the total time.
-        turn.slab.index.prefetch(hash.lo);
+        loop.slab.index.prefetch(hash.lo);
         @prefetch(&cache_locks.urls[hash.lo % cache_locks.urls.len], .{});
-        @prefetch(&turn.slab.journal.removed.words[hash.lo % turn.slab.journal.removed.words.len], .{});
+        @prefetch(&loop.slab.journal.removed.words[hash.lo % loop.slab.journal.removed.words.len], .{});
     }
     for (keys, hashes) |key, hash| {
         const url_hash = LockKey{ .collapse = hash.lo, .url = hash.lo };
-        if (cache_locks.isFetching(url_hash) or cache_locks.isHeld(url_hash) or !catalog.isDurablyAbsent(turn.slab, hash, key)) return false;
+        if (cache_locks.isFetching(url_hash) or cache_locks.isHeld(url_hash) or !catalog.isDurablyAbsent(loop.slab, hash, key)) return false;
     }
     return true;
 }

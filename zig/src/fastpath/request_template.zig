@@ -159,7 +159,7 @@ fn putValidators(stale: *const Object, out: *Text) Fallback!void {
         if (std.mem.endsWith(u8, etag, coding)) return error.Unsupported;
     }
     if (etag.len > 0) try out.putLine("If-None-Match", etag);
-    const modified = Lines.find(stale.fields(), "last-modified") orelse return;
+    const modified = Lines.find(stale.headers(), "last-modified") orelse return;
     if (stale.lastModified() == 0) return error.Unsupported;
     try out.putLine("If-Modified-Since", modified.value);
 }

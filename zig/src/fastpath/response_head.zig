@@ -28,9 +28,9 @@ pub fn makeResponse(miss: *const FastMiss, lines: *Text, status: u16, outcome: O
     for (last) |part| try lines.put(part);
     try lines.put("\r\n");
     if (miss.site.flags & SiteFlag.x_cache != 0) try lines.putLine("X-Cache", @tagName(outcome));
-    const command = try miss.command(.answer, lines.written());
-    command.answer = .{
-        .fields = null,
+    const command = try miss.command(.respond, lines.written());
+    command.response = .{
+        .headers = null,
         .headers_length = 0,
         .object = 0,
         .offset = 0,
@@ -51,13 +51,13 @@ pub fn makeStored(miss: *const FastMiss, lines: *Text, status: u16, outcome: Out
 }
 
 /// Send the response from a stored object, which the caller has pinned for it.
-pub fn sendStored(miss: *FastMiss, answer: *Command, object: *Object, timestamps: *const Timestamps, reason: []const u8) void {
-    answer.object = object;
-    answer.answer.object = miss.turn().slab.handleOf(object);
-    if (answer.answer.status == 304) answer.answer.length = 0;
+pub fn sendStored(miss: *FastMiss, command: *Command, object: *Object, timestamps: *const Timestamps, reason: []const u8) void {
+    command.object = object;
+    command.response.object = miss.loop().slab.handleOf(object);
+    if (command.response.status == 304) command.response.length = 0;
     // Report while the lock is held: the next holder may change the object's timestamps.
-    report.emit(miss, answer, timestamps, reason);
+    report.emit(miss, command, timestamps, reason);
     miss.releaseLock(if (object.expires() > timestamps.response_time_s) .retry_lookup else .fetch_separately);
     miss.retire();
-    miss.execute(answer);
+    miss.execute(command);
 }

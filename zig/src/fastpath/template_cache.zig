@@ -50,7 +50,7 @@ pub const TemplateCache = struct {
 
     /// Return the entry for an upcall, sending the upcall if it is new. The entry is valid until
     /// the next `install`.
-    pub fn find(self: *TemplateCache, turn: *LoopContext, upcall: []const u8) error{ Unsupported, OutOfMemory }!*Entry {
+    pub fn find(self: *TemplateCache, loop: *LoopContext, upcall: []const u8) error{ Unsupported, OutOfMemory }!*Entry {
         if (self.entries.getContext(upcall, self.hashing)) |entry| return entry;
         if (self.open_count == open_count_max) return error.Unsupported;
         try self.entries.ensureUnusedCapacityContext(allocator, 1, self.hashing);
@@ -59,7 +59,7 @@ pub const TemplateCache = struct {
         const entry = try allocator.create(Entry);
         errdefer allocator.destroy(entry);
         entry.* = .{};
-        try events.pushFetchEvent(turn, .{ .fetch_event = .upcall, .fetch = @as(u64, turn.number) << 56, .payload =upcall });
+        try events.pushFetchEvent(loop, .{ .fetch_event = .upcall, .fetch = @as(u64, loop.number) << 56, .payload = upcall });
         self.entries.putAssumeCapacityContext(own, entry, self.hashing);
         self.open_count += 1;
         return entry;

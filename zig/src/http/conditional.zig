@@ -12,7 +12,7 @@ const Request = @import("request.zig").Request;
 pub const Stored = struct {
     status: u16 = 200,
     /// The stored header lines, each ending in CRLF.
-    fields: []const u8 = "",
+    headers: []const u8 = "",
     /// The ETag with its quotes and any W/ prefix, or empty if there is none.
     etag: []const u8,
     /// Last-Modified in Unix seconds, or 0 if there is none.
@@ -65,7 +65,7 @@ fn ifRangeHolds(request: *const Request, stored: Stored, now_s: u64) bool {
 /// Return the stored Date in Unix seconds, or null if it is missing, repeated or invalid.
 fn dateOf(stored: Stored, now_s: u64) ?u64 {
     const name = "date:";
-    var lines = std.mem.splitSequence(u8, stored.fields, "\r\n");
+    var lines = std.mem.splitSequence(u8, stored.headers, "\r\n");
     var found: ?[]const u8 = null;
     while (lines.next()) |line| {
         if (line.len < name.len or !scan.equalsIgnoringCase(line[0..name.len], name)) continue;
@@ -77,8 +77,8 @@ fn dateOf(stored: Stored, now_s: u64) ?u64 {
 
 /// Whether the headers give an explicit freshness lifetime. Otherwise it is heuristic (RFC 9111
 /// section 4.2.2) or configured, and only Python knows which.
-pub fn hasExplicitLifetime(fields: []const u8) bool {
-    var lines = std.mem.splitSequence(u8, fields, "\r\n");
+pub fn hasExplicitLifetime(headers: []const u8) bool {
+    var lines = std.mem.splitSequence(u8, headers, "\r\n");
     while (lines.next()) |line| {
         if (std.ascii.startsWithIgnoreCase(line, "expires:")) return true;
         const colon = std.mem.indexOfScalar(u8, line, ':') orelse continue;

@@ -46,7 +46,7 @@ fn selfOf(user_data: ?*anyopaque) *Session {
 
 fn onFrameBegin(_: *nghttp2.Session, header: *const nghttp2.FrameHeader, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = selfOf(user_data);
-    if (!self.flood_budget.chargeFrame(header, self.parent.worker.turn.now_ms)) self.closeForFlood();
+    if (!self.flood_budget.chargeFrame(header, self.parent.worker.loop.now_ms)) self.closeForFlood();
     return 0;
 }
 
@@ -105,7 +105,7 @@ fn onFrameSent(library: *nghttp2.Session, frame: *const nghttp2.Frame, user_data
     const self = selfOf(user_data);
     const header = &frame.header;
     if (header.kind == nghttp2.Kind.reset_stream and frame.reset_stream.code != nghttp2.code_no_error) {
-        if (!self.flood_budget.chargeReset(self.parent.worker.turn.now_ms)) self.closeForFlood();
+        if (!self.flood_budget.chargeReset(self.parent.worker.loop.now_ms)) self.closeForFlood();
     }
     const may_end = header.kind == nghttp2.Kind.headers or header.kind == nghttp2.Kind.data;
     if (!may_end or header.flags & nghttp2.flag_end_stream == 0) return 0;
@@ -127,7 +127,7 @@ pub fn readBody(_: *nghttp2.Session, id: i32, _: [*]u8, length: usize, flags: *u
     const self = selfOf(user_data);
     const stream = self.streamOf(id) orelse return nghttp2.error_stream;
     const worker = self.parent.worker;
-    const space = worker.turn.out[worker.turn.out_length + nghttp2.frame_header_bytes ..];
+    const space = worker.loop.out[worker.loop.out_length + nghttp2.frame_header_bytes ..];
     flags.* |= nghttp2.data_flag_no_copy;
     switch (stream_output.pull(stream, space[0..length])) {
         .bytes => |count| {
@@ -151,7 +151,7 @@ pub fn readBody(_: *nghttp2.Session, id: i32, _: [*]u8, length: usize, flags: *u
 /// Fill in the frame header. The library calls this immediately after `readBody`.
 fn sendBody(_: *nghttp2.Session, _: *nghttp2.Frame, header: *const [nghttp2.frame_header_bytes]u8, length: usize, _: *anyopaque, user_data: ?*anyopaque) callconv(.c) c_int {
     const worker = selfOf(user_data).parent.worker;
-    worker.turn.out[worker.turn.out_length..][0..header.len].* = header.*;
-    worker.turn.out_length += header.len + length;
-    return if (worker.turn.out_length < gathered_bytes_max) 0 else nghttp2.error_pause;
+    worker.loop.out[worker.loop.out_length..][0..header.len].* = header.*;
+    worker.loop.out_length += header.len + length;
+    return if (worker.loop.out_length < gathered_bytes_max) 0 else nghttp2.error_pause;
 }

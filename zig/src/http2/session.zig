@@ -147,7 +147,7 @@ pub const Session = struct {
         if (ready & (sys.EPOLLERR | sys.EPOLLHUP) != 0 and ready & sys.EPOLLIN == 0) return teardown.closeSocket(worker, socket);
         self.parent.scheduleFlush();
         if (ready & sys.EPOLLIN == 0) return;
-        switch (socket.receive(worker.inbox, worker.inbox.len, &worker.turn.stats)) {
+        switch (socket.receive(worker.inbox, worker.inbox.len, &worker.loop.stats)) {
             .nothing => {},
             .end, .failed => teardown.closeSocket(worker, socket),
             .bytes => |count| self.take(worker.inbox[0..count]),
@@ -172,7 +172,7 @@ pub const Session = struct {
         // A client that is still reading a response keeps its send deadline.
         if (!self.socket.link.is_blocked) {
             self.own_deadline_ms = null;
-            self.socket.link.deadline_ms = self.parent.worker.turn.now_ms + shutdown_grace_ms;
+            self.socket.link.deadline_ms = self.parent.worker.loop.now_ms + shutdown_grace_ms;
         }
         self.parent.scheduleFlush();
     }
@@ -182,11 +182,11 @@ pub const Session = struct {
         const worker = self.parent.worker;
         const socket = self.socket;
         const link = &socket.link;
-        if (self.early_count > 0 and worker.turn.now_ms >= self.reset_due_ms) return self.resetEarly();
+        if (self.early_count > 0 and worker.loop.now_ms >= self.reset_due_ms) return self.resetEarly();
         if (link.is_blocked) return if (!min_data_rate.renewWindow(worker, link)) min_data_rate.dropClient(worker, link);
         if (link.awaited == .head) return teardown.closeSocket(worker, socket);
         link.deadline_ms = 0;
-        if (!self.is_closing) types.bump(&worker.turn.stats.timeouts_idle, 1);
+        if (!self.is_closing) types.bump(&worker.loop.stats.timeouts_idle, 1);
         self.is_closing = true;
         const last = nghttp2.nghttp2_session_get_last_proc_stream_id(self.library);
         _ = nghttp2.nghttp2_submit_goaway(self.library, 0, last, nghttp2.code_no_error, null, 0);
@@ -206,7 +206,7 @@ pub const Session = struct {
 
     fn resetLater(self: *Session, id: i32, delay_ms: u64) void {
         if (self.early_count == early_max) self.resetEarly();
-        const due_ms = self.parent.worker.turn.now_ms + delay_ms;
+        const due_ms = self.parent.worker.loop.now_ms + delay_ms;
         self.reset_due_ms = if (self.early_count == 0) due_ms else @min(self.reset_due_ms, due_ms);
         self.early[self.early_count] = id;
         self.early_count += 1;
@@ -238,14 +238,14 @@ pub const Session = struct {
             if (socket.sent_in_iteration >= output.iteration_bytes_max) return .blocked;
             // The library returns other frames one at a time, but DATA frames are already in the
             // output buffer.
-            while (worker.turn.out_length < callbacks.gathered_bytes_max) {
+            while (worker.loop.out_length < callbacks.gathered_bytes_max) {
                 var start: [*]const u8 = undefined;
                 const count = nghttp2.nghttp2_session_mem_send2(self.library, &start);
                 if (count < 0) return .dead;
                 if (count == 0) break;
-                worker.turn.emit(&socket.link, start[0..@intCast(count)]);
+                worker.loop.emit(&socket.link, start[0..@intCast(count)]);
             }
-            if (worker.turn.out_length == 0) return .done;
+            if (worker.loop.out_length == 0) return .done;
         }
     }
 
@@ -266,14 +266,14 @@ pub const Session = struct {
             const moves = socket.sent_in_iteration > 0 and options.client_bytes_per_s_min == 0;
             if (moves or !was_blocked) min_data_rate.begin(worker, link, options.send_timeout_ms);
         } else if (is_within_head) {
-            if (link.awaited != .head) link.deadline_ms = worker.turn.now_ms + options.header_timeout_ms;
+            if (link.awaited != .head) link.deadline_ms = worker.loop.now_ms + options.header_timeout_ms;
         } else if (self.is_closing) {
             // Unless the socket was blocked, keep the deadline that `drain` set.
-            if (was_blocked) link.deadline_ms = worker.turn.now_ms + shutdown_grace_ms;
+            if (was_blocked) link.deadline_ms = worker.loop.now_ms + shutdown_grace_ms;
         } else if (self.parent.stream_count > 0) {
             link.deadline_ms = 0; // Streams have their own deadlines.
         } else if (self.has_activity or link.deadline_ms == 0 or was_blocked) {
-            link.deadline_ms = worker.turn.now_ms + options.idle_timeout_ms;
+            link.deadline_ms = worker.loop.now_ms + options.idle_timeout_ms;
         }
         if (self.early_count > 0 and (link.deadline_ms == 0 or link.deadline_ms > self.reset_due_ms)) {
             self.own_deadline_ms = link.deadline_ms;
@@ -373,7 +373,7 @@ fn flush(parent: *BaseSession) void {
     const progress = self.send();
     link.is_blocked = progress == .blocked;
     if (progress == .dead) {
-        worker.turn.out_length = 0;
+        worker.loop.out_length = 0;
         return teardown.resetSocket(worker, socket);
     }
     if (!link.is_blocked and self.isOver()) {

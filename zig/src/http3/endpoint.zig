@@ -99,7 +99,7 @@ pub const Endpoint = struct {
         const self = try memory.create(Endpoint);
         // The slab's key outlives the process, and so do clients' tokens and our resets of lost sessions.
         var secret: [32]u8 = undefined;
-        std.crypto.auth.hmac.sha2.HmacSha256.create(&secret, "neurocache quic", &worker.turn.slab.hash_key);
+        std.crypto.auth.hmac.sha2.HmacSha256.create(&secret, "neurocache quic", &worker.loop.slab.hash_key);
         self.* = .{
             .worker = worker,
             .fd = fd,
@@ -156,7 +156,7 @@ pub const Endpoint = struct {
     /// Return the start time of this event loop iteration. libngtcp2 needs time to be monotonic,
     /// even across sessions.
     pub fn now(self: *const Endpoint) ngtcp2.Time {
-        return self.worker.turn.turn_us * 1000;
+        return self.worker.loop.iteration_us * 1000;
     }
 
     // ------------------------------------------------------------ datagrams
@@ -165,7 +165,7 @@ pub const Endpoint = struct {
         self.resets_in_iteration = 0;
         for (0..self.batch.receive(self.fd)) |index| {
             const entry = self.batch.entry(index, &self.address);
-            types.bump(&self.worker.turn.stats.bytes_received, entry.bytes.len);
+            types.bump(&self.worker.loop.stats.bytes_received, entry.bytes.len);
             var rest = entry.bytes;
             while (rest.len > 0) {
                 const length = @min(rest.len, entry.segment_bytes);
@@ -210,21 +210,21 @@ pub const Endpoint = struct {
             .address => {},
             .retry => first.is_retried = true,
         }
-        const shared = self.worker.turn.shared;
+        const shared = self.worker.loop.shared;
         const open = shared.connection_count.fetchAdd(1, .monotonic);
         // At the limit, the client falls back to TCP, where fair eviction applies.
         const is_full = open >= shared.options.connections_max or self.timers.items.items.len >= self.sessions_max;
         if (self.is_draining or is_full) {
             _ = shared.connection_count.fetchSub(1, .monotonic);
-            types.bump(&self.worker.turn.stats.connections_refused, 1);
+            types.bump(&self.worker.loop.stats.connections_refused, 1);
             return self.reject(route, &head, ngtcp2.connection_refused);
         }
         const session = Session.create(self, route, &first) orelse {
             _ = shared.connection_count.fetchSub(1, .monotonic);
             return;
         };
-        types.bump(&self.worker.turn.stats.connections_accepted, 1);
-        types.bump(&self.worker.turn.stats.connections_open, 1);
+        types.bump(&self.worker.loop.stats.connections_accepted, 1);
+        types.bump(&self.worker.loop.stats.connections_open, 1);
         session.read(route, bytes);
     }
 
@@ -299,7 +299,7 @@ pub const Endpoint = struct {
 
     /// Send datagrams. Any that the kernel cannot accept count as lost, and QUIC retransmits them.
     pub fn send(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8, segment_bytes: usize) void {
-        types.bump(&self.worker.turn.stats.bytes_sent, bytes.len);
+        types.bump(&self.worker.loop.stats.bytes_sent, bytes.len);
         if (self.can_segment) {
             if (datagrams.send(self.fd, route, bytes, segment_bytes) != .unsegmented) return;
             self.can_segment = false;
@@ -319,7 +319,7 @@ pub const Endpoint = struct {
         var bytes: [id_bytes]u8 = undefined;
         syscalls.fillRandom(&bytes);
         const round = bytes[0] / self.thread_count * self.thread_count;
-        const first = round + self.worker.turn.number;
+        const first = round + self.worker.loop.number;
         bytes[0] = @intCast(if (first > 255) first - self.thread_count else first);
         return .from(&bytes);
     }

@@ -275,7 +275,7 @@ pub fn endStream(quic: *ngtcp2.Connection, flags: u32, id: i64, code: u64, user_
         if (!is_response_complete) session.canceled_count += 1;
         if (session.canceled_count >= canceled_max and !session.is_draining) session.drain();
         // The client canceled the request or provoked a reset.
-        if (!is_response_complete and !session.flood_budget.chargeReset(session.parent.worker.turn.now_ms)) {
+        if (!is_response_complete and !session.flood_budget.chargeReset(session.parent.worker.loop.now_ms)) {
             session.http_error = nghttp3.excessive_load;
             return ngtcp2.err_callback;
         }

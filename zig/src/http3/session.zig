@@ -94,7 +94,7 @@ pub const Session = struct {
                 .operations = &responses.operations,
                 .worker = endpoint.worker,
                 .peer = .{
-                    .client = .at(.from(&route.remote), endpoint.worker.turn.slab),
+                    .client = .at(.from(&route.remote), endpoint.worker.loop.slab),
                     .port = route.remote.port(),
                     .scheme = .https,
                     .protocol = .http3,
@@ -190,8 +190,8 @@ pub const Session = struct {
         ngtcp2.ngtcp2_conn_del(self.quic);
         gnutls.gnutls_deinit(self.tls);
         if (self.identity) |identity| identity.release();
-        _ = endpoint.worker.turn.shared.connection_count.fetchSub(1, .monotonic);
-        types.bump(&endpoint.worker.turn.stats.connections_open, @as(u64, 0) -% 1);
+        _ = endpoint.worker.loop.shared.connection_count.fetchSub(1, .monotonic);
+        types.bump(&endpoint.worker.loop.stats.connections_open, @as(u64, 0) -% 1);
         memory.destroy(self);
     }
 

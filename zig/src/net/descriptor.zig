@@ -13,7 +13,7 @@ pub const Descriptor = struct {
 
     /// Read into `to`, and add the byte count to `total`, a thread counter that other threads read.
     pub inline fn take(self: *Descriptor, to: []u8, total: *u64) sys.Received {
-        const received = sys.take(self.fd, to);
+        const received = sys.tryReceive(self.fd, to);
         if (received == .bytes) {
             self.received += received.bytes;
             @atomicStore(u64, total, total.* +% received.bytes, .monotonic);
@@ -24,7 +24,7 @@ pub const Descriptor = struct {
     /// Send `vectors`, and add the byte count to `total`. Returns that count, or null if the
     /// connection is broken.
     pub inline fn give(self: *Descriptor, vectors: []const sys.Vector, total: *u64) ?usize {
-        const count = sys.give(self.fd, vectors) orelse return null;
+        const count = sys.trySend(self.fd, vectors) orelse return null;
         self.handed_to_kernel += count;
         @atomicStore(u64, total, total.* +% count, .monotonic);
         return count;

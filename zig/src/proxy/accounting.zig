@@ -16,30 +16,30 @@ const selecting_bytes_max = 512;
 const selecting_names = [_][]const u8{ "accept", "accept-encoding", "accept-language", "x-requested-with" };
 
 /// Record the responses of the current batch after they have been sent.
-pub fn recordBatch(turn: *LoopContext) void {
-    if (turn.batch_count == 0) return;
-    turn.readMonotonicClock();
-    for (turn.batch[0..turn.batch_count]) |*entry| record(turn, entry);
-    turn.batch_count = 0;
+pub fn recordBatch(loop: *LoopContext) void {
+    if (loop.batch_count == 0) return;
+    loop.readMonotonicClock();
+    for (loop.batch[0..loop.batch_count]) |*entry| record(loop, entry);
+    loop.batch_count = 0;
 }
 
 /// Record a response that finished outside its batch.
-pub fn recordEnd(turn: *LoopContext, exchange: *Exchange, body_bytes: u64) void {
+pub fn recordEnd(loop: *LoopContext, exchange: *Exchange, body_bytes: u64) void {
     exchange.account.access.body_bytes = body_bytes;
     exchange.account.row = exchange.takeRow();
-    turn.readMonotonicClock();
-    record(turn, &exchange.account);
+    loop.readMonotonicClock();
+    record(loop, &exchange.account);
 }
 
-fn record(turn: *LoopContext, account: *Account) void {
-    const stats = &turn.stats;
+fn record(loop: *LoopContext, account: *Account) void {
+    const stats = &loop.stats;
     const access = &account.access;
-    const duration_us = turn.now_us -| account.started_us;
+    const duration_us = loop.now_us -| account.started_us;
     access.duration_us = std.math.cast(u32, duration_us) orelse std.math.maxInt(u32);
-    access.time_us = turn.wallUs();
+    access.time_us = loop.wallUs();
     types.bump(&stats.outcomes[access.outcome], 1);
     types.bump(&stats.status_class[access.status / 100], 1);
-    turn.site_rows[account.row].count(access, account.timed_as != .nothing);
+    loop.site_rows[account.row].count(access, account.timed_as != .nothing);
     const bucket = @min(64 - @as(usize, @clz(duration_us)), types.duration_buckets - 1);
     switch (account.timed_as) {
         .hit => {
@@ -52,28 +52,28 @@ fn record(turn: *LoopContext, account: *Account) void {
         },
         .nothing => {},
     }
-    if (turn.access_ring.slots.len == 0) return;
-    if (turn.access_ring.push(access)) {
+    if (loop.access_ring.slots.len == 0) return;
+    if (loop.access_ring.push(access)) {
         types.bump(&stats.access_recorded, 1);
     } else types.bump(&stats.access_dropped, 1);
 }
 
 /// Write the request's text for the access log if it is sampled, and return its serial.
-pub fn recordTexts(turn: *LoopContext, exchange: *const Exchange, request: *const Request) u64 {
-    const every = turn.sites.text_every;
-    if (every == 0 or turn.text_ring.bytes.len == 0) return types.serial_unlogged;
-    if (turn.text_countdown > 0) {
-        turn.text_countdown -= 1;
+pub fn recordTexts(loop: *LoopContext, exchange: *const Exchange, request: *const Request) u64 {
+    const every = loop.sites.text_every;
+    if (every == 0 or loop.text_ring.bytes.len == 0) return types.serial_unlogged;
+    if (loop.text_countdown > 0) {
+        loop.text_countdown -= 1;
         return types.serial_unlogged;
     }
-    turn.text_countdown = every - 1;
-    turn.serial += 1;
-    const serial = @as(u64, turn.number) << 56 | turn.serial;
+    loop.text_countdown = every - 1;
+    loop.serial += 1;
+    const serial = @as(u64, loop.number) << 56 | loop.serial;
     const protocol = exchange.peer.protocol;
     var selecting: [selecting_bytes_max]u8 = undefined;
-    const is_written = turn.text_ring.push(&.{
+    const is_written = loop.text_ring.push(&.{
         .serial = serial,
-        .received_us = turn.wallUs(),
+        .received_us = loop.wallUs(),
         .minor_version = if (protocol == .http1) request.head.minor_version else @backingInt(protocol),
         .client_family = exchange.client.address.family,
         .client_address = exchange.client.address.bytes,
@@ -86,7 +86,7 @@ pub fn recordTexts(turn: *LoopContext, exchange: *const Exchange, request: *cons
         .selecting = writeSelecting(request, &selecting),
     });
     if (is_written) return serial;
-    types.bump(&turn.stats.text_dropped, 1);
+    types.bump(&loop.stats.text_dropped, 1);
     return types.serial_unlogged;
 }
 

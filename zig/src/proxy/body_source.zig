@@ -127,7 +127,7 @@ pub const Source = struct {
         if (first == end) return .finished;
         if (object.isUnverified() or object.isDamaged()) switch (quarantine.classify(slab, object, 0)) {
             .servable => {},
-            .refused => return .failed,
+            .rejected => return .failed,
             .needs_load => {
                 bodies.request(slab, object, 0, object.filled());
                 return self.wait(slab, object, bodies.findAbsent(slab, object, 0, object.filled()) orelse first);

@@ -13,14 +13,14 @@ const Site = @import("../rules/sites.zig").Site;
 
 /// Serve a browser prefetch if the normal key has a fresh hit, and return whether it did. `own` is
 /// the prefetch's own key.
-pub fn tryServe(turn: *LoopContext, exchange: *Exchange, request: *Request, own: []const u8, site: *const Site, serial: u64) bool {
+pub fn tryServe(loop: *LoopContext, exchange: *Exchange, request: *Request, own: []const u8, site: *const Site, serial: u64) bool {
     if (!std.mem.endsWith(u8, own, implicit_vary.key_suffix) or !implicit_vary.isBrowserPrefetch(request, site.flags)) return false;
     const key = own[0 .. own.len - implicit_vary.key_suffix.len];
-    const hash = turn.slab.hashKey(key);
-    const primary = turn.slab.find(hash, key) orelse return false;
-    if (!hit.isNative(turn, site, request)) return false;
-    const object = hit.select(turn, request, site, primary, key) orelse return false;
-    if (hit.checkReuse(turn, request, object) != .fresh) return false;
-    hit.serveHit(turn, exchange, request, object, hash, site, serial, false);
+    const hash = loop.slab.hashKey(key);
+    const primary = loop.slab.find(hash, key) orelse return false;
+    if (!hit.isNative(loop, site, request)) return false;
+    const object = hit.select(loop, request, site, primary, key) orelse return false;
+    if (hit.checkReuse(loop, request, object) != .fresh) return false;
+    hit.serveHit(loop, exchange, request, object, hash, site, serial, false);
     return true;
 }

@@ -130,7 +130,7 @@ const testing = std.testing;
 
 const Case = struct {
     peer: []const u8 = "127.0.0.1",
-    fields: []const u8,
+    headers: []const u8,
     client: []const u8,
     scheme: Scheme = .http,
     host: []const u8 = "own.example",
@@ -140,7 +140,7 @@ const Case = struct {
 fn expectClient(networks: []const Network, case: Case) !void {
     const head_of = @import("../http/request_parser.zig");
     var text: [1024]u8 = undefined;
-    const bytes = try std.fmt.bufPrint(&text, "GET / HTTP/1.1\r\nHost: own.example\r\n{s}\r\n", .{case.fields});
+    const bytes = try std.fmt.bufPrint(&text, "GET / HTTP/1.1\r\nHost: own.example\r\n{s}\r\n", .{case.headers});
     var table: [16]head_of.Header = undefined;
     var request = Request{};
     try testing.expect(head_of.parse(bytes, .{}, &table, &request.head) == .complete);
@@ -160,29 +160,29 @@ test "forwarded headers are read right to left across trusted proxies" {
     };
     const own = "X-Forwarded-For: 192.0.2.1\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: a.example\r\n";
     for ([_]Case{
-        .{ .peer = "127.0.0.2", .fields = own, .client = "127.0.0.2" },
-        .{ .peer = "10.127.0.1", .fields = own, .client = "10.127.0.1" },
-        .{ .peer = "2001:db8::1", .fields = own, .client = "2001:db8::1" },
-        .{ .peer = "2001:db8:8000::1", .fields = own, .client = "192.0.2.1", .scheme = .https, .host = "a.example" },
-        .{ .fields = own, .client = "192.0.2.1", .scheme = .https, .host = "a.example" },
-        .{ .fields = own, .client = "192.0.2.1", .scheme = .https, .trusts_host = false },
-        .{ .fields = "", .client = "127.0.0.1" },
-        .{ .fields = "X-Forwarded-For: 6.6.6.6, 192.0.2.1, 10.200.0.1\r\n", .client = "192.0.2.1" },
-        .{ .fields = "X-Forwarded-For: 6.6.6.6\r\nx-forwarded-for: 192.0.2.1:4711\r\n", .client = "192.0.2.1" },
-        .{ .fields = "X-Forwarded-For: 10.200.0.2, 10.200.0.1\r\n", .client = "10.200.0.2" },
-        .{ .fields = "X-Forwarded-For: 6.6.6.6, unknown\r\n", .client = "127.0.0.1" },
-        .{ .fields = "X-Forwarded-For: [2001:db8::7]:1\r\n", .client = "2001:db8::7" },
-        .{ .fields = "X-Forwarded-For: ::ffff:192.0.2.1\r\n", .client = "192.0.2.1" },
+        .{ .peer = "127.0.0.2", .headers = own, .client = "127.0.0.2" },
+        .{ .peer = "10.127.0.1", .headers = own, .client = "10.127.0.1" },
+        .{ .peer = "2001:db8::1", .headers = own, .client = "2001:db8::1" },
+        .{ .peer = "2001:db8:8000::1", .headers = own, .client = "192.0.2.1", .scheme = .https, .host = "a.example" },
+        .{ .headers = own, .client = "192.0.2.1", .scheme = .https, .host = "a.example" },
+        .{ .headers = own, .client = "192.0.2.1", .scheme = .https, .trusts_host = false },
+        .{ .headers = "", .client = "127.0.0.1" },
+        .{ .headers = "X-Forwarded-For: 6.6.6.6, 192.0.2.1, 10.200.0.1\r\n", .client = "192.0.2.1" },
+        .{ .headers = "X-Forwarded-For: 6.6.6.6\r\nx-forwarded-for: 192.0.2.1:4711\r\n", .client = "192.0.2.1" },
+        .{ .headers = "X-Forwarded-For: 10.200.0.2, 10.200.0.1\r\n", .client = "10.200.0.2" },
+        .{ .headers = "X-Forwarded-For: 6.6.6.6, unknown\r\n", .client = "127.0.0.1" },
+        .{ .headers = "X-Forwarded-For: [2001:db8::7]:1\r\n", .client = "2001:db8::7" },
+        .{ .headers = "X-Forwarded-For: ::ffff:192.0.2.1\r\n", .client = "192.0.2.1" },
         // The client's value comes first, and the nearest proxy's last.
-        .{ .fields = "X-Forwarded-Proto: https, http\r\n", .client = "127.0.0.1" },
-        .{ .fields = "X-Forwarded-Proto: WSS\r\nX-Forwarded-Host: A.example:443\r\n", .client = "127.0.0.1", .scheme = .https, .host = "a.example" },
-        .{ .fields = "X-Forwarded-Proto: gopher\r\nX-Forwarded-Host: a b\r\n", .client = "127.0.0.1" },
+        .{ .headers = "X-Forwarded-Proto: https, http\r\n", .client = "127.0.0.1" },
+        .{ .headers = "X-Forwarded-Proto: WSS\r\nX-Forwarded-Host: A.example:443\r\n", .client = "127.0.0.1", .scheme = .https, .host = "a.example" },
+        .{ .headers = "X-Forwarded-Proto: gopher\r\nX-Forwarded-Host: a b\r\n", .client = "127.0.0.1" },
         // With two proxies, the outer one's value is second from the right.
-        .{ .fields = "X-Forwarded-For: 192.0.2.1, 10.200.0.1\r\nX-Forwarded-Proto: gopher, https, http\r\n", .client = "192.0.2.1", .scheme = .https },
-        .{ .fields = "Forwarded: for=6.6.6.6;proto=http, For=\"[2001:db8::7]:1\"; Proto=https;host=\"a.example:443\"\r\n", .client = "2001:db8::7", .scheme = .https, .host = "a.example" },
-        .{ .fields = "Forwarded: for=192.0.2.1;proto=https, for=10.200.0.1;proto=http\r\n", .client = "192.0.2.1", .scheme = .https },
-        .{ .fields = "Forwarded: for=_hidden;proto=https\r\n", .client = "127.0.0.1", .scheme = .https },
-        .{ .fields = "Forwarded: for=6.6.6.6;proto=https\r\nX-Forwarded-For: 192.0.2.1\r\n", .client = "192.0.2.1" },
+        .{ .headers = "X-Forwarded-For: 192.0.2.1, 10.200.0.1\r\nX-Forwarded-Proto: gopher, https, http\r\n", .client = "192.0.2.1", .scheme = .https },
+        .{ .headers = "Forwarded: for=6.6.6.6;proto=http, For=\"[2001:db8::7]:1\"; Proto=https;host=\"a.example:443\"\r\n", .client = "2001:db8::7", .scheme = .https, .host = "a.example" },
+        .{ .headers = "Forwarded: for=192.0.2.1;proto=https, for=10.200.0.1;proto=http\r\n", .client = "192.0.2.1", .scheme = .https },
+        .{ .headers = "Forwarded: for=_hidden;proto=https\r\n", .client = "127.0.0.1", .scheme = .https },
+        .{ .headers = "Forwarded: for=6.6.6.6;proto=https\r\nX-Forwarded-For: 192.0.2.1\r\n", .client = "192.0.2.1" },
     }) |case| try expectClient(&networks, case);
     try testing.expectEqual(null, Network.read(&.{ 33, 127, 0, 0, 1 }));
     try testing.expectEqual(null, Network.read("127.0.0.1"));

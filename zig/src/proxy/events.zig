@@ -67,7 +67,7 @@ pub fn indexOf(request: u64) u32 {
 
 /// Emit the REQUEST event. Returns false, with nothing emitted, if out of memory.
 pub fn pushRequest(
-    turn: *LoopContext,
+    loop: *LoopContext,
     exchange: *Exchange,
     request: *const Request,
     key: []const u8,
@@ -84,8 +84,8 @@ pub fn pushRequest(
     const outside: []const u8 = if (is_inside) "" else request.target;
     const data_bytes = head.bytes.len + key.len + authority.len + outside.len;
     const generation = if (exchange.generation == std.math.maxInt(u32)) 1 else exchange.generation + 1;
-    const name = @as(u64, turn.number) << 56 | @as(u64, exchange.index) << 32 | generation;
-    const parsed_bytes: usize = if (exchange.is_own) @sizeOf(Request) else 0;
+    const name = @as(u64, loop.number) << 56 | @as(u64, exchange.index) << 32 | generation;
+    const parsed_bytes: usize = if (exchange.is_fast_path) @sizeOf(Request) else 0;
     const blob = Blob.create(types.EventKind.request, exchange, parsed_bytes + fields_bytes + data_bytes) orelse return false;
     exchange.generation = generation;
     exchange.request = name;
@@ -107,10 +107,10 @@ pub fn pushRequest(
         .request = name,
         .data = data.ptr,
         .data_length = data.len,
-        .fields = @ptrCast(@alignCast(tail.ptr)),
+        .headers = @ptrCast(@alignCast(tail.ptr)),
         .header_count = @intCast(head.headers.len),
         .content_length = request.content_length,
-        .received_ms = turn.wallUs() / 1000,
+        .received_ms = loop.wallUs() / 1000,
         .serial = exchange.account.access.serial,
         .hash = .{ hash.lo, hash.hi },
         .method_length = @intCast(head.method.len),
@@ -128,9 +128,9 @@ pub fn pushRequest(
         .client_family = exchange.client.address.family,
         .client_address = exchange.client.address.bytes,
     };
-    if (exchange.is_own) copyRequest(blob.parsedRequest(), request, event);
+    if (exchange.is_fast_path) copyRequest(blob.parsedRequest(), request, event);
     exchange.seen.current.store(name, .release);
-    send(turn, exchange, blob);
+    send(loop, exchange, blob);
     return true;
 }
 
@@ -146,7 +146,7 @@ fn copyRequest(parsed: *Request, request: *const Request, event: *const types.Ev
         .target = parsed.target,
         .is_encoded = true,
         .minor_version = event.minor_version,
-        .headers = @constCast(event.fields.?[0..event.header_count]),
+        .headers = @constCast(event.headers.?[0..event.header_count]),
     };
 }
 
@@ -183,24 +183,24 @@ pub const BodyBuilder = struct {
         sys.free(self.blob);
     }
 
-    pub fn push(self: *BodyBuilder, turn: *LoopContext, is_last: bool) void {
+    pub fn push(self: *BodyBuilder, loop: *LoopContext, is_last: bool) void {
         self.blob.event.data = self.buffer.ptr;
         self.blob.event.data_length = self.length;
         if (is_last) self.blob.event.flags |= types.EventFlag.last;
         _ = self.blob.exchange.?.seen.bodies_out.fetchAdd(1, .seq_cst);
-        send(turn, self.blob.exchange.?, self.blob);
+        send(loop, self.blob.exchange.?, self.blob);
     }
 };
 
 /// Emit a WRITABLE event. Returns false if out of memory.
-pub fn pushWritable(turn: *LoopContext, exchange: *Exchange) bool {
+pub fn pushWritable(loop: *LoopContext, exchange: *Exchange) bool {
     const blob = Blob.create(types.EventKind.writable, exchange, 0) orelse return false;
-    send(turn, exchange, blob);
+    send(loop, exchange, blob);
     return true;
 }
 
 /// Emit the request's CLOSED event. Does nothing if no REQUEST event was emitted.
-pub fn endRequest(turn: *LoopContext, exchange: *Exchange, status: i16) void {
+pub fn endRequest(loop: *LoopContext, exchange: *Exchange, status: i16) void {
     if (exchange.request == 0) return;
     // Without this event Python would wait forever, so there is no way to recover.
     const blob = Blob.create(types.EventKind.closed, exchange, 0) orelse
@@ -212,40 +212,40 @@ pub fn endRequest(turn: *LoopContext, exchange: *Exchange, status: i16) void {
     exchange.miss = null;
     exchange.seen.current.store(0, .release);
     exchange.request = 0;
-    send(turn, exchange, blob);
+    send(loop, exchange, blob);
 }
 
 // ---------------------------------------------------------------- routing
 
-fn send(turn: *LoopContext, exchange: *const Exchange, blob: *Blob) void {
-    if (exchange.is_own) turn.local_events.append(&blob.in_local) else sendToPython(turn, blob);
+fn send(loop: *LoopContext, exchange: *const Exchange, blob: *Blob) void {
+    if (exchange.is_fast_path) loop.local_events.append(&blob.in_local) else sendToPython(loop, blob);
 }
 
-pub fn popLocal(turn: *LoopContext) ?*Blob {
-    return @fieldParentPtr("in_own", turn.local_events.popFirst() orelse return null);
+pub fn popLocal(loop: *LoopContext) ?*Blob {
+    return @fieldParentPtr("in_local", loop.local_events.popFirst() orelse return null);
 }
 
 /// Whether the next event holds the complete request body, as it does for most form posts.
-pub fn isCompleteBodyNext(turn: *const LoopContext, exchange: *const Exchange) bool {
-    const next: *const Blob = @fieldParentPtr("in_own", turn.local_events.first orelse return false);
+pub fn isCompleteBodyNext(loop: *const LoopContext, exchange: *const Exchange) bool {
+    const next: *const Blob = @fieldParentPtr("in_local", loop.local_events.first orelse return false);
     return next.exchange == exchange and next.event.kind == types.EventKind.body and next.event.flags & types.EventFlag.last != 0;
 }
 
 /// Queue an event for Python.
-pub fn sendToPython(turn: *LoopContext, blob: *Blob) void {
-    if (blob.event.kind == types.EventKind.request) types.bump(&turn.stats.slow_path, 1);
-    turn.shared.events.push(&blob.node);
+pub fn sendToPython(loop: *LoopContext, blob: *Blob) void {
+    if (blob.event.kind == types.EventKind.request) types.bump(&loop.stats.slow_path, 1);
+    loop.shared.events.push(&blob.node);
 }
 
 /// Send Python the request body bytes that the fast path consumed before falling back.
-pub fn sendBodyToPython(turn: *LoopContext, request: u64, bytes: []const u8, is_last: bool) void {
+pub fn sendBodyToPython(loop: *LoopContext, request: u64, bytes: []const u8, is_last: bool) void {
     const blob = Blob.create(types.EventKind.body, null, bytes.len) orelse @panic("out of memory buffering a request body");
     @memcpy(blob.tail(bytes.len), bytes);
     blob.event.request = request;
     blob.event.data = blob.tail(0).ptr;
     blob.event.data_length = bytes.len;
     if (is_last) blob.event.flags = types.EventFlag.last;
-    sendToPython(turn, blob);
+    sendToPython(loop, blob);
 }
 
 /// An origin-side event. neurocache.h documents the members that each kind uses.
@@ -260,7 +260,7 @@ pub const FetchEvent = struct {
     data: []const u8 = "",
 };
 
-pub fn pushFetchEvent(turn: *LoopContext, fetch_event: FetchEvent) error{OutOfMemory}!void {
+pub fn pushFetchEvent(loop: *LoopContext, fetch_event: FetchEvent) error{OutOfMemory}!void {
     const blob = Blob.create(types.EventKind.fetch_event, null, fetch_event.payload.len + fetch_event.data.len) orelse return error.OutOfMemory;
     const tail = blob.tail(fetch_event.payload.len + fetch_event.data.len);
     @memcpy(tail[0..fetch_event.payload.len], fetch_event.payload);
@@ -278,5 +278,5 @@ pub fn pushFetchEvent(turn: *LoopContext, fetch_event: FetchEvent) error{OutOfMe
         .data = tail.ptr + fetch_event.payload.len,
         .data_length = fetch_event.data.len,
     };
-    sendToPython(turn, blob);
+    sendToPython(loop, blob);
 }

@@ -130,8 +130,8 @@ pub const Writer = struct {
 
     /// Write stored headers for a partial response, omitting those that describe the full content
     /// (RFC 9530 section 2). Mirrored in neuro/http/content/digest.py.
-    pub fn headersForRange(self: *Writer, fields: []const u8) void {
-        var lines = std.mem.splitSequence(u8, fields, "\r\n");
+    pub fn headersForRange(self: *Writer, headers: []const u8) void {
+        var lines = std.mem.splitSequence(u8, headers, "\r\n");
         while (lines.next()) |line| {
             if (line.len == 0) continue;
             if (std.ascii.startsWithIgnoreCase(line, "content-digest:")) continue;
@@ -162,10 +162,10 @@ pub const Writer = struct {
     }
 
     /// Write Alt-Svc and Connection as needed, and end the head.
-    pub fn endHeadFor(self: *Writer, turn: *const LoopContext, exchange: *const Exchange) void {
+    pub fn endHeadFor(self: *Writer, loop: *const LoopContext, exchange: *const Exchange) void {
         // Advertise HTTP/3 (RFC 7838 section 3) only on the TLS listener that shares its address.
         // Other clients may be behind a firewall that blocks it.
-        if (exchange.peer.scheme == .https and exchange.peer.is_beside_http3) self.text(turn.alt_svc);
+        if (exchange.peer.scheme == .https and exchange.peer.is_beside_http3) self.text(loop.alt_svc);
         self.endHead(exchange.disposition);
     }
 

@@ -42,51 +42,51 @@ const head_overhead_bytes_max = 512;
 const cache_name = "NeuroCache";
 
 /// Handle a valid request: serve a hit, or dispatch it to the fast path or Python.
-pub fn handleRequest(turn: *LoopContext, exchange: *Exchange, request: *Request) void {
-    types.bump(&turn.stats.requests, 1);
+pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request) void {
+    types.bump(&loop.stats.requests, 1);
     exchange.is_head_method = request.method == .head;
     exchange.minor_version = request.head.minor_version;
-    exchange.disposition = dispositionOf(turn, request);
+    exchange.disposition = dispositionOf(loop, request);
     exchange.decoder = .{};
-    client_identity.identify(turn.sites, turn.slab, exchange, request);
-    const host = turn.sites.findHost(request.authority.slice());
+    client_identity.identify(loop.sites, loop.slab, exchange, request);
+    const host = loop.sites.findHost(request.authority.slice());
     const site = host.site;
-    request.is_object_api = turn.sites.isObjectApi(site, request);
+    request.is_object_api = loop.sites.isObjectApi(site, request);
     exchange.row = if (request.is_object_api) 0 else host.row;
     // Object API keys are opaque. For a site, the key, the rules and the origin all use the
     // normalized path.
     if (!request.is_object_api) {
-        request.target = dot_segments.remove(request.target, &turn.target) orelse return reject(turn, exchange, 414);
+        request.target = dot_segments.remove(request.target, &loop.target) orelse return reject(loop, exchange, 414);
     }
     request.has_session_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
-    const serial = accounting.recordTexts(turn, exchange, request);
-    const key_length = site.writeKey(request, &turn.key) orelse return reject(turn, exchange, 414);
-    const key = turn.key[0..key_length];
-    if (browser_prefetch.tryServe(turn, exchange, request, key, site, serial)) return;
-    const hash = turn.slab.hashKey(key);
-    const found = turn.slab.find(hash, key);
-    if (found) |primary| if (isNative(turn, site, request)) {
-        if (select(turn, request, site, primary, key)) |object| switch (checkReuse(turn, request, object)) {
+    const serial = accounting.recordTexts(loop, exchange, request);
+    const key_length = site.writeKey(request, &loop.key) orelse return reject(loop, exchange, 414);
+    const key = loop.key[0..key_length];
+    if (browser_prefetch.tryServe(loop, exchange, request, key, site, serial)) return;
+    const hash = loop.slab.hashKey(key);
+    const found = loop.slab.find(hash, key);
+    if (found) |primary| if (isNative(loop, site, request)) {
+        if (select(loop, request, site, primary, key)) |object| switch (checkReuse(loop, request, object)) {
             .python => {},
-            .fresh => return serveHit(turn, exchange, request, object, hash, site, serial, false),
-            .stale => if (!mayRevalidate(turn, exchange, request, site, object))
-                return serveHit(turn, exchange, request, object, hash, site, serial, true),
+            .fresh => return serveHit(loop, exchange, request, object, hash, site, serial, false),
+            .stale => if (!mayRevalidate(loop, exchange, request, site, object))
+                return serveHit(loop, exchange, request, object, hash, site, serial, true),
         };
     };
-    if (isNative(turn, site, request) and read_while_write.tryJoin(turn, exchange, request, key, hash, site, serial)) return;
-    dispatch(turn, exchange, request, key, hash, site, found != null, serial);
+    if (isNative(loop, site, request) and read_while_write.tryJoin(loop, exchange, request, key, hash, site, serial)) return;
+    dispatch(loop, exchange, request, key, hash, site, found != null, serial);
 }
 
-fn dispositionOf(turn: *const LoopContext, request: *const Request) Disposition {
+fn dispositionOf(loop: *const LoopContext, request: *const Request) Disposition {
     // A client that requested an upgrade may already be sending the new protocol.
     if (!request.keep_alive) return if (request.is_upgrade) .linger else .close;
-    if (turn.is_draining) return .linger;
+    if (loop.is_draining) return .linger;
     return if (request.head.minor_version == 0) .keep_alive else .next_request;
 }
 
 /// Whether the request is subject to a site rule that only Python implements.
-fn needsPython(turn: *const LoopContext, site: *const Site, request: *const Request) bool {
-    if (request.is_object_api) return request.scheme == .http and turn.requires_certificate;
+fn needsPython(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
+    if (request.is_object_api) return request.scheme == .http and loop.requires_certificate;
     const flags = site.flags;
     return flags & SiteFlag.python != 0 or (flags & SiteFlag.python_http != 0 and request.scheme == .http) or
         (flags & SiteFlag.python_cookie != 0 and request.has(.cookie)) or
@@ -97,55 +97,55 @@ fn needsPython(turn: *const LoopContext, site: *const Site, request: *const Requ
 }
 
 /// Whether the engine may serve this kind of request from the cache.
-pub fn isNative(turn: *const LoopContext, site: *const Site, request: *const Request) bool {
+pub fn isNative(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
     if (request.method != .get and request.method != .head) return false;
     if (request.hasBody() or request.is_upgrade or !request.head.is_encoded) return false;
     // Only an origin can evaluate these preconditions (RFC 9111 section 4.3.2).
     if (request.has(.if_match) or request.has(.if_unmodified_since)) return false;
     // Multiple ranges need a multipart body, which Python frames around the stored bytes.
     if (request.has(.range) and std.mem.indexOfScalar(u8, request.value(.range), ',') != null) return false;
-    return !needsPython(turn, site, request);
+    return !needsPython(loop, site, request);
 }
 
 /// Return `primary`, or the variant that the request selects if `primary` is a Vary marker.
-pub fn select(turn: *LoopContext, request: *const Request, site: *const Site, primary: *Object, key: []const u8) ?*Object {
+pub fn select(loop: *LoopContext, request: *const Request, site: *const Site, primary: *Object, key: []const u8) ?*Object {
     if (primary.flags() & object_of.flag_variants == 0) return primary;
-    if (!quarantine.isServable(turn.slab, primary, turn.stats.requests)) return null;
+    if (!quarantine.isServable(loop.slab, primary, loop.stats.requests)) return null;
     // Variants are unreachable without their marker, so every access also touches the marker.
-    turn.slab.touch(primary);
-    return variant.find(turn.slab, request, site, primary, key, &turn.variant_key);
+    loop.slab.touch(primary);
+    return variant.find(loop.slab, request, site, primary, key, &loop.variant_key);
 }
 
 const Reuse = enum { python, fresh, stale };
 
-pub fn checkReuse(turn: *const LoopContext, request: *const Request, object: *Object) Reuse {
+pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Object) Reuse {
     if (object.flags() & object_of.flag_needs_python != 0) return .python;
     if (!shareability.includes(request, object)) return .python;
     if (object.state() != .live) return .python;
-    if (request.method != .head and !quarantine.isServable(turn.slab, object, turn.stats.requests)) return .python;
+    if (request.method != .head and !quarantine.isServable(loop.slab, object, loop.stats.requests)) return .python;
     const expires: u64 = object.expires();
-    if (turn.wall_s < expires) return if (mayForceRevalidation(request, object)) .python else .fresh;
+    if (loop.wall_s < expires) return if (mayForceRevalidation(request, object)) .python else .fresh;
     // The window is 0 if the origin forbids stale responses (RFC 5861 section 3).
-    return if (turn.wall_s < expires + object.staleWhileRevalidate()) .stale else .python;
+    return if (loop.wall_s < expires + object.staleWhileRevalidate()) .stale else .python;
 }
 
 /// Whether request directives may force revalidation of a heuristically fresh response. Python
 /// decides.
 fn mayForceRevalidation(request: *const Request, object: *const Object) bool {
     if (!request.has(.cache_control) and !request.has(.pragma)) return false;
-    return !request.is_object_api and !conditional.hasExplicitLifetime(object.fields());
+    return !request.is_object_api and !conditional.hasExplicitLifetime(object.headers());
 }
 
 /// Whether this stale hit goes to Python, which also serves it immediately and revalidates in the
 /// background.
-fn mayRevalidate(turn: *LoopContext, exchange: *const Exchange, request: *const Request, site: *const Site, object: *const Object) bool {
-    const waiting = &turn.shared.waiting;
-    if (waiting.isScarce() and !waiting.hasSlotFor(request_quota.quotaKeysOf(turn.slab, &exchange.client, request, site))) return false;
-    return turn.shared.leases.tryTake(object.hash, turn.now_ms);
+fn mayRevalidate(loop: *LoopContext, exchange: *const Exchange, request: *const Request, site: *const Site, object: *const Object) bool {
+    const waiting = &loop.shared.waiting;
+    if (waiting.isScarce() and !waiting.hasSlotFor(request_quota.quotaKeysOf(loop.slab, &exchange.client, request, site))) return false;
+    return loop.shared.leases.tryTake(object.hash, loop.now_ms);
 }
 
 pub fn serveHit(
-    turn: *LoopContext,
+    loop: *LoopContext,
     exchange: *Exchange,
     request: *const Request,
     object: *Object,
@@ -154,20 +154,20 @@ pub fn serveHit(
     serial: u64,
     is_stale: bool,
 ) void {
-    turn.slab.touch(object);
+    loop.slab.touch(object);
     const length = object.bodyLength();
     const decision = conditional.decide(request, .{
         .status = object.status(),
-        .fields = object.fields(),
+        .headers = object.headers(),
         .etag = object.etag(),
         .last_modified_s = object.lastModified(),
         .length = length,
-    }, turn.wall_s);
-    types.bump(&turn.stats.hits_native, 1);
+    }, loop.wall_s);
+    types.bump(&loop.stats.hits_native, 1);
     var access = types.Access{
         .hash = .{ hash.lo, hash.hi },
         .client_hash = exchange.client.hash,
-        .object = turn.slab.handleOf(object),
+        .object = loop.slab.handleOf(object),
         .outcome = if (is_stale) types.Outcome.stale else if (object.takePrefetched())
             types.Outcome.prefetched
         else
@@ -183,14 +183,14 @@ pub fn serveHit(
         .not_modified => {
             access.status = 304;
             access.flags |= types.AccessFlag.not_modified;
-            types.bump(&turn.stats.hits_not_modified, 1);
+            types.bump(&loop.stats.hits_not_modified, 1);
         },
         .partial => |range| {
             first = range.first;
             end = range.last + 1;
             access.status = 206;
             access.flags |= types.AccessFlag.partial;
-            types.bump(&turn.stats.hits_partial, 1);
+            types.bump(&loop.stats.hits_partial, 1);
         },
         .unsatisfiable => {
             access.status = 416;
@@ -204,14 +204,14 @@ pub fn serveHit(
         types.Outcome.stale => "X-Cache: STALE\r\n",
         else => "X-Cache: HIT\r\n",
     };
-    writeHitHead(turn, exchange, object, decision, &access, end - first, x_cache);
+    writeHitHead(loop, exchange, object, decision, &access, end - first, x_cache);
     const has_body = !exchange.is_head_method and access.status != 304 and
         object.flags() & object_of.flag_bodiless == 0;
-    sendHitBody(turn, exchange, object, &access, first, if (has_body) end else first);
+    sendHitBody(loop, exchange, object, &access, first, if (has_body) end else first);
 }
 
 fn writeHitHead(
-    turn: *LoopContext,
+    loop: *LoopContext,
     exchange: *Exchange,
     object: *const Object,
     decision: conditional.Decision,
@@ -220,12 +220,12 @@ fn writeHitHead(
     x_cache: []const u8,
 ) void {
     const status = access.status;
-    const fields: []const u8 = switch (decision) {
-        .not_modified => object.fields304(),
+    const headers: []const u8 = switch (decision) {
+        .not_modified => object.headers304(),
         .unsatisfiable => "",
-        else => object.fields(),
+        else => object.headers(),
     };
-    var writer = Writer{ .buffer = turn.reserve(exchange.link, fields.len + head_overhead_bytes_max) };
+    var writer = Writer{ .buffer = loop.reserve(exchange.link, headers.len + head_overhead_bytes_max) };
     writer.statusLine(status);
     if (status != 304 and object.flags() & object_of.flag_bodiless == 0) writer.contentLength(length);
     switch (decision) {
@@ -242,24 +242,24 @@ fn writeHitHead(
             writer.text("Content-Range: bytes */");
             writer.number(object.bodyLength());
             writer.text("\r\nDate: ");
-            writer.text(turn.dateText());
+            writer.text(loop.dateText());
             writer.text("\r\n");
         },
         else => {},
     }
     const start = writer.length;
-    if (decision == .partial) writer.headersForRange(fields) else writer.text(fields);
+    if (decision == .partial) writer.headersForRange(headers) else writer.text(headers);
     if (object.bodyLength() > date_rebase.moved_body_bytes) {
-        date_rebase.move(writer.buffer[start..writer.length], object.born(), turn.wall_s);
+        date_rebase.move(writer.buffer[start..writer.length], object.born(), loop.wall_s);
     }
     writer.text("Age: ");
-    writer.number(turn.wall_s -| object.born());
+    writer.number(loop.wall_s -| object.born());
     writer.text("\r\nCache-Status: " ++ cache_name ++ "; hit");
     const expires: u64 = object.expires();
     if (expires != types.time_never) {
         writer.text("; ttl=");
-        if (turn.wall_s > expires) writer.text("-");
-        writer.number(if (turn.wall_s > expires) turn.wall_s - expires else expires - turn.wall_s);
+        if (loop.wall_s > expires) writer.text("-");
+        writer.number(if (loop.wall_s > expires) loop.wall_s - expires else expires - loop.wall_s);
     }
     if (access.outcome == types.Outcome.stale) {
         const is_purged = object.flags() & object_of.flag_soft_purged != 0;
@@ -267,26 +267,26 @@ fn writeHitHead(
     } else if (access.outcome == types.Outcome.prefetched) writer.text("; detail=prefetched");
     writer.text("\r\n");
     writer.text(x_cache);
-    writer.endHeadFor(turn, exchange);
-    turn.commit(writer.length);
+    writer.endHeadFor(loop, exchange);
+    loop.commit(writer.length);
 }
 
-fn sendHitBody(turn: *LoopContext, exchange: *Exchange, object: *Object, access: *types.Access, first: u64, end: u64) void {
+fn sendHitBody(loop: *LoopContext, exchange: *Exchange, object: *Object, access: *types.Access, first: u64, end: u64) void {
     // A stream's body is pulled later, when the stream is scheduled.
     const is_short = end - first <= copied_body_bytes_max and (exchange.link.carrier == .socket or end == first);
-    if (is_short and bodies.findAbsent(turn.slab, object, first, end) == null) {
-        bodies.recordAccess(turn.slab, object, first, end, false);
+    if (is_short and bodies.findAbsent(loop.slab, object, first, end) == null) {
+        bodies.recordAccess(loop.slab, object, first, end, false);
         var at = first;
         while (at < end) {
-            const chunk = turn.slab.chunkAt(object, at);
+            const chunk = loop.slab.chunkAt(object, at);
             const count: usize = @intCast(@min(chunk.len, end - at));
-            turn.emit(exchange.link, chunk[0..count]);
+            loop.emit(exchange.link, chunk[0..count]);
             at += count;
         }
         access.body_bytes = end - first;
-        return turn.addToBatch(access, .hit, exchange.takeRow());
+        return loop.addToBatch(access, .hit, exchange.takeRow());
     }
-    exchange.account = .{ .access = access.*, .started_us = turn.now_us, .timed_as = .hit };
+    exchange.account = .{ .access = access.*, .started_us = loop.now_us, .timed_as = .hit };
     exchange.move(.respond);
     exchange.source = .{
         .kind = .object,
@@ -301,10 +301,10 @@ fn sendHitBody(turn: *LoopContext, exchange: *Exchange, object: *Object, access:
 // ---------------------------------------------------------------- error responses
 
 /// Send and record an error response, then close the connection.
-pub fn reject(turn: *LoopContext, exchange: *Exchange, status: u16) void {
-    countRejection(&turn.stats, status);
+pub fn reject(loop: *LoopContext, exchange: *Exchange, status: u16) void {
+    countRejection(&loop.stats, status);
     var scratch: [head_overhead_bytes_max]u8 = undefined;
-    turn.emit(exchange.link, formatRejection(turn, status, &scratch));
+    loop.emit(exchange.link, formatRejection(loop, status, &scratch));
     const serial = if (exchange.state == .dispatched) exchange.account.access.serial else 0;
     exchange.move(.reject);
     exchange.disposition = .linger;
@@ -316,7 +316,7 @@ pub fn reject(turn: *LoopContext, exchange: *Exchange, status: u16) void {
         .status = status,
         .serial = serial,
     };
-    turn.addToBatch(&access, .nothing, exchange.takeRow());
+    loop.addToBatch(&access, .nothing, exchange.takeRow());
 }
 
 fn countRejection(stats: *types.Stats, status: u16) void {
@@ -332,12 +332,12 @@ fn countRejection(stats: *types.Stats, status: u16) void {
 }
 
 /// Writes a response with "Connection: close" for `status` to `out`.
-pub fn formatRejection(turn: *LoopContext, status: u16, out: []u8) []const u8 {
+pub fn formatRejection(loop: *LoopContext, status: u16, out: []u8) []const u8 {
     const phrase = head_writer.reason(status);
     var writer = Writer{ .buffer = out };
     writer.statusLine(status);
     writer.text("Date: ");
-    writer.text(turn.dateText());
+    writer.text(loop.dateText());
     writer.text("\r\nContent-Type: text/plain\r\n");
     writer.contentLength(phrase.len + 1);
     if (status == 503) writer.text("Retry-After: 1\r\n");
@@ -352,17 +352,17 @@ pub fn formatRejection(turn: *LoopContext, status: u16, out: []u8) []const u8 {
 
 /// Respond with 503 to a request that got no slot. The connection stays open unless the request has
 /// a body.
-fn shed(turn: *LoopContext, exchange: *Exchange, request: *const Request, hash: Hash, serial: u64) void {
-    if (request.hasBody()) return reject(turn, exchange, 503);
-    types.bump(&turn.stats.shed, 1);
-    var writer = Writer{ .buffer = turn.reserve(exchange.link, head_overhead_bytes_max) };
+fn shed(loop: *LoopContext, exchange: *Exchange, request: *const Request, hash: Hash, serial: u64) void {
+    if (request.hasBody()) return reject(loop, exchange, 503);
+    types.bump(&loop.stats.shed, 1);
+    var writer = Writer{ .buffer = loop.reserve(exchange.link, head_overhead_bytes_max) };
     writer.statusLine(503);
     writer.text("Date: ");
-    writer.text(turn.dateText());
+    writer.text(loop.dateText());
     writer.text("\r\nContent-Length: 0\r\nRetry-After: 1\r\n");
     writer.text("Cache-Status: " ++ cache_name ++ "; detail=overloaded\r\n");
-    writer.endHeadFor(turn, exchange);
-    turn.commit(writer.length);
+    writer.endHeadFor(loop, exchange);
+    loop.commit(writer.length);
     const access = types.Access{
         .hash = .{ hash.lo, hash.hi },
         .client_hash = exchange.client.hash,
@@ -371,13 +371,13 @@ fn shed(turn: *LoopContext, exchange: *Exchange, request: *const Request, hash: 
         .flags = if (exchange.is_head_method) types.AccessFlag.head else 0,
         .serial = serial,
     };
-    turn.addToBatch(&access, .nothing, exchange.takeRow());
+    loop.addToBatch(&access, .nothing, exchange.takeRow());
 }
 
 // ---------------------------------------------------------------- dispatch
 
 fn dispatch(
-    turn: *LoopContext,
+    loop: *LoopContext,
     exchange: *Exchange,
     request: *const Request,
     key: []const u8,
@@ -386,14 +386,14 @@ fn dispatch(
     is_known: bool,
     serial: u64,
 ) void {
-    exchange.slot = turn.shared.waiting.take(request_quota.quotaKeysOf(turn.slab, &exchange.client, request, site)) orelse
-        return shed(turn, exchange, request, hash, serial);
+    exchange.slot = loop.shared.waiting.take(request_quota.quotaKeysOf(loop.slab, &exchange.client, request, site)) orelse
+        return shed(loop, exchange, request, hash, serial);
     exchange.decoder = if (request.is_chunked)
         body.Decoder.initChunked()
     else
         body.Decoder.initLength(request.content_length);
-    exchange.is_own = mayUseFastPath(turn, site, request);
-    exchange.credit = if (exchange.is_own) request.content_length else 0;
+    exchange.is_fast_path = mayUseFastPath(loop, site, request);
+    exchange.credit = if (exchange.is_fast_path) request.content_length else 0;
     exchange.head_bytes = @intCast(request.head.bytes.len);
     exchange.uploaded_bytes = 0;
     exchange.upload = if (request.expects_continue) .expecting else .flowing;
@@ -403,19 +403,19 @@ fn dispatch(
         .flags = access_flags.flagsOfDispatched(exchange, request),
         .serial = serial,
     };
-    exchange.account = .{ .access = access, .started_us = turn.now_us, .timed_as = .other };
+    exchange.account = .{ .access = access, .started_us = loop.now_us, .timed_as = .other };
     exchange.move(.dispatch);
-    if (!events.pushRequest(turn, exchange, request, key, hash, is_known)) {
+    if (!events.pushRequest(loop, exchange, request, key, hash, is_known)) {
         exchange.slot.release();
-        return reject(turn, exchange, 503);
+        return reject(loop, exchange, 503);
     }
 }
 
 /// Whether the request tries the fast path first (fastpath/miss_state_machine.zig).
-fn mayUseFastPath(turn: *const LoopContext, site: *const Site, request: *const Request) bool {
-    if (turn.shared.check_every.load(.monotonic) == 0 or request.is_object_api or request.is_upgrade) return false;
+fn mayUseFastPath(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
+    if (loop.shared.check_every.load(.monotonic) == 0 or request.is_object_api or request.is_upgrade) return false;
     if (request.content_length > types.body_chunk_bytes_max or request.expects_continue or !request.head.is_encoded) return false;
     // Paths that start with `/.` include those that the node serves itself.
     if (request.target[0] != '/' or std.mem.startsWith(u8, request.target, "/.") or request.authority.length == 0) return false;
-    return !needsPython(turn, site, request);
+    return !needsPython(loop, site, request);
 }

@@ -62,8 +62,8 @@ pub const LoopContext = struct {
     now_ms: u64 = 0,
     /// Monotonic time in microseconds, updated at the start of an iteration and by each flush.
     now_us: u64 = 0,
-    turn_us: u64 = 0,
-    wall_turn_us: u64 = 0,
+    iteration_us: u64 = 0,
+    wall_iteration_us: u64 = 0,
     wall_s: u64 = 0,
     date_s: u64 = 0,
     date_text: [date.imf_length]u8 = undefined,
@@ -81,12 +81,12 @@ pub const LoopContext = struct {
     // ------------------------------------------------------------ clocks
 
     pub fn readClocks(self: *LoopContext) void {
-        self.turn_us = sys.monotonicMicroseconds();
-        self.wall_turn_us = sys.wallMicroseconds();
-        self.now_us = self.turn_us;
-        self.now_ms = self.turn_us / 1000;
-        self.wall_s = self.wall_turn_us / 1_000_000;
-        steady.record(self.wall_turn_us, sys.bootMicroseconds());
+        self.iteration_us = sys.monotonicMicroseconds();
+        self.wall_iteration_us = sys.wallMicroseconds();
+        self.now_us = self.iteration_us;
+        self.now_ms = self.iteration_us / 1000;
+        self.wall_s = self.wall_iteration_us / 1_000_000;
+        steady.record(self.wall_iteration_us, sys.bootMicroseconds());
         self.slab.eviction.clock_s.store(@intCast(self.wall_s), .monotonic);
     }
 
@@ -96,7 +96,7 @@ pub const LoopContext = struct {
 
     /// Return the wall time of the latest clock read, in microseconds.
     pub fn wallUs(self: *const LoopContext) u64 {
-        return self.wall_turn_us + (self.now_us - self.turn_us);
+        return self.wall_iteration_us + (self.now_us - self.iteration_us);
     }
 
     pub fn dateText(self: *LoopContext) []const u8 {

@@ -19,37 +19,37 @@ const head_overhead_bytes_max = 512;
 
 /// Serve the request from an active fill of `key`, and return whether it did. Conditional, range
 /// and HEAD requests are rare during a fill and go to Python.
-pub fn tryJoin(turn: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, serial: u64) bool {
+pub fn tryJoin(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, serial: u64) bool {
     if (request.method != .get or request.has(.range) or request.has(.if_none_match)) return false;
     if (request.has(.if_modified_since) or request.has(.authorization)) return false;
-    const object = turn.shared.active_fills.find(turn.slab, hash, key) orelse return false;
+    const object = loop.shared.active_fills.find(loop.slab, hash, key) orelse return false;
     const unfit = object_of.flag_needs_python | object_of.flag_bodiless | object_of.flag_variants;
-    if (object.flags() & unfit != 0 or turn.wall_s >= object.expires() or !shareability.includes(request, object)) {
-        turn.slab.unpin(object);
+    if (object.flags() & unfit != 0 or loop.wall_s >= object.expires() or !shareability.includes(request, object)) {
+        loop.slab.unpin(object);
         return false;
     }
-    serve(turn, exchange, request, object, hash, site, serial);
+    serve(loop, exchange, request, object, hash, site, serial);
     return true;
 }
 
-fn serve(turn: *LoopContext, exchange: *Exchange, request: *const Request, object: *Object, hash: Hash, site: *const Site, serial: u64) void {
+fn serve(loop: *LoopContext, exchange: *Exchange, request: *const Request, object: *Object, hash: Hash, site: *const Site, serial: u64) void {
     const length = object.bodyLength();
     const is_delimited = length != types.length_unknown;
     const is_chunked = !is_delimited and exchange.usesChunkedEncoding();
     if (!is_delimited and !is_chunked) exchange.closeAfter();
-    const fields = object.fields();
-    var writer = head_writer.Writer{ .buffer = turn.reserve(exchange.link, fields.len + head_overhead_bytes_max) };
+    const headers = object.headers();
+    var writer = head_writer.Writer{ .buffer = loop.reserve(exchange.link, headers.len + head_overhead_bytes_max) };
     writer.statusLine(object.status());
     if (is_delimited) writer.contentLength(length);
     if (is_chunked) writer.text("Transfer-Encoding: chunked\r\n");
-    writer.text(fields);
+    writer.text(headers);
     writer.text("Age: ");
-    writer.number(turn.wall_s -| object.born());
+    writer.number(loop.wall_s -| object.born());
     writer.text("\r\nCache-Status: NeuroCache; fwd=uri-miss; collapsed\r\n");
     if (site.flags & SiteFlag.x_cache != 0) writer.text("X-Cache: COLLAPSED\r\n");
-    writer.endHeadFor(turn, exchange);
-    turn.commit(writer.length);
-    const handle = turn.slab.handleOf(object);
+    writer.endHeadFor(loop, exchange);
+    loop.commit(writer.length);
+    const handle = loop.slab.handleOf(object);
     const access = types.Access{
         .hash = .{ hash.lo, hash.hi },
         .client_hash = exchange.client.hash,
@@ -59,7 +59,7 @@ fn serve(turn: *LoopContext, exchange: *Exchange, request: *const Request, objec
         .flags = access_flags.flagsOf(exchange, request),
         .serial = serial,
     };
-    exchange.account = .{ .access = access, .started_us = turn.now_us, .timed_as = .hit };
+    exchange.account = .{ .access = access, .started_us = loop.now_us, .timed_as = .hit };
     exchange.move(.respond);
     exchange.source = .{
         .kind = .object,

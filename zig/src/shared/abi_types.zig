@@ -96,7 +96,7 @@ pub const EventFlag = struct {
 pub const Event = extern struct {
     request: u64 = 0,
     data: ?[*]const u8 = null,
-    fields: ?[*]const Field = null,
+    headers: ?[*]const Field = null,
     data_length: u64 = 0,
     content_length: u64 = 0,
     received_ms: u64 = 0,
@@ -139,7 +139,7 @@ pub const Outcome = struct {
 };
 
 pub const Response = extern struct {
-    fields: ?[*]const u8,
+    headers: ?[*]const u8,
     object: u64,
     offset: u64,
     length: u64,

@@ -12,7 +12,7 @@ const Object = @import("../slab/slab.zig").Object;
 pub const Kind = enum(u8) {
     inform,
     read,
-    answer,
+    respond,
     write,
     finish,
     abort,
@@ -41,7 +41,7 @@ pub const Command = struct {
     fetch_command: types.FetchCommand = .close,
     /// For `write`: whether this ends the body.
     is_last: bool = false,
-    answer: types.Response = undefined,
+    response: types.Response = undefined,
     /// For a fast-path HTTP/1.x response: a complete small body, copied after the headers.
     inline_body: []const u8 = "",
     /// The body object of a response or write, pinned by the calling thread.

@@ -40,7 +40,7 @@ const early_bytes = 256 << 10;
 
 pub const Spec = struct {
     key: []const u8,
-    fields: []const u8 = &.{},
+    headers: []const u8 = &.{},
     headers_304: []const u8 = &.{},
     meta: []const u8 = &.{},
     /// Length in bytes, or `length_unknown`.
@@ -104,8 +104,8 @@ fn check(slab: *Slab, spec: *const Spec) BeginError!void {
     if (spec.status < 100 or spec.status > 599) return error.Invalid;
     if (spec.flags > object_module.flags_mask) return error.Invalid;
     const bound = object_module.part_bytes_max;
-    if (spec.fields.len > bound or spec.headers_304.len > bound or spec.meta.len > bound) return error.TooLarge;
-    if (@as(u64, spec.etag_offset) + spec.etag_length > spec.fields.len) return error.Invalid;
+    if (spec.headers.len > bound or spec.headers_304.len > bound or spec.meta.len > bound) return error.TooLarge;
+    if (@as(u64, spec.etag_offset) + spec.etag_length > spec.headers.len) return error.Invalid;
     if (spec.body_length != length_unknown and spec.body_length > slab.bodyBytesMax()) return error.TooLarge;
 }
 
@@ -122,7 +122,7 @@ fn isInline(slab: *Slab, head: usize, body_length: u64) bool {
 }
 
 fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
-    const strings = spec.key.len + spec.fields.len + spec.headers_304.len + spec.meta.len;
+    const strings = spec.key.len + spec.headers.len + spec.headers_304.len + spec.meta.len;
     const head = object_module.header_bytes + strings;
     const is_inline = isInline(slab, head, spec.body_length);
     var entries: u64 = 0;
@@ -177,7 +177,7 @@ fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inli
     object.stale_if_error_word.store(spec.stale_if_error, .monotonic);
     object.last_modified_word = spec.last_modified;
     object.key_length = @intCast(spec.key.len);
-    object.headers_length = @intCast(spec.fields.len);
+    object.headers_length = @intCast(spec.headers.len);
     object.headers_304_length = @intCast(spec.headers_304.len);
     object.meta_length = @intCast(spec.meta.len);
     object.etag_offset = @intCast(spec.etag_offset);
@@ -187,7 +187,7 @@ fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inli
     object.header_crc32c = 0;
     var at: usize = object_module.header_bytes;
     const base: [*]u8 = @ptrCast(object);
-    for ([_][]const u8{ spec.key, spec.fields, spec.headers_304, spec.meta }) |part| {
+    for ([_][]const u8{ spec.key, spec.headers, spec.headers_304, spec.meta }) |part| {
         @memcpy(base[at..][0..part.len], part);
         at += part.len;
     }
@@ -223,7 +223,7 @@ fn growTable(slab: *Slab, object: *Object, header: *ExtentHeader, blocking: Bloc
     const residency = &slab.arena.residency;
     const bytes = space.bytesOf(slab, ref);
     if (!residency.tryHold(bytes) and (blocking == .none or !residency.hold(bytes))) {
-        slab.pages.give(ref);
+        slab.pages.freeSlot(ref);
         return if (blocking == .none) error.WouldWait else error.NoSpace;
     }
     space.ownerOf(slab, ref).store(slab.refOf(object), .release);
@@ -398,7 +398,7 @@ fn trim(slab: *Slab, fill: *Object) void {
     const start = if (entries.len == 1) 0 else @as(u64, entries[entries.len - 2].end) * unit_bytes;
     if (fill.filled() > start) return;
     slab.extentHeader(fill).count.store(@intCast(entries.len - 1), .release);
-    space.giveExtent(slab, entries[entries.len - 1].ref);
+    space.freeExtent(slab, entries[entries.len - 1].ref);
 }
 
 fn isWorthCompacting(slab: *Slab, fill: *Object) bool {
@@ -445,8 +445,8 @@ pub fn copyBody(slab: *Slab, fill: *Object, copy: *Object, blocking: Blocking) (
 fn specOf(fill: *const Object) Spec {
     return .{
         .key = fill.key(),
-        .fields = fill.fields(),
-        .headers_304 = fill.fields304(),
+        .headers = fill.headers(),
+        .headers_304 = fill.headers304(),
         .meta = fill.meta(),
         .body_length = fill.filled(),
         .etag_offset = fill.etag_offset,

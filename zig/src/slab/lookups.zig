@@ -9,7 +9,7 @@ const Object = object_module.Object;
 const Slab = @import("slab.zig").Slab;
 
 /// One key of a `findMany` batch, and its result.
-pub const Wanted = struct { key: []const u8, object: ?*Object = null };
+pub const Lookup = struct { key: []const u8, object: ?*Object = null };
 
 /// Lookups per group, about the number of cache misses that a core can have in flight.
 const group_size = 16;
@@ -46,7 +46,7 @@ inline fn prefetchKey(object: *const Object, key_length: usize) void {
 
 /// Look up many keys like `Slab.find`, overlapping their CPU cache misses. With millions of objects
 /// this is several times faster per key. Call between `enter` and `leave`.
-pub fn findMany(slab: *Slab, wanted: []Wanted) void {
+pub fn findMany(slab: *Slab, wanted: []Lookup) void {
     var rest = wanted;
     while (rest.len != 0) {
         const group = rest[0..@min(rest.len, group_size)];
@@ -56,7 +56,7 @@ pub fn findMany(slab: *Slab, wanted: []Wanted) void {
 }
 
 /// Run each step for all keys before the next, so that their dependency chains overlap.
-fn findGroup(slab: *Slab, group: []Wanted) void {
+fn findGroup(slab: *Slab, group: []Lookup) void {
     // Index references are inside the arena, and no group is longer than the arrays.
     @setRuntimeSafety(false);
     var hashes: [group_size]u64 = undefined;

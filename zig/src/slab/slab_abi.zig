@@ -73,7 +73,7 @@ pub const RecoveryReport = extern struct {
 
 pub const FillSpec = extern struct {
     key: ?[*]const u8,
-    fields: ?[*]const u8,
+    headers: ?[*]const u8,
     headers_304: ?[*]const u8,
     meta: ?[*]const u8,
     body_length: u64,
@@ -94,7 +94,7 @@ pub const FillSpec = extern struct {
 
 pub const ObjectInfo = extern struct {
     key: [*]const u8,
-    fields: [*]const u8,
+    headers: [*]const u8,
     headers_304: [*]const u8,
     meta: [*]const u8,
     body_length: u64,
@@ -188,11 +188,11 @@ fn blockingOf(may_wait: i32) space.Blocking {
 export fn nc_fill_begin(slab: *Slab, spec: *const FillSpec, may_wait: i32, out: *u64) Status {
     out.* = 0;
     if (spec.key == null) return .invalid;
-    if ((spec.fields == null and spec.headers_length != 0) or (spec.meta == null and spec.meta_length != 0) or
+    if ((spec.headers == null and spec.headers_length != 0) or (spec.meta == null and spec.meta_length != 0) or
         (spec.headers_304 == null and spec.headers_304_length != 0)) return .invalid;
     const object = fill_module.begin(slab, &.{
         .key = slice(spec.key, spec.key_length),
-        .fields = slice(spec.fields, spec.headers_length),
+        .headers = slice(spec.headers, spec.headers_length),
         .headers_304 = slice(spec.headers_304, spec.headers_304_length),
         .meta = slice(spec.meta, spec.meta_length),
         .body_length = spec.body_length,
@@ -289,8 +289,8 @@ export fn nc_object_describe(slab: *Slab, handle: u64, out: *ObjectInfo) Status 
     const state = object.state();
     out.* = .{
         .key = object.key().ptr,
-        .fields = object.fields().ptr,
-        .headers_304 = object.fields304().ptr,
+        .headers = object.headers().ptr,
+        .headers_304 = object.headers304().ptr,
         .meta = object.meta().ptr,
         .body_length = object.bodyLength(),
         .filled = object.filled(),

@@ -61,7 +61,7 @@ pub const Transport = struct {
     }
 
     fn read(self: *Transport, buffer: []u8) sys.Received {
-        const received = sys.take(self.fd, buffer);
+        const received = sys.tryReceive(self.fd, buffer);
         // A short read means that the socket is empty, so skip the call that would return EAGAIN.
         if (received == .nothing or (received == .bytes and received.bytes < buffer.len and !self.is_ending)) self.is_readable = false;
         return received;
@@ -97,7 +97,7 @@ pub const Transport = struct {
 
     /// Send `bytes`, and return how many were accepted, or null if the connection is broken.
     pub fn send(self: *Transport, bytes: []const u8) ?usize {
-        const count = if (self.ssl) |ssl| encrypt(ssl, bytes) else sys.give(self.fd, &.{.{ .base = bytes.ptr, .length = bytes.len }});
+        const count = if (self.ssl) |ssl| encrypt(ssl, bytes) else sys.trySend(self.fd, &.{.{ .base = bytes.ptr, .length = bytes.len }});
         if (count == null) self.is_broken = true;
         if ((count orelse return null) < bytes.len) self.is_writable = false;
         return count;

@@ -107,7 +107,7 @@ pub const Fetch = struct {
         const fetches = self.fetches;
         // Cancel the dial, or clients that disconnect could cause unlimited dials. If the event is
         // lost, the dial times out.
-        if (self.phase == .dialing) events.pushFetchEvent(fetches.turn, .{ .fetch_event = .failed, .fetch = self.name }) catch {};
+        if (self.phase == .dialing) events.pushFetchEvent(fetches.loop, .{ .fetch_event = .failed, .fetch = self.name }) catch {};
         self.dropConnection();
         if (self.name != 0) _ = fetches.by_id.remove(self.name);
         if (self.is_due) fetches.due.remove(&self.in_due);
@@ -133,7 +133,7 @@ pub const Fetch = struct {
 
     /// Set the read-ahead window for a body that is passed on as it arrives.
     pub fn openWindow(self: *Fetch) void {
-        self.window = if (self.fetches.turn.shared.buffer_budget.isUnderPressure()) window_bytes_min else window_bytes;
+        self.window = if (self.fetches.loop.shared.buffer_budget.isUnderPressure()) window_bytes_min else window_bytes;
     }
 
     /// Queue request bytes: first the headers with any part of the body, and then the rest of the
@@ -151,18 +151,18 @@ pub const Fetch = struct {
         self.flags = flags;
         self.reading = .{ .is_head_method = flags.is_head_method, .may_upgrade = flags.may_upgrade };
         self.phase = .wanting;
-        self.started_us = self.fetches.turn.now_us;
+        self.started_us = self.fetches.loop.now_us;
         self.wake();
     }
 
     /// Schedule the fetch for a step and restart its timeout. Call this after any change to it.
     pub fn wake(self: *Fetch) void {
-        self.moved_ms = self.fetches.turn.now_ms;
+        self.moved_ms = self.fetches.loop.now_ms;
         self.queue();
     }
 
     pub fn setAlarm(self: *Fetch, after_ms: u64) void {
-        self.alarm_ms = self.fetches.turn.now_ms + after_ms;
+        self.alarm_ms = self.fetches.loop.now_ms + after_ms;
         self.fetches.scheduleScan(self.alarm_ms);
     }
 
@@ -175,7 +175,7 @@ pub const Fetch = struct {
         connection.transport.user = self;
         self.connection = connection;
         self.phase = .exchanging;
-        self.moved_ms = self.fetches.turn.now_ms;
+        self.moved_ms = self.fetches.loop.now_ms;
     }
 
     pub fn fail(self: *Fetch, failure: Failure) void {
@@ -214,7 +214,7 @@ pub const Fetch = struct {
         const options = &self.origin.options;
         // A request that cannot be retried avoids long-idle connections, which the origin may be
         // closing.
-        const since_ms = if (self.flags.is_repeatable) 0 else self.fetches.turn.now_ms -| options.fresh_ms;
+        const since_ms = if (self.flags.is_repeatable) 0 else self.fetches.loop.now_ms -| options.fresh_ms;
         if (pool.take(self.origin, since_ms)) |connection| {
             types.bump(&self.stats().reused, 1);
             return self.connect(connection);
@@ -223,7 +223,7 @@ pub const Fetch = struct {
             if (pool.take(self.origin, 0)) |old| pool.all.destroy(old);
         }
         self.phase = .dialing;
-        try events.pushFetchEvent(self.fetches.turn, .{ .fetch_event = .dial, .fetch = try self.ensureId(), .number = @intFromPtr(self.origin) });
+        try events.pushFetchEvent(self.fetches.loop, .{ .fetch_event = .dial, .fetch = try self.ensureId(), .number = @intFromPtr(self.origin) });
     }
 
     fn unsent(self: *const Fetch) []const u8 {
@@ -246,7 +246,7 @@ pub const Fetch = struct {
         };
         self.sent += count;
         types.bump(&self.stats().bytes_sent, count);
-        if (count > 0) self.moved_ms = self.fetches.turn.now_ms;
+        if (count > 0) self.moved_ms = self.fetches.loop.now_ms;
     }
 
     fn receive(self: *Fetch) void {
@@ -269,7 +269,7 @@ pub const Fetch = struct {
         const had_head = self.hasHead();
         self.received_bytes += bytes.len;
         self.fetches.received_bytes += bytes.len;
-        self.moved_ms = self.fetches.turn.now_ms;
+        self.moved_ms = self.fetches.loop.now_ms;
         types.bump(&self.stats().bytes_received, bytes.len);
         self.reading.take(bytes, &self.origin.options) catch |reason| {
             self.error_text = if (reason == error.OutOfMemory) "out of memory" else response_parser.describe(@errorCast(reason));
@@ -279,7 +279,7 @@ pub const Fetch = struct {
         };
         if (had_head or !self.hasHead()) return;
         const status = self.reading.head.status;
-        self.first_byte_us = self.fetches.turn.now_us -| self.started_us;
+        self.first_byte_us = self.fetches.loop.now_us -| self.started_us;
         self.stats().recordHead(status, self.first_byte_us);
         const transport = &self.connection.?.transport;
         if (!transport.is_reused) if (transport.ssl) |ssl| self.origin.tls.remember(ssl);
@@ -345,7 +345,7 @@ pub const Fetch = struct {
 
 /// All fetches of one thread, with their run queue and connection pool.
 pub const Fetches = struct {
-    turn: *LoopContext,
+    loop: *LoopContext,
     pool: pool_of.Pool,
     all: std.DoublyLinkedList = .{},
     count: usize = 0,
@@ -388,8 +388,8 @@ pub const Fetches = struct {
     }
 
     pub fn keep(self: *Fetches, connection: *Connection) void {
-        self.pool.keep(connection, self.turn.now_ms);
-        if (self.next_sweep_ms == never) self.next_sweep_ms = self.turn.now_ms + pool_of.sweep_interval_ms;
+        self.pool.keep(connection, self.loop.now_ms);
+        if (self.next_sweep_ms == never) self.next_sweep_ms = self.loop.now_ms + pool_of.sweep_interval_ms;
     }
 
     /// Record an epoll event and schedule its fetch. The work is deferred so that clients are
@@ -401,7 +401,7 @@ pub const Fetches = struct {
     }
 
     pub fn work(self: *Fetches) void {
-        const now_ms = self.turn.now_ms;
+        const now_ms = self.loop.now_ms;
         if (now_ms != self.counted_ms) {
             const before = if (now_ms == self.counted_ms + 1) self.step_counts[1] else 0;
             self.step_counts = .{ before, 0 };
@@ -440,11 +440,11 @@ pub const Fetches = struct {
     pub fn sleepMs(self: *const Fetches) ?u64 {
         if (self.due.first != null) return 0;
         const next_ms = @min(self.next_scan_ms, self.next_sweep_ms);
-        return if (next_ms == never) null else next_ms -| self.turn.now_ms;
+        return if (next_ms == never) null else next_ms -| self.loop.now_ms;
     }
 
     fn scheduleScan(self: *Fetches, at_ms: u64) void {
-        self.next_scan_ms = @min(self.next_scan_ms, @max(at_ms, self.turn.now_ms + scan_interval_ms_min));
+        self.next_scan_ms = @min(self.next_scan_ms, @max(at_ms, self.loop.now_ms + scan_interval_ms_min));
     }
 
     /// Fire expired timeouts and alarms. A listener may destroy only its own fetch.

@@ -82,24 +82,24 @@ fn notify(fetch: *Fetch) void {
 }
 
 fn emitEvents(fetch: *Fetch) error{OutOfMemory}!void {
-    const turn = fetch.fetches.turn;
+    const loop = fetch.fetches.loop;
     const reading = &fetch.reading;
     while (reading.interims.items.len > 0) : (reading.dropInterim()) {
         const head = &reading.interims.items[0];
-        try events.pushFetchEvent(turn, .{ .fetch_event = .interim, .fetch = fetch.name, .number = head.status, .payload =head.lines });
+        try events.pushFetchEvent(loop, .{ .fetch_event = .interim, .fetch = fetch.name, .number = head.status, .payload = head.lines });
     }
     if (fetch.is_sending_awaited and fetch.isSent()) {
         fetch.is_sending_awaited = false;
-        try events.pushFetchEvent(turn, .{ .fetch_event = .sent, .fetch = fetch.name });
+        try events.pushFetchEvent(loop, .{ .fetch_event = .sent, .fetch = fetch.name });
     }
     if (fetch.hasHead() and (!fetch.is_head_reported or reading.body.items.len > 0 or fetch.phase == .done)) try emitResponse(fetch);
     if (fetch.phase != .failed) return;
-    try events.pushFetchEvent(turn, .{
+    try events.pushFetchEvent(loop, .{
         .fetch_event = .failed,
         .fetch = fetch.name,
         .number = @backingInt(fetch.failure),
         .length = fetch.received_bytes,
-        .note = fetch.error_text,
+        .payload = fetch.error_text,
     });
 }
 
@@ -122,7 +122,7 @@ fn emitResponse(fetch: *Fetch) error{OutOfMemory}!void {
     }
     if (fetch.phase == .done) event.flags |= Flag.last;
     if (reading.has_extra_bytes) event.flags |= Flag.extra_bytes;
-    try events.pushFetchEvent(fetch.fetches.turn, event);
+    try events.pushFetchEvent(fetch.fetches.loop, event);
     if (event.data.len > 0) fetch.unforwarded_bytes += @max(event.data.len, event_bytes_min);
     reading.body.clearAndFree(std.heap.c_allocator);
 }

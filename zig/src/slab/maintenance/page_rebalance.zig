@@ -72,7 +72,7 @@ fn coldest(slab: *Slab, recipient: u8, tried: u64) ?u8 {
     for (0..size_class.count) |at| {
         const class: u8 = @intCast(at);
         const pages = slab.pages.page_counts[class].load(.monotonic);
-        if (!mayGive(slab, class, recipient) or pages == 0 or tried >> @intCast(class) & 1 != 0) continue;
+        if (!mayDonate(slab, class, recipient) or pages == 0 or tried >> @intCast(class) & 1 != 0) continue;
         const value = turnover(slab, class, pages - 1);
         if (best == null or value < best_turnover or (value == best_turnover and pages > best_pages)) {
             best = class;
@@ -85,7 +85,7 @@ fn coldest(slab: *Slab, recipient: u8, tried: u64) ?u8 {
 
 /// Whether a page may move between these classes. If the file is larger than memory, head pages are
 /// limited and worth far more than disk-backed ones.
-fn mayGive(slab: *const Slab, donor: u8, recipient: u8) bool {
+fn mayDonate(slab: *const Slab, donor: u8, recipient: u8) bool {
     if (donor == recipient) return false;
     if (!slab.arena.residency.is_memory_limited) return true;
     return if (size_class.isHead(donor)) size_class.isHead(recipient) else !slab.pages.isAtBound(recipient);
@@ -107,7 +107,7 @@ pub fn movePage(slab: *Slab, recipient: u8, is_forced: bool) bool {
     for (0..@min(pages_scanned_max, total)) |_| {
         slab.pressure.page_cursor = (slab.pressure.page_cursor + 1) % total;
         const class = slab.pages.table.items[slab.pressure.page_cursor].class.load(.monotonic);
-        if (class == size_class.none or !mayGive(slab, class, recipient)) continue;
+        if (class == size_class.none or !mayDonate(slab, class, recipient)) continue;
         if (relocation.begin(slab, slab.pressure.page_cursor)) return countMove(slab);
     }
     return false;

@@ -34,7 +34,7 @@ pub const Decision = enum {
     /// The body must be read from disk and verified before it is served.
     needs_load,
     /// The body is corrupt, or is unverified and too long to verify here.
-    refused,
+    rejected,
 };
 
 /// Decide whether a hit may be served. Lock-free and nonblocking. `hit_count` selects the hits to
@@ -42,14 +42,14 @@ pub const Decision = enum {
 pub fn classify(slab: *Slab, object: *Object, hit_count: u64) Decision {
     const length = object.bodyLength();
     const marks = object.marks.load(.monotonic);
-    if (marks & object_module.mark_damaged != 0) return .refused;
+    if (marks & object_module.mark_damaged != 0) return .rejected;
     const is_unverified = marks & object_module.mark_unverified != 0;
-    if (!isShort(object)) return if (is_unverified) .refused else .servable;
+    if (!isShort(object)) return if (is_unverified) .rejected else .servable;
     if (!is_unverified and length > always_bytes_max and hit_count % spot_check_interval != 0) return .servable;
     if (object.hasExtents() and !bodies.isInMemory(slab, object)) return if (is_unverified) .needs_load else .servable;
     if (!checksum.isBodyIntact(slab, object)) {
         object.markDamaged();
-        return .refused;
+        return .rejected;
     }
     if (is_unverified) markVerified(slab, object);
     return .servable;
@@ -63,7 +63,7 @@ pub fn isServable(slab: *Slab, object: *Object, hit_count: u64) bool {
 /// Whether a pinned object may be returned from a lookup; removes it if it is corrupt. An object
 /// that needs a disk read is admitted, and its reader verifies it first.
 pub fn admit(slab: *Slab, object: *Object) bool {
-    if (classify(slab, object, slab.counters.lookups.get()) != .refused) return true;
+    if (classify(slab, object, slab.counters.lookups.get()) != .rejected) return true;
     if (object.isDamaged()) removeCorruptBody(slab, object);
     return false;
 }

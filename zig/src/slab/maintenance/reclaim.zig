@@ -111,27 +111,27 @@ pub fn freeSlots(slab: *Slab, object: *Object) void {
     if (object.isQuarantined()) return object.close();
     const own = slab.refOf(object);
     if (object.hasExtents()) {
-        for (slab.extents(object)) |extent| giveExtentOf(slab, own, extent.ref);
+        for (slab.extents(object)) |extent| freeExtentOf(slab, own, extent.ref);
         var table = slab.extentHeader(object).table.load(.monotonic);
         while (table != 0) {
             const header: *TableHeader = @ptrCast(slab.pages.object(table));
             const previous = header.previous;
-            giveExtentOf(slab, own, table);
+            freeExtentOf(slab, own, table);
             table = previous;
         }
     }
     object.close();
-    slab.pages.give(own);
+    slab.pages.freeSlot(own);
 }
 
-fn giveExtentOf(slab: *Slab, owner: u32, ref: u32) void {
-    if (ownerOf(slab, ref).load(.monotonic) == owner) giveExtent(slab, ref);
+fn freeExtentOf(slab: *Slab, owner: u32, ref: u32) void {
+    if (ownerOf(slab, ref).load(.monotonic) == owner) freeExtent(slab, ref);
 }
 
-pub fn giveExtent(slab: *Slab, ref: u32) void {
+pub fn freeExtent(slab: *Slab, ref: u32) void {
     slab.arena.residency.releaseHold(bytesOf(slab, ref));
     ownerOf(slab, ref).store(0, .release);
-    slab.pages.give(ref);
+    slab.pages.freeSlot(ref);
 }
 
 pub fn bytesOf(slab: *Slab, ref: u32) []u8 {
@@ -166,12 +166,12 @@ pub fn freeSpaceAhead(slab: *Slab) void {
             if (count >= owned / ahead_share and !is_spare) break;
             refs[count] = take(slab, class, .waits) catch break;
         }
-        for (refs[0..count]) |ref| slab.pages.give(ref);
+        for (refs[0..count]) |ref| slab.pages.freeSlot(ref);
     }
 }
 
 fn take(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
-    if (slab.pages.tryTake(class)) |ref| return ref;
+    if (slab.pages.tryAllocate(class)) |ref| return ref;
     slab.lock();
     defer slab.unlock();
     var waits: u32 = 0;
@@ -199,10 +199,10 @@ fn take(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
 /// Allocate a slot without evicting. Requires the slab lock, but releases it while a pool page is
 /// read from disk for a head class.
 fn takeFree(slab: *Slab, class: u8, blocking: Blocking) Error!?u32 {
-    if (slab.pages.take(class)) |ref| return ref;
+    if (slab.pages.allocate(class)) |ref| return ref;
     const page = slab.pages.takeFromPool(class) orelse return null;
     if (blocking == .none) {
-        slab.pages.giveToPool(page);
+        slab.pages.returnToPool(page);
         return error.WouldWait;
     }
     const bytes = slab.arena.pageBytes(page);
@@ -211,8 +211,8 @@ fn takeFree(slab: *Slab, class: u8, blocking: Blocking) Error!?u32 {
     slab.lock();
     // An unreadable page stays out of the pool until the next restart.
     if (!is_held) return error.NoSpace;
-    slab.pages.giveToPool(page);
-    const ref = slab.pages.take(class);
+    slab.pages.returnToPool(page);
+    const ref = slab.pages.allocate(class);
     if (ref == null or pages_module.pageOf(ref.?) != page) slab.arena.residency.releaseHold(bytes);
     return ref;
 }

@@ -168,7 +168,7 @@ fn readPage(slab: *Slab, index: u32, class: u8) void {
         const object = slab.pages.object(ref);
         if (restore(slab, object)) continue;
         object.format();
-        slab.pages.give(ref);
+        slab.pages.freeSlot(ref);
     }
     // This also unmaps an old index table, which lets the index grow again.
     _ = space.reclaim(slab, 0);

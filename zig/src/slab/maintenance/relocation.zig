@@ -47,7 +47,7 @@ pub const Mover = struct {
     /// Number of slot-order scans in progress. Nothing is relocated while there are any.
     walks: u32 = 0,
 
-    fn show(self: *const Mover, slab: *Slab) void {
+    fn notifyWatcher(self: *const Mover, slab: *Slab) void {
         if (self.watch) |watch| watch(slab);
     }
 
@@ -220,9 +220,9 @@ const Slots = struct {
     /// Allocate a slot on another page. A magazine may still hold slots of the draining page;
     /// freeing them returns them to that page.
     fn takeElsewhere(slab: *Slab, class: u8) ?u32 {
-        while (slab.pages.tryTake(class)) |ref| {
+        while (slab.pages.tryAllocate(class)) |ref| {
             if (pages_module.pageOf(ref) != slab.mover.page) return ref;
-            slab.pages.give(ref);
+            slab.pages.freeSlot(ref);
         }
         return null;
     }
@@ -239,9 +239,9 @@ const Slots = struct {
     }
 
     fn release(self: *const Slots, slab: *Slab) ?Slots {
-        slab.pages.give(self.head);
-        if (self.table != 0) slab.pages.give(self.table);
-        for (self.extents[0..self.extent_count]) |ref| slab.pages.give(ref);
+        slab.pages.freeSlot(self.head);
+        if (self.table != 0) slab.pages.freeSlot(self.table);
+        for (self.extents[0..self.extent_count]) |ref| slab.pages.freeSlot(ref);
         return null;
     }
 };
@@ -267,11 +267,11 @@ fn relocate(slab: *Slab, object: *Object) Outcome {
     copy.state_word.store(@backingInt(object_module.State.live), .release);
     copy.generation.store(object.generation.load(.monotonic), .release);
     checksum.update(slab, copy);
-    slab.mover.show(slab);
+    slab.mover.notifyWatcher(slab);
     _ = copy.marks.fetchOr(object_module.mark_indexed, .release);
-    slab.mover.show(slab);
+    slab.mover.notifyWatcher(slab);
     journalCopy(slab, copy);
-    slab.mover.show(slab);
+    slab.mover.notifyWatcher(slab);
     Index.replace(word, object.hash, slots.head);
     retireOriginal(slab, object, copy);
     return .done;
@@ -303,7 +303,7 @@ fn retireOriginal(slab: *Slab, object: *Object, copy: *Object) void {
         object.inline_filled.store(slab.refOf(copy), .monotonic);
         _ = object.marks.fetchOr(object_module.mark_moved, .release);
     } else slab.unpin(copy);
-    slab.mover.show(slab);
+    slab.mover.notifyWatcher(slab);
     space.retire(slab, object);
 }
 

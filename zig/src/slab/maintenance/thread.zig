@@ -177,8 +177,8 @@ fn scrub(slab: *Slab, now_us: u64, elapsed_us: u64) void {
         self.scrub_bytes_per_s;
     if (rate == 0 or now_us < self.rest_until_us) return;
     const burst: i64 = @intCast(rate / 4 + step_bytes_max);
-    const earned: i64 = @intCast(@min(rate * @min(elapsed_us, 1_000_000) / 1_000_000, @as(u64, 1) << 40));
-    self.allowance = @min(self.allowance + earned, burst);
+    const refill: i64 = @intCast(@min(rate * @min(elapsed_us, 1_000_000) / 1_000_000, @as(u64, 1) << 40));
+    self.allowance = @min(self.allowance + refill, burst);
     while (self.allowance > 0 and !self.stop.load(.acquire)) {
         const object = catalog.scan(slab, &self.cursor) orelse {
             self.cursor = 0;
