@@ -1,14 +1,13 @@
-"""The version of a group: what all of its members can read.
+"""Feature versions, which let members of different builds share a cluster.
 
-Owns this build's number and the one table of what older builds do not know. A member that does not
-know a command refuses it, and what a member refuses is part of its state: the one that knows more
-would be found corrupt. So whatever is new is used only once every member knows it, which
-`neuro.cluster.member.cluster_version` sees to.
+A member rejects a command that it does not know, and rejections are part of the replicated state,
+so a newer member would diverge and be reported as corrupt. New features are therefore used only
+when every member supports them; `neuro.cluster.member.cluster_version` enforces this.
 
-Whoever adds a command, or a form that a log, a snapshot or a message has not had, raises `VERSION`
-once a release, names the command below, and writes the old form until the group has the new
-version. Old forms stay readable (tests/cluster/test_format_compatibility.py), and what a command does
-never changes: that is another command.
+To add a command or a log, snapshot or message format: raise `VERSION` (once per release), list the
+command below, and write the old format until the cluster has the new version. Old formats stay
+readable (tests/cluster/test_format_compatibility.py). Never change what a command does; add a new
+one.
 """
 
 from __future__ import annotations
@@ -21,32 +20,32 @@ from neuro.raft import NodeId
 
 VERSION: Final = 2
 FIRST_VERSION: Final = 1
-"""Of builds that do not say which version they know."""
+"""Version assumed for builds that do not report one."""
 HEAD_BYTES: Final = 3
-"""Both kinds of commands begin with their kind, its version and the operation."""
+"""Length of the prefix of every command: its kind, format version and operation."""
 FIRST_VERSIONS: Final[dict[bytes, int]] = {}
-"""How a command begins, and the first version that knows it; what is not here, all know."""
+"""First feature version that supports each command prefix. All builds support unlisted ones."""
 VARIABLE: Final = "NEUROCACHE_SPOKEN_VERSION"
 
 
 class MembersTooOld(ReplicaError):
-    """Some members do not know the command yet; nothing was changed."""
+    """The command was not proposed, because some members run a build that lacks it."""
 
     code = "members_too_old"
     nodes: tuple[NodeId, ...] = ()
 
 
 class BuildTooOld(ReplicaError):
-    """A build that does not know what the group uses by now."""
+    """This build does not support the feature version that the cluster uses."""
 
     code = "build_too_old"
 
 
 def find_needed(payload: bytes) -> int:
-    """The first version that knows a command."""
+    """Return the lowest feature version that supports an encoded command."""
     return FIRST_VERSIONS.get(payload[:HEAD_BYTES], FIRST_VERSION)
 
 
 def find_spoken_version() -> int:
-    """This build's; an earlier one where a test has it play an older build."""
+    """Return this build's feature version, which tests can lower through the environment."""
     return min(VERSION, int(os.environ.get(VARIABLE, VERSION)))

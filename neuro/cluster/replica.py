@@ -1,8 +1,6 @@
-"""The two faces of a replicated state machine: towards clients, and towards the machine.
+"""Interfaces of a Raft member: `Replica` for its clients, `StateMachine` for the replicated data.
 
-Owns the protocols `Replica` (what a member offers to whoever serves clients) and
-`StateMachine` (what the driver needs from the thing it replicates), with their values and
-errors. Never touches a disk or a socket: `driver` implements the first, `machine` the second.
+`driver` implements the first and `replicated_state` the second. Errors:
 
     RaftError                       see neuro.raft.errors: NotLeader, Busy, Transferring, ...
     NeuroCacheError
@@ -37,46 +35,46 @@ ResultT_co = TypeVar("ResultT_co", covariant=True)
 ResultT_contra = TypeVar("ResultT_contra", contravariant=True)
 
 CONTROL_MARK: Final = 0xC1
-"""First byte of the driver's own entries; msgpack never uses it, so commands never begin so."""
+"""First byte of the driver's control entries. MessagePack never uses it, so commands do not."""
 REPLICA_TIMEOUT_MS: Final = 5_000
-"""What a client waits unless it says otherwise."""
+"""Default timeout of a client request."""
 
 
 class ReplicaError(NeuroCacheError):
-    """Root of what a replica refuses or fails to do."""
+    """Base class of errors from a Raft replica."""
 
     code = "replica_error"
 
 
 class OutcomeUnknown(ReplicaError):
-    """The command may have been, or may yet be, applied; only a session repeats it safely."""
+    """The command may have been applied, or may still be. Retrying is safe only in a session."""
 
     code = "outcome_unknown"
 
 
 class ReplicaTimeout(ReplicaError):
-    """A read or a question was not answered in time; nothing has changed because of it."""
+    """A read or another request timed out without having had any effect."""
 
     code = "replica_timeout"
     timeout_ms: int = 0
 
 
 class ReplicaStopped(ReplicaError):
-    """The member is closed, or its disk failed and it ended itself; `reason` says which."""
+    """The member was closed or stopped after a disk failure; `reason` says which."""
 
     code = "replica_stopped"
     reason: str = ""
 
 
 class NoSpace(ReplicaError):
-    """Too few members have room on their disks; reads and commands that free space go on."""
+    """Too few members have free disk space. Reads and commands that free space still work."""
 
     code = "no_space"
     nodes: tuple[NodeId, ...] = ()
 
 
 class StateCorrupt(ReplicaError):
-    """This member's state is not that of most voters; it answers nothing until it is."""
+    """This member's state differs from that of most voters, so it rejects all requests."""
 
     code = "state_corrupt"
     default_message = "this member's state is corrupt; use another member"
@@ -84,7 +82,7 @@ class StateCorrupt(ReplicaError):
 
 
 class AlarmKind(StrEnum):
-    """What is wrong with a member that still runs."""
+    """Type of problem reported for a member that is still running."""
 
     NO_SPACE = "nospace"
     CORRUPT = "corrupt"
@@ -92,7 +90,7 @@ class AlarmKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, order=True)
 class Alarm:
-    """One member's alarm; it clears itself when its cause is gone."""
+    """An alarm on one member. It clears automatically when its cause is resolved."""
 
     node: NodeId
     kind: AlarmKind
@@ -100,7 +98,7 @@ class Alarm:
 
 @value(frozen=True, slots=True)
 class Applied(Generic[ResultT_co]):
-    """A command took effect at `index`; `result` is what the state machine returned for it."""
+    """The log position of an applied command and the state machine's result for it."""
 
     index: LogIndex
     term: Term
@@ -109,7 +107,7 @@ class Applied(Generic[ResultT_co]):
 
 @dataclass(frozen=True, slots=True)
 class LeaderHint:
-    """Who leads as far as this member knows; node 0 and no address when nobody does."""
+    """The leader as known to this member. Node 0 with an empty address means none."""
 
     node: NodeId
     address: str
@@ -117,7 +115,7 @@ class LeaderHint:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotInfo:
-    """A durable snapshot: where it stands, its file's size, and when it was taken (wall clock)."""
+    """Log position, file size and Unix creation time of a durable snapshot."""
 
     index: LogIndex
     term: Term
@@ -127,7 +125,7 @@ class SnapshotInfo:
 
 @dataclass(frozen=True, slots=True)
 class DiskStatus:
-    """What the log writer has done since start; times in microseconds."""
+    """Disk usage and WAL sync statistics of a member since startup."""
 
     free_bytes: int
     wal_bytes: int
@@ -141,7 +139,7 @@ class DiskStatus:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaStatus:
-    """One member's view of itself and its group; all indices are log indices."""
+    """One member's view of its own Raft state and of the cluster."""
 
     cluster_id: str
     node: NodeId
@@ -161,40 +159,40 @@ class ReplicaStatus:
     is_voteless: bool
     disk: DiskStatus
     peers: tuple[PeerPosition, ...] = ()
-    """How far the others are; only a leader knows."""
+    """Replication progress of the other members. Empty except on the leader."""
     version: int = 1
     versions: Mapping[NodeId, int] = field(default_factory=dict)
-    """What the group uses, and what each member knows, see `neuro.cluster.feature_versions`."""
+    """Feature version of the cluster and of each member; see `neuro.cluster.feature_versions`."""
 
 
 class ReplicaListener(Protocol):
-    """Told on the event loop, in log order; must return quickly and never raise."""
+    """Callbacks for replica events, run on the event loop in log order. Must not block or raise."""
 
     def on_applied(self, index: LogIndex) -> None:
-        """Everything up to `index` is applied; one call may stand for many entries."""
+        """Handle the application of all entries up to `index`. One call may cover many entries."""
 
     def on_restored(self, index: LogIndex) -> None:
-        """The whole state was replaced by a snapshot of `index`; what lay between was skipped."""
+        """Handle the replacement of the state by a snapshot at `index`, which skips entries."""
 
     def on_leadership(self, term: Term, leader: NodeId, is_leader: bool) -> None:
-        """The leader changed; `is_leader` is about this member."""
+        """Handle a leader change. `is_leader` is whether this member now leads."""
 
 
 class Waiter(Protocol[ResultT_contra]):
-    """Whoever waits for an answer; an asyncio future is one. Told once, on the event loop."""
+    """Receiver of one result on the event loop, such as an `asyncio.Future`."""
 
     def done(self) -> bool:
-        """True when it does not wait any more."""
+        """Whether the waiter has completed or was canceled."""
 
     def set_result(self, result: ResultT_contra, /) -> None:
-        """The answer."""
+        """Complete the waiter with a result."""
 
     def set_exception(self, error: NeuroCacheError, /) -> None:
-        """Why there is none."""
+        """Complete the waiter with an error."""
 
 
 class Replica(Protocol[ResultT_co]):
-    """One running member, as the client API uses it. All methods belong to its event loop."""
+    """Client interface of a running Raft member. Use from its event loop only."""
 
     def submit(
         self,
@@ -204,49 +202,49 @@ class Replica(Protocol[ResultT_co]):
         frees_space: bool = False,
         timeout_ms: int = REPLICA_TIMEOUT_MS,
     ) -> None:
-        """As `propose`, without a task: the waiter is told what `propose` returns or raises.
+        """Propose a command like `propose`, but deliver the result or error to `waiter`.
 
         Raises:
-            NeuroCacheError: it was refused at once; the waiter is not told.
+            NeuroCacheError: The command was rejected immediately; `waiter` is not notified.
         """
         ...
 
     async def propose(
         self, payload: bytes, *, frees_space: bool = False, timeout_ms: int = REPLICA_TIMEOUT_MS
     ) -> Applied[ResultT_co]:
-        """Commits a command and waits until this member has applied it.
+        """Commit a command and wait until this member has applied it.
 
-        Works on every member: a follower forwards to its leader, once.
+        A follower forwards the command to its leader once.
 
         Args:
-            payload: opaque to the replica; must not begin with `CONTROL_MARK`.
-            frees_space: accepted even while members have no room (deletes).
+            payload: Opaque to the replica. Must not start with `CONTROL_MARK`.
+            frees_space: Accept the command even while disks are full, as for deletes.
 
         Raises:
-            NotLeader: no leader is known; certainly not applied.
-            Busy, Transferring, PayloadTooLarge, NoSpace: refused; certainly not applied.
-            OutcomeUnknown: leadership was lost, or time ran out, with the command under way.
-            StateCorrupt, ReplicaStopped: this member can not serve; ask another.
+            NotLeader: No leader is known. The command was not applied.
+            Busy, Transferring, PayloadTooLarge, NoSpace: The command was rejected.
+            OutcomeUnknown: Leadership was lost or time ran out while it was in flight.
+            StateCorrupt, ReplicaStopped: This member cannot serve; use another.
         """
         ...
 
     def submit_read(
         self, waiter: Waiter[LogIndex], *, timeout_ms: int = REPLICA_TIMEOUT_MS
     ) -> None:
-        """As `read_barrier`, without a task: the waiter reads the machine when it is told.
+        """Notify `waiter` when a local read is linearizable. It must read in its callback.
 
         Raises:
-            NeuroCacheError: it was refused at once; the waiter is not told.
+            NeuroCacheError: The read was rejected immediately; `waiter` is not notified.
         """
         ...
 
     async def read_barrier(self, *, timeout_ms: int = REPLICA_TIMEOUT_MS) -> LogIndex:
-        """Waits until a read of the local state is linearizable; returns the applied index.
+        """Wait until a read of the local state is linearizable, and return the applied index.
 
-        The caller reads the machine before it next awaits.
+        The caller must read the state machine before its next `await`.
 
         Raises:
-            NotLeader: no leader is known, or it changed meanwhile; safe to try again.
+            NotLeader: No leader is known, or it changed. Retrying is safe.
             Busy, ReplicaTimeout, StateCorrupt, ReplicaStopped.
         """
         ...
@@ -254,14 +252,14 @@ class Replica(Protocol[ResultT_co]):
     async def change_members(
         self, changes: Sequence[Change], *, timeout_ms: int = REPLICA_TIMEOUT_MS
     ) -> Configuration:
-        """Adds, removes, promotes, demotes, replaces; returns when the change has ended.
+        """Add, remove, promote or demote members, and return the resulting configuration.
 
-        `Change.address` is made by `format_member_address`. A joint configuration has ended
-        when it is left. Promotion of a learner that catches up comes later, by itself.
+        Build `Change.address` with `format_member_address`. The call returns after any joint
+        configuration is left. A learner's automatic promotion happens later.
 
         Raises:
-            NotLeader: only the leader takes changes; its hint says where.
-            ChangePending, InvalidChange, Transferring: nothing was changed.
+            NotLeader: Only the leader accepts changes; the error identifies it.
+            ChangePending, InvalidChange, Transferring: Nothing was changed.
             OutcomeUnknown, ReplicaStopped.
         """
         ...
@@ -269,17 +267,19 @@ class Replica(Protocol[ResultT_co]):
     async def transfer_leadership(
         self, target: NodeId, *, timeout_ms: int = REPLICA_TIMEOUT_MS
     ) -> None:
-        """Hands leadership to `target` and waits until it leads.
+        """Transfer leadership to `target` and wait until it leads.
 
         Raises:
             NotLeader, InvalidTransfer, Transferring, ReplicaStopped.
-            ReplicaTimeout: it does not lead yet.
+            ReplicaTimeout: The target did not become the leader in time.
         """
         ...
 
     async def take_snapshot(self, *, keeps_tail: bool = True) -> SnapshotInfo:
-        """Stores the state as it is now and compacts the log; proposals go on meanwhile. Without
-        a tail, whoever is new is sent the state, and nothing that it no longer has.
+        """Snapshot the current state and compact the log, without blocking proposals.
+
+        If `keeps_tail` is False, no older entries are kept, so new members never receive deleted
+        data.
 
         Raises:
             NoSpace, StateCorrupt, ReplicaStopped.
@@ -287,77 +287,76 @@ class Replica(Protocol[ResultT_co]):
         ...
 
     def open_snapshot(self) -> Iterator[bytes]:
-        """The latest durable snapshot as the bytes of a snapshot file, for a backup.
+        """Return the bytes of the latest snapshot file in chunks, for a backup.
 
         Raises:
-            ReplicaError: there is none yet.
-            NotLeader, StateCorrupt, ReplicaStopped: this member has no state to copy; ask another.
+            ReplicaError: There is no snapshot yet.
+            NotLeader, StateCorrupt, ReplicaStopped: This member has no usable state; use another.
         """
         ...
 
     def subscribe(self, listener: ReplicaListener) -> Callable[[], None]:
-        """Adds a listener; the returned call removes it."""
+        """Register a listener for replica events and return a function that removes it."""
         ...
 
     def leader_hint(self) -> LeaderHint:
-        """Who leads, and where."""
+        """Return the ID and address of the current leader, as far as known."""
         ...
 
     def alarms(self) -> tuple[Alarm, ...]:
-        """Every member's alarms, sorted, as far as they are in the log or of this member."""
+        """Return the sorted alarms of all members, from the log and from local checks."""
         ...
 
     def status(self) -> ReplicaStatus:
-        """A picture of now; cheap."""
+        """Return this member's current Raft, storage and membership status. Cheap to call."""
         ...
 
 
 class StateMachine(Protocol[ResultT_co]):
-    """What is replicated. Deterministic: equal logs give equal states, hashes and results.
+    """A deterministic state machine: equal logs produce equal states, hashes and results.
 
-    The driver calls everything on its event loop, one call at a time, except for the
-    iterator that `snapshot` returns.
+    The driver makes one call at a time on its event loop. Only the iterator returned by `snapshot`,
+    and the loading of snapshots, run on another thread.
     """
 
     @property
     def state_hash(self) -> bytes:
-        """A rolling hash of the state, equal on members at equal applied index; cheap to ask."""
+        """Rolling hash of the state, equal on all members at the same index. Must be cheap."""
 
     def apply(self, index: LogIndex, term: Term, payload: bytes) -> ResultT_co:
-        """Takes a committed command; indices rise, with gaps where entries are not commands.
+        """Apply a committed command and return its result. Indices increase but may have gaps.
 
-        A command that is refused (bad format, failed comparison) has a result that says so:
-        raising ends the member, because members could not differ on it. The result is never
-        None: that stands for entries that are not commands.
+        Report an invalid command or a failed comparison in the result, because an exception stops
+        the member. Never return None, which marks entries that are not commands.
         """
 
     def snapshot(self) -> Iterator[bytes]:
-        """Freezes the state as of the last applied entry, and returns it in chunks.
+        """Capture the current state and return an iterator over its serialized chunks.
 
-        The call itself must be short. The iterator is drained on another thread while
-        `apply` goes on here, and must give the frozen state. Equal states give equal bytes.
-        Chunks of 64 KiB to 1 MiB suit the disk; the driver compresses and checks them.
+        The call must be fast. The iterator runs on another thread while `apply` continues, and must
+        yield the captured state. Equal states must give equal bytes. Chunks of 64 KiB to 1 MiB work
+        best; the driver adds compression and checksums.
         """
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replaces the whole state by what `snapshot` gave; chunk borders may differ.
+        """Replace the entire state, including hash and sessions, with the output of `snapshot`.
 
-        Hash, sessions and revisions included. No chunk at all means the empty state.
+        Chunk boundaries may differ from the original. No chunks means the empty state.
 
         Raises:
-            ValueError: the bytes are no state; the member ends.
+            ValueError: The snapshot is invalid, which stops the member.
         """
 
     def verify(self, chunks: Iterable[bytes]) -> None:
-        """Raises ValueError where `restore` would; on another thread, and changes nothing."""
+        """Raise `ValueError` if `restore` would, without changing state. Runs on another thread."""
 
 
 def format_member_address(raft: str, client: str) -> str:
-    """`Change.address` of a member: where peers reach it, and where clients do."""
+    """Combine a member's Raft and client addresses into the form used by `Change.address`."""
     return f"{raft} {client}".rstrip()
 
 
 def split_member_address(address: str) -> tuple[str, str]:
-    """The peer and the client address in `Change.address`; empty where it names none."""
+    """Split a `Change.address` into its Raft and client addresses; missing ones are empty."""
     raft, _, client = address.partition(" ")
     return raft, client

@@ -1,13 +1,11 @@
-"""The driver's own replicated state: members' alarms, and the comparison of their states.
+"""Replicated state of the driver itself: alarms, feature versions and state hash checks.
 
-Owns the entries that begin with `CONTROL_MARK`. Deterministic like the state machine beside it:
-every member that applied the same log holds the same alarms.
+It is updated by control entries, which start with `CONTROL_MARK`, and is deterministic.
 
-A leader begins a comparison by saying in the log what hash its state had as of an index. Whoever
-had the same is silent; as soon as one differs, everybody says its own. A member that differs from
-most voters is corrupt, the leader like any other, until a later comparison finds it equal. Where
-most voters can not be found equal before the next comparison, nobody knows who is right: all that
-spoke are corrupt.
+The leader starts a hash check by committing its state hash at some index. Members that agree stay
+silent; once one differs, all commit their own hash. A member that differs from most voters, even
+the leader, is marked corrupt until a later check agrees. If no majority agrees before the next
+check, all members that reported a hash are marked corrupt.
 """
 
 from __future__ import annotations
@@ -30,15 +28,15 @@ from neuro.cluster.replica import (
 from neuro.raft import Configuration, LogIndex, NodeId
 
 HASH_INTERVAL: Final = 1_024
-"""Entries between two recorded hashes; any of them may begin a comparison."""
+"""Log entries between recorded state hashes, each of which can start a hash check."""
 HASH_COUNT_MAX: Final = 64
 WITHHELD: Final[dict[str, object]] = {"withheld": True}
-"""What a snapshot says in place of alarms when it was made without data, on a witness."""
+"""Placeholder for the system state in the snapshot of a witness, which has no data."""
 
 
 @dataclass(frozen=True, slots=True)
 class HashCheck:
-    """A member's state hash as of `index`."""
+    """A member's state hash at log index `index`."""
 
     index: LogIndex
     state_hash: str
@@ -47,7 +45,10 @@ class HashCheck:
 def blocks_growth(
     full: Collection[NodeId], node: NodeId, leader: NodeId, voters: Collection[NodeId]
 ) -> bool:
-    """True while `node` refuses commands that need space: it, its leader or a quorum is full."""
+    """Whether writes that need space must be rejected, given the `full` members.
+
+    They are if `node` or the leader is full, or if the other voters do not form a quorum.
+    """
     if not full:
         return False
     has_quorum = len(set(voters).difference(full)) > len(voters) // 2
@@ -55,76 +56,76 @@ def blocks_growth(
 
 
 def encode_alarm(alarm: Alarm, *, is_on: bool) -> bytes:
-    """The payload that raises or clears an alarm."""
+    """Encode the control entry that raises or clears an alarm."""
     return _encode({"alarm": alarm.kind.value, "node": alarm.node, "on": is_on})
 
 
 def encode_client_address(node: NodeId, address: str) -> bytes:
-    """The payload by which a member says where its clients reach it."""
+    """Encode the control entry that publishes a member's client address."""
     return _encode({"client": address, "node": node})
 
 
 def encode_hash(check: HashCheck, node: NodeId) -> bytes:
-    """The payload that says what state a member had."""
+    """Encode the control entry that reports a member's state hash."""
     return _encode({"state": check.state_hash, "index": check.index, "node": node})
 
 
 def encode_versions(versions: dict[NodeId, int]) -> bytes:
-    """The payload that says which version each member knows."""
+    """Encode the control entry that records each member's feature version."""
     return _encode({"versions": sorted(versions.items())})
 
 
 def encode_version(version: int) -> bytes:
-    """The payload from which on the group uses a version: whoever does not know it ends there."""
+    """Encode the control entry that raises the cluster version. Older builds stop at it."""
     return _encode({"version": version})
 
 
 def encode_hash_request() -> bytes:
-    """The payload at whose index every member records its hash, beside the regular ones."""
+    """Encode the control entry that makes every member record its state hash at that index."""
     return _encode({"record": True})
 
 
 class Control:
-    """Alarms as the log says, the comparison under way, and this member's own hashes."""
+    """Replicated alarms, versions and hash check progress, plus this member's recent hashes."""
 
     def __init__(self, known_version: int = VERSION) -> None:
-        """Begins empty.
+        """Create an empty state.
 
         Args:
-            known_version: What this member can read.
+            known_version: Highest feature version that this member supports.
         """
         self._known_version = known_version
         self.version = FIRST_VERSION
-        """The latest that the log uses."""
+        """The cluster's feature version."""
         self.versions: dict[NodeId, int] = {}
-        """What members know, as a leader has last said; of others nothing is known."""
+        """Feature version of each member, as last recorded by a leader."""
         self.alarms: set[Alarm] = set()
         self.clients: dict[NodeId, str] = {}
-        """Where members take clients, by their own word; others where the configuration says."""
+        """Client addresses published by members, which override the configuration."""
         self._gone: frozenset[NodeId] = frozenset()
-        """Removed members: what they had proposed may come into the log after their removal."""
+        """Removed members, whose proposals may still be committed after their removal."""
         self._voters: tuple[NodeId, ...] = ()
-        """Those that keep data."""
+        """Voters that store data."""
         self._compared: LogIndex = 0
         self._states: dict[NodeId, str] = {}
-        """What members said of their states as of `_compared`."""
+        """State hashes that members reported for index `_compared`."""
         self.is_asked = False
-        """Somebody spoke in a comparison since this was last made false."""
+        """Whether a member has reported a hash since this flag was last cleared."""
         self._hashes: OrderedDict[LogIndex, str] = OrderedDict()
 
     def apply(self, payload: bytes) -> bool:
-        """Takes a committed control entry; what it does not know changes nothing.
+        """Apply a committed control entry. Unknown or malformed entries are ignored.
 
         Returns:
-            Whether this member's hash is to be recorded at this index.
+            Whether this member must record its state hash at this index.
 
         Raises:
-            BuildTooOld: from here on the log is not for this build.
+            BuildTooOld: The entry raises the cluster version beyond this build's.
         """
         try:
             return self._apply(json.loads(payload[1:]))
         except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
-            # It is in every member's log for good: to fail would end them all, at each start.
+            # The entry is permanent, so failing here would stop every member at every start.
             return False
 
     def _apply(self, fields: dict[str, Any]) -> bool:
@@ -155,14 +156,14 @@ class Control:
         self.version = max(self.version, version)
 
     def correct_address(self, node: NodeId, address: str) -> str:
-        """A member's address in the configuration, with its own word on where its clients go."""
+        """Return a member's configured address, updated with the client address it published."""
         client = self.clients.get(node)
         if client is None:
             return address
         return format_member_address(split_member_address(address)[0], client)
 
     def correct_addresses(self, configuration: Configuration) -> Configuration:
-        """The configuration, with every member's own word."""
+        """Return the configuration, updated with the client addresses that members published."""
         if not self.clients:
             return configuration
         known = configuration.addresses
@@ -170,21 +171,21 @@ class Control:
         return replace(configuration, addresses=corrected)
 
     def is_corrupt(self, node: NodeId) -> bool:
-        """True while the member's state is wrong, or can not be told from a wrong one."""
+        """Whether a hash check has marked the member's state as wrong or unverifiable."""
         return bool(self.alarms) and Alarm(node, AlarmKind.CORRUPT) in self.alarms
 
     @property
     def has_corrupt(self) -> bool:
-        """True while any member is corrupt."""
+        """Whether any member is marked as corrupt."""
         return any(alarm.kind is AlarmKind.CORRUPT for alarm in self.alarms)
 
     @property
     def is_undecided(self) -> bool:
-        """True while members differ, and no state is that of most voters."""
+        """Whether the reported hashes differ and none has a majority of the voters."""
         return len(set(self._states.values())) > 1 and self._find_right() is None
 
     def find_answer(self, node: NodeId) -> HashCheck | None:
-        """What this member, `node`, has to say in the comparison under way; None: nothing."""
+        """Return the hash that this member must report in the current check, or None."""
         held = self._hashes.get(self._compared)
         if held is None or node in self._states:
             return None
@@ -208,7 +209,7 @@ class Control:
             change(Alarm(each, AlarmKind.CORRUPT))
 
     def _find_right(self) -> str | None:
-        """The hash that most voters have."""
+        """Return the hash reported by a majority of the voters, or None."""
         said = [self._states[voter] for voter in self._voters if voter in self._states]
         for state_hash in said:
             if 2 * said.count(state_hash) > len(self._voters):
@@ -216,7 +217,7 @@ class Control:
         return None
 
     def record_hash(self, index: LogIndex, state_hash: bytes) -> HashCheck:
-        """Notes this member's hash; returns it, for a leader to begin a comparison with."""
+        """Remember this member's state hash at `index`, and return it for starting a check."""
         check = HashCheck(index, state_hash.hex())
         self._hashes[index] = check.state_hash
         while len(self._hashes) > HASH_COUNT_MAX:
@@ -224,11 +225,11 @@ class Control:
         return check
 
     def forget_hashes(self) -> None:
-        """The state was replaced: earlier hashes say nothing about it."""
+        """Discard the recorded hashes after a snapshot has replaced the state."""
         self._hashes.clear()
 
     def keep_members(self, configuration: Configuration) -> None:
-        """Notes who votes; drops alarms of nodes that are gone for good, and what they said."""
+        """Update the voter list, and drop the alarms, hashes and addresses of removed members."""
         witnesses = configuration.witnesses
         self._voters = tuple(node for node in configuration.voters if node not in witnesses)
         self._gone = frozenset(configuration.removed)
@@ -240,11 +241,11 @@ class Control:
                 del self.clients[node]
 
     def nodes_without_space(self) -> tuple[NodeId, ...]:
-        """Members whose disks are full, sorted."""
+        """Return the sorted IDs of the members with a disk space alarm."""
         return tuple(sorted(a.node for a in self.alarms if a.kind is AlarmKind.NO_SPACE))
 
     def to_fields(self) -> dict[str, object]:
-        """What a snapshot keeps of it; equal states give equal fields."""
+        """Serialize the state for a snapshot. Equal states give equal output."""
         fields: dict[str, object] = {
             "alarms": [[alarm.node, alarm.kind.value] for alarm in sorted(self.alarms)]
         }
@@ -262,7 +263,7 @@ class Control:
         return fields
 
     def restore(self, fields: dict[str, object]) -> None:
-        """Replaces everything by what a snapshot kept."""
+        """Replace the state with the output of `to_fields` from a snapshot."""
         alarms = fields.get("alarms", [])
         if not isinstance(alarms, list):
             raise ValueError("invalid snapshot: `alarms` must be a list")
@@ -289,7 +290,7 @@ class Control:
 
 
 def verify_snapshot_fields(fields: dict[str, object]) -> None:
-    """Raise ValueError if `Control.restore` would fail because the fields are malformed."""
+    """Raise `ValueError` if `SystemState.restore` would fail because of malformed fields."""
     try:
         # A version that is too new is not malformed: the restore reports it to the operator.
         Control(known_version=sys.maxsize).restore(fields)

@@ -1,8 +1,8 @@
-"""The seam between the driver and whatever carries messages to other members.
+"""Interfaces between the Raft driver and the peer transport.
 
-Owns the protocols `MemberTransport` (implemented by the transports) and `MemberReceiver`
-(implemented by `messenger`). Never opens a socket. Delivery is best effort: the core
-survives loss, repetition and reordering, so a transport drops rather than waits.
+`neuro.cluster.transport` implements `MemberTransport`, and `message_router` implements
+`MemberReceiver`. Delivery is best effort: Raft tolerates loss, duplication and reordering, so a
+transport drops messages instead of blocking.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from neuro.raft.messages import InstallSnapshot
 
 @dataclass(frozen=True, slots=True)
 class SnapshotOffer:
-    """A snapshot file on its way: the message it belongs to, and what identifies the bytes.
+    """Announcement of a snapshot transfer: the Raft message, file size and file ID.
 
-    `size_bytes` is 0 for a witness, which is sent the metadata only. Equal `digest` means
-    equal bytes, so a transfer that broke off goes on where it stopped.
+    `size_bytes` is 0 for a witness, which receives only metadata. Equal digests imply equal files,
+    so an interrupted transfer can resume.
     """
 
     message: InstallSnapshot
@@ -32,98 +32,98 @@ class SnapshotOffer:
 def find_peers(
     configuration: Configuration, seeds: Mapping[NodeId, str], own: NodeId
 ) -> dict[NodeId, str]:
-    """The peers of a member and their addresses: `seeds` where the configuration names none."""
+    """Return the address of each peer from the configuration, falling back to `seeds`."""
     addresses = {**seeds, **dict(configuration.addresses)}
     absent = {own, *configuration.removed}
     return {peer: address for peer, address in addresses.items() if peer not in absent}
 
 
 class SnapshotSource(Protocol):
-    """The sender's side of one transfer; holds the file open until closed."""
+    """A snapshot file opened for sending to one peer."""
 
     @property
     def offer(self) -> SnapshotOffer:
-        """What is being sent."""
+        """Description of the snapshot being sent."""
 
     def read(self, offset: int, size_bytes: int) -> bytes:
-        """That part of the file, shorter at its end. Short blocking read.
+        """Read `size_bytes` at `offset`, or fewer at the end of the file. Blocks briefly.
 
         Raises:
-            OSError: the file can not be read.
+            OSError: The file cannot be read.
         """
 
     def close(self) -> None:
-        """Lets go of the file; may be called twice."""
+        """Close the snapshot file. Safe to call more than once."""
 
 
 class MemberReceiver(Protocol):
-    """What the driver takes from a transport, on its event loop."""
+    """Callbacks through which a transport delivers to the Raft driver, on its event loop."""
 
     def receive(self, messages: Sequence[Message], version: int = FIRST_VERSION) -> None:
-        """Messages that arrived, in order; those for another node are dropped.
+        """Deliver Raft messages in order. Those addressed to another node are dropped.
+
+        `InstallSnapshot` is delivered through `begin_snapshot` instead.
 
         Args:
-            version: What their sender says that it knows (`neuro.cluster.feature_versions`).
+            version: The sender's feature version; see `neuro.cluster.feature_versions`.
 
         Raises:
-            BuildTooOld: less than the group uses; nothing was taken.
-
-        `InstallSnapshot` never comes this way: its bytes come first, see below.
+            BuildTooOld: The version is below the cluster's. No message was processed.
         """
 
     def report_unreachable(self, peer: NodeId) -> None:
-        """Messages to that peer were lost: connection down or queue full."""
+        """Report that messages to `peer` were lost to a broken connection or a full queue."""
 
     def report_restarted(self, peer: NodeId) -> None:
-        """That peer is there in a later incarnation: what was under way to it is lost."""
+        """Report that `peer` has restarted, so messages in flight to it are lost."""
 
     def begin_snapshot(self, offer: SnapshotOffer) -> int:
-        """A transfer begins or begins again; returns the offset to send from.
+        """Start or resume receiving a snapshot, and return the offset to send from.
 
-        Bytes already received of the same digest are kept, also over a restart.
+        Bytes already received for the same digest are kept, even across a restart.
 
         Raises:
-            ReplicaError: not wanted now; the sender calls it failed.
+            ReplicaError: The snapshot is rejected, and the sender treats the transfer as failed.
         """
 
     def write_snapshot(self, offer: SnapshotOffer, offset: int, data: bytes) -> int:
-        """A part arrived; returns how many bytes are held in a row now.
+        """Store a chunk of an incoming snapshot and return the contiguous bytes received.
 
-        A part that repeats what is held changes nothing; one past a gap is ignored.
+        Duplicate chunks and chunks after a gap are ignored.
         """
 
     async def finish_snapshot(self, offer: SnapshotOffer) -> None:
-        """All parts are there: verifies the file and steps the message.
+        """Verify a fully received snapshot and pass its message to the Raft core.
 
         Raises:
-            ReplicaError: the file is incomplete or damaged; it was thrown away.
+            ReplicaError: The file is incomplete or corrupt, and was deleted.
         """
 
     def report_snapshot(self, peer: NodeId, is_delivered: bool) -> None:
-        """What became of an outgoing transfer."""
+        """Report whether an outgoing snapshot transfer to `peer` succeeded."""
 
 
 class MemberTransport(Protocol):
-    """Carries messages to peers over bounded queues; all methods belong to one event loop."""
+    """Best-effort delivery of Raft messages over bounded queues. Use from one event loop."""
 
     async def start(self, receiver: MemberReceiver) -> None:
-        """Begins to listen."""
+        """Start listening for peers, and deliver their messages to `receiver`."""
 
     async def close(self) -> None:
-        """Stops listening, drops queues and connections."""
+        """Stop listening, close all connections and drop queued messages."""
 
     def set_peers(self, addresses: Mapping[NodeId, str], group: str = "") -> None:
-        """The peers to talk to, without this node; others are disconnected.
+        """Set the peers to connect to, excluding this node, and disconnect all others.
 
-        Addresses are those of the configuration, see `replica.split_member_address`. `group` is
-        what this member's log belongs to: a peer whose log belongs to another one is refused.
+        Addresses are in the format of `replica.format_member_address`. The second argument is this
+        member's bootstrap ID; peers with a different one are rejected.
         """
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Queues messages for their receivers; never waits. Full or unknown: dropped, reported."""
+        """Queue messages without blocking. Undeliverable ones are dropped and reported."""
 
     def send_snapshot(self, source: SnapshotSource) -> None:
-        """Begins a transfer on its own stream, one per peer at a time; owns the source now.
+        """Start sending a snapshot on its own stream, one per peer, and take over `source`.
 
-        Ends with `report_snapshot`, whatever happens.
+        The outcome is always reported through `report_snapshot`.
         """

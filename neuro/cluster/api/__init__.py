@@ -1,1 +1,5 @@
-"""The client API of the key-value store: frames in, frames out."""
+"""Server side of the KV store's client API.
+
+`server` listens, `connection` decodes and dispatches requests, `handlers` and `stream` implement
+the operations, and `response_writer` sends responses within the limits of `backpressure`.
+"""

@@ -1,7 +1,7 @@
-"""Answers that clients have not read yet: how much may wait, of one client and of all.
+"""Limits on unread responses, per client and for the whole KV server.
 
-Owns the bounds. An answer is made when its client takes it: until then what waits is the question,
-which costs nothing, and not the megabytes that it leads to. Never knows what an answer says.
+A response is built only when its client can receive it. Until then the server holds the small
+request instead of a response that may be megabytes long.
 """
 
 from __future__ import annotations
@@ -11,32 +11,34 @@ import logging
 from typing import Final, Protocol
 
 UNSENT_BYTES_MAX: Final = 64 << 10
-"""With more than this unsent, a connection is answered nothing and asked nothing further. All that
-there may be have 256 MiB then, and the last answer of each."""
+"""Unsent bytes above which a connection is paused in both directions. At the connection limit this
+totals 256 MiB, plus the last response of each connection.
+"""
 ALL_BYTES_MAX: Final = 256 << 20
-"""Of those that have more than that unsent, with what their answers will need. Beyond, who has not
-caught up for longest must go."""
+"""Total memory for slow clients, including values pinned by their deferred responses. Above it, the
+client that has been behind the longest is disconnected.
+"""
 TURN_BYTES_MAX: Final = 1 << 20
-"""Answers made in one turn of the event loop: others must not wait for many large ones."""
+"""Response bytes built per event loop iteration, so large responses do not starve other work."""
 _log = logging.getLogger("neuro.cluster")
 
 
 class SlowClient(Protocol):
-    """A connection, as far as it matters here."""
+    """The view of a client connection that backpressure needs."""
 
     @property
     def unsent_bytes(self) -> int:
-        """What it has been answered and has not read."""
+        """Response bytes written but not yet read by the client."""
 
     def answer_held(self) -> None:
-        """Makes the answers that wait, as long as there is room."""
+        """Build and send deferred responses until the connection is full again."""
 
     def cut_off(self) -> None:
-        """Ends it without another word."""
+        """Close the connection immediately, discarding unsent data."""
 
 
 class Backlog:
-    """One for all connections of a server; belongs to its event loop."""
+    """Response memory accounting shared by a server's connections. Not thread-safe."""
 
     def __init__(self) -> None:
         self._slow: dict[SlowClient, None] = {}
@@ -48,27 +50,27 @@ class Backlog:
 
     @property
     def is_busy(self) -> bool:
-        """True when enough was answered in this turn."""
+        """Whether this event loop iteration has used up its response budget."""
         return self._turn_bytes >= TURN_BYTES_MAX
 
     def note_answer(self, size_bytes: int) -> None:
-        """An answer was made that is not small."""
+        """Charge a large response to the budget of this event loop iteration."""
         self._turn_bytes += size_bytes
         self._turn_soon()
 
     def wait(self, client: SlowClient) -> None:
-        """Has it answer in a later turn."""
+        """Schedule the client's deferred responses for a later event loop iteration."""
         self._waiting.setdefault(client)
         self._turn_soon()
 
     def pin(self, value: bytes) -> None:
-        """An answer that waits keeps a value, which the store itself may have replaced by now."""
+        """Account for a value held by a deferred response; the KV store may have dropped it."""
         count = self._pinned.get(id(value), 0)
         self._pinned[id(value)] = count + 1
         self._pinned_bytes += 0 if count else len(value)
 
     def unpin(self, value: bytes) -> None:
-        """One such answer less."""
+        """Release one reference taken by `pin`."""
         count = self._pinned.pop(id(value)) - 1
         if count:
             self._pinned[id(value)] = count
@@ -76,7 +78,7 @@ class Backlog:
             self._pinned_bytes -= len(value)
 
     def note_slow(self, client: SlowClient) -> None:
-        """It has more unsent than it should; makes room when all together have too much."""
+        """Mark a client as slow, and disconnect the oldest slow clients if over the limit."""
         self._slow.setdefault(client)
         unsent_bytes = sum(slow.unsent_bytes for slow in self._slow)
         while self._slow and unsent_bytes + self._pinned_bytes > ALL_BYTES_MAX:
@@ -87,7 +89,7 @@ class Backlog:
             longest.cut_off()
 
     def forget(self, client: SlowClient) -> None:
-        """It has caught up, or is gone."""
+        """Stop tracking a client that has caught up or disconnected."""
         self._slow.pop(client, None)
 
     def _turn_soon(self) -> None:

@@ -1,8 +1,8 @@
-"""One connection of the client API: frames in, answers out, as many at a time as its bounds allow.
+"""One client connection of the KV API: decodes requests and runs them concurrently.
 
-Owns the connection's bounds and the pairing of answers with requests. Never knows what a request
-means (`requests` does). Writes and reads wait as one small object each, told by the replica itself;
-only what is rare or has many answers runs as a task.
+This module enforces per-connection limits and matches responses to requests; `handlers` implements
+the operations. A pending read or write is one small waiter object that the replica completes
+directly. Only rare and streaming operations get an asyncio task.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from neuro.cluster.replica import Applied, Replica
 
 REQUEST_COUNT_MAX: Final = 256
-"""Requests of one connection at a time; more wait in its socket."""
+"""Concurrent requests per connection. Further requests stay in the socket buffer."""
 STREAM_COUNT_MAX: Final = 128
-"""Fewer than requests, so that a connection full of watches can still cancel one."""
+"""Streams per connection. Below the request limit, so that a cancel request always fits."""
 TIMEOUT_MS_DEFAULT: Final = 5_000
 TIMEOUT_MS_MAX: Final = 600_000
 _logger = logging.getLogger(__name__)
@@ -39,24 +39,24 @@ ArgumentT = TypeVar("ArgumentT")
 
 
 class Host(AnswerHost, Protocol):
-    """What a connection needs from the server it belongs to."""
+    """The server interface that a connection uses."""
 
     requests: Requests
     replica: Replica[Outcome]
     streams: Streams
 
     def admit(self, connection: ApiConnection) -> bool:
-        """Whether there is room for one more."""
+        """Register a new connection. Return False if the connection limit is reached."""
 
     def believes(self, transport: asyncio.Transport) -> bool:
-        """Whether the certificate at the other end of a TLS connection counts."""
+        """Whether the peer certificate of a TLS connection is trusted."""
 
     def left(self, connection: ApiConnection) -> None:
-        """It is over."""
+        """Unregister a closed connection."""
 
 
 class ApiConnection(Answers):
-    """One client."""
+    """The server side of one KV client connection."""
 
     def __init__(self, host: Host) -> None:
         super().__init__(host)
@@ -70,17 +70,17 @@ class ApiConnection(Answers):
         self._role = ClientRole.ADMIN
         self._is_admin = True
         self.used_s = 0.0
-        """When the client was heard last."""
+        """Event loop time at which data was last received."""
 
     @property
     def is_idle(self) -> bool:
-        """True when the client waits for nothing."""
+        """Whether the connection has no request in flight."""
         return not self._request_count
 
     # -- asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """A client came; one too many is sent away."""
+        """Accept the client, or close it if it is untrusted or over the connection limit."""
         self._transport = cast("asyncio.Transport", transport)
         self._loop = asyncio.get_running_loop()
         self.used_s = self._loop.time()
@@ -99,7 +99,7 @@ class ApiConnection(Answers):
             self._is_admin = self._role is ClientRole.ADMIN
 
     def _read_role(self, tls: ssl.SSLObject) -> ClientRole:
-        # Imported here: a client that loads this package needs no cryptography without TLS.
+        # Imported lazily, so that clients without TLS do not load `cryptography`.
         from neuro.cluster.pki.ca import CertificateError, read_role  # noqa: PLC0415
 
         try:
@@ -109,7 +109,7 @@ class ApiConnection(Answers):
             return ClientRole.READER
 
     def data_received(self, data: bytes) -> None:
-        """Bytes from the client."""
+        """Decode received bytes and start the complete requests among them."""
         if self.is_over or self._is_ending:
             return
         self.used_s = self._loop.time()
@@ -117,17 +117,17 @@ class ApiConnection(Answers):
         self._take()
 
     def eof_received(self) -> bool:
-        """The client asks no more: what it asked for is answered first, streams end."""
+        """Handle a half-close: cancel streams, but finish the pending requests first."""
         self._is_ending = True
         for task in self._streams.values():
             task.cancel()
         transport = cast("asyncio.Transport", self._transport)
-        # Half a TLS connection can not stay open.
+        # TLS connections cannot stay half-open.
         stays = self._request_count > 0 and transport.get_extra_info("ssl_object") is None
         return stays and not self.is_over
 
     def connection_lost(self, _error: Exception | None) -> None:
-        """The client left: what it still waits for is nobody's."""
+        """Abandon all pending requests of the disconnected client."""
         self.is_over = True
         self._drop_held()
         self._backlog.forget(self)
@@ -139,7 +139,7 @@ class ApiConnection(Answers):
     # -- requests
 
     async def close(self) -> None:
-        """Ends the connection; what was asked is abandoned."""
+        """Close the connection and abandon its pending requests."""
         self.is_over = True
         tasks = list(self._tasks)
         for task in tasks:
@@ -149,7 +149,7 @@ class ApiConnection(Answers):
             self._transport.close()
 
     def _take(self) -> None:
-        """Begins what has arrived, as far as there is room."""
+        """Start buffered requests, and pause reading when a limit is reached."""
         try:
             while self._request_count < REQUEST_COUNT_MAX and not self._is_clogged:
                 item = next(self._decoder, None)
@@ -168,7 +168,7 @@ class ApiConnection(Answers):
             self._transport.pause_reading()
 
     def _go_on(self) -> None:
-        """There is room again."""
+        """Resume reading if it was paused."""
         if self._is_held and not self.is_over and not self._is_ending:
             self._is_held = False
             cast("asyncio.Transport", self._transport).resume_reading()
@@ -202,7 +202,7 @@ class ApiConnection(Answers):
                 self._spawn(op, number, message, encoding)
         except NeuroCacheError as error:
             self.refuse(number, encoding, error)
-        except Exception as bug:  # noqa: BLE001  (a bug of ours: nobody may wait for ever)
+        except Exception as bug:  # noqa: BLE001  (a bug must not leave the client waiting)
             self._fail(bug)
 
     def _spawn(self, op: str, number: int, message: Message, encoding: Encoding) -> None:
@@ -253,7 +253,7 @@ class ApiConnection(Answers):
         try:
             async for event in self._host.streams.open(message):
                 while self._is_clogged and not self.is_over:
-                    # Woken together with others, who may have filled it again.
+                    # All streams wake together, and another may have filled the buffer again.
                     await self._has_room.wait()
                 if self.is_over:
                     return
@@ -267,9 +267,9 @@ class ApiConnection(Answers):
         self._look_around()
 
     def _look_around(self) -> None:
-        """Fewer requests wait: goes on, or ends."""
+        """After a request completes, resume reading or finish a half-closed connection."""
         if self._is_held:
-            # Not now: the caller may be in the middle of applying entries.
+            # Deferred, because the caller may be in the middle of applying entries.
             asyncio.get_running_loop().call_soon(self._go_on)
         if self._is_ending and not self._request_count:
             self._abort()
@@ -281,11 +281,11 @@ def _timeout_ms(message: Message) -> int:
     return min(take_number(message, "timeout_ms"), TIMEOUT_MS_MAX)
 
 
-# -- What waits for the replica on behalf of a client: one small object a request.
+# -- Waiters: one small object per request that is pending in the replica.
 
 
 class Connection(Protocol):
-    """Where answers go."""
+    """The connection interface through which a waiter responds."""
 
     is_over: bool
 
@@ -296,14 +296,14 @@ class Connection(Protocol):
         make_answer: Callable[[ArgumentT], Message],
         argument: ArgumentT,
     ) -> None:
-        """Answers a request that waited."""
+        """Respond to request ID `number` with the message built from `argument`."""
 
     def refuse(self, number: int, encoding: Encoding, error: NeuroCacheError) -> None:
-        """Answers a request that waited with its failure."""
+        """Send an error response to request ID `number`."""
 
 
 class WriteWaiter:
-    """A command under way."""
+    """Future-like object that responds to a client when its write completes."""
 
     __slots__ = ("_connection", "_encoding", "_number")
 
@@ -313,20 +313,20 @@ class WriteWaiter:
         self._encoding = encoding
 
     def done(self) -> bool:
-        """True when the client has left; what is not proposed yet is dropped then."""
+        """Whether the client has disconnected, in which case an unproposed write is dropped."""
         return self._connection.is_over
 
     def set_result(self, applied: Applied[Outcome]) -> None:
-        """It took effect, or the machine refused it."""
+        """Respond with the result of the applied command, which may be a rejection."""
         self._connection.end_request(self._number, self._encoding, answer_write, applied.result)
 
     def set_exception(self, error: NeuroCacheError) -> None:
-        """It was refused, or its outcome is not known."""
+        """Respond that the write was rejected or that its outcome is unknown."""
         self._connection.refuse(self._number, self._encoding, error)
 
 
 class ReadWaiter:
-    """A read that waits until the local state is new enough."""
+    """Future-like object that runs a linearizable read once the local state is current."""
 
     __slots__ = ("_connection", "_encoding", "_message", "_number", "_read")
 
@@ -345,13 +345,13 @@ class ReadWaiter:
         self._message = message
 
     def done(self) -> bool:
-        """True when the client has left."""
+        """Whether the client has disconnected."""
         return self._connection.is_over
 
     def set_result(self, _index: int) -> None:
-        """Now is the moment to read."""
+        """Run the read against the local state and respond."""
         self._connection.end_request(self._number, self._encoding, self._read, self._message)
 
     def set_exception(self, error: NeuroCacheError) -> None:
-        """It can not be read here."""
+        """Respond that this member cannot serve the read."""
         self._connection.refuse(self._number, self._encoding, error)

@@ -1,7 +1,7 @@
-"""What each request of the client API does with the replica and the machine.
+"""Request handlers of the KV API, independent of sockets and encodings.
 
-Owns the operations and the check of their arguments. Never sees a socket or an encoding. A write is
-checked by the state machine when it is applied; here only what must not enter the log is refused.
+The state machine validates a write when it applies it. Handlers reject only what must not enter the
+Raft log.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ if TYPE_CHECKING:
 
 Message = dict[str, Any]
 Proposal = tuple[bytes, bool]
-"""A command's payload, and whether it frees space."""
+"""An encoded command, and whether it frees space."""
 _INTEGER_MAX: Final = (1 << 63) - 1
 
 
 def take_number(message: Message, name: str, default: int = 0) -> int:
-    """A whole number of 0 or more.
+    """Return the non-negative 64-bit integer in request field `name`, or `default`.
 
     Raises:
-        InvalidRequest: it is something else.
+        InvalidRequest: The field has another type or is out of range.
     """
     value = message.get(name, default)
     if type(value) is not int or not 0 <= value <= _INTEGER_MAX:
@@ -46,7 +46,7 @@ def take_number(message: Message, name: str, default: int = 0) -> int:
 
 
 def take_flag(message: Message, name: str) -> bool:
-    """True or false; false where it is missing."""
+    """Return the boolean in request field `name`, or False if it is missing."""
     value = message.get(name, False)
     if not isinstance(value, bool):
         raise InvalidRequest(f"invalid `{name}`: expected true or false, got {value!r:.40}")
@@ -54,7 +54,7 @@ def take_flag(message: Message, name: str) -> bool:
 
 
 def take_key(message: Message, name: str = "key", *, may_be_empty: bool = False) -> str:
-    """A key, or a prefix, which may be empty."""
+    """Return the validated key or key prefix in request field `name`."""
     value = message.get(name, "" if may_be_empty else None)
     if may_be_empty and value == "":
         return ""
@@ -65,7 +65,7 @@ def take_key(message: Message, name: str = "key", *, may_be_empty: bool = False)
 
 
 def take_value(message: Message, name: str = "value") -> bytes:
-    """A value that has to be there."""
+    """Return the bytes in the required request field `name`."""
     value = take_bytes(message, name)
     if value is None:
         raise InvalidRequest(f"`{name}` is missing")
@@ -73,7 +73,7 @@ def take_value(message: Message, name: str = "value") -> bytes:
 
 
 def describe(key: str, record: Record, *, with_value: bool = True) -> Message:
-    """A key as clients see it."""
+    """Format a key and its record for an API response."""
     shown: Message = {"key": key}
     if with_value:
         shown["value"] = record.value
@@ -95,7 +95,7 @@ def _make_outcome_error(outcome: Outcome) -> Exception:
 
 
 class Requests:
-    """The operations, by name, over one replica and its machine."""
+    """Dispatch tables that map KV API operation names to handlers for one replica."""
 
     def __init__(self, replica: Replica[Outcome], machine: KeyValueMachine) -> None:
         self._replica = replica
@@ -112,7 +112,7 @@ class Requests:
             "session_close": _session_close,
             "compact": _compact,
         }
-        """What a write puts into the log; its answer is `answer_write`."""
+        """Encoders of write commands. `make_write_response` builds their responses."""
         self.reads: dict[str, Callable[[Message], Message]] = {
             "get": self._get,
             "scan": self._scan,
@@ -120,7 +120,7 @@ class Requests:
             "lease_show": self._lease_show,
             "members": self._members,
         }
-        """The answer out of the local state; unless `is_local`, after a read barrier."""
+        """Handlers that read local state, after a read barrier unless the request `is_local`."""
         self.calls: dict[str, Callable[[Message, int], Awaitable[Message]]] = {
             "status": self._status,
             "health": self._health,
@@ -131,7 +131,7 @@ class Requests:
             "invite": _refuse_invitations,
             "uninvite": _refuse_invitations,
         }
-        """Everything else."""
+        """Asynchronous handlers for administrative operations."""
 
     def _get(self, message: Message) -> Message:
         key = take_key(message)
@@ -179,7 +179,7 @@ class Requests:
         }
 
     async def _health(self, _message: Message, timeout_ms: int) -> Message:
-        """Healthy is who can serve a linearizable read; the failure says why it can not."""
+        """Report healthy if a linearizable read succeeds; otherwise its error gives the cause."""
         await self._replica.read_barrier(timeout_ms=timeout_ms)
         return {"healthy": True, "alarms": self._list_alarms()}
 
@@ -212,7 +212,7 @@ class Requests:
 
 
 async def _refuse_invitations(_message: Message, _timeout_ms: int) -> Message:
-    """A member that keeps its group's door puts its own operations in the place of this."""
+    """Default handler for join token operations. A member with a join server replaces it."""
     raise InvalidRequest(
         "this node cannot manage join tokens: use a member that stores data and was set up by "
         "`neurocache up` or `neurocache join`, or has `cluster.managed_ca` enabled"
@@ -220,10 +220,10 @@ async def _refuse_invitations(_message: Message, _timeout_ms: int) -> Message:
 
 
 def answer_write(outcome: Outcome) -> Message:
-    """What the client of a command is told.
+    """Build the client response for an applied write command.
 
     Raises:
-        ClientError: the machine refused it.
+        ClientError: The state machine rejected the command.
     """
     if not outcome.is_ok:
         raise _make_outcome_error(outcome)
@@ -233,7 +233,7 @@ def answer_write(outcome: Outcome) -> Message:
 
 
 def is_local(message: Message) -> bool:
-    """`local` reads take what this member has, which may be old; others are linearizable."""
+    """Whether a read accepts this member's possibly stale state instead of being linearizable."""
     return take_flag(message, "local")
 
 
@@ -357,7 +357,7 @@ def _describe_members(status: ReplicaStatus, configuration: Configuration) -> li
 
 
 def describe_status(status: ReplicaStatus) -> Message:
-    """A member's view of itself and its group."""
+    """Format a member's status and its view of the cluster for an API response."""
     return {
         "cluster_id": status.cluster_id,
         "node": status.node,
@@ -389,17 +389,17 @@ def describe_status(status: ReplicaStatus) -> Message:
     }
 
 
-# -- Members in requests of the client API: who may be named, and how they are shown.
+# -- Validation and formatting of cluster members in API messages.
 
 
 def check_newcomer(node: int, address: str) -> None:
-    """Refuses a member that could never run, or never be reached.
+    """Validate the ID and address of a member to be added.
 
     Args:
-        address: as `format_member_address` makes it; empty for one that is known.
+        address: Output of `format_member_address`, or empty for an existing member.
 
     Raises:
-        InvalidRequest: with the reason.
+        InvalidRequest: The ID is out of range or the address is unusable.
     """
     if not 1 <= node <= NODE_ID_MAX:
         raise InvalidRequest(f"invalid node ID {node}: expected 1 to {NODE_ID_MAX}")
@@ -420,10 +420,10 @@ def check_newcomer(node: int, address: str) -> None:
 def describe_members(
     configuration: Configuration, leader: int, versions: Mapping[int, int]
 ) -> list[dict[str, Any]]:
-    """The members, by id.
+    """Format the cluster's members for an API response, sorted by ID.
 
     Args:
-        versions: what each knows (`neuro.cluster.feature_versions`); 0 stands for who has not said so yet.
+        versions: Feature version of each member; 0 if it has not reported one yet.
     """
     addresses = dict(configuration.addresses)
     voters = {*configuration.voters, *configuration.outgoing}

@@ -1,7 +1,6 @@
-"""The way out of a connection of the client API: answers, as the client takes them.
+"""Output side of a KV API connection: encodes responses and defers them for slow clients.
 
-Owns the encoding, what is unsent, and what waits until there is room. Never knows what a request
-means, nor takes one: `api_connection` does.
+`connection` subclasses the writer to read and dispatch requests.
 """
 
 from __future__ import annotations
@@ -24,22 +23,22 @@ if TYPE_CHECKING:
     from neuro.cluster.api.handlers import Message
 
 LARGE_BYTES: Final = 16 << 10
-"""An answer from this size on counts for its turn of the event loop."""
+"""Responses of at least this size count against the budget of the event loop iteration."""
 ArgumentT = TypeVar("ArgumentT")
 _logger = logging.getLogger(__name__)
 
 
 class AnswerHost(Protocol):
-    """What the way out needs from the server."""
+    """The server interface that a response writer uses."""
 
     backlog: Backlog
 
     def describe_error(self, error: NeuroCacheError) -> Message:
-        """A failure as clients see it."""
+        """Format an error for an API response."""
 
 
 class Answers(asyncio.Protocol):
-    """One client's; the base of its connection."""
+    """Base class of a client connection that writes responses with flow control."""
 
     def __init__(self, host: AnswerHost) -> None:
         self._backlog = host.backlog
@@ -47,29 +46,29 @@ class Answers(asyncio.Protocol):
         self._encoder = FrameEncoder()
         self._transport: asyncio.Transport | None = None
         self._held: deque[tuple[int, Encoding, Callable[[Any], Message], Any]] = deque()
-        """What is to be answered when there is room for it."""
+        """Responses deferred until the send buffer has space."""
         self._has_room = asyncio.Event()
         self._has_room.set()
         self._is_clogged = False
-        """As `_has_room` says, for those who only ask: each request does."""
+        """The inverse of `_writable`, as a plain attribute because every request checks it."""
         self.is_over = False
 
     @abstractmethod
     def _release(self) -> None:
-        """A request is answered."""
+        """Account for a completed request."""
 
     @abstractmethod
     def _go_on(self) -> None:
-        """There is room again."""
+        """Resume reading requests after the send buffer has drained."""
 
     def pause_writing(self) -> None:
-        """The client reads too slowly."""
+        """Defer further responses because the send buffer is full."""
         self._has_room.clear()
         self._is_clogged = True
         self._backlog.note_slow(self)
 
     def resume_writing(self) -> None:
-        """It has caught up."""
+        """Send the deferred responses now that the send buffer has drained."""
         self._has_room.set()
         self._is_clogged = False
         self._backlog.forget(self)
@@ -78,11 +77,11 @@ class Answers(asyncio.Protocol):
 
     @property
     def unsent_bytes(self) -> int:
-        """See `SlowClient`."""
+        """Response bytes still in the transport's send buffer."""
         return self._transport.get_write_buffer_size() if self._transport is not None else 0
 
     def cut_off(self) -> None:
-        """See `SlowClient`."""
+        """Close the connection immediately, discarding unsent and deferred responses."""
         self.is_over = True
         self._drop_held()
         if self._transport is not None:
@@ -94,7 +93,7 @@ class Answers(asyncio.Protocol):
                 self._backlog.unpin(value)
 
     def answer_held(self) -> None:
-        """See `SlowClient`."""
+        """Send deferred responses until the send buffer or the iteration budget is full."""
         while self._held and not (self._is_clogged or self.is_over):
             if self._backlog.is_busy:
                 self._backlog.wait(self)
@@ -111,7 +110,7 @@ class Answers(asyncio.Protocol):
         make_answer: Callable[[ArgumentT], Message],
         argument: ArgumentT,
     ) -> None:
-        """Answers a request that waited, as soon as the client takes answers."""
+        """Respond to request ID `number`, deferring `make_response` if the client is slow."""
         if self.is_over:
             return
         if not (self._is_clogged or self._held or self._backlog.is_busy):
@@ -127,7 +126,7 @@ class Answers(asyncio.Protocol):
             self._backlog.note_slow(self)
 
     def refuse(self, number: int, encoding: Encoding, error: NeuroCacheError) -> None:
-        """Answers a request that waited with its failure."""
+        """Send an error response to request ID `number`."""
         if not self.is_over:
             self._write(self._make_failure(number, error), encoding)
             self._release()
@@ -143,18 +142,18 @@ class Answers(asyncio.Protocol):
             self._write({"id": number, "ok": True, **make_answer(argument)}, encoding)
         except NeuroCacheError as error:
             self._write(self._make_failure(number, error), encoding)
-        except Exception as bug:  # noqa: BLE001  (a bug of ours: nobody may wait for ever)
+        except Exception as bug:  # noqa: BLE001  (a bug must not leave the client waiting)
             self._fail(bug)
         self._release()
 
     def _abort(self) -> None:
-        """Ends the connection when what was written is sent."""
+        """Close the connection after the buffered data has been sent."""
         self.is_over = True
         if self._transport is not None:
             self._transport.close()
 
     def _fail(self, error: BaseException) -> None:
-        """A bug of ours: the client must not wait for an answer that never comes."""
+        """Log an internal error and close the connection, so the client does not wait forever."""
         _logger.error("kv request failed unexpectedly", exc_info=error)
         self._abort()
 
@@ -177,13 +176,13 @@ class Answers(asyncio.Protocol):
             try:
                 return encode(make_json_ready(message), encoding)
             except FrameTooLarge:
-                # JSON made too much of control characters: any answer fits in base64.
+                # JSON escaping inflated control characters. Every response fits in base64.
                 return encode(make_json_ready(message, has_text=False), encoding)
         except FrameError as error:
             return encode(self._make_failure(message["id"], error), encoding)
 
 
 def _find_values(argument: object) -> list[bytes]:
-    """What an answer that waits keeps in memory: the values that a transaction has read."""
+    """Return the values that a deferred transaction response keeps in memory."""
     reads = argument.facts.get("results", ()) if isinstance(argument, Outcome) else ()
     return [read["value"] for read in reads if "value" in read]

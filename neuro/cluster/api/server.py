@@ -1,8 +1,7 @@
-"""The server of the key-value store's client API: frames in, frames out.
+"""TCP server for the KV store's framed client API.
 
-Owns the listener, and how failures are told. Never knows what a request means (`requests` does),
-how a connection works (`connection` does) nor who leads (the replica does). Requests of a
-connection run at the same time; answers carry the request's id and come as they are ready.
+This module runs the listener and maps errors to responses. Requests on one connection run
+concurrently. Each response carries its request's ID and is sent as soon as it is ready.
 
     -> {"id": 1, "op": "put", "key": "k", "value": "v"}
     <- {"id": 1, "ok": true, "revision": 7, ...}
@@ -40,14 +39,14 @@ if TYPE_CHECKING:
 
 CONNECTION_COUNT_MAX: Final = 4_096
 LISTEN_BACKLOG: Final = 1_024
-"""So many clients may connect at once, as after a restart."""
+"""TCP listen backlog, sized for many clients reconnecting after a restart."""
 _log = logging.getLogger("neuro.cluster")
 IDLE_S: Final = 60.0
-"""Nobody has a reason to stay."""
+"""Seconds after which a node without a KV store closes a client connection."""
 
 
 class ClientApi:
-    """Serves one replica to clients."""
+    """Server that exposes one replica of the KV store to clients."""
 
     def __init__(self, replica: Replica[Outcome], machine: KeyValueMachine) -> None:
         self.replica = replica
@@ -55,14 +54,14 @@ class ClientApi:
         self.streams = Streams(replica, machine)
         self.backlog = Backlog()
         self.side_doors: dict[bytes, SideDoor] = {}
-        """See `Door`."""
+        """Handlers for other protocols on the same port, keyed by their first byte."""
         self._door: Door | None = None
         self._connections: set[ApiConnection] = set()
         self._trust: Trust | None = None
 
     @property
     def connection_count(self) -> int:
-        """Clients connected now."""
+        """Number of open client connections."""
         return len(self._connections)
 
     async def start(
@@ -73,13 +72,13 @@ class ClientApi:
         tls: ssl.SSLContext | None = None,
         trust: Trust | None = None,
     ) -> tuple[str, int]:
-        """Listens; the address in use, with the port that the kernel chose for 0.
+        """Start listening and return the bound address. Port 0 selects a free port.
 
         Args:
-            trust: judges certificates that TLS has let through.
+            trust: Additional checks for client certificates that passed TLS verification.
 
         Raises:
-            OSError: the address can not be listened on.
+            OSError: The address cannot be bound.
         """
         self._trust = trust
         listener = bind_listener(host, port)
@@ -94,17 +93,17 @@ class ClientApi:
         return door.address
 
     async def close(self) -> None:
-        """Stops listening and ends every connection; what they asked for is abandoned."""
+        """Stop listening and close all connections, abandoning their pending requests."""
         if self._door is not None:
             self._door.close()
         await asyncio.gather(*(connection.close() for connection in list(self._connections)))
         self.streams.close()
 
     def believes(self, transport: asyncio.Transport) -> bool:
-        """Whether the certificate at the other end of a TLS connection counts."""
+        """Whether the peer certificate of a TLS connection is trusted."""
         if self._trust is None:
             return True
-        # Loaded with the trust that is there already: a program without TLS needs none of it.
+        # Imported lazily, so that a process without TLS does not load the PKI modules.
         from neuro.cluster.pki.ca import CertificateError  # noqa: PLC0415
 
         try:
@@ -115,7 +114,11 @@ class ClientApi:
         return True
 
     def admit(self, connection: ApiConnection) -> bool:
-        """Whether there is room for one more; who has waited for nothing longest makes it."""
+        """Register a connection, evicting the longest idle one if at the limit.
+
+        Returns:
+            False if the limit is reached and no connection is idle.
+        """
         if len(self._connections) >= share_files(CONNECTION_COUNT_MAX, 32):
             idle = [known for known in self._connections if known.is_idle]
             if not idle:
@@ -127,18 +130,18 @@ class ClientApi:
         return True
 
     def left(self, connection: ApiConnection) -> None:
-        """It is over."""
+        """Unregister a closed connection."""
         self._connections.discard(connection)
 
     def describe_error(self, error: NeuroCacheError) -> Message:
-        """A failure as clients see it; `certain` says that there certainly was no effect."""
+        """Format an error for a response. `certain` means that the request had no effect."""
         described: Message = {"code": error.code, "message": error.message, "certain": True}
         if isinstance(error, ClientError):
             described.update(error.details)
             described["code"] = error.remote_code or error.code
         elif isinstance(error, NotLeader):
             hint = self.replica.leader_hint()
-            # A member's address names the peers' port first; a client is sent to its own.
+            # A member address lists the Raft port first, but clients need the client port.
             client = split_member_address(hint.address)[1] or hint.address
             described["leader"] = {"node": hint.node, "address": client}
         elif isinstance(error, NotLevel):
@@ -146,16 +149,16 @@ class ClientApi:
         elif isinstance(error, OutcomeUnknown):
             described["certain"] = False
         elif isinstance(error, ReplicaError) and error.code == "replica_stopped":
-            # It may have stopped with the command under way.
+            # The replica may have stopped while the command was in flight.
             described["certain"] = False
         return described
 
 
-# -- Tells clients of the key-value store that this node has none, instead of leaving them guessing.
+# -- On a node without a KV store, respond with an explanatory error.
 
 
 class _Refusal(asyncio.Protocol):
-    """One client."""
+    """Connection that responds to every request with a `no_store` error."""
 
     def __init__(self, reason: str) -> None:
         self._reason = reason
@@ -187,10 +190,10 @@ class _Refusal(asyncio.Protocol):
 async def refuse_clients(
     host: str, port: int, reason: str, *, tls: ssl.SSLContext | None = None
 ) -> asyncio.Server:
-    """Listens; close the server at the end.
+    """Start a server that rejects every KV request with `reason`. The caller closes it.
 
     Raises:
-        OSError: the address can not be listened on.
+        OSError: The address cannot be bound.
     """
     loop = asyncio.get_running_loop()
     return await loop.create_server(lambda: _Refusal(reason), host, port, ssl=tls)

@@ -1,7 +1,7 @@
-"""Requests with many answers: watches, and the bytes of a snapshot.
+"""Streaming operations of the KV API: watches and snapshot downloads.
 
-Owns the waking of watches and the shape of events. A watch that has nothing to say costs one
-waiting task and no memory for changes: it reads them from the machine's history when it is woken.
+An idle watch costs one waiting task and buffers nothing. When woken, it reads the changes from the
+state machine's revision history.
 """
 
 from __future__ import annotations
@@ -19,17 +19,18 @@ if TYPE_CHECKING:
     from neuro.cluster.replica import Replica
 
 EVENT_CHANGE_COUNT: Final = 256
-"""Changes of one event, about."""
+"""Approximate number of changes per watch event."""
 EVENT_BYTES_MAX: Final = 2 << 20
-"""Values and keys of one event, unless one change has more. A byte takes up to six in JSON, and a
-frame has 16 MiB at most."""
+"""Key and value bytes per event, unless a single change is larger. A byte takes up to 6 in JSON,
+and a frame is limited to 16 MiB.
+"""
 PROGRESS_S: Final = 5.0
-"""A quiet watch says this often that it lives, and how far it has looked for whoever resumes it."""
+"""Seconds between progress events on an idle watch. They prove liveness and give a resume point."""
 _END: Final = b""
 
 
 class Streams:
-    """The operations that are answered by a sequence of events."""
+    """Handlers for the KV operations that respond with a stream of events."""
 
     names: Final = frozenset({"watch", "snapshot_save"})
 
@@ -37,38 +38,38 @@ class Streams:
         self._replica = replica
         self._machine = machine
         self._news: asyncio.Event | None = None
-        """What waiting watches share; made when one asks for it."""
+        """Event shared by all waiting watches, created on demand."""
         self._leave: Callable[[], None] | None = None
 
     def close(self) -> None:
-        """Wakes no more."""
+        """Unsubscribe from the replica."""
         if self._leave is not None:
             self._leave()
             self._leave = None
 
     def on_applied(self, _index: int) -> None:
-        """Wakes who waits: each looks at the history on its own."""
+        """Wake all waiting watches; each then reads the revision history itself."""
         if self._news is not None:
             self._news.set()
             self._news = None
         self.close()
 
     def _expect_news(self) -> asyncio.Event:
-        """Is set with the next change. Most writes of a store have no watch to wake."""
+        """Return an event set by the next change. Subscribes lazily to keep writes cheap."""
         if self._leave is None:
             self._leave = self._replica.subscribe(self)
         self._news = self._news or asyncio.Event()
         return self._news
 
     def on_restored(self, index: int) -> None:
-        """The history is another one, with the same revisions."""
+        """Wake all watches after a snapshot restore, which preserves revision numbers."""
         self.on_applied(index)
 
     def on_leadership(self, _term: int, _leader: int, _is_leader: bool) -> None:
-        """Watches read local state: who leads does not matter to them."""
+        """Do nothing: watches read local state and do not depend on the leader."""
 
     def open(self, message: Message) -> AsyncIterator[Message]:
-        """The events of a stream."""
+        """Start the watch or snapshot download that `message` requests, and return its events."""
         if message["op"] == "watch":
             return self._watch(message)
         return self._save_snapshot()
@@ -79,7 +80,7 @@ class Streams:
         with_previous = take_flag(message, "previous")
         first = take_number(message, "from_revision")
         if first == 0:
-            # "From now on" must mean after everything that is acknowledged, here or elsewhere.
+            # A watch "from now" must start after every write acknowledged by any member.
             await self._replica.read_barrier()
             first = self._machine.revision + 1
         watch = self._machine.watch(key, is_prefix=is_prefix, next_revision=first)
@@ -136,7 +137,7 @@ async def _wait(news: asyncio.Event, timeout_s: float) -> bool:
 
 
 def make_events(batch: Batch, *, with_previous: bool) -> Iterator[Message]:
-    """Changes in events that fit a frame; `revision` is the last one that is told whole."""
+    """Split changes into events that fit in a frame, each with its last complete `revision`."""
     changes: list[Message] = []
     size_bytes = 0
     for revision, change in batch.changes:
@@ -153,7 +154,7 @@ def make_events(batch: Batch, *, with_previous: bool) -> Iterator[Message]:
 
 
 def describe_change(revision: int, change: Change, *, with_previous: bool) -> dict[str, Any]:
-    """A change as watchers see it."""
+    """Format one key change for a watch event."""
     key, record, previous = change
     shown: dict[str, Any] = {"kind": "delete" if record is None else "put", "revision": revision}
     shown.update({"key": key} if record is None else describe(key, record))

@@ -1,1 +1,5 @@
-"""The asyncio client of the key-value store."""
+"""Client library for the KV store.
+
+`client` is the asyncio client and `blocking` wraps it for command line tools. `retry` decides when
+and where to retry, `connection` multiplexes requests.
+"""

@@ -1,8 +1,7 @@
-"""The asyncio client of the key-value store.
+"""The asyncio client of the KV store, with failover, retries and exactly-once writes.
 
-Owns the choice of endpoints, repetition, and the session that makes repetition of writes safe. A
-call ends within its timeout with a result, a refusal, or `OutcomeUnknown`; it never says "failed"
-of something that may have happened.
+A session deduplicates retried writes. Every call ends within its timeout with a result, a rejection
+or `OutcomeUnknown`. A write that may have been applied is never reported as failed.
 
     async with Client(["127.0.0.1:3001", "127.0.0.1:3002"]) as client:
         await client.put("k", b"v")
@@ -42,16 +41,16 @@ if TYPE_CHECKING:
     from types import TracebackType
 
 WRITES_IN_FLIGHT_MAX: Final = 100
-"""Below the results that the store keeps for a session."""
+"""Concurrent writes per client. Below the number of results that a session retains."""
 READS: Final = frozenset(
     {"get", "scan", "lease_list", "lease_show", "status", "health", "members", "alarms"}
 )
 _WITHOUT_LEADER: Final = frozenset({"status", "alarms", "snapshot_take"})
-"""Operations that a member runs by itself."""
+"""Operations that a member serves without a leader."""
 
 
 class Client:
-    """Talks to one member at a time; goes to another when that one can not serve."""
+    """KV store client that uses one member at a time and fails over to the others."""
 
     def __init__(
         self,
@@ -61,12 +60,12 @@ class Client:
         tls: ssl.SSLContext | None = None,
         fails_fast: bool = False,
     ) -> None:
-        """Connects at the first request.
+        """Create a client. It connects on the first request.
 
         Args:
-            endpoints: Client addresses of members, one or more.
-            timeout_ms: For each call with all its repetitions.
-            tls: For members that ask for certificates.
+            endpoints: Client addresses of one or more members.
+            timeout_ms: Time limit for each call, including its retries.
+            tls: TLS context, for members that require client certificates.
             fails_fast: For short-lived programs. Give up as soon as no endpoint accepts
                 connections, and check that a member has a leader before sending it a request.
         """
@@ -97,32 +96,32 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """Ends the connections; the session ends by itself."""
+        """Close all connections. The session is left to expire."""
         while self._connections:
             _, connection = self._connections.popitem()
             await connection.close()
 
     async def call(self, op: str, **arguments: Any) -> Message:
-        """Any operation of the protocol without session: repeated only where that is harmless.
+        """Run a KV API operation without a session, retrying only when that is safe.
 
         Raises:
-            ClientError: see `client_errors`.
+            ClientError: See `neuro.cluster.client.errors`.
         """
         return await self._run({"op": op, **arguments}, is_repeatable=op in READS)
 
     async def write(self, op: str, **arguments: Any) -> Message:
-        """An operation of the protocol, executed exactly once however often it is sent.
+        """Run a write operation in this client's session, so that retries apply it only once.
 
         Raises:
-            OutcomeUnknown: time ran out, or the session was forgotten, after it was sent.
-            ClientError: see `client_errors`.
+            OutcomeUnknown: The call timed out or the session expired after the write was sent.
+            ClientError: See `neuro.cluster.client.errors`.
         """
         async with self._room:
             session = self._session or await self._open_session(0)
             try:
                 return await self._write_once(session, op, arguments)
             except SessionExpired:
-                # Raised only where nothing can have been executed under this session.
+                # This is raised only if the write cannot have been applied in the old session.
                 session = await self._open_session(session)
                 return await self._write_once(session, op, arguments)
 
@@ -143,7 +142,7 @@ class Client:
                 try:
                     answer = await self._run({"op": "session_open"}, is_repeatable=True)
                 except OutcomeUnknown as error:
-                    # Whether there is a session more does not matter: no write was sent.
+                    # An extra session is harmless, and no write has been sent.
                     raise RequestTimeout(error.message, remote_code="request_timeout") from error
                 self._session = int(answer["session"])
             return self._session
@@ -190,7 +189,7 @@ class Client:
             raise MemberSilent(text, is_certain=not is_sent) from None
 
     def _judge(self, attempts: Attempts, error: ClientError, *, is_read: bool) -> None:
-        """Returns where another try is right, else raises what the caller has to know."""
+        """Return if the request should be retried; otherwise raise the error for the caller."""
         is_expired = isinstance(error, SessionExpired)
         if attempts.may_retry(error):
             return
@@ -218,22 +217,22 @@ class Client:
             self._preferred = self._endpoints.index(endpoint)
 
     async def put(self, key: str, value: bytes, *, lease: int = 0) -> Message:
-        """Sets a key; its new revisions."""
+        """Set a key, optionally attached to a lease, and return its new revisions."""
         return await self.write("put", key=key, value=check_value(value), lease=lease)
 
     async def get(self, key: str, *, local: bool = False) -> Message:
-        """A key's value and revisions; `local` may be old.
+        """Return a key's value and revisions. A `local` read may be stale.
 
         Raises:
-            KeyNotFound: there is none.
+            KeyNotFound: The key does not exist.
         """
         return await self.call("get", key=key, local=local)
 
     async def delete(self, key: str, *, prefix: bool = False) -> int:
-        """Deletes a key, or all keys with a prefix; how many.
+        """Delete a key, or all keys with a prefix, and return the number deleted.
 
         Raises:
-            KeyNotFound: there is no such key.
+            KeyNotFound: The key does not exist.
         """
         deleted = 0
         while True:
@@ -243,10 +242,13 @@ class Client:
                 return deleted
 
     async def cas(self, key: str, value: bytes, *, lease: int = 0, **expected: Any) -> Message:
-        """Sets a key that is as expected: `expected_revision=` (0: absent), `expected=` bytes.
+        """Compare and swap: set a key only if its current state matches `expected`.
+
+        Args:
+            expected: `expected_revision=N` (0 means absent) or `expected=BYTES`.
 
         Raises:
-            CompareFailed: it is not.
+            CompareFailed: The key does not match.
         """
         return await self.write("cas", key=key, value=check_value(value), lease=lease, **expected)
 
@@ -256,12 +258,12 @@ class Client:
         then: Sequence[Message],
         otherwise: Sequence[Message] = (),
     ) -> Message:
-        """Does `then` when all comparisons hold, else `otherwise`, as one revision."""
+        """Atomically run `then` if all comparisons hold, and `otherwise` if not."""
         branches = {"then": list(then), "else": list(otherwise)}
         return await self.write("txn", compares=list(compares), **branches)
 
     async def scan(self, prefix: str = "", *, page_size: int = 500) -> AsyncIterator[Message]:
-        """Keys with a prefix, in order, all as of one revision."""
+        """Yield the keys with a prefix in order, all read at one revision."""
         after, revision = "", 0
         while True:
             page = await self.call(
@@ -301,17 +303,17 @@ class Client:
         previous: bool = False,
         on_outage: Callable[[ClientError], None] | None = None,
     ) -> AsyncIterator[Message]:
-        """Changes in order, each once, over lost connections and members.
+        """Yield each change once and in order, resuming across disconnects and member failures.
 
         Args:
-            key: A key, or what keys begin with.
+            key: Key or key prefix to watch.
             prefix: Whether `key` is a prefix.
-            from_revision: The first revision to report; 0 for whatever comes next.
-            previous: Whether to tell what was there before.
+            from_revision: First revision to report; 0 starts with the next change.
+            previous: Whether to include the previous value.
             on_outage: Called once each time that no member can continue the watch.
 
         Raises:
-            Compacted: the changes wanted are forgotten; read anew and go on from there.
+            Compacted: The revision was compacted. Read the keys again and watch from there.
         """
         message = {"op": "watch", "key": key, "prefix": prefix, "previous": previous}
         place = WatchPlace(from_revision)
@@ -320,7 +322,7 @@ class Client:
         while True:
             endpoint = attempts.endpoint
             try:
-                # A connection of its own: a slow reader must hold up nobody else.
+                # Use a dedicated connection, so that a slow reader blocks no other request.
                 async with asyncio.timeout(attempts.share_s(self._timeout_ms / 1_000)):
                     connection = await ClientConnection.open(endpoint, self._tls)
                 try:

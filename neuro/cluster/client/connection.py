@@ -1,6 +1,6 @@
-"""One connection of the asyncio client: requests out, answers to whoever asked.
+"""One multiplexed connection of the KV client.
 
-Owns the request ids and the pairing of answers. Never tries again: `client` does.
+It assigns request IDs and matches responses to them. Retries are left to `client`.
 """
 
 from __future__ import annotations
@@ -23,14 +23,15 @@ if TYPE_CHECKING:
 Message = dict[str, Any]
 _READ_BYTES: Final = 256 << 10
 EVENT_COUNT_MAX: Final = 64
-"""Events of a stream that wait for its reader; then the connection waits too, so that a stream
-better has one of its own."""
+"""Events buffered per stream. A full buffer blocks the whole connection, so a stream should have
+its own.
+"""
 FRESH_S: Final = 1.0
-"""Who was heard within this is taken to be alive."""
+"""A member that sent data within this many seconds is assumed to be alive."""
 
 
 class ClientConnection:
-    """Open until it is closed or lost; many requests at a time."""
+    """Connection to one member that carries many concurrent requests."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -46,11 +47,11 @@ class ClientConnection:
 
     @classmethod
     async def open(cls, endpoint: Address, tls: ssl.SSLContext | None) -> ClientConnection:
-        """Connects, and hears a first answer: who accepts connections may hang all the same.
+        """Connect and wait for a first response, since a hung member still accepts connections.
 
         Raises:
-            ClusterUnreachable: nobody listens there, or no node that serves this client.
-            ClientError: the node serves no clients.
+            ClusterUnreachable: The connection or the TLS handshake failed.
+            ClientError: The node does not serve KV clients.
         """
         try:
             reader, writer = await asyncio.open_connection(endpoint.host, endpoint.port, ssl=tls)
@@ -68,7 +69,7 @@ class ClientConnection:
         return connection
 
     async def greet(self) -> None:
-        """Returns when the member has shown that it is alive, at once if it did lately."""
+        """Wait for a response to a status request, unless the member sent data recently."""
         if self._loop.time() - self._heard_s > FRESH_S:
             await self.request({"op": "status"})
 
@@ -78,7 +79,7 @@ class ClientConnection:
         return not self._task.done()
 
     async def close(self) -> None:
-        """Ends the connection, and with it what still waits."""
+        """Close the connection and fail its pending requests."""
         self._task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await self._task
@@ -87,11 +88,11 @@ class ClientConnection:
             await self._writer.wait_closed()
 
     async def request(self, message: Message) -> Message:
-        """The answer to a request.
+        """Send a request and return its response.
 
         Raises:
-            ConnectionLost: no answer came.
-            ClientError: the server's refusal.
+            ConnectionLost: The connection ended before the response arrived.
+            ClientError: The server rejected the request.
         """
         number = self._take_number()
         answer: asyncio.Future[Message] = self._loop.create_future()
@@ -103,18 +104,18 @@ class ClientConnection:
             self._waiting.pop(number, None)
 
     def open_stream(self, message: Message) -> int:
-        """Asks for a stream; its number for `next_event`."""
+        """Send a streaming request and return its ID for `next_event`."""
         number = self._take_number()
         self._streams[number] = asyncio.Queue(EVENT_COUNT_MAX)
         self._send({"id": number, **message})
         return number
 
     async def next_event(self, number: int) -> Message:
-        """The next event of a stream.
+        """Wait for the next event of the stream with ID `number`.
 
         Raises:
-            ConnectionLost: the connection ended.
-            ClientError: the stream did.
+            ConnectionLost: The connection ended.
+            ClientError: The server ended the stream with an error.
         """
         event = await self._streams[number].get()
         if isinstance(event, ClientError):

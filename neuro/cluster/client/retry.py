@@ -1,9 +1,8 @@
-"""When a client may try again, where, and after how long.
+"""Retry policy of the KV client: whether, where and when to try again. Does no I/O.
 
-Owns these decisions for every client, with or without asyncio, and what is told at the end. Never
-sends anything. A request is repeated only when the first one certainly had no effect, or when a
-repetition is harmless: reads, and commands of a session. A member that says nothing has only a
-share of the time, so that the others are asked as well.
+A request is retried only if it is known to have had no effect, or if it is idempotent (reads, and
+writes in a session). An unresponsive member gets only a share of the timeout, so that the other
+members are tried too.
 """
 
 from __future__ import annotations
@@ -23,12 +22,12 @@ from neuro.errors import UnitError
 from neuro.units import Address, parse_address
 
 TIMEOUT_MS: Final = 5_000
-"""What a request may take in all, with its repetitions."""
+"""Default time limit for a request, including its retries."""
 WATCH_SILENCE_S: Final = 15.0
-"""A watch says something every five seconds: after three silences another member goes on."""
+"""Seconds without an event before a watch fails over: three missed progress events."""
 PAUSE_MS_MIN: Final = 20
 PAUSE_MS_MAX: Final = 500
-"""An election takes one to three seconds: a few tries fall into it, not hundreds."""
+"""Maximum backoff. An election takes 1 to 3 s and should see a few attempts, not hundreds."""
 ELSEWHERE: Final = frozenset(
     {
         "not_leader",
@@ -49,26 +48,26 @@ ELSEWHERE: Final = frozenset(
         "certificate_refused",
     }
 )
-"""Failures of a member or a moment: another member, or later, may do better."""
+"""Error codes that are transient or specific to one member, so a retry may succeed."""
 _NO_TLS: Final = frozenset({"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST"})
-"""What OpenSSL calls an answer that is no TLS."""
+"""OpenSSL error reasons that mean the peer does not speak TLS."""
 
 
 class ConnectionLost(ClientError):
-    """The connection ended under the request."""
+    """The connection ended while the request was in flight."""
 
     code = "connection_lost"
     is_certain = False
 
 
 class MemberSilent(ConnectionLost):
-    """The member said nothing in its share of the time: it hangs, or is cut off."""
+    """The member did not respond within its share of the timeout: it is hung or partitioned."""
 
     code = "member_silent"
 
 
 class Attempts:
-    """The tries of one request."""
+    """Retry state of one request: endpoint selection, backoff and the errors so far."""
 
     __slots__ = (
         "_endpoints", "_failures", "_first", "_silent", "_tried", "is_repeatable",
@@ -76,20 +75,20 @@ class Attempts:
     )  # fmt: skip
 
     def __init__(self, endpoints: Sequence[Address], first: int, *, is_repeatable: bool) -> None:
-        """Begins with endpoint number `first`."""
+        """Start with the endpoint at index `first`."""
         self._endpoints = endpoints
         self._first = first
         self._tried = 0
         self._silent: set[Address] = set()
         self._failures: dict[Address, ClientError] = {}
-        """The last of each member."""
+        """The latest error from each member."""
         self.is_repeatable = is_repeatable
         self.redirect: Address | None = None
         self.may_have_effect = False
 
     @property
     def endpoint(self) -> Address:
-        """Where to try now: the silent ones only when there are no others."""
+        """The endpoint to try next. Unresponsive ones are used only if no others remain."""
         if self.redirect is not None:
             return self.redirect
         count, at = len(self._endpoints), self._first + self._tried
@@ -100,17 +99,17 @@ class Attempts:
         return self._endpoints[at % count]
 
     def share_s(self, left_s: float) -> float:
-        """How much of the time that is left `endpoint` may take before it counts as silent."""
+        """Return how many of the remaining `left_s` seconds the next attempt may take."""
         heard_count = len(self._endpoints) - len(self._silent)
         return left_s / max(heard_count, 1 if self.redirect is None else 2)
 
     def says_nothing_new(self, error: ClientError, given_s: float) -> bool:
-        """Whether a last try had too little time to count against what the member said before."""
+        """Whether a final attempt was too short to supersede the member's earlier error."""
         is_unasked = isinstance(error, MemberSilent) and error.is_certain
         return is_unasked and given_s * 1_000 < PAUSE_MS_MAX and self.endpoint in self._failures
 
     def may_retry(self, error: ClientError) -> bool:
-        """Takes note of a failure; whether to try again, at `endpoint`, after `pause_ms`."""
+        """Record an error, and return whether to retry at `endpoint` after `pause_ms`."""
         code = error.remote_code or error.code
         self._failures[self.endpoint] = error
         if not error.is_certain:
@@ -126,7 +125,7 @@ class Attempts:
 
     @property
     def pause_ms(self) -> int:
-        """How long to wait first: not at all while there are others to ask."""
+        """Backoff before the next attempt; 0 while untried endpoints remain."""
         free_count = max(len(self._endpoints), 2 if self.redirect is not None else 1)
         if self._tried < free_count:
             return 0
@@ -135,7 +134,7 @@ class Attempts:
 
     @property
     def is_hopeless(self) -> bool:
-        """Whether each endpoint was tried twice, and no node that serves this client is there."""
+        """Whether every endpoint was tried twice and all of them are unreachable."""
         return self._tried >= 2 * len(self._endpoints) and self._is_nobody_there
 
     @property
@@ -143,7 +142,7 @@ class Attempts:
         return all(isinstance(error, ClusterUnreachable) for error in self._failures.values())
 
     def explain(self, timeout_ms: int, *, is_read: bool) -> ClientError:
-        """The failure to tell when no further try is made: who was asked, and what each said."""
+        """Build the final error of the request, listing each member tried and its error."""
         failures = self._failures
         said = "; ".join(_describe(endpoint, error) for endpoint, error in failures.items())
         if self.may_have_effect and not is_read:
@@ -171,11 +170,11 @@ def _is_leaderless(error: ClientError) -> bool:
 
 
 def check_serves(endpoint: Address, status: dict[str, Any]) -> None:
-    """Looks whether a member can do what takes the group, by its answer to `status`.
+    """Check from a `status` response that a member can serve requests that need a quorum.
 
     Raises:
-        NotLeader: it knows no leader.
-        ClusterUnreachable: it was removed from its group.
+        NotLeader: The member knows no leader.
+        ClusterUnreachable: The member was removed from its cluster.
     """
     if status.get("removed"):
         text = f"`{endpoint}` was removed from its cluster"
@@ -186,23 +185,23 @@ def check_serves(endpoint: Address, status: dict[str, Any]) -> None:
 
 
 class WatchPlace:
-    """How far a watch has been told, so that it goes on at any member with each change once."""
+    """Position in a watch, for resuming on any member without lost or duplicate changes."""
 
     __slots__ = ("_skip_count", "_told_count", "next_revision")
 
     def __init__(self, next_revision: int) -> None:
-        """Begins at a revision; 0 is whatever comes next."""
+        """Start at `next_revision`; 0 starts with the next change."""
         self.next_revision = next_revision
         self._told_count = 0
-        """Changes of `next_revision` already told: a large revision comes in several events."""
+        """Changes of `next_revision` already delivered. A large revision spans several events."""
         self._skip_count = 0
 
     def resume(self) -> None:
-        """The watch begins anew at `next_revision`."""
+        """Prepare for the server to restart the watch at `next_revision`."""
         self._skip_count = self._told_count
 
     def take(self, event: dict[str, Any]) -> list[dict[str, Any]]:
-        """The changes in an event that are new."""
+        """Move past a watch event and return its changes that were not yet delivered."""
         changes: list[dict[str, Any]] = event.get("changes", [])
         new = changes[self._skip_count :]
         self._skip_count = max(0, self._skip_count - len(changes))
@@ -214,7 +213,7 @@ class WatchPlace:
 
 
 def find_leader(error: ClientError) -> Address | None:
-    """The leader's client address in a failure, where it names one."""
+    """Return the leader's client address from an error, or None if it names no leader."""
     leader = error.details.get("leader")
     try:
         return parse_address(str(leader["address"])) if isinstance(leader, dict) else None
@@ -223,8 +222,8 @@ def find_leader(error: ClientError) -> Address | None:
 
 
 def make_unreachable(endpoint: Address, error: OSError) -> ClusterUnreachable:
-    """The failure to connect: nothing was sent."""
-    # Those of TLS are told by their attributes: a client without TLS does not load `ssl`.
+    """Convert a connect or TLS handshake error to a `ClusterUnreachable`."""
+    # TLS errors are recognized by their attributes, to avoid importing `ssl` without TLS.
     reason, code = error.strerror or str(error), "cluster_unreachable"
     if error.errno and reason.startswith("Connect call failed"):  # asyncio hides the cause
         reason = os.strerror(error.errno)
@@ -239,7 +238,7 @@ def make_unreachable(endpoint: Address, error: OSError) -> ClusterUnreachable:
 
 
 def make_unwelcome(endpoint: Address, *, has_tls: bool) -> ClusterUnreachable:
-    """The failure of a connection that ended at the first word: nothing was done."""
+    """Build the error for a connection that the server closed before its first response."""
     text, code = f"`{endpoint}` requires TLS, or is not a node's client port", "tls_missing"
     if has_tls:
         text = (

@@ -1,6 +1,7 @@
-"""What a node's edge asks of the group: metadata, membership, the log of purges.
+"""Cluster services for the cache: object directory, node leases, purge log and secrets.
 
-Owns `GroupPlane`, a node's `neuro.cluster.metadata.directory_api.ControlPlane`, over one order of commands
-that all nodes apply (`group_log`): our own Raft keeps it (`raft_log`), or etcd (`etcd_log`). Never
-decides what to announce or what a purge means. Both pass one contract suite.
+`control_plane` implements the interfaces of `neuro.cluster.metadata.directory_api` on top of a
+`replicated_log`, which is backed by the built-in Raft (`raft_log`) or by etcd
+(`neuro.cluster.etcd`). Both backends pass the same contract tests. `node_registration`, `purge_log`
+and `secret_store` implement the individual services.
 """

@@ -1,8 +1,8 @@
-"""The control plane of a node: metadata, leases and purges, over the log that its group has.
+"""A node's control plane: object directory, leases and purges on the replicated log.
 
-Owns the way from the edge's words to commands, and from what was applied to the edge's listeners.
-Never waits for the log in `find`: that reads the local replica. Without a quorum `find` goes on
-with what was known last, words wait, and purges are refused.
+It turns the cache's announcements into commands and notifies listeners of applied ones. `find`
+reads the local replica and never waits. Without a quorum, `find` returns the last known state,
+announcements are queued, and purges are rejected.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _log = logging.getLogger("neuro.cluster")
 
 
 class GroupPlane:
-    """One node's `ControlPlane`, `Metadata` and `Membership` in one; `start`, then `stop`."""
+    """Implementation of `ControlPlane`, `Metadata` and `Membership` on a replicated log."""
 
     def __init__(
         self, log: GroupLog, content_address: str, *, settings: PlaneSettings | None = None
@@ -52,13 +52,13 @@ class GroupPlane:
         self._watch: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Takes part."""
+        """Start following the log, and register this node once the cluster has other members."""
         self._leave = self._log.watch(self._note_applied)
         self.purges.start()
         self._watch = asyncio.create_task(self._join_company(), name="wait for peers")
 
     async def stop(self) -> None:
-        """Leaves the group of those who share; the log goes on."""
+        """Deregister this node and stop the background tasks. The log keeps running."""
         if self._watch is not None:
             self._watch.cancel()
         await self.patterns.stop()
@@ -74,44 +74,44 @@ class GroupPlane:
 
     @property
     def metadata(self) -> GroupPlane:
-        """See `ControlPlane`."""
+        """The object directory interface, which this object implements."""
         return self
 
     @property
     def membership(self) -> GroupPlane:
-        """See `ControlPlane`."""
+        """The node membership interface, which this object implements."""
         return self
 
     @property
     def entry_count(self) -> int:
-        """Entries in the replica, those that wait for the sweep included."""
+        """Number of directory entries in the local replica, including those not yet swept."""
         return len(self._log.machine.entries)
 
     @property
     def memory_bytes(self) -> int:
-        """What the entries take."""
+        """Memory used by the directory entries."""
         return self._log.machine.entries.memory_bytes
 
     # ------------------------------------------------------------- metadata
 
     def find(self, key_hash: bytes) -> CacheEntry | None:
-        """See `Metadata`."""
+        """Look up a cache key in the local replica of the object directory."""
         return self._log.machine.find(key_hash)
 
     def announce(self, holding: Holding) -> None:
-        """See `Metadata`."""
+        """Queue an announcement that this node has cached an object."""
         self.member.announce(holding)
 
     def withdraw(self, key_hash: bytes) -> None:
-        """See `Metadata`."""
+        """Queue an announcement that this node no longer has an object."""
         self.member.withdraw(key_hash)
 
     def count_access(self, key_hash: bytes, count: int = 1) -> None:
-        """See `Metadata`."""
+        """Add to the access count of a cache key, which is reported periodically."""
         self.member.counts.add(key_hash, count)
 
     def nodes(self) -> tuple[NodeInfo, ...]:
-        """See `Metadata`."""
+        """Return the nodes that hold a live lease."""
         registry = self._log.machine.registry
         if self._seen != (registry, registry.version):
             self._seen = registry, registry.version
@@ -119,25 +119,25 @@ class GroupPlane:
         return self._seen_nodes
 
     def report_load(self, load: int) -> None:
-        """See `Metadata`."""
+        """Set the load to report with the next lease renewal."""
         self.member.report_load(load)
 
     # ------------------------------------------------------------- membership
 
     @property
     def own(self) -> NodeInfo | None:
-        """See `Membership`."""
+        """This node's registry entry, or None while it has no lease."""
         record = self._log.machine.registry.find(self._log.node, self.member.epoch)
         return _describe(record) if record is not None else None
 
     def watch_epoch(self, listener: Callable[[int], None]) -> Callable[[], None]:
-        """See `Membership`."""
+        """Call `listener` with the current and each new lease epoch; return an unsubscriber."""
         if self.member.epoch:
             listener(self.member.epoch)
         return self.member.on_epoch.watch(listener)
 
     def begin_anew(self) -> None:
-        """See `Membership`."""
+        """Drop the current lease, so that the node registers again with nothing announced."""
         self.member.lose_lease(self.member.epoch)
 
     # ------------------------------------------------------------- log
@@ -153,22 +153,22 @@ class GroupPlane:
     # ------------------------------------------------------------- channel
 
     async def join(self, load: int) -> int:
-        """See `Channel`."""
+        """Register this node with a new lease and return its epoch."""
         head = commands.JOIN_HEAD.pack(self._settings.lease_ttl_ms, load, self.purges.position)
         facts = await self._say(Op.JOIN, 0, head + self._address.encode())
         return int(facts["epoch"])
 
     async def renew(self, epoch: int, load: int) -> None:
-        """See `Channel`."""
+        """Extend this node's lease and report its load."""
         await self._say(Op.RENEW, epoch, commands.LOAD.pack(load))
 
     async def leave(self, epoch: int) -> None:
-        """See `Channel`."""
+        """End this node's lease, if it has not expired already."""
         with contextlib.suppress(LeaseLost):
             await self._say(Op.LEAVE, epoch)
 
     async def send_changes(self, epoch: int, changes: dict[bytes, bytes | None]) -> int:
-        """See `Channel`."""
+        """Commit announcements and withdrawals; return how many the directory rejected."""
         announced = [record for record in changes.values() if record is not None]
         withdrawn = [key for key, record in changes.items() if record is None]
         body = commands.pack_changes(announced, withdrawn)
@@ -176,7 +176,7 @@ class GroupPlane:
         return int(facts.get("refused", 0))
 
     async def send_counts(self, epoch: int, counts: bytes) -> None:
-        """See `Channel`."""
+        """Commit packed access counts."""
         await self._say(Op.COUNTS, epoch, counts)
 
     async def _say(self, op: Op, epoch: int, body: bytes = b"") -> dict[str, Any]:
@@ -187,21 +187,21 @@ def _describe(record: NodeRecord) -> NodeInfo:
     return NodeInfo(record.node, record.address, record.epoch, record.is_alive, record.load)
 
 
-# -- Access patterns through the group's log, kept by every replica of its state within bounds.
+# -- Sharing of access patterns through the log. Every replica keeps a bounded history.
 
 
 class GroupPatterns:
-    """See `neuro.cluster.metadata.access_patterns.Patterns`."""
+    """Shares access patterns between nodes through the replicated log; implements `Patterns`."""
 
     def __init__(self, log: GroupLog, *, propose_ms: int) -> None:
         self._log = log
         self._propose_ms = propose_ms
         self._sending: asyncio.Task[None] | None = None
         self.lost = 0
-        """Patterns that were shared and never told."""
+        """Number of patterns that were dropped instead of published."""
 
     async def stop(self) -> None:
-        """Ends what is under way."""
+        """Cancel the publication in progress, if any."""
         sending, self._sending = self._sending, None
         if sending is not None:
             sending.cancel()
@@ -209,16 +209,16 @@ class GroupPatterns:
 
     @property
     def batch_count(self) -> int:
-        """Batches that are kept."""
+        """Number of pattern batches in the local replica."""
         return len(self._log.machine.patterns)
 
     @property
     def size_bytes(self) -> int:
-        """What they take."""
+        """Total size of the pattern batches in the local replica."""
         return self._log.machine.patterns.size_bytes
 
     def share(self, patterns: Sequence[AccessPattern]) -> None:
-        """See `Patterns`."""
+        """Publish patterns in the background, or drop them if a batch is still in flight."""
         if not patterns:
             return
         if self._sending is not None and not self._sending.done():
@@ -232,7 +232,7 @@ class GroupPatterns:
             self._sending = asyncio.create_task(self._send(body, count), name="share patterns")
 
     def recent(self) -> Iterator[tuple[AccessPattern, ...]]:
-        """See `Patterns`."""
+        """Iterate over the pattern batches that the cluster retains."""
         return _read_all(self._log.machine.patterns.after(0))
 
     async def _send(self, body: bytes, count: int) -> None:
@@ -248,5 +248,5 @@ def _read_all(batches: Iterable[bytes]) -> Iterator[tuple[AccessPattern, ...]]:
         try:
             yield read_patterns(data)
         except PatternsInvalid as error:
-            # Of another program: there is enough to learn from without them.
+            # Written by a different build. The other batches are enough for training.
             _log.debug("invalid access pattern batch skipped", extra={"reason": error.message})

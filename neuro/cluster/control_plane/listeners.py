@@ -1,7 +1,4 @@
-"""Listeners without arguments that must not hurt each other.
-
-Owns the list, and that one which fails is logged and the others are told. Never waits.
-"""
+"""Synchronous callback list in which a failing callback is logged and the others still run."""
 
 from __future__ import annotations
 
@@ -16,13 +13,13 @@ Arguments = ParamSpec("Arguments")
 
 
 class Signal(Generic[Arguments]):
-    """Calls its listeners in the order in which they came."""
+    """List of callbacks. Calling it calls each of them in registration order."""
 
     def __init__(self) -> None:
         self._listeners: list[Callable[Arguments, None]] = []
 
     def watch(self, listener: Callable[Arguments, None]) -> Callable[[], None]:
-        """Adds a listener; the result takes it away again."""
+        """Register a callback and return a function that unregisters it."""
         self._listeners.append(listener)
 
         def leave() -> None:
@@ -35,5 +32,5 @@ class Signal(Generic[Arguments]):
         for listener in list(self._listeners):
             try:
                 listener(*args, **kwargs)
-            except Exception:  # noqa: BLE001  (the next one must be told)
+            except Exception:  # noqa: BLE001  (the other listeners must still run)
                 _log.exception("control plane listener failed")

@@ -1,8 +1,7 @@
-"""This node as a member of the sharing group: the words it has for the others, on their way.
+"""Registration of this node in the cluster: its lease and its object announcements.
 
-Owns the tasks that send what is pending and renew the lease, and their pace, for any control plane:
-how a word gets to the group is `Channel`'s business. Never decides what is true; the later word on
-a key wins.
+Background tasks renew the lease and send pending announcements in batches through a `Channel`. For
+each key, the latest announcement wins.
 """
 
 from __future__ import annotations
@@ -28,45 +27,48 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.cluster")
 PENDING_MAX: Final = 131_072
-"""About 20 MB: what a node stores in a minute or two without a quorum."""
+"""Maximum queued announcements: about 20 MB, or 1 to 2 minutes of fills without a quorum."""
 COUNTED_KEYS_MAX: Final = 8_192
 ACCESS_COUNT_MAX: Final = 2**32 - 1
 
 
 class Channel(Protocol):
-    """The way to the group. Each call may fail with a NeuroCacheError and is then repeated."""
+    """Interface for sending a node's updates to the cluster. Calls may raise `NeuroCacheError`."""
 
     async def join(self, load: int) -> int:
-        """Begins with nothing announced; the epoch."""
+        """Register the node with a new lease and nothing announced, and return the epoch."""
         ...
 
     async def renew(self, epoch: int, load: int) -> None:
-        """The lease runs on.
+        """Extend the node's lease and report its load.
 
         Raises:
-            LeaseLost: it has ended.
+            LeaseLost: The lease has expired.
         """
         ...
 
     async def leave(self, epoch: int) -> None:
-        """Ends the lease, and all that was announced with it."""
+        """End the node's lease, which withdraws all its announcements."""
         ...
 
     async def send_changes(self, epoch: int, changes: dict[bytes, bytes | None]) -> int:
-        """Records, or None for a withdrawal, by key; how many found no room.
+        """Send announcements, and return how many were rejected because the directory is full.
+
+        Args:
+            changes: Packed record for each key hash, or None to withdraw the key.
 
         Raises:
-            LeaseLost: the lease has ended.
+            LeaseLost: The lease has expired.
         """
         ...
 
     async def send_counts(self, epoch: int, counts: bytes) -> None:
-        """Accesses; lost ones are not repeated."""
+        """Send packed access counts. They are not resent after a failure."""
         ...
 
 
 class GroupMember:
-    """One node's lease and its words; see `neuro.cluster.metadata.directory_api` for the promises."""
+    """Keeps one node's lease alive and sends its object announcements to the cluster."""
 
     def __init__(self, channel: Channel, settings: PlaneSettings) -> None:
         self._channel = channel
@@ -74,7 +76,7 @@ class GroupMember:
         self.pending = PendingChanges()
         self.counts = AccessCounts()
         self.epoch = 0
-        """0: no lease."""
+        """Epoch of the current lease, or 0 if there is none."""
         self.load = 0
         self.batches_sent = 0
         self.changes_sent = 0
@@ -86,13 +88,13 @@ class GroupMember:
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        """Begins to speak."""
+        """Start the tasks that renew the lease and send announcements and access counts."""
         work: tuple[Callable[[], Coroutine[None, None, None]], ...]
         work = (self._keep_lease, self._send_changes, self._send_counts)
         self._tasks = [keep_running(run, f"member {run.__name__}") for run in work]
 
     async def stop(self, *, leave_s: float = 0.5) -> None:
-        """Ends; tells the group if it listens, so that nobody asks this node any more."""
+        """Stop, and try for `leave_s` seconds to end the lease so peers stop using this node."""
         tasks, self._tasks = self._tasks, []
         for task in tasks:
             task.cancel()
@@ -105,21 +107,21 @@ class GroupMember:
                     await self._channel.leave(epoch)
 
     def announce(self, holding: Holding) -> None:
-        """See `Metadata.announce`."""
+        """Queue an announcement that this node has cached an object."""
         self.pending.announce(holding)
         self._has_pending.set()
 
     def withdraw(self, key_hash: bytes) -> None:
-        """See `Metadata.withdraw`."""
+        """Queue an announcement that this node no longer has an object."""
         self.pending.withdraw(key_hash)
         self._has_pending.set()
 
     def report_load(self, load: int) -> None:
-        """See `Metadata.report_load`."""
+        """Set the load to report with the next lease renewal, clamped to the valid range."""
         self.load = min(max(load, 0), LOAD_MAX)
 
     def lose_lease(self, epoch: int) -> None:
-        """The group has forgotten that epoch: begins anew at once."""
+        """Treat the lease of `epoch` as expired and register again immediately."""
         if epoch and epoch == self.epoch:
             self.epoch = 0
             self._has_lease.clear()
@@ -146,7 +148,7 @@ class GroupMember:
             except NeuroCacheError as error:
                 _log.debug("lease renewal failed", extra={"reason": error.message})
             if self.epoch and self.pending.take_loss():
-                # Words were lost while nobody listened: everything is said once more.
+                # The queue overflowed. A new lease makes the cache announce everything again.
                 self.lose_lease(self.epoch)
                 continue
             with contextlib.suppress(TimeoutError):
@@ -189,25 +191,25 @@ class GroupMember:
                     await self._channel.send_counts(self.epoch, counts)
 
 
-# -- What this node has yet to tell the others of what it holds. Both are bounded: what falls out is
-# counted, and the node announces everything anew when it can.
+# -- Bounded queues of unsent announcements and access counts. After dropping announcements, the
+# node announces everything again when it can.
 
 
 class PendingChanges:
-    """Announcements and withdrawals to be sent."""
+    """Bounded queue of unsent announcements and withdrawals, at most one per key."""
 
     def __init__(self, *, count_max: int = PENDING_MAX) -> None:
         self._count_max = count_max
         self._records: dict[bytes, bytes | None] = {}
         self.dropped = 0
         self.lost_some = False
-        """Some were dropped since `take_loss` was last asked."""
+        """Whether changes were dropped since the last `pop_overflow`."""
 
     def __len__(self) -> int:
         return len(self._records)
 
     def announce(self, holding: Holding) -> None:
-        """The key is held."""
+        """Queue an announcement of a cached object, replacing any change for its key."""
         record = HOLDING.pack(
             holding.key_hash,
             holding.content_hash,
@@ -217,11 +219,11 @@ class PendingChanges:
         self._put(holding.key_hash, record)
 
     def withdraw(self, key_hash: bytes) -> None:
-        """The key is not held any more."""
+        """Queue a withdrawal of a key, replacing any change for it."""
         self._put(key_hash, None)
 
     def take(self, count_max: int) -> dict[bytes, bytes | None]:
-        """The oldest ones, by key: a record, or None for a withdrawal."""
+        """Remove and return up to `count_max` of the oldest changes; None marks a withdrawal."""
         if len(self._records) <= count_max:
             taken, self._records = self._records, {}
             return taken
@@ -229,12 +231,12 @@ class PendingChanges:
         return {key: self._records.pop(key) for key in keys}
 
     def put_back(self, taken: dict[bytes, bytes | None]) -> None:
-        """Could not be sent. What was said of a key meanwhile is newer."""
+        """Requeue changes that could not be sent. Newer changes for the same keys win."""
         self._records = {**taken, **self._records}
         self._trim()
 
     def take_loss(self) -> bool:
-        """Whether some were dropped since the last call."""
+        """Return whether changes were dropped since the last call, and reset the flag."""
         lost, self.lost_some = self.lost_some, False
         return lost
 
@@ -251,14 +253,14 @@ class PendingChanges:
 
 
 class AccessCounts:
-    """Accesses since they were last taken, of as many keys as fit."""
+    """Per-key access counters for one reporting interval, with a bounded number of keys."""
 
     def __init__(self, *, count_max: int = COUNTED_KEYS_MAX) -> None:
         self._count_max = count_max
         self._counts: dict[bytes, int] = {}
 
     def add(self, key_hash: bytes, count: int) -> None:
-        """Counts; keys beyond the bound are left out until the next `take`."""
+        """Add to a key's counter. New keys are ignored while the table is full."""
         known = self._counts.get(key_hash)
         if known is not None:
             self._counts[key_hash] = known + count
@@ -266,41 +268,41 @@ class AccessCounts:
             self._counts[key_hash] = count
 
     def take(self, count_max: int) -> list[tuple[bytes, int]]:
-        """The keys with the most accesses; all are forgotten."""
+        """Return the `count_max` most accessed keys with their counts, and reset all counters."""
         counts, self._counts = self._counts, {}
         return heapq.nlargest(count_max, counts.items(), key=lambda item: item[1])
 
 
 def pack_counts(counts: Iterable[tuple[bytes, int]]) -> bytes:
-    """Records of key and count."""
+    """Encode (key hash, access count) pairs for the log."""
     return b"".join(COUNTED.pack(key, min(count, ACCESS_COUNT_MAX)) for key, count in counts)
 
 
-# -- How often a node speaks to the group, and how long it waits.
+# -- Intervals, batch sizes and timeouts.
 
 
 @dataclass(frozen=True, slots=True)
 class PlaneSettings:
-    """Times in seconds, counts a message."""
+    """Intervals, batch sizes and timeouts of a node's control plane."""
 
     lease_ttl_ms: int = 10_000
-    """How long a node that is gone is still asked for objects: each such question costs a peer
-    timeout. Shorter leases cost more entries in the log while nothing happens."""
+    """How long peers keep requesting objects from a dead node, at the cost of one peer timeout
+    each. Shorter leases add more log entries while idle.
+    """
     gather_s: float = 0.05
-    """What comes in this time goes out as one proposal; objects are known elsewhere after about
-    twice of it."""
+    """Batching delay for announcements. Peers learn of an object after about twice this time."""
     changes_max: int = 4_096
-    """A quarter of a megabyte, applied in about a millisecond."""
+    """Announcements per proposal: 256 KiB, applied in about 1 ms."""
     counts_s: float = 10.0
     counts_max: int = 1_024
-    """20 KB for each node every ten seconds: who is popular changes slowly."""
+    """Access counts per report: 20 KB per node every 10 s, since popularity changes slowly."""
     retry_s: float = 0.25
     propose_ms: int = 3_000
     purge_attempt_ms: int = 1_000
     refuse_after_s: float = 4.0
-    """Twice the longest election timeout: a purge survives one change of leaders."""
+    """How long a purge is retried: twice the longest election timeout, to survive a failover."""
 
     @property
     def renew_s(self) -> float:
-        """Three attempts before a lease runs out."""
+        """Lease renewal interval, which allows three attempts before the lease expires."""
         return self.lease_ttl_ms / 3_000

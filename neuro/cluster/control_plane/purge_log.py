@@ -1,7 +1,7 @@
-"""The purges of a group: in its log, so ordered and durable, and replayed from the replica.
+"""Cluster-wide purge log, ordered and made durable by the replicated log.
 
-Owns this node's position, and the questions who else has applied what. Never strikes an object:
-whoever listens does, and says so with `mark_applied`.
+It tracks how far this node and its peers have applied purges. The cache applies them itself and
+reports its progress with `mark_applied`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _log = logging.getLogger("neuro.cluster")
 
 
 class GroupPurgeLog:
-    """See `neuro.cluster.metadata.directory_api.SharedPurgeLog`."""
+    """Implementation of `SharedPurgeLog` that stores purges in the replicated log."""
 
     def __init__(self, log: GroupLog, member: GroupMember, settings: PlaneSettings) -> None:
         self._log = log
@@ -52,7 +52,7 @@ class GroupPurgeLog:
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        """Finds out what was purged before."""
+        """Start the tasks that catch up on purges, report progress and detect removal."""
         self._leave = self._member.on_epoch.watch(lambda _: self._has_news.set())
         self._tasks = [
             keep_running(self._become_current, "purge catch-up"),
@@ -61,7 +61,7 @@ class GroupPurgeLog:
         ]
 
     async def stop(self) -> None:
-        """Ends the tasks."""
+        """Stop the background tasks."""
         self._leave()
         tasks, self._tasks = self._tasks, []
         for task in tasks:
@@ -71,16 +71,16 @@ class GroupPurgeLog:
 
     @property
     def identity(self) -> bytes:
-        """See `SharedPurgeLog`."""
+        """ID of the purge log. Sequence numbers are comparable only under the same ID."""
         return self._identity
 
     @property
     def last_sequence(self) -> int:
-        """See `SharedPurgeLog`."""
+        """Sequence number of the newest purge in the local replica."""
         return self._log.machine.purges.last_sequence
 
     async def append(self, purge: Purge) -> int:
-        """See `SharedPurgeLog`."""
+        """Commit a purge to the cluster and return its sequence number."""
         message = purge.to_bytes()
         try:
             return await self._append(message)
@@ -94,7 +94,7 @@ class GroupPurgeLog:
             raise PurgeRefused(f"nothing was purged: {error.message}") from error
 
     async def _append(self, message: bytes) -> int:
-        """Waits out a change of leaders. To purge twice is harmless, so doubt is answered so."""
+        """Propose a purge, retrying across a leader change. A duplicate purge is harmless."""
         settings, loop = self._settings, asyncio.get_running_loop()
         deadline = loop.time() + settings.refuse_after_s
         is_doubtful = False
@@ -114,14 +114,14 @@ class GroupPurgeLog:
             return int(facts["sequence"])
 
     def replay(self, after: int) -> Replay:
-        """See `SharedPurgeLog`."""
+        """Return the purges after sequence number `after`, and whether the list is complete."""
         messages, is_complete = self._log.machine.purges.after(after)
         found = []
         for sequence, message in messages:
             try:
                 found.append(replace(Purge.from_bytes(message), sequence=sequence))
             except PurgeInvalid as error:
-                # What cannot be read may have named anything.
+                # An unreadable purge could have matched any object.
                 _log.error(
                     "unreadable purge log entry",
                     extra={"sequence": sequence, "reason": error.message},
@@ -130,13 +130,13 @@ class GroupPurgeLog:
         return Replay(tuple(found), is_complete)
 
     def mark_applied(self, sequence: int) -> None:
-        """See `SharedPurgeLog`."""
+        """Record that this node's cache has applied all purges up to `sequence`."""
         if sequence > self.position:
             self.position = sequence
             self._has_news.set()
 
     async def wait_applied(self, sequence: int, timeout_s: float) -> PurgeProgress:
-        """See `SharedPurgeLog`."""
+        """Wait until all live nodes have applied a purge or time runs out; return the progress."""
         news = asyncio.Event()
         self._waiters.append(news)
         try:
@@ -150,11 +150,11 @@ class GroupPurgeLog:
         return self._find_progress(sequence)
 
     def watch_purges(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """See `SharedPurgeLog`."""
+        """Call `listener` whenever the purge log changes; return an unsubscribe function."""
         return self._on_purges.watch(listener)
 
     def note_applied(self) -> None:
-        """The replica has applied something."""
+        """Notify waiters and listeners after the local replica has applied commands."""
         machine = self._log.machine
         seen = machine.registry, machine.registry.version
         if self._seen != seen:
@@ -174,13 +174,15 @@ class GroupPurgeLog:
     # ------------------------------------------------------------- helpers
 
     def _take_identity(self, identity: bytes) -> None:
-        """Positions in another log mean nothing; whoever listens finds its own."""
+        """Switch to a different log, in which the old position is meaningless."""
         self._log_identity = self._identity = identity
         self.position = 0
 
     def _distrust_positions(self) -> None:
-        """The log has lost purges, as after a restore from a backup: their numbers are given out
-        again, and are not those that were carried out. Under another name all are replayed."""
+        """Change the log ID to force a full replay after the log has lost purges.
+
+        After a restore from backup, sequence numbers are reused for different purges.
+        """
         _log.warning("purge log rewound, replaying all purges")
         self._identity = blake2b(self._identity, digest_size=len(self._identity)).digest()
         self.position = 0
@@ -193,7 +195,7 @@ class GroupPurgeLog:
         removed = self._log.removed
         for record in nodes.values():
             if record.node in removed:
-                continue  # it hears of no purge any more, and knows that (`has_left`)
+                continue  # It receives no more purges and knows that (`has_left`).
             position = self.position if record.node == own else record.position
             if not record.is_alive and record.node != own:
                 down.append(record.node)
@@ -221,7 +223,7 @@ class GroupPurgeLog:
             self._has_news.clear()
             epoch, told = self._member.epoch, self.position
             if not epoch:
-                continue  # it goes along when the node joins
+                continue  # The position is sent when the node registers.
             try:
                 await self._log.say(
                     Op.APPLIED,

@@ -1,7 +1,6 @@
-"""The group's log as our own Raft keeps it: commands are entries beside those of the store.
+"""`ReplicatedLog` backend on the built-in Raft.
 
-Owns the translation between a replica and `GroupLog`. Never waits for Raft to read: the state is
-this member's replica.
+Metadata commands share the Raft log with KV commands. Reads use the local replica and never wait.
 """
 
 from __future__ import annotations
@@ -29,11 +28,11 @@ _IDENTITY_BYTES = 16
 GROUP_POLL_S = 1.0
 CURRENT_RETRY_S = 0.05
 _TAKE_SPACE = (Op.CHANGES, Op.PATTERNS)
-"""What nodes say on a full disk only once there is room again."""
+"""Commands that are rejected while a disk is full."""
 
 
 class RaftLog:
-    """A `GroupLog` over one member; `close` when nobody uses it any more."""
+    """Adapter from one Raft member to `ReplicatedLog`. Call `close` when done."""
 
     def __init__(self, replica: Replica[Outcome], state: ReplicatedState) -> None:
         self._replica = replica
@@ -48,13 +47,16 @@ class RaftLog:
 
     @property
     def machine(self) -> MetadataMachine:
-        """See `GroupLog`."""
+        """The metadata state machine of the local replica."""
         return self._state.metadata
 
     @property
     def identity(self) -> bytes:
-        """See `GroupLog`. A cluster's name has a default; whoever joins learns his group's own name
-        with its first configuration, and so forgets positions in another group's log."""
+        """16-byte ID of the log, derived from the cluster's name and its bootstrap ID.
+
+        The name alone is not unique, because it has a default. A joining node learns the bootstrap
+        ID with its first configuration, and then discards positions from any other cluster's log.
+        """
         if not self._group:
             self._group = self._replica.status().configuration.group
         name = self._cluster_id + self._group
@@ -62,21 +64,21 @@ class RaftLog:
 
     @property
     def removed(self) -> Collection[int]:
-        """See `GroupLog`."""
+        """IDs of the nodes permanently removed from the cluster."""
         return self._replica.status().configuration.removed
 
     async def wait_removal(self) -> None:
-        """See `GroupLog`."""
+        """Wait until this node has been removed from the cluster."""
         while not self._replica.status().is_removed:
             await asyncio.sleep(GROUP_POLL_S)
 
     async def wait_company(self) -> None:
-        """A member alone has nobody to tell, and its log should not grow for a lease."""
+        """Wait for a second member, so that a single node does not fill its log with renewals."""
         while len(self._replica.status().configuration.members()) < 2:
             await asyncio.sleep(GROUP_POLL_S)
 
     async def wait_current(self) -> None:
-        """See `GroupLog`."""
+        """Wait until a read barrier succeeds, so the local replica is up to date."""
         while True:
             try:
                 await self._replica.read_barrier()
@@ -88,7 +90,7 @@ class RaftLog:
     async def say(
         self, op: Op, epoch: int, body: bytes = b"", *, timeout_ms: int
     ) -> dict[str, Any]:
-        """See `GroupLog`."""
+        """Commit a metadata command through Raft and return its result; see `ReplicatedLog`."""
         payload = make_command(op, self.node, epoch, body)
         try:
             applied = await self._replica.propose(
@@ -99,26 +101,26 @@ class RaftLog:
         return take_facts(op, applied.result)
 
     async def forget_past(self) -> None:
-        """See `GroupLog`."""
+        """Take a snapshot and discard all log entries that it covers."""
         await self._replica.take_snapshot(keeps_tail=False)
 
     def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """See `GroupLog`."""
+        """Call `listener` whenever the metadata changes; return an unsubscribe function."""
         return self._on_applied.watch(listener)
 
     def on_applied(self, _index: int) -> None:
-        """Tells of metadata only: most of what a group applies are keys."""
+        """Notify listeners if the metadata changed. Most applied entries are KV commands."""
         machine = self._state.metadata
         registry = machine.registry
-        # Every command moves the chain, and only nodes change with time.
+        # Every command changes the hash chain, and only the node registry changes with time.
         seen = machine.chain, registry, registry.version
         if seen != self._seen:
             self._seen = seen
             self._on_applied()
 
     def on_restored(self, _index: int) -> None:
-        """See `ReplicaListener`."""
+        """Notify listeners that a snapshot has replaced the state."""
         self._on_applied()
 
     def on_leadership(self, term: int, leader: int, is_leader: bool) -> None:
-        """See `ReplicaListener`."""
+        """Ignore leadership changes."""

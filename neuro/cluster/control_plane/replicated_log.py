@@ -1,13 +1,12 @@
-"""One order of commands for a whole group: all that a control plane has to give.
+"""Interface to the cluster's totally ordered command log, backed by Raft or etcd.
 
-Owns the protocol `GroupLog`, behind which our own Raft or etcd stands, and its failures. Never
-knows what a command means: every node applies the same ones in the same order to a
-`MetadataMachine` of its own, so all nodes know the same.
+Every node applies the same commands in the same order to its own `MetadataStateMachine`, so all
+nodes reach the same state.
 
     ReplicaError
     ├── LeaseLost               lease_lost
     ├── LogUnavailable          log_unavailable
-    └── CommandRefused          command_refused         reason
+    └── CommandRejected         command_refused         reason
 """
 
 from __future__ import annotations
@@ -25,96 +24,96 @@ if TYPE_CHECKING:
     from neuro.cluster.metadata import MetadataMachine, Op
 
 NO_IDENTITY = bytes(16)
-"""Of a log that has not been reached since the start."""
+"""Placeholder ID of a log that has not been reached since startup."""
 
 
 class LeaseLost(ReplicaError):
-    """The group does not know this node in that epoch any more; it begins anew."""
+    """The node's lease for that epoch has expired, so the node must register again."""
 
     code = "lease_lost"
 
 
 class LogUnavailable(ReplicaError):
-    """The command is certainly not in the log: nobody has a quorum, or nobody can be reached."""
+    """The command was not appended, because there is no quorum or no member is reachable."""
 
     code = "log_unavailable"
 
 
 class CommandRefused(ReplicaError):
-    """The command is in the log and had no effect; `reason` is the machine's code."""
+    """The command was committed, but the state machine rejected it with the code `reason`."""
 
     code = "command_refused"
     reason: str = ""
 
 
 class GroupLog(Protocol):
-    """The log as one node sees it. All calls belong to one event loop."""
+    """One node's view of the cluster's ordered command log. Use from one event loop only."""
 
     @property
     def node(self) -> int:
-        """This node."""
+        """ID of the local node."""
         ...
 
     @property
     def identity(self) -> bytes:
-        """16 bytes that name the log; `NO_IDENTITY` while it is not known."""
+        """16-byte ID of the log, or `NO_IDENTITY` while it is unknown."""
         ...
 
     @property
     def machine(self) -> MetadataMachine:
-        """The state as of the last command applied here; another object after a restore."""
+        """The local state machine. A snapshot restore replaces the object."""
         ...
 
     @property
     def removed(self) -> Collection[int]:
-        """Nodes that have left the group for good, whatever the state still knows of them."""
+        """IDs of permanently removed nodes, even if the state machine still lists them."""
         ...
 
     async def wait_removal(self) -> None:
-        """Returns once this node is known to have left the group for good."""
+        """Wait until this node is known to have been permanently removed from the cluster."""
         ...
 
     async def wait_company(self) -> None:
-        """Returns when there may be other nodes to tell something."""
+        """Wait until the cluster may have other nodes."""
         ...
 
     async def wait_current(self) -> None:
-        """Returns when the state has been, since the start, as new as any acknowledged command."""
+        """Wait until the local state has caught up with all acknowledged commands once."""
         ...
 
     async def say(
         self, op: Op, epoch: int, body: bytes = b"", *, timeout_ms: int
     ) -> dict[str, Any]:
-        """Puts a command of this node into the log; its facts, when it is applied here.
+        """Append a command and return its result once it has been applied locally.
 
-        A JOIN's fact is `epoch`, by which later words are recognised as this node's.
+        The result of a JOIN contains the `epoch` that identifies this node's later commands.
 
         Raises:
-            LeaseLost: `epoch` has ended; nothing was said.
-            LogUnavailable: nothing was said.
-            OutcomeUnknown: it may have been said, or may yet be.
-            CommandRefused: the machine took it and said no.
+            LeaseLost: The lease of `epoch` has expired. The command had no effect.
+            LogUnavailable: The command was not appended.
+            OutcomeUnknown: The command may have been appended, or may still be.
+            CommandRejected: The state machine rejected the command.
         """
         ...
 
     async def forget_past(self) -> None:
-        """Keeps what the state is now, and not how it came about, as far as that is this node's.
+        """Discard this node's copy of past commands, keeping only the current state.
 
         Raises:
-            ReplicaError: it cannot now.
+            ReplicaError: The log cannot be compacted now.
         """
         ...
 
     def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """Calls when commands were applied, or the state was replaced; the result ends it."""
+        """Call `listener` after commands are applied or restored; return an unsubscriber."""
         ...
 
 
 def take_facts(op: Op, outcome: Outcome) -> dict[str, Any]:
-    """The facts of a command that had its effect.
+    """Return the result data of a successfully applied command.
 
     Raises:
-        LeaseLost, CommandRefused: it had none.
+        LeaseLost, CommandRejected: The command had no effect.
     """
     if outcome.code == codes.LEASE_NOT_FOUND:
         raise LeaseLost("this node's lease has expired")

@@ -1,7 +1,6 @@
-"""Small secrets through the group's log: every node reads its own replica, any may write.
+"""Small secrets stored in the replicated log, plus a cluster-wide lock.
 
-Owns the way from a name and a value to a proposal, and whose turn it is to do what only one node
-should. What the values mean is the business of neuro.tls.
+Every node reads its local replica, and any node may write. `neuro.tls` interprets the values.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ _TURN: Final = "turn"
 
 
 class GroupSecrets:
-    """See `neuro.cluster.secrets.local_store.Vault`; every call that writes may raise a ReplicaError."""
+    """Named secrets replicated to all nodes. Any write may raise `ReplicaError`."""
 
     def __init__(
         self, log: GroupLog, *, propose_ms: int, now_s: Callable[[], float] = time.time
@@ -37,20 +36,20 @@ class GroupSecrets:
         self._seen_revision = 0
 
     def items(self, prefix: str) -> dict[str, bytes]:
-        """What this node's replica holds under names that begin so."""
+        """Return the secrets whose names start with `prefix`, from the local replica."""
         found = self._log.machine.secrets.items(prefix)
         return {name: value for name, (_, value) in found.items()}
 
     def find(self, name: str) -> tuple[int, bytes]:
-        """The revision of a name and its value; 0 and nothing where there is none."""
+        """Return a secret's revision and value, or `(0, b"")` if it does not exist."""
         return self._log.machine.secrets.items(name).get(name, (0, b""))
 
     def find_all(self, prefix: str) -> dict[str, tuple[int, bytes]]:
-        """As `items`, each behind its revision."""
+        """Return the revision and value of each secret whose name starts with `prefix`."""
         return self._log.machine.secrets.items(prefix)
 
     async def swap(self, name: str, value: bytes, revision: int) -> bool:
-        """Keeps a value unless somebody has changed it since that revision; whether it is kept."""
+        """Store a secret if it is still at `revision`, and return whether it was stored."""
         try:
             await self._say(name, value, revision)
         except CommandRefused as error:
@@ -60,14 +59,14 @@ class GroupSecrets:
         return True
 
     async def put(self, name: str, value: bytes | None) -> None:
-        """Keeps a value in the group; None forgets it. In force on a majority on return."""
+        """Store a secret, or delete it if `value` is None. Returns once a quorum has it."""
         await self._say(name, value or b"", ANY_REVISION)
 
     async def bring(self, name: str, value: bytes, *, is_newest: bool) -> bool:
-        """Keeps what a node had by itself; where the group has another value, only the newest.
+        """Copy a local secret into the cluster, overwriting an existing one only if `is_newest`.
 
         Returns:
-            False where the group has no room for it.
+            False if the cluster's secret store is full.
         """
         try:
             await self._say(name, value, ANY_REVISION if is_newest else 0)
@@ -76,22 +75,22 @@ class GroupSecrets:
         return True
 
     async def forget(self, names: Iterable[str]) -> None:
-        """Takes values out of the group, and out of what this node's log says of the past."""
+        """Delete secrets, and compact this node's log so that it no longer contains them."""
         for name in names:
             await self.put(name, None)
         await self._log.forget_past()
 
     async def take_turn(self, seconds: int) -> bool:
-        """Whether this node alone may do for so long what one node at a time should.
+        """Try to acquire the cluster-wide lock for `seconds`, and return whether it is held.
 
-        A turn ends with its holder's lease. Else by the wall clocks of the nodes: where they differ
-        by minutes, two may do it at once.
+        The lock ends with its holder's lease, or by wall clock. If clocks differ by minutes, two
+        nodes may hold it at once.
         """
         revision, node, until_s = self._find_turn()
         now_s = int(self._now_s())
         if node != self._log.node and now_s < until_s <= now_s + seconds:
             holder = self._log.machine.registry.nodes.get(node)
-            # A holder that the group has never heard of may still be on its way to it.
+            # A holder that is not in the registry may still be registering.
             if holder is None or holder.is_alive:
                 return False
         try:
@@ -101,29 +100,29 @@ class GroupSecrets:
         return True
 
     async def end_turn(self) -> None:
-        """Another node may do it, if it was this one's turn."""
+        """Release the cluster-wide lock if this node holds it."""
         revision, node, _ = self._find_turn()
         if node == self._log.node:
             with contextlib.suppress(CommandRefused):
                 await self._say(_TURN, b"", revision)
 
     async def wait_current(self) -> None:
-        """Returns when this replica has been, since the start, as new as any kept value."""
+        """Wait until the local replica has caught up once since startup."""
         await self._log.wait_current()
 
     def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """Calls when values have changed; the result ends it."""
+        """Call `listener` whenever a secret changes; return an unsubscribe function."""
         return self._on_change.watch(listener)
 
     def note_applied(self) -> None:
-        """The replica has applied something."""
+        """Notify listeners if newly applied commands changed a secret."""
         revision = self._log.machine.secrets.revision
         if revision != self._seen_revision:
             self._seen_revision = revision
             self._on_change()
 
     def _find_turn(self) -> tuple[int, int, int]:
-        """Revision, node, and until when in wall seconds; zeros while it is nobody's."""
+        """Return the lock's revision, holder and Unix expiry time, or zeros if it is free."""
         revision, value = self._log.machine.secrets.items(_TURN).get(_TURN, (0, b"0 0"))
         node, until_s = map(int, value.split())
         return revision, node, until_s

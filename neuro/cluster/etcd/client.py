@@ -1,12 +1,11 @@
-"""As much of an etcd v3 client as a control plane needs: range, txn, leases, watch, compaction.
+"""Minimal etcd v3 client: range, txn, leases, watch and compaction.
 
-Owns the choice of a member, authentication, paging, and what a failure means for whoever asked.
-Never knows what keys are for. A request that may have had its effect is not repeated here.
+It handles failover, authentication and paging. A write that may have been applied is not retried.
 
     ReplicaError
-    ├── LogUnavailable          log_unavailable         certainly no effect
+    ├── LogUnavailable          log_unavailable         known to have had no effect
     ├── OutcomeUnknown          outcome_unknown
-    ├── EtcdRefused             etcd_refused            status
+    ├── EtcdRejected            etcd_refused            status
     └── EtcdCompacted           etcd_compacted
 """
 
@@ -33,40 +32,40 @@ if TYPE_CHECKING:
 
 CONNECT_S: Final = 2.0
 VERSION_MIN: Final = (3, 4)
-"""The first with `/v3/` paths, fragments of watches and comparisons of leases."""
+"""First etcd version with `/v3/` paths, watch fragments and lease comparisons."""
 PAGE_BYTES: Final = 1 << 20
-"""Some 10 ms for the event loop. Some versions of the gateway give no answer above 4 MiB."""
+"""Target page size, about 10 ms of event loop time. Some gateway versions fail above 4 MiB."""
 PAGE_COUNT_MAX: Final = 4_096
 _HTTP_OK: Final = 200
 _HTTP_NOT_FOUND: Final = 404
 DENIED: Final = 7
 _INVALID, _EXHAUSTED, _OUT_OF_RANGE, _UNAUTHENTICATED = 3, 8, 11, 16
 _REFUSALS: Final = frozenset({_INVALID, 5, DENIED, _EXHAUSTED, 9, _OUT_OF_RANGE, _UNAUTHENTICATED})
-"""gRPC codes of answers that certainly changed nothing."""
+"""gRPC status codes which guarantee that the request had no effect."""
 _TOKEN_WORDS: Final = ("invalid auth token", "user name is empty", "auth store is old")
 READ_BYTES: Final = 256 << 10
 ANSWER_BYTES_MAX: Final = 64 << 20
-"""Pages are asked for so that they stay below 4 MiB; more than this is no answer of etcd."""
+"""Response size limit. Pages are kept below 4 MiB, so a larger response is not from etcd."""
 IDLE_COUNT_MAX: Final = 4
-"""Words, the lease, purges and their positions may be under way at once."""
+"""Idle connections kept: one each for announcements, the lease, purges and purge positions."""
 
 
 class EtcdRefused(ReplicaError):
-    """etcd does not want to; `status` is gRPC's. Nothing was changed."""
+    """etcd rejected the request with gRPC code `status`. Nothing was changed."""
 
     code = "etcd_refused"
     status: int = 0
 
 
 class EtcdCompacted(ReplicaError):
-    """That revision is forgotten, or yet to come: read anew."""
+    """The revision was compacted or is in the future, so the state must be reloaded."""
 
     code = "etcd_compacted"
 
 
 @dataclass(frozen=True, slots=True)
 class EtcdAccess:
-    """Where etcd is, and who asks."""
+    """Endpoints and credentials for connecting to etcd."""
 
     endpoints: tuple[Address, ...]
     tls: ssl.SSLContext | None = None
@@ -75,7 +74,7 @@ class EtcdAccess:
 
 
 class Item(NamedTuple):
-    """A key as it is, or an event: `is_deleted` ones have no value."""
+    """A key-value pair or a watch event. Deletions have an empty value."""
 
     key: bytes
     value: bytes
@@ -84,14 +83,14 @@ class Item(NamedTuple):
 
 
 class Page(NamedTuple):
-    """Keys as of one revision."""
+    """Result of a range read at one revision."""
 
     revision: int
     items: list[Item]
 
 
 class Events(NamedTuple):
-    """What a watch tells at once; `is_whole` False: more of the last revision follows."""
+    """One watch response. If `is_complete` is False, its last revision continues in the next."""
 
     revision: int
     items: list[Item]
@@ -99,12 +98,12 @@ class Events(NamedTuple):
 
 
 def text(data: bytes) -> str:
-    """Bytes as etcd's JSON has them."""
+    """Encode bytes as base64 for etcd's JSON API."""
     return b64encode(data).decode("ascii")
 
 
 class EtcdClient:
-    """Asks one member, and another one when that fails. Belongs to one event loop."""
+    """etcd client that uses one member at a time and fails over. Not thread-safe."""
 
     def __init__(self, access: EtcdAccess, *, timeout_s: float = 3.0) -> None:
         self._access = access
@@ -112,28 +111,28 @@ class EtcdClient:
         self._endpoints = [Endpoint(address, access.tls) for address in access.endpoints]
         self._token = ""
         self.is_well = False
-        """Whether the last answer was one; a write in doubt is not begun while it is False."""
+        """Whether the last request got a response. Callers avoid starting writes while False."""
         self.request_count = 0
         self.failure_count = 0
 
     @property
     def endpoint(self) -> str:
-        """Whom it asks now."""
+        """Address of the etcd member currently in use."""
         return str(self._endpoints[0].address)
 
     def close(self) -> None:
-        """Closes connections that nobody uses."""
+        """Close the idle connections."""
         for endpoint in self._endpoints:
             endpoint.close()
 
     # ------------------------------------------------------------- calls
 
     async def check_version(self) -> None:
-        """Asks who is there.
+        """Check that the server is a supported version of etcd.
 
         Raises:
-            LogUnavailable: nobody.
-            EtcdRefused: it is no etcd, or one that is too old.
+            LogUnavailable: No member responds.
+            EtcdRejected: The server is not etcd, or is too old.
         """
         status, answer = await self._send("GET", "/version", b"", is_read=True)
         version = str(answer.get("etcdserver", "")) if status == _HTTP_OK else ""
@@ -145,11 +144,11 @@ class EtcdClient:
             )
 
     async def read(self, key: bytes, end: bytes = b"", *, revision: int = 0) -> Page:
-        """A key, or all from `key` to before `end`, in as many pages as it takes.
+        """Read one key, or the range from `key` up to but excluding `end`, paging as needed.
 
         Raises:
-            LogUnavailable, EtcdRefused.
-            EtcdCompacted: `revision` is forgotten.
+            LogUnavailable, EtcdRejected: The read failed.
+            EtcdCompacted: `revision` was compacted.
         """
         items: list[Item] = []
         limit = 8
@@ -162,7 +161,7 @@ class EtcdClient:
             except EtcdRefused as error:
                 if error.status != _EXHAUSTED or limit == 1:
                     raise
-                limit = max(1, limit // 8)  # larger values follow smaller ones
+                limit = max(1, limit // 8)  # The values are larger than in earlier pages.
                 continue
             found = [_item(kv) for kv in answer.get("kvs", ())]
             items += found
@@ -170,34 +169,34 @@ class EtcdClient:
             if not answer.get("more"):
                 return Page(revision, items)
             key = found[-1].key + b"\0"
-            # The next page is as long as fits, if its values are as this one's.
+            # Size the next page on the assumption that its values are similar.
             mean_bytes = 1 + max(len(item.value) for item in found)
             limit = max(1, min(2 * limit, PAGE_COUNT_MAX, PAGE_BYTES // mean_bytes))
 
     async def txn(
         self, compare: Sequence[dict[str, Any]], success: Sequence[dict[str, Any]]
     ) -> tuple[bool, int]:
-        """Does everything if every comparison holds; whether it did, and the revision.
+        """Run `success` if all comparisons hold; return whether it ran, and the revision.
 
         Raises:
-            LogUnavailable, EtcdRefused: nothing was done.
-            OutcomeUnknown: it may have been done, or may yet be.
+            LogUnavailable, EtcdRejected: The transaction had no effect.
+            OutcomeUnknown: It may have been applied, or may still be.
         """
         answer = await self._call("/v3/kv/txn", {"compare": compare, "success": success})
         return bool(answer.get("succeeded")), int(answer["header"]["revision"])
 
     async def put(self, key: bytes, value: bytes) -> int:
-        """Writes a key and gives its revision; for large values this costs half of what `txn` does.
+        """Write a key and return its revision. For large values this costs half of a `txn`.
 
         Raises:
-            LogUnavailable, EtcdRefused: nothing was written.
-            OutcomeUnknown: it may have been written, or may yet be.
+            LogUnavailable, EtcdRejected: Nothing was written.
+            OutcomeUnknown: It may have been written, or may still be.
         """
         answer = await self._call("/v3/kv/put", {"key": text(key), "value": text(value)})
         return int(answer["header"]["revision"])
 
     async def delete(self, key: bytes, end: bytes) -> None:
-        """Deletes a range in steps, so that nobody waits for one long transaction."""
+        """Delete a key range in batches, so that no long transaction blocks other clients."""
         while True:
             answer = await self._call(
                 "/v3/kv/range",
@@ -211,31 +210,31 @@ class EtcdClient:
             await self._call("/v3/kv/deleterange", {"key": text(key), "range_end": text(last)})
 
     async def grant_lease(self, ttl_s: int) -> int:
-        """A lease for so many seconds."""
+        """Create a lease with a TTL of `ttl_s` seconds and return its ID."""
         answer = await self._call("/v3/lease/grant", {"TTL": ttl_s})
         return int(answer["ID"])
 
     async def keep_lease(self, lease: int) -> bool:
-        """Whether the lease runs on."""
+        """Renew a lease. Return False if it has already expired."""
         answer = await self._call("/v3/lease/keepalive", {"ID": str(lease)}, is_read=True)
         return int(answer.get("result", answer).get("TTL", 0)) > 0
 
     async def revoke_lease(self, lease: int) -> None:
-        """Ends a lease; its keys go with it."""
+        """Revoke a lease, which deletes the keys attached to it."""
         await self._call("/v3/lease/revoke", {"ID": str(lease)})
 
     async def compact(self, revision: int) -> None:
-        """Lets etcd forget what was before."""
+        """Discard etcd's history before `revision`."""
         with contextlib.suppress(EtcdCompacted):
             await self._call("/v3/kv/compaction", {"revision": str(revision)})
 
     async def watch(self, key: bytes, end: bytes, start: int) -> AsyncGenerator[Events, None]:
-        """Everything that happens to a range from revision `start` on; first once without events.
+        """Yield the changes to a key range from revision `start`. The first batch is empty.
 
         Raises:
-            LogUnavailable, OutcomeUnknown: the connection broke; go on from where it was.
-            EtcdCompacted: what was then is forgotten, or yet to come.
-            EtcdRefused.
+            LogUnavailable, OutcomeUnknown: The connection broke; resume from the last event.
+            EtcdCompacted: `start` was compacted or is in the future.
+            EtcdRejected: etcd rejected or canceled the watch.
         """
         request = {"key": text(key), "range_end": text(end), "start_revision": start}
         body = json.dumps({"create_request": {**request, "fragment": True}}).encode()
@@ -253,7 +252,7 @@ class EtcdClient:
                 if line:
                     yield _take_events(_parse(line), start)
         except EtcdRefused:
-            self._token = ""  # it may have ended, which a watch is told in many words
+            self._token = ""  # The token may have expired; watches report that in many forms.
             raise
         except (OutcomeUnknown, asyncio.CancelledError):
             self._pass_over(endpoint)
@@ -265,15 +264,16 @@ class EtcdClient:
     # ------------------------------------------------------------- one request
 
     def _pass_over(self, endpoint: Endpoint) -> None:
-        """That member has failed somebody: another one is asked from now on."""
+        """Move a failed member to the end of the endpoint list."""
         if self._endpoints[0] is endpoint:
             self._endpoints.append(self._endpoints.pop(0))
 
     async def authenticate(self) -> None:
-        """Gets a token for the user, if there is one.
+        """Obtain an auth token, if a password is configured.
 
         Raises:
-            LogUnavailable; EtcdRefused: the password is wrong.
+            LogUnavailable: No member responds.
+            EtcdRejected: The credentials are wrong.
         """
         access = self._access
         if access.password is None:
@@ -296,7 +296,7 @@ class EtcdClient:
         body = json.dumps(message).encode()
         status, answer = await self._send("POST", path, body, is_read=is_read)
         if status != _HTTP_OK and any(word in _reason(answer) for word in _TOKEN_WORDS):
-            # A token ends with the member that gave it, and after a while.
+            # A token expires after a while, and is lost with the member that issued it.
             if self._access.password is None:
                 raise EtcdRefused(
                     "etcd requires a user name and a password", status=_UNAUTHENTICATED
@@ -310,7 +310,7 @@ class EtcdClient:
     async def _send(
         self, method: str, path: str, body: bytes, *, is_read: bool
     ) -> tuple[int, dict[str, Any]]:
-        """Asks each member in turn until one answers; after a write in doubt, no other."""
+        """Try each member until one responds. Stop after a write whose outcome is unknown."""
         self.request_count += 1
         failure: ReplicaError = LogUnavailable("etcd does not respond")
         for _ in self._endpoints:
@@ -362,7 +362,7 @@ def _failure(status: int, answer: dict[str, Any], endpoint: str) -> ReplicaError
         return EtcdCompacted(reason)
     if _is_refusal(status, answer):
         return EtcdRefused(f"etcd at {endpoint} rejected the request: {reason}", status=code)
-    # Of all that may be wrong for a while, only this is said before anything is tried.
+    # "No leader" is the only transient error that etcd returns before attempting the request.
     kind = LogUnavailable if "no leader" in reason else OutcomeUnknown
     return kind(f"etcd at {endpoint} is temporarily unavailable: {reason}")
 
@@ -386,13 +386,12 @@ def _take_events(line: dict[str, Any], start: int) -> Events:
     return Events(revision, items, not result.get("fragment", False))
 
 
-# -- HTTP/1.1 with one member of etcd: JSON there and back, on connections that are kept. etcd's
-# gateway translates JSON into the calls of its gRPC API; why not gRPC itself stands in
-# docs/development/decisions/0001-dependencies.md.
+# -- HTTP/1.1 keep-alive client for etcd's JSON-to-gRPC gateway.
+# docs/development/decisions/0001-dependencies.md explains why gRPC is not used directly.
 
 
 class Exchange:
-    """One connection, one request at a time."""
+    """One HTTP/1.1 connection to etcd, carrying one request at a time."""
 
     def __init__(
         self, address: Address, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -404,38 +403,38 @@ class Exchange:
 
     @classmethod
     async def open(cls, address: Address, tls: ssl.SSLContext | None) -> Exchange:
-        """Connects.
+        """Connect to an etcd member.
 
         Raises:
-            LogUnavailable: nobody answers there, or not as the certificates ask.
+            LogUnavailable: The connection or the TLS handshake failed.
         """
         try:
             reader, writer = await asyncio.open_connection(
                 address.host, address.port, ssl=tls, limit=READ_BYTES
             )
-        except OSError as error:  # those of TLS are some
+        except OSError as error:  # Includes TLS errors.
             reason = error.strerror or str(error)
             raise LogUnavailable(f"cannot connect to etcd at {address}: {reason}") from error
         return cls(address, reader, writer)
 
     @property
     def is_reusable(self) -> bool:
-        """Whether another request may follow: the last one is over, and etcd did not hang up."""
+        """Whether the last request has finished and the connection is still open."""
         is_over = self._http.our_state is h11.IDLE and self._http.their_state is h11.IDLE
         return is_over and not self._reader.at_eof() and not self._writer.is_closing()
 
     def close(self) -> None:
-        """Idempotent."""
+        """Close the connection. Safe to call more than once."""
         with contextlib.suppress(OSError, RuntimeError):
             self._writer.close()
 
     async def ask(
         self, method: str, path: str, body: bytes, fields: dict[str, str]
     ) -> tuple[int, bytes]:
-        """The status and the whole answer.
+        """Send a request and return the response status and complete body.
 
         Raises:
-            OutcomeUnknown: the connection broke with the request under way.
+            OutcomeUnknown: The connection broke while the request was in flight.
         """
         pieces: list[bytes] = []
         size_bytes = 0
@@ -453,10 +452,10 @@ class Exchange:
         return status, b"".join(pieces)
 
     async def listen(self, path: str, body: bytes, fields: dict[str, str]) -> AsyncIterator[bytes]:
-        """An answer without an end, line by line.
+        """Send a POST request and yield the lines of its streaming response.
 
         Raises:
-            OutcomeUnknown: the connection broke.
+            OutcomeUnknown: The connection broke.
         """
         await self._begin("POST", path, body, fields)
         pending: list[bytes] = []
@@ -512,7 +511,7 @@ class Exchange:
 
 
 class Endpoint:
-    """One member of etcd, and the connections to it that wait for the next request."""
+    """Pool of idle connections to one etcd member."""
 
     def __init__(self, address: Address, tls: ssl.SSLContext | None) -> None:
         self.address = address
@@ -523,11 +522,13 @@ class Endpoint:
     async def ask(
         self, method: str, path: str, body: bytes, fields: dict[str, str]
     ) -> tuple[int, bytes]:
-        """See `Exchange.ask`; whoever is cancelled leaves no connection in doubt behind.
+        """Send a request on a pooled connection and return the status and body.
+
+        On failure or cancellation the connection is closed instead of reused.
 
         Raises:
-            LogUnavailable: nothing was asked.
-            OutcomeUnknown: the connection broke with the request under way.
+            LogUnavailable: The request was not sent.
+            OutcomeUnknown: The connection broke while the request was in flight.
         """
         exchange = await self.take()
         try:
@@ -542,10 +543,10 @@ class Endpoint:
         return answer
 
     async def take(self) -> Exchange:
-        """A connection for whoever asks next, and closes it.
+        """Return an idle or new connection, which the caller must close.
 
         Raises:
-            LogUnavailable: there is none to be had.
+            LogUnavailable: The member is unreachable.
         """
         while self._idle:
             exchange = self._idle.pop()
@@ -555,7 +556,7 @@ class Endpoint:
         return await Exchange.open(self.address, self._tls)
 
     def close(self) -> None:
-        """Closes what is idle, and each connection that is in use when its answer is there."""
+        """Close idle connections now, and busy ones when their response arrives."""
         self._keeps_idle = False
         while self._idle:
             self._idle.pop().close()

@@ -1,17 +1,15 @@
-"""Where things are in etcd.
+"""Layout of a cluster's keys in etcd, and the format of its head record.
 
-Owns names of keys and the bytes of the head. Never speaks to etcd.
+    /neurocache/CLUSTER/head                     JSON: the log ID and the current snapshot
+    /neurocache/CLUSTER/log/GENERATION/WRITER/N  one command of neuro.cluster.metadata
+    /neurocache/CLUSTER/nodes/ID                 the node's load, attached to its lease
+    /neurocache/CLUSTER/state/GENERATION.ID/N    one chunk of a snapshot
 
-    /neurocache/GROUP/head                      JSON: the log's identity, and which state is stored
-    /neurocache/GROUP/log/GENERATION/WRITER/N   one command, as neuro.cluster.metadata writes it
-    /neurocache/GROUP/nodes/ID                  the node's load; goes with its lease
-    /neurocache/GROUP/state/GENERATION.ID/N     a piece of a stored state
+Commands are ordered by etcd revision, not by name. Everything before `state/` is watched as one
+range, so all nodes see commands and lease expiries in the same order.
 
-Commands are in the order of their revisions, whatever their names. Everything before `state/` is
-watched as one range, so that nodes see commands and ends of leases in one order.
-
-A command is written only while the head is the one that its writer knows. So those of generation G
-lie between heads G and G + 1, and a state that was stored by somebody who knew head G covers all
+A command is written only if the head is still the one its writer knows. Commands of generation G
+therefore lie between heads G and G + 1, and a snapshot stored by a node that knew head G covers all
 generations before G.
 """
 
@@ -27,14 +25,14 @@ FORMAT_VERSION: Final = 1
 
 
 class EtcdStateWrong(NeuroCacheError):
-    """What lies in etcd is of another version, or damaged."""
+    """The cluster state in etcd is corrupt or has an unsupported format version."""
 
     code = "etcd_state_wrong"
 
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """The root of a group's state. `revision`: what the stored state covers; 0: there is none."""
+    """Root record of a cluster in etcd. `revision` is what its snapshot covers, or 0 if none."""
 
     identity: str
     version: int = FORMAT_VERSION
@@ -45,15 +43,15 @@ class Head:
     digest: str = ""
 
     def to_bytes(self) -> bytes:
-        """For etcd; people may read it."""
+        """Encode the record as JSON."""
         return json.dumps(asdict(self)).encode()
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Head:
-        """What `to_bytes` gave.
+        """Decode a head record from JSON.
 
         Raises:
-            EtcdStateWrong: it is another version's, or nobody's.
+            EtcdStateWrong: The record is malformed or has another format version.
         """
         try:
             fields: dict[str, Any] = json.loads(data)
@@ -70,34 +68,34 @@ class Head:
 
 
 class Layout:
-    """Names of one group's keys."""
+    """Builder of the etcd key names of one cluster."""
 
     def __init__(self, group: str) -> None:
         self.prefix = f"/neurocache/{group}/".encode()
         self.head = self.prefix + b"head"
-        self.watched_end = self.prefix + b"o"  # behind head, log and nodes; before state
+        self.watched_end = self.prefix + b"o"  # Sorts after head, log and nodes; before state.
         self.log = self.prefix + b"log/"
         self.nodes = self.prefix + b"nodes/"
         self.states = self.prefix + b"state/"
 
     def node(self, node: int) -> bytes:
-        """The key that lives as long as the node's lease."""
+        """Return the key that is attached to a node's lease."""
         return self.nodes + b"%d" % node
 
     def node_of(self, key: bytes) -> int:
-        """Whose key it is."""
+        """Return the node ID in a key built by `node`."""
         return int(key[len(self.nodes) :])
 
     def log_of(self, generation: int) -> bytes:
-        """Where commands of a generation begin."""
+        """Return the key prefix of a generation's commands."""
         return self.log + b"%08x/" % generation
 
     def state_of(self, generation: int, writer: int | None = None) -> bytes:
-        """Where the pieces of a state begin; without a writer, those of all."""
+        """Return the key prefix of a generation's snapshot chunks, for one writer or for all."""
         start = self.states + b"%08x." % generation
         return start if writer is None else start + b"%d/" % writer
 
 
 def end_of(prefix: bytes) -> bytes:
-    """The end of the range of all keys with the prefix; its last byte is never 0xff here."""
+    """Return the exclusive range end for a key prefix, whose last byte must not be 0xff."""
     return prefix[:-1] + bytes([prefix[-1] + 1])

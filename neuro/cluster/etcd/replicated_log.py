@@ -1,11 +1,10 @@
-"""The group's log in etcd: commands are keys, their order is that of etcd's revisions.
+"""`ReplicatedLog` backend on etcd: each command is a key, ordered by its etcd revision.
 
-Owns this node's replica of the state, the watch that keeps it current, and the node's lease. Every
-node applies the same commands in the same order, so all know the same; etcd never learns what they
-mean. When a lease ends, its key goes, and everybody sees that in the same order too.
+Each node watches the keys and applies them to its own state machine; etcd does not interpret them.
+When a lease expires its key is deleted, which all nodes see at the same point in the order.
 
-A command's result is known when the watch brings it back. So whoever said something and hears
-nothing knows that the watch is dead, and begins it anew.
+A command's result is known when the watch delivers it. If a written command does not arrive, the
+watch is considered dead and is restarted.
 """
 
 from __future__ import annotations
@@ -43,19 +42,19 @@ _log = logging.getLogger("neuro.cluster")
 
 RETRY_S: Final = 0.25
 KEY_COST_BYTES: Final = 256
-"""About what etcd needs for a key beside its value."""
+"""Approximate storage overhead of one key in etcd, excluding its value."""
 _MS_PER_S: Final = 1_000
 
 
 class EtcdLog:
-    """A `GroupLog` for one node; `start`, then `stop`."""
+    """One node's replica of the command log stored in etcd; implements `ReplicatedLog`."""
 
     def __init__(self, client: EtcdClient, group: str, node: int, *, silence_s: float) -> None:
-        """Begins nothing yet.
+        """Create the log without connecting.
 
         Args:
-            silence_s: Longer than between two renewals of this node's lease. Each comes back by the
-                watch, so one that is silent for so long is dead.
+            silence_s: Time without events after which the watch is restarted. Must exceed the lease
+                renewal interval, because each renewal produces an event.
         """
         self._client = client
         self._silence_s = silence_s
@@ -64,20 +63,20 @@ class EtcdLog:
         self.machine = MetadataMachine()
         self.identity = NO_IDENTITY
         self.head: tuple[Head, int] | None = None
-        """The head and its revision as this node knows them; None before the first contact."""
+        """The last seen head record and its revision, or None before the first load."""
         self.revision = 0
-        """Up to here everything is applied."""
+        """The etcd revision up to which all changes have been applied."""
         self.log_bytes = 0
-        """About what the log takes in etcd since the state was stored last."""
+        """Approximate size in etcd of the commands since the last snapshot."""
         self.restore_count = 0
         self.fault = "not connected to etcd yet"
-        """Why this node does not hear of others; empty while it does."""
+        """Why the watch is not working, or empty while it is."""
         self.removed = ()
-        """Nobody says in etcd that a node will not come back."""
-        self._is_loaded = False  # False also while the state has to be read anew
+        """Always empty: the etcd backend does not record permanent removals."""
+        self._is_loaded = False  # Also False while the state must be reloaded.
         self._lease = 0
         self._is_whole = True
-        self._done: set[bytes] = set()  # of the newest revision, should more of it follow
+        self._done: set[bytes] = set()  # Keys applied at the newest revision.
         self._word_count = 0
         self._writer = b"%d-%s" % (node, secrets.token_hex(4).encode())
         self._waiting: dict[bytes, asyncio.Future[Outcome]] = {}
@@ -88,11 +87,11 @@ class EtcdLog:
         self._follower: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begins to follow; etcd need not be there."""
+        """Start watching etcd in the background, retrying until it is reachable."""
         self._follower = keep_running(self._follow, "etcd watch")
 
     async def stop(self) -> None:
-        """Ends. A lease that is not given back by a LEAVE runs out."""
+        """Stop watching. A lease not released by a LEAVE command is left to expire."""
         if self._follower is not None:
             self._follower.cancel()
             await asyncio.wait([self._follower])
@@ -100,39 +99,39 @@ class EtcdLog:
 
     @property
     def is_keeper(self) -> bool:
-        """Whether it falls to this node to keep etcd tidy: to the lowest id that is there."""
+        """Whether this node runs snapshots and compaction, as the live node with the lowest ID."""
         live = self.machine.registry.live()
         return self._is_loaded and not self.fault and bool(live) and live[0].node == self.node
 
-    # ------------------------------------------------------------- group log
+    # ------------------------------------------------------------- ReplicatedLog
 
     async def wait_removal(self) -> None:
-        """Never returns, see `removed`."""
+        """Wait forever, because the etcd backend does not record removals."""
         await asyncio.Event().wait()
 
     async def wait_company(self) -> None:
-        """Others come without being announced: a node is always there for them."""
+        """Return immediately, because other nodes can join through etcd at any time."""
 
     async def wait_current(self) -> None:
-        """See `GroupLog`."""
+        """Wait until the cluster state has been loaded from etcd once."""
         await self._is_current.wait()
 
     async def forget_past(self) -> None:
-        """The past is etcd's; `EtcdUpkeep` shortens it in time."""
+        """Do nothing: the history is in etcd, where `EtcdMaintenance` compacts it."""
 
     def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """See `GroupLog`."""
+        """Call `listener` after commands are applied or restored; return an unsubscriber."""
         return self._on_applied.watch(listener)
 
     async def say(
         self, op: Op, epoch: int, body: bytes = b"", *, timeout_ms: int
     ) -> dict[str, Any]:
-        """See `GroupLog`; leases are etcd's own."""
+        """Commit a command and return its result. Lease commands map to etcd leases."""
         is_begun = False
         try:
             async with asyncio.timeout(timeout_ms / _MS_PER_S):
                 if not self._client.is_well:
-                    # Nothing is written in doubt: a question that changes nothing goes first.
+                    # Probe with a read first, to avoid a write with an unknown outcome.
                     await self._client.read(self.layout.head)
                 is_begun = True
                 if op is Op.LEAVE:
@@ -151,11 +150,11 @@ class EtcdLog:
     async def _join(self, body: bytes) -> dict[str, Any]:
         ttl_ms, load, _ = commands.JOIN_HEAD.unpack_from(body)
         if self._lease:
-            with contextlib.suppress(EtcdRefused):  # it has ended by itself
+            with contextlib.suppress(EtcdRefused):  # The lease has already expired.
                 await self._client.revoke_lease(self._lease)
         self._lease = await self._client.grant_lease(-(-ttl_ms // _MS_PER_S))
         beat = put(self.layout.node(self.node), commands.LOAD.pack(load), self._lease)
-        # The command goes with the lease: who reads the log later finds only nodes that live.
+        # Attach the command to the lease, so that a later replay finds only live nodes.
         return await self._append(Op.JOIN, 0, body, lease=self._lease, others=[beat])
 
     async def _renew(self, body: bytes) -> dict[str, Any]:
@@ -194,13 +193,13 @@ class EtcdLog:
             page = await self._client.read(self.layout.head)
             if page.items and page.items[0].mod_revision == revision:
                 raise LeaseLost("this node's lease has expired")
-            await moved.wait()  # somebody has stored the state: the watch will say so
+            await moved.wait()  # A new snapshot moved the head; wait for the watch to report it.
         raise LogUnavailable(f"the cluster state has not been loaded from etcd yet: {self.fault}")
 
     async def _write(
         self, key: bytes, compare: Sequence[Any], *writes: dict[str, Any]
     ) -> Outcome | None:
-        """Writes, and waits until the watch brings `key` back; None: a comparison did not hold."""
+        """Write, and wait until the watch delivers `key`. Return None if a comparison failed."""
         result: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         self._waiting[key] = result
         is_written = False
@@ -210,8 +209,8 @@ class EtcdLog:
         finally:
             del self._waiting[key]
             if is_written and result.cancelled() and self._patience is not None:
-                # In etcd, and not seen here: the watch is dead, whatever its connection says.
-                with contextlib.suppress(RuntimeError):  # it has ended meanwhile
+                # The write was committed but not delivered, so the watch is dead.
+                with contextlib.suppress(RuntimeError):  # The timeout has already ended.
                     self._patience.reschedule(0)
 
     # ------------------------------------------------------------- replica
@@ -242,7 +241,7 @@ class EtcdLog:
         self.fault = fault
 
     async def _listen(self) -> None:
-        """Applies what happens, until the watch ends."""
+        """Apply watch events until the watch ends."""
         loop, layout = asyncio.get_running_loop(), self.layout
         start = self.revision + self._is_whole
         watch = self._client.watch(layout.head, layout.watched_end, start)
@@ -263,7 +262,7 @@ class EtcdLog:
             self.revision = item.mod_revision
             self._done.clear()
         elif item.key in self._done:
-            return  # a watch that broke within a revision begins with it again
+            return  # A watch that broke in the middle of a revision repeats that revision.
         self._done.add(item.key)
         if item.key == self.layout.head:
             head = Head.from_bytes(item.value) if not item.is_deleted else None
@@ -299,7 +298,7 @@ class EtcdLog:
             waiting.set_result(outcome)
 
     async def _load(self) -> None:
-        """Takes the state over as of one revision: what was stored, and the log since."""
+        """Load the snapshot and the commands after it, all read at one revision."""
         client, layout = self._client, self.layout
         await client.check_version()
         page = await client.read(layout.head)
@@ -311,7 +310,7 @@ class EtcdLog:
         machine = await load_state(client, layout, head, revision)
         nodes = await client.read(layout.nodes, end_of(layout.nodes), revision=revision)
         log = await client.read(layout.log, end_of(layout.log), revision=revision)
-        # First the ends of leases, which are in no log: nodes that came later need the room.
+        # Apply lease expiries first. They are not logged, and later nodes need their slots.
         live = {layout.node_of(item.key) for item in nodes.items}
         for record in machine.registry.live():
             if record.node not in live:
@@ -323,7 +322,7 @@ class EtcdLog:
                 await asyncio.sleep(0)
         for item in nodes.items:
             self._take_node(machine, item)
-        # All at once: whoever stores a state needs the head, the state and its revision to fit.
+        # Update together, because a snapshot needs a consistent head, state and revision.
         self.machine, self.revision, self._is_whole = machine, revision, True
         self._set_head(head, page.items[0].mod_revision, self.log_bytes)
         self._is_loaded = True

@@ -1,8 +1,7 @@
-"""The state of a group in etcd: written by one node, so that the log before it can go.
+"""Snapshots of the cluster state in etcd, which let older commands be deleted.
 
-Owns the form of a stored state, and the order in which it is written: pieces first, then the head
-that names them, and only then is deleted what nobody needs any more. A writer that dies on the way
-leaves pieces that no head names; the next one deletes them.
+A writer stores the chunks, then the head record that references them, and only then deletes
+obsolete keys. If it crashes, the next writer deletes the unreferenced chunks.
 """
 
 from __future__ import annotations
@@ -33,13 +32,15 @@ if TYPE_CHECKING:
     from neuro.cluster.etcd.key_layout import Head, Layout
 
 PIECE_BYTES: Final = 256 << 10
-"""Some 25 ms of work for etcd. With one shard more, far below its limit of 1.5 MiB a request."""
+"""Chunk size, about 25 ms of work for etcd. Even with one extra shard, a chunk is far below etcd's
+1.5 MiB request limit.
+"""
 _SIZE: Final = struct.Struct("<I")
 _log = logging.getLogger("neuro.cluster")
 
 ROUND_S: Final = 1.0
 LOG_BYTES_MIN: Final = 8 << 20
-"""A node that starts reads as much in a fraction of a second."""
+"""Minimum log size before a snapshot. A starting node reads this in a fraction of a second."""
 
 
 class LogState(Protocol):
@@ -64,20 +65,21 @@ async def store_state(
     state: tuple[MetadataMachine, int],
     writer: int,
 ) -> bool:
-    """Stores a state, with the revision that it covers; whether it is the group's now.
+    """Write a snapshot to etcd, and return whether it became the cluster's current one.
 
     Args:
-        head: as it is known, with its own revision; somebody else's newer one wins.
+        head: The last seen head record and its revision. A newer head wins.
+        state: The state machine and the revision that it covers.
 
     Raises:
-        ReplicaError: etcd failed; the old state and the log are as they were.
+        ReplicaError: etcd failed. The previous snapshot and the log are unchanged.
     """
     (known, known_revision), (machine, revision) = head, state
-    pieces = _freeze(machine)  # before anything is awaited: the state goes on changing
+    pieces = _freeze(machine)  # Before any await, because the state keeps changing.
     generation = known.generation + 1
     start = layout.state_of(generation, writer)
-    # What lies there is of an attempt that was cut off, or the group's state already: this writer's
-    # own success, of which its watch has not told it yet.
+    # Existing chunks are from an interrupted attempt, or from this writer's successful snapshot
+    # that its watch has not reported yet. The comparison protects the latter.
     is_due, _ = await client.txn([is_unchanged(layout.head, known_revision)], [delete(start)])
     if not is_due:
         return False
@@ -93,7 +95,7 @@ async def store_state(
         piece_count=len(revisions),
         digest=digest.hexdigest(),
     )
-    # With its first piece: an exchange that was given up, and comes late, names no other's pieces.
+    # Also compare the first chunk, so a delayed request cannot commit another attempt's chunks.
     is_same = is_unchanged(_piece(start, 0), revisions[0])
     is_ours, _ = await client.txn(
         [is_unchanged(layout.head, known_revision), is_same], [put(layout.head, made.to_bytes())]
@@ -107,11 +109,11 @@ async def store_state(
 async def load_state(
     client: EtcdClient, layout: Layout, head: Head, revision: int
 ) -> MetadataMachine:
-    """The state that the head names, as of a revision; empty where it names none.
+    """Load the snapshot that `head` references, or an empty state if there is none.
 
     Raises:
-        EtcdStateWrong: it is damaged.
-        ReplicaError: etcd failed, or has forgotten the revision.
+        EtcdStateWrong: The snapshot is corrupt.
+        ReplicaError: etcd failed or has compacted `revision`.
     """
     machine = MetadataMachine()
     if not head.revision:
@@ -144,22 +146,22 @@ async def load_state(
 
 
 def put(key: bytes, value: bytes, lease: int = 0) -> dict[str, Any]:
-    """A write, for a txn."""
+    """Build an etcd transaction operation that writes a key."""
     return {"request_put": {"key": text(key), "value": text(value), "lease": str(lease)}}
 
 
 def delete(prefix: bytes) -> dict[str, Any]:
-    """Deletes all keys with the prefix, for a txn."""
+    """Build an etcd transaction operation that deletes all keys with a prefix."""
     return {"request_delete_range": {"key": text(prefix), "range_end": text(end_of(prefix))}}
 
 
 def is_unchanged(key: bytes, revision: int) -> dict[str, Any]:
-    """Whether a key is as of its revision, for a txn; 0: there is none."""
+    """Build an etcd comparison that a key was last modified at `revision` (0: absent)."""
     return {"key": text(key), "target": "MOD", "result": "EQUAL", "mod_revision": str(revision)}
 
 
 def has_lease(key: bytes, lease: int) -> dict[str, Any]:
-    """Whether a key is there and hangs on that lease, for a txn."""
+    """Build an etcd comparison that a key exists and is attached to `lease`."""
     return {"key": text(key), "target": "LEASE", "result": "EQUAL", "lease": str(lease)}
 
 
@@ -168,10 +170,10 @@ def _piece(start: bytes, number: int) -> bytes:
 
 
 def _freeze(machine: MetadataMachine) -> Iterator[bytes]:
-    """The state as of now in pieces of bounded size, to be drained while it changes."""
-    # Up to 8 MiB of purges, and as much of access patterns.
+    """Capture the state now and return its chunks, which can be read while it changes."""
+    # Up to 8 MiB each of purges and access patterns.
     fields = [machine.head_fields(), machine.patterns.to_fields()]
-    if machine.secrets.revision:  # nodes of before knew none
+    if machine.secrets.revision:  # Older builds do not support secrets.
         fields.append(machine.secrets.to_fields())
     head: bytes = msgpack.packb(fields)
     framed, shards = _SIZE.pack(len(head)) + head, machine.freeze_entries()
@@ -184,12 +186,11 @@ def _freeze(machine: MetadataMachine) -> Iterator[bytes]:
     return drain()
 
 
-# -- Keeps what a group has in etcd small: stores the state when the log is long, forgets history.
-# One node does it, the one with the lowest id that is there.
+# -- Periodic snapshots and compaction, run by the live node with the lowest ID.
 
 
 class EtcdUpkeep:
-    """The rounds of one node; `start`, then `stop`."""
+    """Background task that bounds the cluster's data in etcd by snapshots and compaction."""
 
     def __init__(
         self,
@@ -200,7 +201,7 @@ class EtcdUpkeep:
         log_bytes_min: int = LOG_BYTES_MIN,
         round_s: float = ROUND_S,
     ) -> None:
-        """Begins nothing yet; `history_s` is how much etcd remembers, 0 leaves that to it."""
+        """Create the task. etcd keeps `history_s` seconds of history; 0 disables compaction."""
         self._client = client
         self._group_log = log
         self._history_s = history_s
@@ -211,11 +212,11 @@ class EtcdUpkeep:
         self.stored_count = 0
 
     def start(self) -> None:
-        """Begins."""
+        """Start the periodic maintenance task."""
         self._task = keep_running(self._run, "etcd maintenance")
 
     async def stop(self) -> None:
-        """Ends; a state that is half stored is nobody's."""
+        """Stop the task. A partly written snapshot is never referenced."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
@@ -233,7 +234,7 @@ class EtcdUpkeep:
 
     async def _store_state(self) -> None:
         log = self._group_log
-        # As much log as state: what is written for it is at most as much again.
+        # Wait until the log is as large as the state, so snapshots at most double the writes.
         limit = max(self._log_bytes_min, len(log.machine.entries) * 80)
         if log.head is None or log.log_bytes < limit:
             return
@@ -243,7 +244,7 @@ class EtcdUpkeep:
             _log.info("cluster snapshot stored in etcd", extra={"revision": state[1]})
 
     async def _forget_history(self) -> None:
-        """What was `history_s` ago and is not any more: etcd keeps it until somebody says so."""
+        """Compact history older than `history_s`, which etcd otherwise keeps indefinitely."""
         now_s, (marked_s, revision) = time.monotonic(), self._mark
         if not self._history_s or now_s - marked_s < self._history_s:
             return

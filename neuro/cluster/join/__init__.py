@@ -1,1 +1,5 @@
-"""How a machine becomes a member by one line, and keeps a certificate for as long as it is one."""
+"""Joining a cluster with a join token, and renewal of member certificates.
+
+`join_token` defines the token and `token_registry` tracks issued ones. `join_protocol` defines the
+signed messages, `join_server` serves them, and `cert_renewer` keeps a member's certificate valid.
+"""

@@ -1,8 +1,8 @@
-"""A member's certificate, renewed by its group with a third of its life left.
+"""Automatic renewal of a member's certificate when 1/3 of its validity remains.
 
-Owns when and whom a node asks. Its key stays what and where it is; whoever watches the files takes
-the new certificate into use. No majority is needed: any member with data can sign, this one too,
-which is how a group comes back whose machines were all off until their certificates had ended.
+The private key does not change, and a file watcher reloads the new certificate. Renewal needs no
+quorum: any data member can sign, including this one. A cluster can therefore recover after all its
+hosts were off until their certificates expired.
 """
 
 from __future__ import annotations
@@ -29,19 +29,22 @@ if TYPE_CHECKING:
     from neuro.cluster.pki.ca import TlsFiles
 
 LOOK_S: Final = 5.0
-"""Short for a machine that wakes up, or whose clock is set; a look reads one small file."""
+"""Seconds between checks. Short, to react to a resume or clock change; a check reads one file."""
 AGAIN_S_MAX: Final = 600.0
 _log = logging.getLogger("neuro.cluster")
 
 
 def is_due(certificate: x509.Certificate, now: datetime) -> bool:
-    """Also before its beginning: one of two clocks is wrong, and the answer says by how much."""
+    """Whether a certificate is in the last 1/3 of its validity, expired, or not yet valid.
+
+    If it is not yet valid, a clock is wrong, and the renewal response reveals by how much.
+    """
     begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     return not begin <= now < end - (end - begin) / 3
 
 
 async def keep_certificate(files: TlsFiles, driver: Driver[Any]) -> None:
-    """Renews it whenever it is due, for as long as it runs."""
+    """Renew this member's certificate whenever it is due, until canceled."""
     pause_s = LOOK_S
     while True:
         try:
@@ -56,7 +59,7 @@ async def keep_certificate(files: TlsFiles, driver: Driver[Any]) -> None:
 
 
 async def _ask_members(files: TlsFiles, driver: Driver[Any]) -> None:
-    """Itself only where nobody else answers: nobody notices that its own clock is wrong."""
+    """Request renewal from each member. Self-sign last, as that cannot detect a wrong clock."""
     own, group = driver.node.id, driver.node.configuration
     others = {*(group.members() or driver.seeds)} - {own, *group.witnesses}
     failure: EnrolmentError = NoAnswer("no member is known")
@@ -73,11 +76,11 @@ async def _ask_members(files: TlsFiles, driver: Driver[Any]) -> None:
 
 
 async def renew_at(door: str, files: TlsFiles) -> None:
-    """Has one member sign, and replaces the files.
+    """Renew the certificate at the join endpoint `endpoint`, and replace the files.
 
     Raises:
-        EnrolmentError: it does not, or its clock and this machine's are far apart.
-        CertificateError: a file can not be read or written.
+        JoinError: The member did not sign, or its clock differs too much from this host's.
+        CertificateError: A file cannot be read or written.
     """
     authority = read_certificate(files.ca)
     old = base64.b64encode(read_certificate(files.certificate).public_bytes(Encoding.DER))

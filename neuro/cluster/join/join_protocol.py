@@ -1,16 +1,15 @@
-"""What is said at a group's door: one signed line to it, and one signed line back.
+"""Wire format and client of the join protocol: one signed request line, one response line.
 
-Owns both forms and the asking side. Nothing in them is secret, so there is no TLS, which would fail
-just those who have to come: a machine without a certificate, with one that has ended, or with a
-wrong clock. A knock is signed by the keys that it names; whoever repeats it gets what its maker
-got. An answer is signed by the authority together with the knock, which is never the same twice,
-and that includes refusals: no stranger's words reach an operator's terminal.
+The messages contain no secrets and do not use TLS, which would fail for a host with no certificate,
+an expired one or a wrong clock. A request is signed by the keys that it names, so a replay yields
+only what the original sender got. The CA signs each response, including errors, together with the
+unique request, so forged text never reaches an operator's terminal.
 
-    K body . signature by the machine's key [. signature by the invitation's key]
-    body . signature by the authority's key . the authority's certificate
+    K body . signature by the host key [. signature by the join token's key]
+    body . signature by the CA key . CA certificate
 
-Each part is base64, a body JSON. What is signed begins with words that no certificate and no
-handshake does, so a signature made here is good for nothing else.
+Each part is base64, and bodies are JSON. Signed data has a domain separation prefix, so these
+signatures are not valid for certificates or TLS handshakes.
 """
 
 from __future__ import annotations
@@ -43,13 +42,13 @@ if TYPE_CHECKING:
     from neuro.units import Address
 
 MARK: Final = b"K"
-"""Neither TLS nor a frame begins with it, so the port of the store's clients serves as the door."""
+"""First byte of a join request. It differs from TLS and frames, so the KV port can be shared."""
 KNOCK_BYTES_MAX: Final = 4_096
 ANSWER_BYTES_MAX: Final = 65_536
-"""The addresses of 64 members, and two certificates."""
+"""Response size limit: enough for the addresses of 64 members and two certificates."""
 ANSWER_S: Final = 20.0
 CLOCKS_DIFFER_S_MAX: Final = 3_600
-"""Certificates are valid from a day before they are made; a time zone is the common mistake."""
+"""Maximum clock skew. Certificates are backdated by a day; a wrong time zone is the usual cause."""
 _KNOCK: Final = b"neurocache knock\0"
 _ANSWER: Final = b"neurocache answer\0"
 _ECDSA: Final = ec.ECDSA(hashes.SHA256())
@@ -61,14 +60,14 @@ _MINUTE_S: Final = 60
 
 
 class NoAnswer(EnrolmentError):
-    """The group has said nothing; the same knock may be tried again."""
+    """No authentic response came from the cluster. The same request may be retried."""
 
     code = "door_silent"
 
 
 @dataclass(frozen=True, slots=True)
 class Knock:
-    """Its maker has the private half of `key`, and the secret of `invitation` if there is one."""
+    """A verified join request: its sender holds `key`, and the join token's secret if any."""
 
     fields: dict[str, Any]
     key: ec.EllipticCurvePublicKey
@@ -76,22 +75,22 @@ class Knock:
 
     @property
     def key_name(self) -> str:
-        """The machine's key as text."""
+        """The sender's public key as a hexadecimal compressed point."""
         return _name_key(self.key)
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What the group has said; `ahead_s` is by how much this machine's clock is ahead of its."""
+    """A verified join response. `ahead_s` is how far the local clock is ahead of the cluster's."""
 
     fields: dict[str, Any]
     authority: x509.Certificate
     ahead_s: int
     own_host: str
-    """This end of the connection."""
+    """Local IP address of the connection."""
 
     def check_clock(self) -> None:
-        """Raises EnrolmentError where the two would not believe each other's certificates."""
+        """Raise `JoinError` if the clock skew is too large for certificates to validate."""
         if abs(self.ahead_s) >= CLOCKS_DIFFER_S_MAX - _MINUTE_S:
             span = format_duration_ms(round(abs(self.ahead_s) / _MINUTE_S) * _MINUTE_S * 1_000)
             side = "ahead of" if self.ahead_s > 0 else "behind"
@@ -104,7 +103,7 @@ class Answer:
 def write_knock(
     fields: dict[str, Any], key: ec.EllipticCurvePrivateKey, secret: bytes | None
 ) -> bytes:
-    """The line of a machine with this key, and perhaps an invitation."""
+    """Encode a join request, signed with the host key and the join token's `secret` if any."""
     said = {**fields, "key": _name_key(key.public_key()), "nonce": secrets.token_hex(16)}
     if secret is not None:
         said["invitation"] = name_invitation(secret)
@@ -116,7 +115,7 @@ def write_knock(
 
 
 def read_knock(line: bytes) -> Knock | None:
-    """None: it is none, or not signed by all whom it names."""
+    """Decode a join request. Return None if it is malformed or a signature is invalid."""
     try:
         body, by_machine, *more = _split(line.removeprefix(MARK))
         fields = json.loads(body)
@@ -139,18 +138,18 @@ def write_answer(
     authority: x509.Certificate,
     key: ec.EllipticCurvePrivateKey,
 ) -> bytes:
-    """The line of the group, which is good for this knock alone."""
+    """Encode a join response, signed with the CA key and bound to the raw `request`."""
     body = json.dumps({**fields, "now_s": int(time.time())}).encode()
     der = authority.public_bytes(Encoding.DER)
     return _join([body, key.sign(_bind(knock, der, body), _ECDSA), der])
 
 
 async def ask_door(door: Address, knock: bytes, authority_hash: bytes) -> Answer:
-    """What the group with this authority says to a knock.
+    """Send a join request, and verify the response against the CA key hash `ca_hash`.
 
     Raises:
-        NoAnswer: nobody answers, or somebody else.
-        EnrolmentError: the group refuses, and says why.
+        NoResponse: No response arrived, or it was not signed by that CA.
+        JoinError: The cluster rejected the request.
     """
     try:
         async with asyncio.timeout(ANSWER_S):

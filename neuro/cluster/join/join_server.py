@@ -1,9 +1,10 @@
-"""A member at its group's door: invites, answers knocks, and as leader makes members of who came.
+"""Join server: issues join tokens, signs certificates and, on the leader, adds members.
 
-Owns the authority's key in the log, and what is signed with it. A machine chooses its key and says
-its address; id, role and names in its certificate are the group's choice. It is added once it
-listens, so a line that was pasted in vain leaves no member behind, and until then its certificate
-opens no store (`Trust.is_member`). A stranger's knock costs three signatures, and writes nothing.
+The CA key is stored in the replicated log. A joining host chooses its key and address; the cluster
+chooses the ID, role and names in its certificate. The host becomes a member only once it listens,
+so an abandoned join leaves no member behind, and until then its certificate gives no access to the
+KV store (`TrustStore.is_member`). An unauthorized request costs three signature operations and
+writes nothing.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ Authority = tuple[x509.Certificate, ec.EllipticCurvePrivateKey]
 
 
 class Doorkeeper:
-    """Of one member with data."""
+    """Serves join requests and join token operations on one data member."""
 
     def __init__(
         self,
@@ -76,20 +77,20 @@ class Doorkeeper:
         directory: Path,
         options: Mapping[str, str],
     ) -> None:
-        """`directory` is that of `ca.pem`; `options` are those in which members have to agree."""
+        """`directory` contains `ca.pem`. `options` are the settings that all members must share."""
         self._directory = directory
         self._driver = driver
         self._secrets = secrets
         self._trust = trust
         self._options = options
-        self._told: dict[int, str] = {}  # why a machine is not a member yet
+        self._told: dict[int, str] = {}  # Last logged reason why each node is not a member yet.
 
     async def bring_authority(self) -> None:
-        """Gives the group this machine's authority, if it has none and the key is here.
+        """Store this host's CA key in the cluster, if the key exists and the cluster has none.
 
         Raises:
-            CertificateError: it can not be read.
-            NeuroCacheError: the group does not take it now.
+            CertificateError: The CA files cannot be read.
+            NeuroCacheError: The cluster cannot accept the write now.
         """
         await self._driver.read_barrier()
         if self._find_authority() is None and (self._directory / "ca.key").exists():
@@ -100,7 +101,7 @@ class Doorkeeper:
     # ------------------------------------------------------------- operators
 
     async def invite(self, message: Message, _timeout_ms: int) -> Message:
-        """The operation `invite`: what a token needs beside its secret, which stays where it is."""
+        """Handle `invite`: register a join token by public key; return endpoint, CA and expiry."""
         name, valid_s = message.get("invitation"), take_number(message, "valid_s", VALID_S)
         if not isinstance(name, str) or len(name) != _NAME_LENGTH or not name.isascii():
             raise InvalidRequest(
@@ -133,20 +134,20 @@ class Doorkeeper:
         }
 
     async def uninvite(self, _message: Message, _timeout_ms: int) -> Message:
-        """The operation `uninvite`."""
+        """Handle `uninvite`: revoke all join tokens that have not produced a member."""
         return {"withdrawn": await self._change(lambda all_: all_.withdraw(self._group))}
 
     def list_void(self) -> set[int]:
-        """See `Invitations.list_void`."""
+        """Return the node IDs assigned to hosts that never joined and no longer can."""
         return self._read().list_void(self._group)
 
-    # ------------------------------------------------------------- machines
+    # ------------------------------------------------------------- joining hosts
 
     async def answer(self, client: socket.socket) -> None:
-        """Reads one knock and answers it; what is none gets no word.
+        """Read one join request from a socket and respond. Invalid requests get no response.
 
         Raises:
-            OSError: the other side has left, or is too slow.
+            OSError: The client disconnected or timed out.
         """
         loop, line = asyncio.get_running_loop(), b""
         host = client.getpeername()[0]
@@ -174,7 +175,7 @@ class Doorkeeper:
         if op == "renew":
             return {"certificate": self._renew(knock, authority)}
         name, key, now_s = knock.invitation, knock.key_name, int(time.time())
-        # This replica first: who has no invitation makes the group do nothing.
+        # Check the local replica first, so a request without a valid token causes no Raft traffic.
         found = self._read().find(name, key, self._group, now_s)
         if op == "look":
             return {"witness": found.is_witness, "seen": host}
@@ -202,7 +203,7 @@ class Doorkeeper:
         }
 
     def _read_address(self, knock: Knock) -> str:
-        """Where the machine says that members, and clients, reach it."""
+        """Validate and return the Raft and client addresses that the joining host advertises."""
         own = split_member_address(self._driver.address_of(self._driver.node.id))[0]
         try:
             raft, client = (parse_address(str(knock.fields.get(n))) for n in ("raft", "client"))
@@ -211,7 +212,7 @@ class Doorkeeper:
                 error.message, hint="set this host's address with `--address HOST`"
             ) from error
         is_nowhere = False
-        with contextlib.suppress(ValueError):  # a name
+        with contextlib.suppress(ValueError):  # The host is a DNS name.
             is_nowhere = ipaddress.ip_address(raft.host).is_unspecified
         is_hidden = raft.is_loopback and not parse_address(own).is_loopback
         is_whole = raft.host == client.host and 0 not in (raft.port, client.port)
@@ -223,7 +224,7 @@ class Doorkeeper:
         return format_member_address(str(raft), str(client))
 
     def _renew(self, knock: Knock, authority: Authority) -> str:
-        """The same for the same key, also after its end: a machine may have been off for long."""
+        """Reissue a member's certificate, even an expired one: the host may have been off."""
         with contextlib.suppress(ValueError, x509.InvalidVersion, ca.CertificateError):
             der = base64.b64decode(str(knock.fields.get("certificate")))
             self._trust.check(der)
@@ -235,7 +236,7 @@ class Doorkeeper:
     # ------------------------------------------------------------- the leader
 
     async def admit_machines(self) -> None:
-        """Takes each machine that has an invitation one step further, for as long as it runs."""
+        """While leader, apply the membership changes for redeemed tokens. Runs until canceled."""
         while True:
             await asyncio.sleep(LOOK_S)
             if self._driver.node.leader == self._driver.node.id:
@@ -243,10 +244,10 @@ class Doorkeeper:
                 await self._forget_ended()
 
     async def _forget_ended(self) -> None:
-        """Through the log: by its clock alone, a member that was away would shut out who came."""
+        """Expire tokens through the log, so a lagging member does not reject joined hosts."""
         now_s = int(time.time())
         if self._read().forget_ended(now_s):
-            with contextlib.suppress(NeuroCacheError):  # at the next look, or by the next leader
+            with contextlib.suppress(NeuroCacheError):  # The next poll or the next leader retries.
                 await self._change(lambda all_: all_.forget_ended(now_s))
 
     async def _admit(self, invitation: Invitation) -> None:
@@ -279,7 +280,7 @@ class Doorkeeper:
         return Invitations.from_bytes(self._secrets.find(INVITATIONS)[1])
 
     async def _change(self, change: Callable[[Invitations], ResultT]) -> ResultT:
-        """On what the group has now; begun anew where somebody else was quicker."""
+        """Apply `change` to the token registry with compare-and-swap, retrying on conflict."""
         while True:
             await self._driver.read_barrier()
             revision, before = self._secrets.find(INVITATIONS)
@@ -296,7 +297,7 @@ class Doorkeeper:
 
 @functools.lru_cache(maxsize=1)
 def _load_authority(both: bytes, _year: int) -> Authority:
-    """In its last years it is made anew for the same key, and goes out with each renewal."""
+    """Load the CA, reissuing its certificate in its last 2 years. Renewals distribute it."""
     certificate = x509.load_pem_x509_certificate(both)
     key = serialization.load_pem_private_key(both, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)

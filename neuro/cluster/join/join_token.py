@@ -1,8 +1,8 @@
-"""The one word that lets a machine in: where to ask, whom to believe, a secret, and an end.
+"""Join token format: join endpoint, CA key hash, secret and expiry time.
 
-Owns its form. The secret is the seed of a key that signs the machine's request, so it never
-travels, and the group keeps only the public half: whoever reads the wire, the log or a backup can
-not join with what he finds. The authority is named by its key, which a renewal does not change.
+The secret seeds a key that signs the join request. It is never transmitted, and the cluster stores
+only the public key, so reading the network, the log or a backup does not allow joining. The CA is
+identified by its key, which stays the same across renewals.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ _END_BYTES: Final = 4
 _SECRET_BYTES: Final = 16
 _HASH_BYTES: Final = 16
 _CHECK_BYTES: Final = 3
-"""Tells a letter that was lost in copying from a token that is refused."""
+"""Checksum length. The checksum distinguishes a copying mistake from a rejected token."""
 _WORD = re.compile(rf"{PREFIX}([A-Za-z0-9_-]{{1,512}})")
 
 
 class EnrolmentError(NeuroCacheError):
-    """A machine is not let in, or a certificate not renewed; `hint` says what to do."""
+    """A join or certificate renewal failed. `hint` suggests a fix."""
 
     code = "not_enrolled"
     hint: str = ""
@@ -43,7 +43,7 @@ class EnrolmentError(NeuroCacheError):
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """`ends_s` is wall seconds, and only for messages: the group goes by what it has kept."""
+    """A decoded join token. `ends_s` (Unix time) is informational; the cluster enforces expiry."""
 
     door: Address
     authority: bytes
@@ -51,17 +51,17 @@ class Token:
     ends_s: int
 
     def to_text(self) -> str:
-        """One word, which a shell leaves alone."""
+        """Encode the token as one string that needs no shell quoting."""
         raw = self.ends_s.to_bytes(_END_BYTES) + self.secret + self.authority
         raw += str(self.door).encode("ascii")
         return PREFIX + base64.urlsafe_b64encode(raw + _sum_up(raw)).decode().rstrip("=")
 
     @classmethod
     def from_text(cls, text: str) -> Token:
-        """What `to_text` gave.
+        """Decode a token encoded by `to_text`.
 
         Raises:
-            EnrolmentError: it is not that. No message repeats it.
+            JoinError: The token is malformed. The message does not include it.
         """
         found, hash_at = _WORD.fullmatch(text.strip()), _END_BYTES + _SECRET_BYTES
         with contextlib.suppress(ValueError):
@@ -78,23 +78,23 @@ class Token:
 
 
 def draw_secret() -> bytes:
-    """For a new invitation."""
+    """Generate the random secret of a new join token."""
     return secrets.token_bytes(_SECRET_BYTES)
 
 
 def derive_key(secret: bytes) -> Ed25519PrivateKey:
-    """What shows that somebody knows a secret."""
+    """Derive the signing key that proves possession of a join token's secret."""
     seed = hashlib.sha256(b"neurocache invitation\0" + secret).digest()
     return Ed25519PrivateKey.from_private_bytes(seed)
 
 
 def name_invitation(secret: bytes) -> str:
-    """All that a group knows of a secret: the public half of its key, in hexadecimal digits."""
+    """Return the ID under which the cluster stores a token: its public key in hexadecimal."""
     return derive_key(secret).public_key().public_bytes_raw().hex()
 
 
 def hash_authority(certificate: x509.Certificate) -> bytes:
-    """What a token says of the authority."""
+    """Return the truncated SHA-256 of a CA's public key, which a join token pins."""
     key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return hashlib.sha256(key).digest()[:_HASH_BYTES]
 

@@ -1,8 +1,7 @@
-"""Whom a group has invited, who took an invitation, and which change of members follows from it.
+"""Registry of issued join tokens, and the membership changes that redeeming one causes.
 
-Owns those rules; never a clock, a key or the log. All invitations are one value, so that one
-comparison in the log settles both who gets an invitation and which id he gets, at however many
-members machines knock at once.
+This module does no I/O. The whole registry is one replicated value, so one compare-and-swap decides
+both which host redeems a token and which node ID it gets, even under concurrent joins.
 """
 
 from __future__ import annotations
@@ -16,16 +15,20 @@ from neuro.config.sections.node import NODE_ID_MAX
 from neuro.raft import Change, ChangeKind, Configuration
 
 COUNT_MAX: Final = 64
-"""As many as a group can have members; with the longest addresses they fit into one secret."""
+"""Maximum active tokens, equal to the member limit. They always fit in one secret."""
 VALID_S: Final = 3_600
 VALID_S_MAX: Final = 7 * 86_400
 KEPT_S: Final = 86_400
-"""After its end: for a machine that took it in time and whose firewall is opened later."""
+"""Seconds that a token is kept after expiry, for a host whose firewall is opened after redeeming.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Invitation:
-    """Until `ends_s`, in wall seconds. `key`, `node` and `address` are of who took it."""
+    """State of one join token, valid until Unix time `ends_s`.
+
+    `key`, `node` and `address` describe the host that redeemed it, and are empty until then.
+    """
 
     ends_s: int
     is_witness: bool = False
@@ -37,18 +40,18 @@ class Invitation:
 
 @dataclass(slots=True)
 class Invitations:
-    """By name; `last_node` is the highest id that was given, also to who never came."""
+    """All join tokens by ID. `last_node` is the highest node ID assigned, joined or not."""
 
     known: dict[str, Invitation] = field(default_factory=dict)
     last_node: int = 0
 
     def to_bytes(self) -> bytes:
-        """For the log."""
+        """Encode the registry as JSON for the replicated log."""
         return json.dumps(asdict(self), separators=(",", ":")).encode()
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Invitations:
-        """What `to_bytes` gave; none of nothing."""
+        """Decode a registry encoded by `to_bytes`. Empty input gives an empty registry."""
         if not data:
             return cls()
         fields = json.loads(data)
@@ -56,10 +59,10 @@ class Invitations:
         return cls(known, fields["last_node"])
 
     def add(self, name: str, wanted: Invitation, group: Configuration, now_s: int) -> Invitation:
-        """One more; who takes the place of a witness is one.
+        """Register a token and return its record. The replacement of a witness is a witness.
 
         Raises:
-            EnrolmentError: nobody could ever use it, or there are too many.
+            JoinError: The token could never be used, or there are too many tokens.
         """
         if wanted.replaces:
             if wanted.replaces not in group.members():
@@ -89,28 +92,28 @@ class Invitations:
         return wanted
 
     def withdraw(self, group: Configuration) -> int:
-        """Forgets all that have not made a member yet; how many."""
+        """Delete all tokens that have not produced a member, and return how many."""
         came = {*group.members(), *group.removed}
         before = len(self.known)
         self.known = {name: each for name, each in self.known.items() if each.node in came}
         return before - len(self.known)
 
     def forget_ended(self, now_s: int) -> int:
-        """Forgets those from which nothing follows any more; how many."""
+        """Delete tokens that expired more than `KEPT_S` ago, and return how many."""
         before = len(self.known)
         self.known = {n: each for n, each in self.known.items() if now_s <= each.ends_s + KEPT_S}
         return before - len(self.known)
 
     def list_void(self, group: Configuration) -> set[int]:
-        """Ids that were given to machines which never came, and may not any more."""
+        """Return the node IDs assigned to hosts that never joined and no longer can."""
         coming = (each.node for each in self.known.values())
         return set(range(1, self.last_node + 1)) - {*group.members(), *group.removed, *coming}
 
     def find(self, name: str, key: str, group: Configuration, now_s: int) -> Invitation:
-        """The invitation, if the machine with this key may use it now.
+        """Return token `name` after checking that the host with public key `key` may use it.
 
         Raises:
-            EnrolmentError: it may not.
+            JoinError: The token is unknown, expired, revoked or used by another host.
         """
         found = self.known.get(name)
         if found is None:
@@ -131,10 +134,10 @@ class Invitations:
     def take(
         self, name: str, key: str, address: str, group: Configuration, now_s: int
     ) -> Invitation:
-        """Gives it to the machine with this key, with an id; again the same to the same key.
+        """Bind a token to a host's key and assign a node ID. Idempotent for the same key.
 
         Raises:
-            EnrolmentError: see `find`; or the address is a member's.
+            JoinError: `find` rejects the token, or another member has the address.
         """
         found = self.find(name, key, group, now_s)
         if found.key:
@@ -156,9 +159,9 @@ class Invitations:
 
 
 def plan_changes(invitation: Invitation, group: Configuration, now_s: int) -> list[Change]:
-    """The next step on the way of a machine into the group; none when it is there.
+    """Return the next membership changes for a joining host; empty when none remain.
 
-    The old member stays until the new one can vote in its place, unless that has its address.
+    A member being replaced stays until the new one can vote, unless they share an address.
     """
     node, members = invitation.node, group.members()
     if not node or node in group.removed or now_s > invitation.ends_s + KEPT_S:

@@ -1,10 +1,7 @@
-"""One directory of files, and the few operations that durability is made of.
+"""File system interface for Raft storage, which lets tests inject a fault at any operation.
 
-Owns the `Disk` seam and its real form. Never knows what the files mean. It exists so that
-every write, sync, rename and allocation can be made to fail in a test, in order.
-
-A name is durable only after `sync_directory`, bytes only after the file's `sync`: a crash in
-between may take them, or not. All calls block; the driver makes them off its event loop.
+A file name is durable only after `sync_directory`, and its contents only after `sync`. A crash
+before that may or may not lose them. All calls block, so the driver makes them off its event loop.
 """
 
 from __future__ import annotations
@@ -18,97 +15,98 @@ from typing import Final, Protocol
 from neuro.errors import NeuroCacheError, StartError
 
 PIECE_BYTES: Final = 1 << 20
-"""Whoever writes a long file in the background syncs it after each piece: the disk works off what
-it was given in order, and the log's next sync would wait for all of it."""
+"""Background writers sync after this many bytes. The disk handles writes in order, so a larger
+backlog would delay the WAL's next fsync.
+"""
 _ZERO_BYTES: Final = bytes(PIECE_BYTES)
 LOCK_NAME: Final = "lock"
 
 
 class DiskFull(NeuroCacheError):
-    """There is no room for `requested_bytes`; nothing was written."""
+    """The disk has no space for `requested_bytes`. Nothing was written."""
 
     code = "disk_full"
     requested_bytes: int = 0
 
 
 class DiskFile(Protocol):
-    """An open file; offsets are absolute."""
+    """Interface to an open file, with I/O at absolute offsets."""
 
     @property
     def size_bytes(self) -> int:
-        """Its length."""
+        """Current length of the file."""
 
     def read(self, offset: int, size_bytes: int) -> bytes:
-        """That part, shorter at the end of the file."""
+        """Read `size_bytes` at `offset`, or fewer at the end of the file."""
 
     def write(self, offset: int, data: bytes | bytearray | memoryview) -> None:
-        """Writes all of it, growing the file where needed.
+        """Write all of `data` at `offset`, extending the file if needed.
 
         Raises:
-            OSError: any part may have been written.
+            OSError: The write failed, possibly after writing part of the data.
         """
 
     def allocate(self, size_bytes: int) -> None:
-        """Grows the file to that size with zeros that are really on the disk.
+        """Extend the file to `size_bytes` by writing and syncing zeros.
 
         Raises:
-            DiskFull: the file may be cut off or removed, nothing else is to be done.
+            DiskFull: There is no space. The file may then only be truncated or removed.
         """
 
     def truncate(self, size_bytes: int) -> None:
-        """Cuts the file."""
+        """Truncate the file to `size_bytes`."""
 
     def sync(self) -> None:
-        """Makes its bytes durable.
+        """Flush the file's contents to stable storage.
 
         Raises:
-            OSError: what was written since the last sync may be lost; never to be tried again.
+            OSError: Writes since the last sync may be lost. The sync must not be retried.
         """
 
     def descriptor(self) -> int | None:
-        """For native code that writes and syncs what has its room, past `write` and `sync`.
+        """Return the file descriptor, so native code can write and sync preallocated space.
 
-        None where these two do more than the kernel does.
+        Return None if `write` and `sync` do more than the system calls and must not be bypassed.
         """
 
     def close(self) -> None:
-        """Lets go of it; may be called twice."""
+        """Close the file. Safe to call more than once."""
 
 
 class Disk(Protocol):
-    """A flat directory."""
+    """Interface to a directory of files, without subdirectories."""
 
     def names(self) -> list[str]:
-        """Names of its files, sorted."""
+        """Return the sorted file names in the directory."""
 
     def open(self, name: str) -> DiskFile:
-        """An existing file.
+        """Open an existing file for reading and writing.
 
         Raises:
-            FileNotFoundError: there is none.
+            FileNotFoundError: The file does not exist.
         """
 
     def create(self, name: str) -> DiskFile:
-        """A new, empty file; one of that name is emptied."""
+        """Create an empty file, truncating any existing file of that name."""
 
     def rename(self, old: str, new: str) -> None:
-        """Gives a file another name, atomically, in place of any file that had it."""
+        """Rename a file atomically, replacing any file named `new`."""
 
     def remove(self, name: str) -> None:
-        """Removes a file; nothing happens when there is none."""
+        """Delete a file if it exists."""
 
     def sync_directory(self) -> None:
-        """Makes names durable."""
+        """Make file creations, renames and deletions durable."""
 
     def free_bytes(self) -> int:
-        """Room left for this user."""
+        """Return the disk space available to this user."""
 
     def close(self) -> None:
-        """Lets go of the directory."""
+        """Close the directory and release its lock."""
 
 
 class RealFile:
-    """A file descriptor."""
+    """`DiskFile` backed by an operating system file descriptor."""
 
     __slots__ = ("_fd",)
 
@@ -143,7 +141,7 @@ class RealFile:
             return
         try:
             os.posix_fallocate(self._fd, start, size_bytes - start)
-            # Extents that were never written cost a metadata commit in every later sync.
+            # Unwritten extents would cost a metadata commit in every later sync.
             for offset in range(start, size_bytes, PIECE_BYTES):
                 self.write(offset, _ZERO_BYTES[: size_bytes - offset])
                 os.fdatasync(self._fd)
@@ -169,13 +167,13 @@ class RealFile:
 
 
 class RealDisk:
-    """A directory of this machine, held by one process at a time."""
+    """`Disk` backed by a local directory, locked against other processes."""
 
     def __init__(self, directory: Path) -> None:
-        """Opens the directory, making it where it is missing.
+        """Open and lock the directory, creating it if it is missing.
 
         Raises:
-            StartError: another process holds it, or it can not be made.
+            StartError: Another process holds the lock, or the directory cannot be created.
         """
         self._path = directory
         try:
@@ -229,7 +227,7 @@ class RealDisk:
 
 
 def replace_file(disk: Disk, name: str, data: bytes) -> None:
-    """Writes a small file so that a crash leaves the old one or the new one, never a mixture."""
+    """Replace a small file atomically and durably, so a crash leaves the old or new version."""
     draft = f"{name}.tmp"
     file = disk.create(draft)
     try:

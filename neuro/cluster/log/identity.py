@@ -1,9 +1,9 @@
-"""Who this data directory belongs to, and whether its member may vote.
+"""The identity file: which member owns a data directory, and whether it may vote.
 
-Owns the identity file and its copy. Never decides when a member may vote: that is `ballot`.
-`disk_id` is drawn when the directory is first used: a member that comes back with another one has
-lost its promises. `incarnation` rises with every start: it counts from the moment the directory was
-first used, so that one that was emptied is later than the one before it.
+`disk_id` is generated when the directory is first used. A member that returns with a different one
+has lost its votes and log. `incarnation` increases on every start and begins at the time of first
+use, so a wiped directory has a higher one than its predecessor. `member.vote_gate` decides when a
+member may vote.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from neuro.raft import NodeId, Term
 NAME: Final = "identity.json"
 COPY_NAME: Final = "identity-copy.json"
 FILE_BYTES: Final = 4_096
-"""Both files are filled up with spaces to that size; a group's name has at most 63 letters."""
+"""Both files are padded with spaces to this size. A cluster name has at most 63 characters."""
 _GROUP_BYTES: Final = 8
 
 
 def name_group(cluster_id: str, founders: Sequence[NodeId]) -> str:
-    """What `Configuration.group` is in a group that begins with these founders.
+    """Return the bootstrap ID (`Configuration.group`) for a cluster with these initial members.
 
-    Several can only name it by what they have in common. One alone draws the name: should its disk
-    be lost, what it founds next is not the group that others may still hold.
+    Several members must derive it from their shared configuration. A single member picks a random
+    one, so that bootstrapping again after a disk loss cannot be confused with the old cluster.
     """
     if len(founders) == 1:
         return secrets.token_hex(_GROUP_BYTES)
@@ -40,13 +40,13 @@ def name_group(cluster_id: str, founders: Sequence[NodeId]) -> str:
 
 
 class IdentityError(NeuroCacheError):
-    """The identity file is damaged, or does not belong to the files beside it."""
+    """The identity file is corrupt or does not match the other files in its directory."""
 
     code = "identity_wrong"
 
 
 class WrongMember(IdentityError):
-    """The directory is whole, and belongs to this `node` of this `cluster_id`, not to who asked."""
+    """The data directory is intact but belongs to another member: `node` of `cluster_id`."""
 
     code = "identity_other"
     cluster_id: str = ""
@@ -55,10 +55,10 @@ class WrongMember(IdentityError):
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What a member knows about itself before it reads its log.
+    """A member's persistent identity, read before its log.
 
-    `is_complete` is false until the directory holds a log. While `is_voteless`, the member
-    may have forgotten votes and entries; votes of `vote_floor` and below are never given.
+    `is_complete` is False until the directory holds a log. While `is_voteless`, the member may have
+    lost votes and entries. It never votes in terms up to `vote_floor`.
     """
 
     cluster_id: str
@@ -70,50 +70,50 @@ class Identity:
     vote_floor: Term
 
     def started(self) -> Identity:
-        """The same, one start later."""
+        """Return a copy with the incarnation incremented for a new process start."""
         return replace(self, incarnation=self.incarnation + 1)
 
 
 def new_identity(
     cluster_id: str, node: NodeId, *, is_voteless: bool, incarnation: int = 0
 ) -> Identity:
-    """The identity of an empty directory, whose first start will be one above `incarnation`."""
+    """Create the identity of an empty data directory. Its first start is `incarnation + 1`."""
     return Identity(cluster_id, node, secrets.token_hex(8), incarnation, False, is_voteless, 0)
 
 
 def save_identity(disk: Disk, identity: Identity) -> None:
-    """Makes it durable, in the room that the last one had: a member starts on a full disk, too.
+    """Write the identity durably and in place, so that a member can start on a full disk.
 
-    At every moment the file or its copy is whole. The file is written first, so it is the newer
-    one wherever both are.
+    At any moment, the file or its copy is intact. The file is written first, so it is the newer one
+    if both are intact.
 
     Raises:
-        OSError: the old one, or this one, is what a restart will find.
+        OSError: The write failed. A restart finds either the old or the new identity.
     """
     body = json.dumps(asdict(identity))
     text = json.dumps({"crc32c": crc32c(body.encode()), "identity": body})
     content = text.encode().ljust(FILE_BYTES)
     if NAME in disk.names():
-        # Whatever a crash has left of the two: the copy is whole before the file is written over.
+        # Repair the copy after any earlier crash before overwriting the primary file.
         _write(disk, COPY_NAME, _find_whole(disk)[0])
     _write(disk, NAME, content)
     _write(disk, COPY_NAME, content)
 
 
 def load_identity(disk: Disk) -> Identity | None:
-    """The identity of the directory, None when it has none.
+    """Read the identity of a data directory, or return None if it has none.
 
     Raises:
-        IdentityError: the file is damaged, and so is its copy.
+        IdentityError: Both the file and its copy are corrupt.
     """
     return _find_whole(disk)[1] if NAME in disk.names() else None
 
 
 def verify_identity(disk: Disk) -> Identity | None:
-    """As `load_identity`, but does not put up with damage that the copy makes good.
+    """Read the identity like `load_identity`, but also fail on repairable corruption.
 
     Raises:
-        IdentityError: the file and its copy differ, or both are damaged.
+        IdentityError: The file and its copy differ, or both are corrupt.
     """
     identity = load_identity(disk)
     if COPY_NAME in disk.names() and _read(disk, COPY_NAME) != _read(disk, NAME):
@@ -144,7 +144,7 @@ def _decode(content: bytes) -> Identity:
 
 
 def _read(disk: Disk, name: str) -> bytes:
-    """What the file holds; nothing when there is none."""
+    """Return a file's contents, or empty bytes if it does not exist."""
     if name not in disk.names():
         return b""
     file = disk.open(name)
@@ -155,7 +155,7 @@ def _read(disk: Disk, name: str) -> bytes:
 
 
 def _write(disk: Disk, name: str, content: bytes) -> None:
-    """In place where the file has that size already."""
+    """Write a file durably, in place if its size is unchanged."""
     if len(_read(disk, name)) != len(content):
         replace_file(disk, name, content)
         return

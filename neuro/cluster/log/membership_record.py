@@ -36,7 +36,7 @@ class MembershipRecord:
         """Whether bootstrapping with these initial members cannot create a second cluster.
 
         The original initial members may bootstrap again if the cluster has no other member: none
-        of them votes until all have an empty log (see `Ballot`).
+        of them votes until all have an empty log (see `VoteGate`).
         """
         is_unchanged = self.group == founders.group and self.peers.keys() <= set(founders.voters)
         return not self.peers or is_unchanged

@@ -1,9 +1,8 @@
-"""What operators do to a data directory while its member is stopped.
+"""Offline tools for a stopped member's data directory: dump, verify, force-new and restore.
 
-Owns reading a log for people, checking every byte, rescuing a group that lost its majority,
-and beginning a group from a backup. Never runs beside a member: the directory's lock sees to
-that. `force_new` and `restore` change who the members are without asking them; both draw a new
-cluster id, so that old members can not talk to the new group.
+The directory lock prevents them from running next to a live member. `force_new` and `restore`
+change the membership without consensus, so both use a new cluster ID that keeps the old members
+out.
 """
 
 from __future__ import annotations
@@ -44,14 +43,14 @@ PREVIEW_BYTES = 64
 
 
 class NotUsable(NeuroCacheError):
-    """The directory does not hold what the operation needs."""
+    """The data directory does not contain what the operation requires."""
 
     code = "directory_unusable"
 
 
 @dataclass(frozen=True, slots=True)
 class DumpLine:
-    """One record of the log, for people; `preview` begins the data of an entry."""
+    """One WAL record formatted for display. `preview` is the start of its data."""
 
     file: str
     offset: int
@@ -64,7 +63,7 @@ class DumpLine:
 
 @dataclass(frozen=True, slots=True)
 class Verified:
-    """What a check of all files found; it raises when anything is wrong."""
+    """Summary of a data directory that passed verification."""
 
     cluster_id: str
     node: NodeId
@@ -78,10 +77,10 @@ class Verified:
 
 
 def dump(disk: Disk) -> Iterator[DumpLine]:
-    """Every record of the log in order.
+    """Yield a printable summary of every WAL record, in order.
 
     Raises:
-        WalCorrupt: at the damage, after everything before it.
+        WalCorrupt: Corruption was reached, after yielding all records before it.
     """
     found = Recovered()
     for segment, batch in walk(disk, found):
@@ -90,11 +89,11 @@ def dump(disk: Disk) -> Iterator[DumpLine]:
 
 
 def verify(disk: Disk) -> Verified:
-    """Reads every byte of identity, log and snapshot.
+    """Check every byte of a member's identity, WAL and snapshot, and return a summary.
 
     Raises:
-        IdentityError, WalCorrupt, SnapshotCorrupt: the first damage, with file and offset.
-        NotUsable: there is no member here.
+        IdentityError, WalCorrupt, SnapshotCorrupt: The first corruption, with file and offset.
+        NotUsable: The directory contains no member data.
     """
     identity = verify_identity(disk)
     if identity is None:
@@ -120,19 +119,18 @@ def verify(disk: Disk) -> Verified:
 
 
 def force_new(disk: Disk, cluster_id: str, address: str = "") -> Configuration:
-    """Makes the stopped member the only one of a new group that holds its whole log.
+    """Make a stopped member the only voter of a new cluster that keeps its entire log.
 
-    For a group whose majority is lost for good. Entries that were never committed become
-    committed; acknowledged ones that only the lost members held are gone. Every other member
-    is removed for ever: start them with empty directories and new ids.
+    Use this after a permanent loss of quorum. Uncommitted entries become committed, and
+    acknowledged entries that only the lost members held are lost. All other members are removed
+    permanently and must rejoin with empty directories and new IDs.
 
     Args:
-        cluster_id: must differ from the old one, so that old members stay out. After a crash it
-            may be given again.
+        cluster_id: Must differ from the old ID. It may be reused to retry after a crash.
 
     Raises:
-        NotUsable: the directory holds no whole member, or the cluster id is the old one.
-        WalCorrupt, OSError: nothing was changed, or the operation may be repeated.
+        NotUsable: The directory has no complete member data, or the cluster ID is unchanged.
+        WalCorrupt, OSError: Nothing was changed, or the operation can be retried.
     """
     identity = load_identity(disk)
     if identity is None or not identity.is_complete:
@@ -154,14 +152,14 @@ def force_new(disk: Disk, cluster_id: str, address: str = "") -> Configuration:
         if found.entries:
             last, last_term = found.entries[-1].index, found.entries[-1].term
         term = max(found.hard_state.term, last_term) + 1
-        # Only an attempt that a crash cut short leaves an identity that is ahead of its log.
+        # Only an attempt interrupted by a crash leaves the identity ahead of its log.
         if cluster_id == identity.cluster_id and identity.vote_floor != term:
             raise NotUsable(
                 f"the directory already has the cluster ID `{cluster_id}`: choose a different ID "
                 "for the new cluster"
             )
         entry = Entry(last + 1, term, EntryKind.CONFIGURATION, configuration.to_bytes())
-        # The new id first: with the old one, a crash here could leave two groups that mix.
+        # Write the new ID first. Otherwise a crash could leave two clusters with the same ID.
         save_identity(
             disk, replace(identity, cluster_id=cluster_id, is_voteless=False, vote_floor=term)
         )
@@ -170,12 +168,12 @@ def force_new(disk: Disk, cluster_id: str, address: str = "") -> Configuration:
 
 
 def restore(disk: Disk, backup: Path, cluster_id: str, node: NodeId, address: str = "") -> LogIndex:
-    """Begins a group of one member from a snapshot file; returns the index it stands at.
+    """Create a single-member cluster from a snapshot file, and return its log index.
 
     Raises:
-        NotUsable: the directory is not empty, or the file is a witness's.
-        SnapshotCorrupt: the file is damaged; the directory is still empty.
-        OSError, DiskFull: the disk failed; empty the directory and try again.
+        NotUsable: The directory is not empty, or the snapshot is from a witness.
+        SnapshotCorrupt: The file is corrupt. The directory is still empty.
+        OSError, DiskFull: The disk failed. Empty the directory and try again.
     """
     if load_identity(disk) is not None or segment_sequences(disk):
         raise NotUsable("the directory is not empty")

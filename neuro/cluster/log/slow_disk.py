@@ -1,8 +1,7 @@
-"""A disk whose syncs take as long as a file says: slowness for tests, at the seam that disks have.
+"""Fault injection: a `Disk` wrapper that delays each sync by a time read from a file.
 
-Owns the delay and nothing else: bytes, order and errors are those of the disk below. Used only
-where the environment names such a file, and the node says so in its log. `neurocache test start
---faults` does; it exists because slowing down a real disk takes root and a disk of its own.
+It is used only if an environment variable names that file, as `neurocache test start --faults`
+does, and it logs a warning. Slowing down a real disk would require root and a dedicated device.
 """
 
 from __future__ import annotations
@@ -21,15 +20,15 @@ if TYPE_CHECKING:
 
 VARIABLE: Final = "NEUROCACHE_DISK_DELAY_FILE"
 DELAY_US_MAX: Final = 10_000_000
-"""Longer than any election timeout; more would only look like a disk that is gone."""
+"""Maximum delay. It exceeds any election timeout, so more would only look like a dead disk."""
 _log = logging.getLogger("neuro.cluster")
 
 
 def open_disk(directory: Path) -> Disk:
-    """The directory, slow where the environment asks for it.
+    """Open a data directory, with delayed syncs if `NEUROCACHE_DISK_DELAY_FILE` is set.
 
     Raises:
-        StartError, OSError: as `RealDisk`.
+        StartError, OSError: The directory cannot be opened or locked.
     """
     disk = RealDisk(directory)
     name = os.environ.get(VARIABLE)
@@ -40,7 +39,7 @@ def open_disk(directory: Path) -> Disk:
 
 
 class SlowFile:
-    """An open file with slow syncs."""
+    """`DiskFile` wrapper that delays each sync."""
 
     def __init__(self, file: DiskFile, disk: SlowDisk) -> None:
         self._file = file
@@ -74,14 +73,14 @@ class SlowFile:
 
 
 class SlowDisk:
-    """Another disk, and a file with the number of microseconds that each sync takes longer."""
+    """`Disk` wrapper that delays each sync by the microseconds given in the `control` file."""
 
     def __init__(self, disk: Disk, control: Path) -> None:
         self._disk = disk
         self._control = control
 
     def wait(self) -> None:
-        """Takes as long as the file says now; no such file, or no number in it, is no delay."""
+        """Sleep for the delay in the control file, or not at all if it is missing or invalid."""
         delay_us = 0
         with contextlib.suppress(OSError, ValueError):
             delay_us = int(self._control.read_text(encoding="ascii"))

@@ -1,12 +1,11 @@
-"""The bytes of a snapshot file: a head, compressed chunks, and an end that proves it is whole.
+r"""Snapshot file format: a header, compressed chunks and a trailer that proves completeness.
 
-Owns the format, both ways. Never names a file. Integers are little-endian.
-
-    "NCSNAP\\0\\1" | head bytes u32 | head crc u32 | head: a JSON object
+    "NCSNAP\\0\\1" | header bytes u32 | header crc u32 | header: a JSON object
     chunk ...:   stored bytes u32 | raw bytes u32 | crc u32 | zstd frame
-    end:         0 u32            | 0 u32         | crc u32 | raw bytes of all chunks u64
+    trailer:     0 u32            | 0 u32         | crc u32 | raw bytes of all chunks u64
 
-Every crc is a CRC32C that goes on from the one before it, so chunks can not change places.
+Integers are little-endian. Each CRC32C is seeded with the previous one, which detects reordered
+chunks.
 """
 
 from __future__ import annotations
@@ -29,10 +28,10 @@ from neuro.raft import SnapshotMeta
 
 MAGIC: Final = b"NCSNAP\0\1"
 CHUNK_BYTES_MAX: Final = 1 << 20
-"""Large enough to compress well, small enough that one chunk never holds up the interpreter."""
+"""Raw chunk size: large enough to compress well, small enough not to stall the interpreter."""
 HEAD_BYTES_MAX: Final = 1 << 20
 ZSTD_LEVEL: Final = 1
-"""Faster than the disk; higher levels save a tenth of the size for several times the work."""
+"""Level 1 is faster than the disk. Higher levels save 10% for several times the CPU."""
 ID_BYTES: Final = 16
 _HEAD: Final = struct.Struct("<II")
 _CHUNK: Final = struct.Struct("<III")
@@ -41,7 +40,7 @@ _kept: Final = threading.local()
 
 
 class SnapshotCorrupt(NeuroCacheError):
-    """A snapshot is damaged or incomplete at byte `offset`; nothing of it was used."""
+    """A snapshot file is corrupt or truncated at byte `offset`, and was not used."""
 
     code = "snapshot_corrupt"
     file: str = ""
@@ -50,10 +49,10 @@ class SnapshotCorrupt(NeuroCacheError):
 
 @dataclass(frozen=True, slots=True)
 class SnapshotHead:
-    """What the file says of itself; `id` is random, so equal ids mean equal bytes.
+    """Header of a snapshot file. `id` is random, so equal IDs imply equal files.
 
-    `control` is the driver's own replicated state as of the same entry; `taken_ms` the wall clock
-    when the writing began, 0 where that is not known.
+    `control` is the serialized `SystemState` at the same log index. `taken_ms` is the Unix time at
+    which writing began, or 0 if unknown.
     """
 
     meta: SnapshotMeta
@@ -65,7 +64,7 @@ class SnapshotHead:
 def encode_snapshot(
     meta: SnapshotMeta, control: dict[str, object], chunks: Iterable[bytes]
 ) -> Iterator[bytes]:
-    """The parts of a snapshot file, in order."""
+    """Encode a snapshot file and yield its bytes in pieces."""
     fields = {
         "meta": encode_meta(meta),
         "id": secrets.token_bytes(ID_BYTES).hex(),
@@ -87,7 +86,7 @@ def encode_snapshot(
 
 
 def _take_compressor() -> zstandard.ZstdCompressor:
-    """This thread's own: a new one begins with a megabyte of zeros."""
+    """Return this thread's compressor. Creating one costs zeroing 1 MB."""
     try:
         compressor: zstandard.ZstdCompressor = _kept.compressor
     except AttributeError:
@@ -96,7 +95,7 @@ def _take_compressor() -> zstandard.ZstdCompressor:
 
 
 class SnapshotReader:
-    """Reads a snapshot file through `read(offset, size)`, checking every byte."""
+    """Parser that reads a snapshot file through `read(offset, size)` and verifies checksums."""
 
     def __init__(self, name: str, read: Callable[[int, int], bytes]) -> None:
         self._name = name
@@ -105,10 +104,10 @@ class SnapshotReader:
         self._crc = 0
 
     def read_head(self) -> SnapshotHead:
-        """The head.
+        """Read and verify the header of the snapshot file.
 
         Raises:
-            SnapshotCorrupt: it is none.
+            SnapshotCorrupt: The header is invalid or has an unsupported format version.
         """
         self._offset = 0
         magic = self._take(len(MAGIC))
@@ -136,10 +135,10 @@ class SnapshotReader:
         )
 
     def read_chunks(self) -> Iterator[bytes]:
-        """The raw chunks, after `read_head`; comes to its end only when the file is whole.
+        """Yield the decompressed chunks, then verify the trailer. Call `read_head` first.
 
         Raises:
-            SnapshotCorrupt: any byte differs from what was written.
+            SnapshotCorrupt: The file is corrupt or truncated.
         """
         decompress = zstandard.ZstdDecompressor().decompress
         total = 0
@@ -182,7 +181,7 @@ class SnapshotReader:
 
 
 def _regroup(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """The same bytes in chunks of exactly the largest size, save for the last."""
+    """Rechunk bytes so that every chunk except the last has the maximum size."""
     held = bytearray()
     for chunk in chunks:
         held += chunk

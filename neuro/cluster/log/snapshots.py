@@ -1,7 +1,7 @@
-"""Snapshot files: written aside, named when they are whole, received in resumable parts.
+"""Snapshot files of one member: atomic writes, and resumable downloads from the leader.
 
-Owns the snapshot files of one member. Never touches log or state machine. A file has its
-final name only when it is durable, so what has that name is whole, or damaged by the disk.
+A file gets its final name only once it is durable, so a file with that name is complete unless the
+disk has corrupted it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from neuro.raft.messages import InstallSnapshot
 DRAFT_PREFIX: Final = "snapshot-draft-"
 INCOMING_PREFIX: Final = "incoming-"
 Verify = Callable[[Iterable[bytes]], None]
-"""Reads the chunks of a state as a restart would; ValueError where that would fail."""
+"""Callback that parses a state's chunks as a restart would, raising `ValueError` if invalid."""
 _NAME: Final = re.compile(r"snapshot-(\d{20})-(\d{20})")
 
 
@@ -44,12 +44,12 @@ class StoredSnapshot:
 
     @property
     def meta(self) -> SnapshotMeta:
-        """Where it stands."""
+        """The log index, term and cluster configuration that the snapshot covers."""
         return self.head.meta
 
 
 class StoredSource:
-    """A stored snapshot on its way to a peer; the file stays readable after its removal."""
+    """A snapshot being sent to a peer. It stays readable even if its file is deleted."""
 
     def __init__(self, file: DiskFile | None, offer: SnapshotOffer) -> None:
         self._file = file
@@ -69,7 +69,7 @@ class StoredSource:
 
 
 class SnapshotStore:
-    """The snapshots of one member. Own snapshots are written on one thread, incoming on another."""
+    """A member's snapshot files. Local and incoming snapshots are written on different threads."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
@@ -77,9 +77,9 @@ class SnapshotStore:
         self._verified: dict[bytes, SnapshotMeta] = {}
         self._lock = threading.Lock()
         self.latest = self._find_latest()
-        """The newest durable one; what slow peers are sent."""
+        """The newest durable snapshot, which is sent to lagging peers."""
         self.is_doubted = False
-        """True when a peer did not get it, maybe because it is damaged."""
+        """Whether a transfer to a peer failed, which may indicate a corrupt file."""
         self._damaged = ""
 
     def write(
@@ -90,16 +90,16 @@ class SnapshotStore:
         reserve_bytes: int = 0,
         verify: Verify | None = None,
     ) -> StoredSnapshot:
-        """Stores a snapshot; durable on return.
+        """Write a snapshot durably and make it the latest.
 
         Args:
-            reserve_bytes: Room that is left to the log: with less, the disk counts as full.
-            verify: Reads it back before it takes the place of the one before.
+            reserve_bytes: Free space to leave for the WAL. With less, the disk counts as full.
+            verify: Checks the written file before it replaces the previous snapshot.
 
         Raises:
-            DiskFull: no room; nothing is left behind.
-            SnapshotCorrupt: what was written can not be read; nothing is left behind.
-            OSError: the disk failed.
+            DiskFull: There is not enough space. The partial file is removed.
+            SnapshotCorrupt: The written file failed verification and is removed.
+            OSError: The disk failed.
         """
         draft = f"{DRAFT_PREFIX}{meta.index}"
         file = self._disk.create(draft)
@@ -132,10 +132,10 @@ class SnapshotStore:
         return self._adopt(draft, meta)
 
     def read(self, stored: StoredSnapshot) -> Iterator[bytes]:
-        """The state's chunks, every byte checked.
+        """Yield the decompressed state chunks of a snapshot, verifying their checksums.
 
         Raises:
-            SnapshotCorrupt, OSError: not usable.
+            SnapshotCorrupt, OSError: The snapshot is unusable.
         """
         file = self._disk.open(stored.name)
         try:
@@ -146,10 +146,10 @@ class SnapshotStore:
             file.close()
 
     def verify(self, stored: StoredSnapshot) -> bool:
-        """Reads every byte; False when the file is damaged. One of the same index may replace it.
+        """Return whether a snapshot file is intact. If not, one of the same index may replace it.
 
         Raises:
-            OSError: the disk failed.
+            OSError: The disk failed.
         """
         try:
             for _ in self.read(stored):
@@ -160,7 +160,7 @@ class SnapshotStore:
         return True
 
     def read_file(self, stored: StoredSnapshot) -> Iterator[bytes]:
-        """The file's bytes as they are, for a backup."""
+        """Yield the raw bytes of a snapshot file, for a backup."""
         file = self._disk.open(stored.name)
         try:
             for offset in range(0, stored.size_bytes, CHUNK_BYTES_MAX):
@@ -169,7 +169,7 @@ class SnapshotStore:
             file.close()
 
     def open_source(self, message: InstallSnapshot) -> StoredSource | None:
-        """The bytes that belong to the message; None when this is not the snapshot held."""
+        """Open the snapshot that `message` refers to, or return None if it is not the latest."""
         if message.witness:
             return StoredSource(None, SnapshotOffer(message, 0, b""))
         stored = self.latest
@@ -181,14 +181,14 @@ class SnapshotStore:
     # -- receiving
 
     def begin_incoming(self, offer: SnapshotOffer) -> int:
-        """Makes ready for the parts of an offer; returns how many bytes are held already.
+        """Prepare to receive a snapshot, and return the number of bytes already received.
 
-        Other offers' parts are thrown away, except for what is verified: it is about to be
-        installed.
+        Partial downloads of other snapshots are deleted. Verified ones are kept, because they are
+        about to be installed.
 
         Raises:
-            DiskFull: there is no room for what is missing.
-            OSError: the disk failed.
+            DiskFull: There is no space for the remaining bytes.
+            OSError: The disk failed.
         """
         name = _incoming_name(offer)
         for other in self._disk.names():
@@ -209,11 +209,11 @@ class SnapshotStore:
         return held
 
     def write_incoming(self, offer: SnapshotOffer, offset: int, data: bytes) -> int:
-        """Takes a part; returns how many bytes are held in a row.
+        """Append a chunk of an incoming snapshot, and return the contiguous bytes received.
 
         Raises:
-            DiskFull: no room.
-            OSError: the disk failed.
+            DiskFull: There is no space.
+            OSError: The disk failed.
         """
         file = self._incoming.get(offer.digest)
         if file is None:
@@ -232,24 +232,24 @@ class SnapshotStore:
         return held + len(fresh)
 
     def sync_incoming(self, offer: SnapshotOffer) -> None:
-        """Makes durable what has arrived so far; for another thread than the one that writes it.
+        """Sync the received part of an incoming snapshot. Safe to call from another thread.
 
         Raises:
-            OSError: the disk failed.
+            OSError: The disk failed.
         """
-        # Not the file that parts are written to: that is closed when another offer comes.
+        # Open the file again, because the writer's handle is closed when another offer arrives.
         with suppress(FileNotFoundError), closing(self._disk.open(_incoming_name(offer))) as file:
             file.sync()
 
     def verify_incoming(self, offer: SnapshotOffer, verify: Verify | None = None) -> None:
-        """Reads all that arrived and makes it durable; it has no name yet. See `sync_incoming`.
+        """Verify and sync a fully received snapshot without installing it, on any thread.
 
         Args:
-            verify: As of `write`.
+            verify: Checks the state in the file, as for `write`.
 
         Raises:
-            SnapshotCorrupt: not what was offered; it was thrown away.
-            OSError: the disk failed.
+            SnapshotCorrupt: The file does not match the offer and was deleted.
+            OSError: The disk failed.
         """
         name = _incoming_name(offer)
         try:
@@ -268,21 +268,21 @@ class SnapshotStore:
         self._verified[offer.digest] = head.meta
 
     def is_verified(self, offer: SnapshotOffer) -> bool:
-        """False when it was thrown away for another one meanwhile."""
+        """Whether an incoming snapshot was verified and has not been superseded since."""
         return offer.digest in self._verified and offer.digest in self._incoming
 
     def discard_verified(self) -> None:
-        """Throws away what was verified: the log did not need it after all."""
+        """Delete verified incoming snapshots that Raft turned out not to need."""
         for digest in list(self._verified):
             self._forget(digest)
 
     def install(self, offer: SnapshotOffer) -> StoredSnapshot:
-        """Gives a verified incoming snapshot its name; durable on return.
+        """Durably make a verified incoming snapshot the latest one.
 
-        A witness is given the metadata only, and stores an empty state.
+        A witness receives only the metadata and stores an empty state.
 
         Raises:
-            DiskFull, OSError: the disk is full or failed.
+            DiskFull, OSError: The disk is full or failed.
         """
         meta = offer.message.snapshot
         if offer.message.witness:
@@ -292,7 +292,7 @@ class SnapshotStore:
         return self._adopt(_incoming_name(offer), meta)
 
     def close(self) -> None:
-        """Lets go of the files."""
+        """Close the files of incoming snapshots."""
         for file in self._incoming.values():
             file.close()
         self._incoming.clear()
@@ -305,12 +305,12 @@ class SnapshotStore:
         self._disk.remove(f"{INCOMING_PREFIX}{digest.hex()}")
 
     def _adopt(self, draft: str, meta: SnapshotMeta) -> StoredSnapshot:
-        """Names a durable file, and removes the older ones once the name is durable."""
+        """Rename a durable file to its final name, then delete the older snapshots."""
         with self._lock:
             latest = self.latest
             is_whole = latest is not None and latest.name != self._damaged
             if latest is not None and (latest.meta.index, is_whole) > (meta.index, False):
-                # One from the leader overtook our own while that was being written.
+                # A snapshot from the leader overtook the local one while it was being written.
                 self._disk.remove(draft)
                 return latest
             name = f"snapshot-{meta.index:020d}-{meta.term:020d}"
@@ -343,11 +343,11 @@ class SnapshotStore:
 
 
 def _read_back(name: str, file: DiskFile, verify: Verify) -> SnapshotHead:
-    """Reads a whole file before it gets its final name.
+    """Read and verify an entire snapshot file before it gets its final name.
 
     Raises:
-        SnapshotCorrupt: a restart could not use it.
-        OSError: the disk failed.
+        SnapshotCorrupt: A restart could not load the file.
+        OSError: The disk failed.
     """
     reader = SnapshotReader(name, file.read)
     head = reader.read_head()
@@ -357,7 +357,7 @@ def _read_back(name: str, file: DiskFile, verify: Verify) -> SnapshotHead:
         verify(chunks)
     except ValueError as error:
         raise SnapshotCorrupt(f"`{name}` contains no valid state ({error})", file=name) from error
-    _pass_over(chunks)  # a state may end before its file does
+    _pass_over(chunks)  # The state parser may stop before the end of the file.
     return head
 
 

@@ -1,7 +1,7 @@
-"""Everything durable of one member: identity, log and snapshots, opened and written as one.
+"""A member's durable storage: identity, WAL and snapshots, updated in a crash-safe order.
 
-Owns the order between the three at start and at each commit. Never runs on the event loop:
-every method blocks. A commit makes a row of Readies durable with one write and one sync.
+Every method blocks, so none may run on the event loop. A commit makes several Readies durable with
+one write and one sync.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ from neuro.raft import (
 
 @dataclass(frozen=True, slots=True)
 class Founding:
-    """How an empty directory begins.
+    """Parameters for initializing an empty data directory.
 
-    `founders` is the configuration all founders agree on; None joins a running group.
-    `empty_state` gives the chunks of the empty state machine. `incarnation` is where the starts of
-    an empty directory are counted from: peers refuse a member that is older than one they met.
+    `initial_members` is the configuration of a new cluster, or None to join an existing one.
+    `empty_state` returns the snapshot chunks of an empty state machine. `incarnation` is the
+    initial start counter; peers reject a member whose incarnation is lower than one they have seen.
     """
 
     cluster_id: str
@@ -51,7 +51,7 @@ class Founding:
 
 @dataclass(slots=True)
 class Opened:
-    """What a member starts from."""
+    """The Raft state recovered from a data directory at startup."""
 
     base: SnapshotMeta
     entries: Sequence[Entry]
@@ -60,7 +60,7 @@ class Opened:
 
 
 class Storage:
-    """One member's disk; see the module. `wal` calls belong to one thread."""
+    """The identity, WAL and snapshots in one data directory. Use `wal` from one thread."""
 
     def __init__(self, disk: Disk, identity: Identity, wal: Wal, snapshots: SnapshotStore) -> None:
         self.disk = disk
@@ -72,13 +72,13 @@ class Storage:
     def open(
         cls, disk: Disk, founding: Founding, segment_bytes: int = SEGMENT_BYTES
     ) -> tuple[Storage, Opened]:
-        """Opens a member's directory, founding it where it is empty.
+        """Open a member's data directory, initializing it if it is empty.
 
         Raises:
-            WrongMember: it belongs to another member or group.
-            IdentityError: files are missing, or of different disks; nothing was changed.
-            WalCorrupt, SnapshotCorrupt: damaged, with file and offset; nothing was changed.
-            OSError, DiskFull: the disk failed.
+            WrongMember: The directory belongs to another member or cluster.
+            IdentityError: Files are missing or from different directories. Nothing was changed.
+            WalCorrupt, SnapshotCorrupt: A file is corrupt. Nothing was changed.
+            OSError, DiskFull: The disk failed.
         """
         identity = load_identity(disk)
         if identity is None or not identity.is_complete:
@@ -103,15 +103,15 @@ class Storage:
         return storage, storage._reconcile(found)
 
     def commit(self, records: list[Record], installs: Sequence[SnapshotOffer] = ()) -> None:
-        """Makes records durable with one sync, and frees the segments they make needless.
+        """Write records to the WAL with one sync, and delete the segments they make obsolete.
 
         Args:
-            installs: verified incoming snapshots that the records reset the log to; each
-                gets its name before the log says that it begins there.
+            installs: Verified incoming snapshots that the records reset the log to. Each is
+                installed before the WAL refers to it.
 
         Raises:
-            DiskFull: the log has nothing of it; may be tried again.
-            OSError: the member is over.
+            DiskFull: Nothing was written to the WAL, and the call may be retried.
+            OSError: The disk failed, and the member must stop.
         """
         for offer in installs:
             latest = self.snapshots.latest
@@ -119,27 +119,27 @@ class Storage:
                 self.snapshots.install(offer)
         if records:
             self.wal.commit(records)
-            # Only a Base or a Reset gives it something to do.
+            # This has an effect only after a `Base` or `Reset` record.
             self.wal.remove_unneeded()
 
     def allow_votes(self, floor: int) -> None:
-        """The member may vote in terms above `floor` from now on; durable on return.
+        """Durably record that the member may vote in terms above `floor`.
 
         Raises:
-            OSError: the member is over.
+            OSError: The disk failed, and the member must stop.
         """
         identity = replace(self.identity, is_voteless=False, vote_floor=floor)
         save_identity(self.disk, identity)
         self.identity = identity
 
     def close(self) -> None:
-        """Lets go of files and directory."""
+        """Close all files and unlock the data directory."""
         self.wal.close()
         self.snapshots.close()
         self.disk.close()
 
     def _reconcile(self, found: Recovered) -> Opened:
-        """Ends what a crash interrupted between a snapshot and the log's reset to it."""
+        """Finish resetting the log to a snapshot if a crash interrupted that."""
         latest = self.snapshots.latest
         opened = Opened(found.base, found.entries, found.hard_state, found.torn_bytes)
         if needs_reset(found, latest) and latest is not None:
@@ -150,10 +150,10 @@ class Storage:
 
 
 def needs_reset(found: Recovered, latest: StoredSnapshot | None) -> bool:
-    """Whether a crash came between the latest snapshot and the log's reset to it.
+    """Whether a crash occurred after installing the latest snapshot but before the log reset.
 
     Raises:
-        IdentityError: the two do not belong together.
+        IdentityError: The snapshot and the log are inconsistent.
     """
     if latest is None:
         if found.base.index:
@@ -179,7 +179,7 @@ def _term_at(found: Recovered, index: int) -> int | None:
 
 
 def _found(disk: Disk, founding: Founding, segment_bytes: int) -> Identity:
-    """Fills an empty directory; whatever an interrupted attempt left is made anew."""
+    """Initialize an empty directory, replacing any files from an interrupted attempt."""
     founders = founding.founders
     is_voteless = founders is None or founders.voters != (founding.node,)
     identity = new_identity(

@@ -1,10 +1,8 @@
-"""The write-ahead log: what a member promised, durable before anybody hears of it.
+"""The Raft write-ahead log (WAL): entries and votes, made durable before they are acknowledged.
 
-Owns the segments of one member and the position of the next write. Never decides what is
-written or when; never retries: after a failed write or sync nobody knows what the disk holds
-(the kernel may have dropped the pages and forgotten the error), so the log refuses everything
-from then on and the member ends. The exception is room: it is taken before a byte is written,
-so `DiskFull` changes nothing and the same records may be tried again.
+A failed write or sync is never retried, because the kernel may have dropped the pages and cleared
+the error. The WAL then rejects all writes and the member stops. `DiskFull` is the exception: space
+is allocated before writing, so the same records can be retried.
 
 One `commit` is one write and one sync, however many Readies it covers.
 
@@ -41,24 +39,24 @@ from neuro.errors import NeuroCacheError
 from neuro.raft import EMPTY_BASE, Entry, HardState, LogIndex, SnapshotMeta
 
 SEGMENT_BYTES: Final = 16 << 20
-"""Zeroed in a few tens of milliseconds, off the path of any write."""
+"""Segment file size. Zeroing one takes tens of milliseconds, off the write path."""
 SPARE_NAME: Final = "wal-spare"
 DRAFT_NAME: Final = "wal-draft"
 SYNC_SAMPLE_COUNT: Final = 1_024
 SYNC_BUCKET_COUNT: Final = 26
-"""Up to half a minute in powers of two microseconds, and one bucket for what is slower."""
+"""Sync latency buckets: powers of two in microseconds up to about 30 s, plus an overflow bucket."""
 _NAME: Final = re.compile(r"wal-(\d{12})\.log")
 
 
 class WalFailed(NeuroCacheError):
-    """An earlier write or sync failed; what the disk holds is unknown until a restart."""
+    """An earlier WAL write or sync failed, so the disk contents are unknown until a restart."""
 
     code = "wal_failed"
 
 
 @dataclass(frozen=True, slots=True)
 class WalStatus:
-    """Figures for operators; times in microseconds over the last `SYNC_SAMPLE_COUNT` syncs."""
+    """WAL size and sync statistics. Percentiles cover the last `SYNC_SAMPLE_COUNT` syncs."""
 
     segment_count: int
     size_bytes: int
@@ -67,12 +65,12 @@ class WalStatus:
     sync_us_p99: int
     sync_us_sum: int
     sync_us_counts: tuple[int, ...]
-    """Syncs since the start by duration: number i took less than 2^i us, the last any time."""
+    """Histogram of syncs since startup. Bucket i is below 2^i us; the last one is unbounded."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """One write that makes a batch durable, once it is synced."""
+    """A single file write that commits a batch once it is synced."""
 
     descriptor: int
     offset: int
@@ -80,7 +78,7 @@ class Plan:
 
 
 class Wal:
-    """One member's log; all but `prepare_spare` and `status` is for one thread at a time."""
+    """A member's write-ahead log. Only `prepare_spare` and `status` may be called concurrently."""
 
     def __init__(
         self, disk: Disk, found: Recovered, segment_bytes: int, file: DiskFile | None
@@ -104,10 +102,10 @@ class Wal:
     def create(
         cls, disk: Disk, disk_id: str, base: SnapshotMeta, segment_bytes: int = SEGMENT_BYTES
     ) -> Wal:
-        """Begins a log after `base`, on a disk that has none.
+        """Create an empty WAL that starts after the snapshot `base`.
 
         Raises:
-            OSError, DiskFull: it is not begun.
+            OSError, DiskFull: The WAL was not created.
         """
         wal = cls(disk, Recovered(disk_id=disk_id, base=base), segment_bytes, None)
         wal._roll(0)
@@ -115,21 +113,20 @@ class Wal:
 
     @classmethod
     def open(cls, disk: Disk, segment_bytes: int = SEGMENT_BYTES) -> tuple[Wal, Recovered]:
-        """Reads the log and makes it ready to go on; a torn tail is cut, the rest is durable.
+        """Recover the WAL for appending: discard a torn tail and make the rest durable.
 
         Raises:
-            WalCorrupt: it is damaged; nothing was changed.
-            OSError: it can not be read, or the tail not be cut.
+            WalCorrupt: The log is corrupt. Nothing was changed.
+            OSError: The log cannot be read or repaired.
         """
         found = recover(disk)
         disk.remove(SPARE_NAME)
         disk.remove(DRAFT_NAME)
         last = found.segments[-1]
         file = disk.open(last.name)
-        # What was read may be in the kernel's cache alone: written by a process that was killed
-        # before its sync, or whose sync failed, after which the kernel takes the pages for
-        # clean. So the last batch is written again. Zeros, not a shorter file, cut a torn tail:
-        # the next write must find nothing but zeros behind it.
+        # The last batch may exist only in the page cache: its writer was killed before the sync, or
+        # the sync failed and the kernel marked the pages clean. So write it again. Erase a torn
+        # tail with zeros instead of truncating, because only zeros may follow the next write.
         again = file.read(found.last_offset, last.used_bytes - found.last_offset)
         file.write(found.last_offset, again + bytes(found.torn_bytes))
         file.sync()
@@ -137,17 +134,17 @@ class Wal:
 
     @property
     def needs_spare(self) -> bool:
-        """True when `prepare_spare` would help: the next roll would wait for zeros."""
+        """Whether no preallocated segment is ready, so the next rollover would have to wait."""
         return self._spare is None and self._failure is None
 
     def prepare_spare(self) -> None:
-        """Makes the next segment's file; for another thread, one call at a time.
+        """Preallocate the next segment file. Call from another thread, one call at a time.
 
-        It is also the reserve that lets deletes and votes be written when the disk is full.
+        The spare also reserves space for deletes and votes when the disk is full.
 
         Raises:
-            DiskFull: no room for it.
-            OSError: it can not be made.
+            DiskFull: There is no space for the file.
+            OSError: The file cannot be created.
         """
         if self._spare is not None:
             return
@@ -161,14 +158,14 @@ class Wal:
         self._spare = file
 
     def commit(self, records: list[Record]) -> None:
-        """Writes the records as one batch, durable on return.
+        """Append records as one batch and sync it.
 
-        Nothing is ever written without a sync: a whole batch proves that all before it were
-        durable, which is how damage is told from tearing.
+        Every write is synced, so an intact batch proves that all earlier ones were durable.
+        Recovery relies on this to distinguish corruption from a torn write.
 
         Raises:
-            DiskFull: nothing was written; may be tried again.
-            OSError, WalFailed: the log is over for this process.
+            DiskFull: Nothing was written, and the call may be retried.
+            OSError, WalFailed: The WAL is unusable until the process restarts.
         """
         if self._failure is not None:
             raise WalFailed("the WAL is unusable after an earlier write error") from self._failure
@@ -185,10 +182,10 @@ class Wal:
         self._note_all(records)
 
     def plan(self, records: list[Record]) -> Plan | None:
-        """The same commit for a caller that writes and syncs by itself, then calls `note_written`.
+        """Encode a commit for the caller to write and sync, and then pass to `record_written`.
 
-        None where `commit` has to do it: it takes more than one write, or a disk that wants to see
-        every step. No other commit may come in between.
+        No other commit may run in between. Return None if `commit` must be used, because a new
+        segment is needed or the `Disk` cannot be bypassed.
         """
         if self._failure is not None or self._file is None:
             return None
@@ -201,23 +198,23 @@ class Wal:
         return Plan(descriptor, self._segments[-1].used_bytes, self._frame(body, len(records)))
 
     def note_written(self, plan: Plan, records: list[Record], sync_us: int) -> None:
-        """The planned batch is durable."""
+        """Update the WAL's position and statistics after a planned write was synced."""
         self._note_batch(plan.data)
         self._note_sync(sync_us)
         self._note_all(records)
 
     def note_failed(self, error: OSError) -> None:
-        """The planned batch may be on the disk or not: the log is over for this process."""
+        """Mark the WAL as unusable after a planned write or its sync failed."""
         self._failure = error
 
     def remove_unneeded(self) -> int:
-        """Removes segments that lie wholly below the base; returns how many.
+        """Delete the segments that lie entirely before the log's base, and return how many.
 
-        For after the commit of a Base or Reset. The oldest goes first, so that a crash
+        Call after committing a `Base` or `Reset`. The oldest is deleted first, so that a crash
         leaves no gap.
 
         Raises:
-            OSError: a file can not be removed.
+            OSError: A file cannot be deleted.
         """
         count = 0
         while len(self._segments) > 1 and self._segments[0].last_index <= self._base.index:
@@ -227,7 +224,7 @@ class Wal:
         return count
 
     def status(self) -> WalStatus:
-        """Figures for operators."""
+        """Return the WAL's size and sync latency statistics."""
         times = sorted(self._sync_us) or [0]
         return WalStatus(
             segment_count=len(self._segments),
@@ -240,7 +237,7 @@ class Wal:
         )
 
     def close(self) -> None:
-        """Lets go of the files, without a sync; the next start removes the spare."""
+        """Close the files without syncing. The next start deletes the spare segment."""
         for file in (self._file, self._spare):
             if file is not None:
                 file.close()
@@ -278,7 +275,7 @@ class Wal:
         self._sync_us_counts[min(taken_us.bit_length(), SYNC_BUCKET_COUNT - 1)] += 1
 
     def _roll(self, room_bytes: int) -> None:
-        """Goes on in a new segment, whose head is durable before its name is."""
+        """Start a new segment, syncing its header before giving it its final name."""
         sequence = self._segments[-1].sequence + 1 if self._segments else 1
         head = SegmentHead(self._disk_id, sequence, self._base, self._hard_state)
         body = encode_records([head])
@@ -327,39 +324,38 @@ class Wal:
 
 
 def _new_nonce() -> int:
-    """Not zero, so that zeros are never a header."""
+    """Return a random nonzero nonce, so that zeros never form a valid header."""
     return secrets.randbits(32) | 1
 
 
-# -- Reading a log back: every segment from the first, up to the last whole batch. Used at start,
-# and by the offline tools.
+# -- Recovery: reads all segments up to the last intact batch, at startup and in offline tools.
 
 
 def segment_name(sequence: int) -> str:
-    """The file of that segment; sequences begin with 1."""
+    """Return the file name of a WAL segment. Sequence numbers start at 1."""
     return f"wal-{sequence:012d}.log"
 
 
 @dataclass(slots=True)
 class Segment:
-    """One segment as found, or as written so far."""
+    """Size and write position of one WAL segment file."""
 
     sequence: int
     nonce: int
     size_bytes: int
     used_bytes: int
     last_index: LogIndex = 0
-    """The largest index of an entry in it that may still be needed."""
+    """The highest entry index in the segment that may still be needed."""
 
     @property
     def name(self) -> str:
-        """Its file's name."""
+        """File name of the segment."""
         return segment_name(self.sequence)
 
 
 @dataclass(slots=True)
 class Recovered:
-    """What the log says, and where it goes on."""
+    """The Raft state read from the WAL, and the position at which to append."""
 
     disk_id: str = ""
     base: SnapshotMeta = EMPTY_BASE
@@ -368,22 +364,22 @@ class Recovered:
     segments: list[Segment] = field(default_factory=list)
     previous_crc: int = 0
     last_offset: int = 0
-    """Where the last batch begins in the last segment."""
+    """Offset of the last batch in the last segment."""
     torn_bytes: int = 0
-    """Bytes at the end of the last segment that a crash left half written."""
+    """Size of the partial write that a crash left at the end of the last segment."""
 
 
 def segment_sequences(disk: Disk) -> list[int]:
-    """Sequences of the segments on the disk, rising."""
+    """Return the sequence numbers of the WAL segments on disk, in ascending order."""
     matches = (_NAME.fullmatch(name) for name in disk.names())
     return sorted(int(match[1]) for match in matches if match)
 
 
 def recover(disk: Disk) -> Recovered:
-    """Replays the log.
+    """Replay the WAL without modifying it, and return the recovered state.
 
     Raises:
-        WalCorrupt: damage before the torn tail, with file and offset.
+        WalCorrupt: The log is corrupt before its torn tail.
     """
     found = Recovered()
     for _, batch in walk(disk, found):
@@ -400,10 +396,10 @@ def recover(disk: Disk) -> Recovered:
 
 
 def walk(disk: Disk, found: Recovered) -> Iterator[tuple[Segment, Batch]]:
-    """Every whole batch in order, noting segments and the chain in `found`.
+    """Yield every intact WAL batch in order, recording segments and checksums in `found`.
 
     Raises:
-        WalCorrupt: damage before the torn tail, with file and offset.
+        WalCorrupt: The log is corrupt before its torn tail.
     """
     sequences = segment_sequences(disk)
     for position, sequence in enumerate(sequences):

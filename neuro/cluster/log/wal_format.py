@@ -1,25 +1,21 @@
-"""The bytes of a log segment: batches, the records in them, and how damage is told from tearing.
+"""On-disk format of WAL segments, and how a torn write is distinguished from corruption.
 
-Owns the format, both ways. Never opens a file.
-
-A segment is a row of batches, each written by one write and made durable by one sync, then
-zeros. Every batch begins at a multiple of 32 bytes with a header of 32 bytes, so a header
-never straddles a sector:
+A segment is a sequence of batches followed by zeros. Each batch is one write and one sync. It
+starts at a multiple of 32 bytes with a 32-byte header, so a header never spans two sectors:
 
     nonce u32 | header crc u32 | offset u64
     body bytes u32 | record count u32 | previous crc u32 | body crc u32
 
-`body crc` is the CRC32C of the body, going on from `previous crc`, which is that of the batch
-before, also across segments: a chain, so an old sector that comes back is noticed. `header
-crc` covers the rest of the header. `offset` is the batch's own, `nonce` the segment's: a
-sector written elsewhere is noticed too. The first batch is a SEGMENT record. Integers are
-little-endian; a body ends with a byte that is not zero.
+`body crc` is the CRC32C of the body, seeded with `previous crc`, the CRC of the previous batch,
+even across segments. This chain detects stale sectors. `header crc` covers the rest of the header.
+The batch's `offset` and the segment's `nonce` detect misdirected writes. The first batch holds a
+SEGMENT record. Integers are little-endian, and a body ends with a nonzero byte:
 
     body = record ... 0xFF          record = body bytes u32 | kind u8 | body
 
-The last batch may be torn by a crash: it was never acknowledged, and is cut. Torn means that
-a part of it was not written: its end, or whole sectors, are zeros. Anything else is damage,
-and so is anything wrong before a valid later batch; damage is refused, never repaired here.
+A crash may tear the last batch, leaving its end or entire sectors as zeros. It was never
+acknowledged and is discarded. Any other mismatch, or any error before a valid batch, is corruption,
+which is reported and not repaired.
 """
 
 from __future__ import annotations
@@ -50,7 +46,7 @@ _quote: Final = json.encoder.encode_basestring_ascii
 
 
 class WalCorrupt(NeuroCacheError):
-    """The log is damaged in `file` at byte `offset`, before its torn tail; nothing was changed."""
+    """The WAL is corrupt in `file` at byte `offset`. Nothing was changed."""
 
     code = "wal_corrupt"
     file: str = ""
@@ -58,7 +54,7 @@ class WalCorrupt(NeuroCacheError):
 
 
 class RecordKind(IntEnum):
-    """What a record means; numbers never change."""
+    """Type of a WAL record. The values are stored on disk and must not change."""
 
     ENTRY = 1
     HARD_STATE = 2
@@ -69,21 +65,21 @@ class RecordKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Reset:
-    """A snapshot took the place of the whole log, which goes on after it."""
+    """WAL record: a snapshot replaced the entire log, which continues after `base`."""
 
     base: SnapshotMeta
 
 
 @dataclass(frozen=True, slots=True)
 class Base:
-    """Entries up to this position are no longer needed."""
+    """WAL record: the log was compacted, so entries up to `base` are no longer needed."""
 
     base: SnapshotMeta
 
 
 @dataclass(frozen=True, slots=True)
 class SegmentHead:
-    """What a segment says of itself: whose it is, and where the log stood when it began."""
+    """First record of a WAL segment: its owner, its sequence number and the log state so far."""
 
     disk_id: str
     sequence: int
@@ -96,7 +92,7 @@ Record: TypeAlias = Entry | HardState | Reset | Base | SegmentHead
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """A whole, checked batch."""
+    """A decoded WAL batch whose checksums are valid."""
 
     offset: int
     end: int
@@ -106,13 +102,13 @@ class Batch:
 
 
 def encode_records(records: list[Record]) -> bytes:
-    """The body of a batch."""
+    """Encode WAL records as the body of a batch."""
     parts: list[bytes] = []
     at = 0
     while at < len(records):
         record = records[at]
         if isinstance(record, Entry):
-            # Nearly all of a log: a run of them in one call.
+            # Entries make up nearly all of a log, so encode a run of them in one native call.
             entries, count = encode_entries(records, at)
             parts.append(entries)
             at += count
@@ -129,7 +125,7 @@ def encode_records(records: list[Record]) -> bytes:
 
 
 def frame_batch(nonce: int, offset: int, count: int, previous_crc: int, body: bytes) -> bytes:
-    """A batch as it is written at `offset`, padded to the next header."""
+    """Add the header and padding to a batch body that will be written at `offset`."""
     rest = _HEADER_REST.pack(offset, len(body), count, previous_crc, crc32c(body, previous_crc))
     mark = nonce.to_bytes(4, "little")
     header_crc = crc32c(rest, nonce).to_bytes(4, "little")
@@ -137,17 +133,17 @@ def frame_batch(nonce: int, offset: int, count: int, previous_crc: int, body: by
 
 
 def body_crc(batch: bytes) -> int:
-    """The body crc in a framed batch's header: the next link of the chain."""
+    """Return the body CRC from a framed batch, which seeds the next batch's CRC."""
     return int.from_bytes(batch[28:32], "little")
 
 
 def nonce_of(segment: bytes) -> int:
-    """The nonce in a segment's first header."""
+    """Return the nonce from the first batch header of a segment."""
     return int.from_bytes(segment[:4], "little")
 
 
 def read_batch(segment: bytes, offset: int, nonce: int) -> Batch | None:
-    """The valid batch at that offset, whatever its place in the chain; None when it is not one."""
+    """Decode the batch at `offset`, or return None if it is invalid. Ignores the CRC chain."""
     body_bytes = _body_bytes(segment, offset, nonce)
     start = offset + HEADER_BYTES
     stop = start + body_bytes
@@ -164,7 +160,7 @@ def read_batch(segment: bytes, offset: int, nonce: int) -> Batch | None:
 
 
 def _body_bytes(segment: bytes, offset: int, nonce: int) -> int:
-    """The length of the body that the header there announces; 0 when the header is not valid."""
+    """Return the body length from the header at `offset`, or 0 if the header is invalid."""
     header = segment[offset : offset + HEADER_BYTES]
     if len(header) < HEADER_BYTES:
         return 0
@@ -174,9 +170,9 @@ def _body_bytes(segment: bytes, offset: int, nonce: int) -> int:
 
 
 def is_torn(segment: bytes, offset: int) -> bool:
-    """True when what lies at `offset`, not a valid batch, can be the unfinished last write.
+    """Whether the invalid batch at `offset` can be an incomplete final write.
 
-    False means damage: either a whole batch follows, or no part of this one is missing.
+    False means corruption: a valid batch follows, or no part of this one is missing.
     """
     data_end = len(segment.rstrip(b"\0"))
     if data_end <= offset:
@@ -214,7 +210,7 @@ def _has_empty_sector(segment: bytes, start: int, stop: int) -> bool:
 
 
 def _decode_records(segment: bytes, start: int, stop: int) -> Iterator[Record]:
-    """The records of a body whose checksum held; ends early when they do not fill it."""
+    """Decode the records of a verified body, stopping early at one that overruns it."""
     while start < stop:
         size, kind = _RECORD.unpack_from(segment, start)
         start += _RECORD.size
@@ -245,7 +241,7 @@ def _decode_record(kind: int, body: bytes) -> Record:
 
 
 def _encode_text(record: Reset | Base | SegmentHead) -> tuple[RecordKind, bytes]:
-    """A JSON object, written by hand: its shape is fixed, and `json` takes ten times as long."""
+    """Encode a record as JSON by hand, which is 10 times as fast as the `json` module."""
     index, term, configuration = encode_meta(record.base)
     base = f'"base":[{index},{term},{_quote(configuration)}]'
     if isinstance(record, Reset):
@@ -259,12 +255,12 @@ def _encode_text(record: Reset | Base | SegmentHead) -> tuple[RecordKind, bytes]
 
 
 def encode_meta(meta: SnapshotMeta) -> tuple[int, int, str]:
-    """Snapshot metadata as JSON values."""
+    """Convert snapshot metadata to a JSON-compatible (index, term, configuration) tuple."""
     return meta.index, meta.term, meta.configuration.to_bytes().decode()
 
 
 def decode_meta(fields: list[object]) -> SnapshotMeta:
-    """Snapshot metadata from JSON values."""
+    """Parse snapshot metadata from the JSON values produced by `encode_meta`."""
     index, term, configuration = fields
     return SnapshotMeta(
         int(str(index)), int(str(term)), Configuration.from_bytes(str(configuration).encode())

@@ -1,9 +1,7 @@
-"""The disk's turn: Readies become durable in order, many with one sync, off the event loop.
+"""Group commit for the WAL: makes Readies durable in order, off the event loop.
 
-Owns the queue in front of the log and the thread that writes it. Never blocks the loop, never
-reorders, never tries a failed sync again. While one commit runs, Readies gather for the next:
-that is the group commit. A full disk is waited for: nothing was written, and a member that
-can not write is just slow to the others.
+Readies that arrive during one commit share the next sync. A failed sync is never retried. On a full
+disk nothing was written, so the writer retries, and to its peers the member only looks slow.
 """
 
 from __future__ import annotations
@@ -33,7 +31,7 @@ ToldOfWrite = Callable[[OSError | None, int], None]
 
 
 class Writer:
-    """Feeds one member's storage; all methods belong to the event loop."""
+    """Queue that batches a member's Readies into WAL commits. Use from the event loop only."""
 
     def __init__(
         self,
@@ -43,13 +41,13 @@ class Writer:
         take_offer: Callable[[SnapshotMeta], SnapshotOffer],
         reserve_bytes: int,
     ) -> None:
-        """Begins idle.
+        """Create an idle writer.
 
         Args:
-            on_durable: told of Readies, in order, once they and all before are durable.
-            on_failed: told once; nothing is written after it.
-            reserve_bytes: room that only what is urgent may take.
-            take_offer: the verified incoming snapshot that a Ready tells to install.
+            on_durable: Called with Readies, in order, once they are durable.
+            on_failed: Called once on a disk failure. Nothing is written afterward.
+            pop_offer: Returns the verified incoming snapshot that a Ready installs.
+            reserve_bytes: Free space that only urgent writes may use.
         """
         self._storage = storage
         self._on_durable = on_durable
@@ -68,32 +66,33 @@ class Writer:
         self._is_preparing = False
         self._is_over = False
         self.is_full = False
-        """True while the disk has no room for what is waiting."""
+        """Whether a commit is waiting for disk space."""
         self.is_short = False
-        """True while the next segment can not be made without touching the reserve."""
+        """Whether preallocating the next segment would use the space reserve."""
 
     @property
     def is_writing(self) -> bool:
-        """True while a commit that syncs is under way."""
+        """Whether a commit that requires a sync is in progress."""
         return self._is_syncing
 
     @property
     def is_idle(self) -> bool:
-        """True when nothing waits and nothing is under way."""
+        """Whether no Ready is queued or being written."""
         return not self._is_writing and not self._queue
 
     def add(self, ready: Ready) -> None:
-        """Takes the next Ready."""
+        """Queue a Ready to be made durable."""
         if self._queue and not ready.entries and ready.snapshot is None:
-            # A disk may hang or be full for hours, while peers go on asking.
+            # Merge to bound the queue: a disk may hang or be full for hours while messages arrive.
             ready = _merge(self._queue.pop(), ready)
         self._queue.append(ready)
         self._start()
 
     def try_absorb(self, ready: Ready) -> bool:
-        """Takes a Ready that needs no sync while nothing else is under way; it is done then.
+        """Complete a Ready immediately if it needs no sync and the writer is idle.
 
-        Only the commit hint may have moved: it goes with the next commit that syncs anyway.
+        Only its commit index can have changed, which is written with the next sync. Return False if
+        the Ready must be passed to `add`.
         """
         if ready.must_sync or not self.is_idle or self._is_over:
             return False
@@ -101,7 +100,7 @@ class Writer:
         return True
 
     def compact(self, base: SnapshotMeta, *, is_urgent: bool = False) -> None:
-        """The log may begin at `base` from the next commit on; an urgent one is made for it."""
+        """Compact the log up to `base` with the next commit, or right away if `is_urgent`."""
         self._base = base
         self._is_base_urgent = is_urgent
         self._start()
@@ -114,7 +113,7 @@ class Writer:
         for ready in readies:
             self._hint = ready.hard_state or self._hint
         if not is_urgent and not any(ready.must_sync for ready in readies):
-            # Only the commit hint moved: it goes with the next commit that syncs anyway.
+            # Only the commit index changed. It is written with the next sync.
             self._is_writing = True
             self._loop.call_soon(self._finish, readies)
             return
@@ -146,7 +145,7 @@ class Writer:
         if self._is_over:
             return
         wal = self._storage.wal
-        # What also removes files is for the thread that may wait for that.
+        # Commits that also delete files go to the Python thread.
         is_plain = not installs and not isinstance(records[-1], Base)
         plan = wal.plan(records) if is_plain else None
 
@@ -186,7 +185,7 @@ class Writer:
         self._prepare_spare()
 
     def _prepare_spare(self) -> None:
-        """Has the next segment made ready, unless that would take the reserve."""
+        """Preallocate the next segment in the background, unless that would use the reserve."""
         if self._is_over or self._is_preparing or not self._storage.wal.needs_spare:
             return
         self._is_preparing = True
@@ -216,11 +215,7 @@ class Writer:
         self._prepare_spare()
 
     async def run(self, action: Callable[[], None]) -> None:
-        """Does something else on the log's thread, in turn with the commits.
-
-        Raises:
-            Whatever the action raises.
-        """
+        """Run `action` on the WAL thread, in order with the commits; propagate its errors."""
         done: asyncio.Future[None] = self._loop.create_future()
 
         def finish(error: BaseException | None) -> None:
@@ -235,14 +230,14 @@ class Writer:
         await done
 
     async def close(self) -> None:
-        """Waits for the commit under way; what is queued is dropped."""
+        """Wait for the commit in progress and drop the queued Readies."""
         self._is_over = True
         await self._disk_thread.close()
         await asyncio.to_thread(self._background.shutdown, wait=True, cancel_futures=True)
 
 
 def _merge(first: Ready, second: Ready) -> Ready:
-    """Both as one, where the second brings no entries; only what the writer and `advance` need.
+    """Merge two Readies, the second without entries, keeping what the writer and `advance` need.
 
     One commit would cover both anyway.
     """
@@ -266,7 +261,7 @@ def _merge(first: Ready, second: Ready) -> Ready:
 
 
 def _is_outdated(message: Message, later: tuple[Message, ...]) -> bool:
-    """Whether its receiver is told the same, or what is newer, by one that leaves with it."""
+    """Whether a message in `later` to the same peer supersedes `message`."""
     for other in later:
         if type(other) is not type(message) or other.to != message.to:
             continue
@@ -277,14 +272,13 @@ def _is_outdated(message: Message, later: tuple[Message, ...]) -> bool:
     return False
 
 
-# -- The threads that wait for the disk, so that the event loop never does. One does whatever it is
-# given, in order, in Python. The other only writes and syncs, in native code: that is what every
-# write of a client waits for, and a thread of Python's would wait for the interpreter's lock as
-# well.
+# -- Disk threads, which keep blocking I/O off the event loop. One runs Python actions in order. The
+# other only writes and syncs, in native code, because every client write waits for that and a
+# Python thread would also wait for the GIL.
 
 
 class DiskThread:
-    """Does actions one after another, in order; each one's end is told on the event loop."""
+    """Runs blocking disk operations in order and reports each completion on the event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -297,11 +291,11 @@ class DiskThread:
         loop.add_reader(self._native.fileno(), self._end_write)
 
     def write(self, descriptor: int, offset: int, data: bytes, told: ToldOfWrite) -> None:
-        """Writes all of the data there and syncs the file; one such call at a time.
+        """Write `data` at `offset` and sync the file in the background, one call at a time.
 
         Args:
-            told: Called on the loop with what went wrong, or None, and microseconds of the sync;
-                never after `close`.
+            callback: Called on the event loop with the error or None, and the sync time in
+                microseconds. Never called after `close`.
         """
         self._told_of_write = told
         self._native.start(descriptor, offset, data)
@@ -315,17 +309,17 @@ class DiskThread:
         told(OSError(number, os.strerror(number)) if number else None, sync_us)
 
     def start(self, action: Action, told: Told) -> None:
-        """Queues an action.
+        """Queue a blocking action for the disk thread.
 
         Args:
-            action: Called on the thread.
-            told: Called on the loop with what the action raised, or None; never after `close`
-                where the action had not begun.
+            action: Called on the disk thread.
+            callback: Called on the event loop with the action's exception or None. Not called for
+                actions that `close` drops.
         """
         self._queue.put((action, told))
 
     async def close(self) -> None:
-        """Waits for what is under way; actions that have not begun are dropped."""
+        """Wait for the operation in progress and drop the queued ones."""
         self.is_closing = True
         self._loop.remove_reader(self._native.fileno())
         self._queue.put(None)
@@ -338,8 +332,8 @@ class DiskThread:
             error: BaseException | None = None
             try:
                 action()
-            except BaseException as raised:  # noqa: BLE001  (whoever waits decides, on the loop)
+            except BaseException as raised:  # noqa: BLE001  (handled by the callback on the event loop)
                 error = raised
-            # A loop that is closed has nobody left to tell.
+            # The event loop may already be closed.
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(told, error)

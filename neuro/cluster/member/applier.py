@@ -1,7 +1,6 @@
-"""From committed entries to the state machine, and back into it from a snapshot.
+"""Applies committed entries and snapshots to the state machine, in log order.
 
-Owns the order of application, the applied index and the hashes recorded on the way. Never
-waits and never reads a disk.
+It tracks the applied index and records state hashes for corruption checks. It does no I/O.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ ResultT = TypeVar("ResultT")
 
 
 class Applier(Generic[ResultT]):
-    """The state machine of one member, with the driver's own state beside it."""
+    """Applies committed entries to a member's state machine and its `SystemState`."""
 
     def __init__(self, machine: StateMachine[ResultT], known_version: int = VERSION) -> None:
         self.machine = machine
@@ -29,10 +28,10 @@ class Applier(Generic[ResultT]):
         self.applied_index: LogIndex = 0
         self.bytes_since_snapshot = 0
         self.is_blind = False
-        """True on a witness: entries come without their data, the state means nothing."""
+        """True on a witness, which receives entries without data and so has no valid state."""
 
     def apply(self, entry: Entry) -> tuple[ResultT | None, HashCheck | None]:
-        """Takes the next entry; returns its result and the comparison that became due."""
+        """Apply the next committed entry; return its result and any state hash recorded at it."""
         index, kind, data = entry.index, entry.kind, entry.data
         check(index == self.applied_index + 1, "entries are applied in order")
         self.applied_index = index
@@ -61,8 +60,8 @@ class Applier(Generic[ResultT]):
         """Apply committed entries in order, and return the last hash check that became due.
 
         Args:
-            note: Called once for each run of entries of one term, with its first index, its term
-                and its results.
+            on_applied: Called once for each run of entries of one term, with its first index,
+                its term and its results.
         """
         due: HashCheck | None = None
         for term, run in groupby(entries, attrgetter("term")):
@@ -76,23 +75,23 @@ class Applier(Generic[ResultT]):
         return due
 
     def freeze(self) -> tuple[dict[str, object], Iterator[bytes]]:
-        """The state as it is now, for a snapshot."""
+        """Capture the current system state and state machine chunks for a snapshot."""
         self.bytes_since_snapshot = 0
         if self.is_blind:
             return WITHHELD, iter(())
         return self.control.to_fields(), self.machine.snapshot()
 
     def restore(self, index: LogIndex, control: dict[str, object], chunks: Iterable[bytes]) -> None:
-        """Replaces the state by a snapshot of `index`.
+        """Replace the state with that of a snapshot at log index `index`.
 
         Raises:
-            ValueError, SnapshotCorrupt: it is no state.
+            ValueError, SnapshotCorrupt: The snapshot is invalid.
         """
         self.machine.restore(chunks)
         self.note_restored(index, control)
 
     def note_restored(self, index: LogIndex, control: dict[str, object]) -> None:
-        """The machine holds the state as of `index`."""
+        """Update the applier after the state machine has loaded a snapshot at `index`."""
         self.control.restore(control)
         self.is_blind = control == WITHHELD
         self.applied_index = index

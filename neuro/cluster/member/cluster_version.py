@@ -1,9 +1,8 @@
-"""One member's part in the version of its group: what it hears, tells and lets pass.
+"""Negotiation of the cluster's feature version.
 
-Owns which version each peer has last said to know. The leader writes into the log what all of them
-know, so that any member can judge a command. The group's version itself rises with the first
-command that needs it, and not before: until then every member may go back to the build it had. It
-never falls, and whoever does not know it is refused.
+Peers report their versions, and the leader records them in the log so that any member can check a
+command. The cluster version rises only with the first command that needs it, so members can be
+downgraded until then. It never decreases, and builds that do not support it are rejected.
 """
 
 from __future__ import annotations
@@ -25,19 +24,19 @@ _CONTROL_MARK = bytes([CONTROL_MARK])
 
 
 class GroupVersion:
-    """Belongs to the member's event loop."""
+    """Tracks the feature versions of peers and gates commands on them, for one member."""
 
     def __init__(self, driver: MemberHost) -> None:
         self._driver = driver
         self._heard: dict[NodeId, int] = {}
 
     def admit(self, payload: bytes) -> None:
-        """Lets a command pass that every member knows.
+        """Check that a command may be proposed at the cluster's feature version.
 
         Raises:
-            ReplicaError: it is none: it begins like the driver's own entries.
-            MembersTooOld: some do not.
-            Busy: all do, and the group is about to be told that it is used from now on.
+            ReplicaError: The payload starts with the byte reserved for control entries.
+            MembersTooOld: Some members do not support the command.
+            Busy: All members support it, but the cluster version is still being raised.
         """
         if payload[:1] == _CONTROL_MARK:
             raise ReplicaError(
@@ -76,10 +75,10 @@ class GroupVersion:
         return True
 
     def hear(self, peer: NodeId, version: int) -> None:
-        """A peer says what it knows.
+        """Record the feature version that a peer reports.
 
         Raises:
-            BuildTooOld: less than the group uses.
+            BuildTooOld: The version is lower than the cluster's.
         """
         needed = self._driver.applier.control.version
         if version < needed:
@@ -90,7 +89,7 @@ class GroupVersion:
         self._heard[peer] = version
 
     def tell(self) -> None:
-        """Has a leader write down what members know, where that has changed."""
+        """If this member leads, propose the members' versions when they have changed."""
         driver, known = self._driver, self._driver.applier.control.versions
         own = driver.settings.version
         if driver.node.role is not Role.LEADER or own == FIRST_VERSION:

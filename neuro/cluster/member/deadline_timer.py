@@ -1,7 +1,6 @@
-"""One timer that follows a deadline which keeps moving.
+"""Event loop timer for a deadline that changes often.
 
-Owns when the event loop is asked to wake up. Never decides what is due: it asks. A deadline that
-moves away costs nothing: the timer wakes too early once, and looks again.
+Postponing the deadline costs nothing: the timer fires early once and then reschedules itself.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from collections.abc import Callable
 
 
 class DeadlineTimer:
-    """Calls `on_due` when the deadline has passed; times in monotonic milliseconds."""
+    """Timer that calls `on_due` when a changing deadline, in monotonic milliseconds, passes."""
 
     def __init__(
         self,
@@ -27,7 +26,7 @@ class DeadlineTimer:
         self._wakes_ms = 0
 
     def plan(self) -> None:
-        """Looks at the deadline: to be called whenever it may have moved."""
+        """Read the deadline and reschedule if it is earlier. Call whenever it may have changed."""
         due_ms = self._find_deadline_ms()
         if self._handle is not None:
             if self._wakes_ms <= due_ms:
@@ -38,7 +37,7 @@ class DeadlineTimer:
         self._handle = self._loop.call_later(delay_s, self._wake)
 
     def cancel(self) -> None:
-        """Wakes no more, until the next `plan`."""
+        """Stop the timer until the next `reschedule`."""
         if self._handle is not None:
             self._handle.cancel()
             self._handle = None

@@ -1,11 +1,10 @@
-"""One running member of a group: what clients call by name (`Replica`), and the pump, which
-performs the core's effects in the order written at the head of `neuro.raft`.
+"""The Raft driver: implements `Replica` and performs the core's effects.
 
-Owns the core and everything a Ready touches: peers, disk queue, state machine, waiting clients,
-timer. Never decides anything about consensus and never waits for a disk. All on one event loop.
+Its "pump" processes each Ready in the order documented in `neuro.raft`. Everything runs on one
+event loop and never waits for the disk.
 
-A failure that leaves the disk's content or the state in doubt ends the member: every client
-is told and `ended` resolves with the reason. It takes no further part until the process restarts.
+A failure that leaves the disk or the state uncertain stops the member until the process restarts.
+All pending requests then fail, and `ended` resolves with the reason.
 """
 
 from __future__ import annotations
@@ -74,12 +73,13 @@ from neuro.raft import (
 
 ResultT = TypeVar("ResultT")
 COMMIT_DELAY_MS = 10
-"""Longer than a write takes, so that under load only appends tell followers of commits; short
-enough that a watch on a follower of an idle group does not feel it."""
+"""Delay before a leader sends a commit index on its own. Longer than a write, so that under load
+appends carry it, but too short to be noticed by a watch on a follower.
+"""
 
 
 class Driver(Generic[ResultT]):
-    """A member; see `Replica` for what its methods promise. Made by `start`."""
+    """A running Raft member, created by `start`. `Replica` documents the client methods."""
 
     def __init__(
         self,
@@ -106,10 +106,10 @@ class Driver(Generic[ResultT]):
         self.ballot = Ballot(storage.identity, founding.founders)
         self.listeners: tuple[ReplicaListener, ...] = ()
         self.leader_change_count = self.restore_count = 0
-        self.client_port = 0  # where clients are listened to, once they are
+        self.client_port = 0  # 0 until the client API is listening.
         self.ended: asyncio.Future[str] = self.loop.create_future()
         self.is_over = False
-        """True once the member has ended."""
+        """Whether the member has stopped."""
         self.failure: BaseException | None = None
         """The error that ended the member."""
         self.incoming: dict[SnapshotMeta, SnapshotOffer] = {}
@@ -145,7 +145,7 @@ class Driver(Generic[ResultT]):
         self._is_voting_soon = False
         self.conditions = Conditions()
         self.held: list[Ready] | None = None
-        """Durable Readies that wait while a snapshot is restored; None while none is."""
+        """Durable Readies deferred during a snapshot restore, or None if none is running."""
         self._introduce_peers()
         self._snapshotter = Snapshotter(self)
         self.messenger = Messenger(self, self._snapshotter)
@@ -165,15 +165,15 @@ class Driver(Generic[ResultT]):
         clock: Clock | None = None,
         segment_bytes: int = SEGMENT_BYTES,
     ) -> Driver[ResultT]:
-        """Opens the data directory and joins the group.
+        """Open the data directory and start a Raft member on it.
 
         Args:
-            machine: empty; the state is restored into it.
-            seeds: addresses of peers that the log does not name yet.
+            machine: An empty state machine, into which the state is restored.
+            seeds: Addresses of peers that are not in the log yet.
 
         Raises:
-            IdentityError, WalCorrupt, SnapshotCorrupt: the directory can not be used.
-            OSError, DiskFull: the disk failed.
+            IdentityError, WalCorrupt, SnapshotCorrupt: The directory is unusable.
+            OSError, DiskFull: The disk failed.
         """
         storage, opened = await asyncio.to_thread(Storage.open, disk, founding, segment_bytes)
         try:
@@ -197,7 +197,7 @@ class Driver(Generic[ResultT]):
         return member
 
     async def close(self) -> None:
-        """Ends the member in an orderly way; commands under way have an unknown outcome."""
+        """Shut the member down cleanly. Pending commands fail with `OutcomeUnknown`."""
         self.fail(ReplicaStopped("closed"))
         await self._housekeeper.close()
         await self.transport.close()
@@ -207,16 +207,16 @@ class Driver(Generic[ResultT]):
 
     @property
     def now_ms(self) -> int:
-        """Monotonic milliseconds."""
+        """Current monotonic time in milliseconds."""
         return self.clock.monotonic_ms()
 
     @property
     def is_corrupt(self) -> bool:
-        """True while this member's own state is not to be trusted."""
+        """Whether a hash check has marked this member's state as corrupt."""
         return self.applier.control.is_corrupt(self.node.id)
 
     def _begin(self) -> None:
-        """The first pump; a founder makes itself heard, and a lone voter waits for nobody."""
+        """Start the pump. A sole voter or a bootstrapping member campaigns immediately."""
         configuration = self.node.configuration
         is_alone = configuration.voters == (self.node.id,) and not configuration.is_joint
         if is_alone or (self.ballot.is_voteless and configuration.is_voter(self.node.id)):
@@ -224,22 +224,22 @@ class Driver(Generic[ResultT]):
         self.wake()
 
     def wake(self) -> None:
-        """Has the pump run in this turn of the loop."""
+        """Schedule processing of the Raft core's pending work on the event loop."""
         if self._pump_handle is None and not self.is_over:
             self._pump_handle = self.loop.call_soon(self._run_pump)
 
     def run_now(self) -> None:
-        """As `wake`, but at once: where nothing more is to be expected in this turn of the loop."""
+        """Process the Raft core's pending work now, unless that is already scheduled."""
         if self._pump_handle is None:
             self._run_pump()
 
     def address_of(self, node: NodeId) -> str:
-        """The address that the configuration, or the command line, gives a node."""
+        """Return a node's address from the configuration or the seeds, or "" if unknown."""
         known = dict(self.node.configuration.addresses).get(node) or self.seeds.get(node, "")
         return self.applier.control.correct_address(node, known)
 
     def fail(self, error: BaseException) -> None:
-        """Ends the member."""
+        """Stop the member because of `error`, and fail all pending requests."""
         if self.is_over:
             return
         self.is_over, self.failure = True, error
@@ -263,7 +263,7 @@ class Driver(Generic[ResultT]):
         frees_space: bool = False,
         timeout_ms: int = REPLICA_TIMEOUT_MS,
     ) -> None:
-        """See `Replica.submit`."""
+        """Queue a command for proposal; `waiter` receives its result or error."""
         self._check_serves()
         limit = self.options.entry_bytes_max
         if len(payload) > limit:
@@ -278,7 +278,7 @@ class Driver(Generic[ResultT]):
     async def propose(
         self, payload: bytes, *, frees_space: bool = False, timeout_ms: int = REPLICA_TIMEOUT_MS
     ) -> Applied[ResultT]:
-        """See `Replica.propose`."""
+        """Commit a command and return its result once this member has applied it."""
         future: asyncio.Future[Applied[ResultT]] = self.loop.create_future()
         self.submit(payload, future, frees_space=frees_space, timeout_ms=timeout_ms)
         return await future
@@ -286,13 +286,13 @@ class Driver(Generic[ResultT]):
     def submit_read(
         self, waiter: Waiter[LogIndex], *, timeout_ms: int = REPLICA_TIMEOUT_MS
     ) -> None:
-        """See `Replica.submit_read`."""
+        """Notify `waiter` once a read of the local state is linearizable."""
         self._check_serves()
         self.intake.readers.append(self.desk.enter_read(waiter, timeout_ms))
         self.wake()
 
     async def read_barrier(self, *, timeout_ms: int = REPLICA_TIMEOUT_MS) -> LogIndex:
-        """See `Replica.read_barrier`."""
+        """Wait until a local read is linearizable, and return the applied index."""
         future: asyncio.Future[LogIndex] = self.loop.create_future()
         self.submit_read(future, timeout_ms=timeout_ms)
         return await future
@@ -300,24 +300,24 @@ class Driver(Generic[ResultT]):
     async def change_members(
         self, changes: Sequence[Change], *, timeout_ms: int = REPLICA_TIMEOUT_MS
     ) -> Configuration:
-        """See `Replica.change_members`."""
+        """Commit a membership change and return the resulting configuration."""
         return await change_members(self, changes, timeout_ms)
 
     async def transfer_leadership(
         self, target: NodeId, *, timeout_ms: int = REPLICA_TIMEOUT_MS
     ) -> None:
-        """See `Replica.transfer_leadership`."""
+        """Transfer leadership to `target` and wait until it leads."""
         self.check_runs()
         self._housekeeper.check_heir(target)
         await transfer_leadership(self, target, timeout_ms)
 
     async def take_snapshot(self, *, keeps_tail: bool = True) -> SnapshotInfo:
-        """See `Replica.take_snapshot`."""
+        """Snapshot the current state and compact the log."""
         self.check_runs()
         return describe_snapshot(await self._snapshotter.take(keeps_tail=keeps_tail))
 
     def open_snapshot(self) -> Iterator[bytes]:
-        """See `Replica.open_snapshot`."""
+        """Return the bytes of the latest snapshot file, for a backup."""
         self._check_serves()
         latest = self.storage.snapshots.latest
         if latest is None:
@@ -325,7 +325,7 @@ class Driver(Generic[ResultT]):
         return self.storage.snapshots.read_file(latest)
 
     def subscribe(self, listener: ReplicaListener) -> Callable[[], None]:
-        """See `Replica.subscribe`."""
+        """Register a listener for applied entries and leader changes; return an unsubscriber."""
         self.listeners = (*self.listeners, listener)
 
         def unsubscribe() -> None:
@@ -334,28 +334,28 @@ class Driver(Generic[ResultT]):
         return unsubscribe
 
     def leader_hint(self) -> LeaderHint:
-        """See `Replica.leader_hint`."""
+        """Return the ID and address of the current leader, as far as known."""
         leader = NOBODY if self.is_over else self.node.leader
         return LeaderHint(leader, self.address_of(leader) if leader else "")
 
     def alarms(self) -> tuple[Alarm, ...]:
-        """See `Replica.alarms`."""
+        """Return the active alarms of all members, sorted."""
         alarms = set(self.applier.control.alarms)
         if self.lacks_space:
             alarms.add(Alarm(self.node.id, AlarmKind.NO_SPACE))
         return tuple(sorted(alarms))
 
     def status(self) -> ReplicaStatus:
-        """See `Replica.status`."""
+        """Return this member's Raft, storage and membership status."""
         return describe_member(self, self._housekeeper.free_bytes)
 
     @property
     def lacks_space(self) -> bool:
-        """True while this member's disk is short of room."""
+        """Whether this member is low on disk space."""
         return self._housekeeper.lacks_space
 
     def check_runs(self) -> None:
-        """Raises ReplicaStopped once the member has ended."""
+        """Raise `ReplicaStopped` if the member has stopped."""
         if self.is_over:
             raise ReplicaStopped(f"the Raft member has stopped ({self.ended.result()})")
 
@@ -368,7 +368,7 @@ class Driver(Generic[ResultT]):
             raise NotLeader("this member is a witness and stores no data", leader=self.node.leader)
 
     def _check_space(self) -> None:
-        """Refuses growth while the leader, or so many voters that no quorum is left, are full."""
+        """Raise `NoSpace` if this member, the leader or too many voters are out of space."""
         if not self.applier.control.alarms and not self.lacks_space:
             return
         full = set(self.applier.control.nodes_without_space())
@@ -399,7 +399,7 @@ class Driver(Generic[ResultT]):
     def _perform(self, ready: Ready) -> None:
         self.messenger.send(ready.messages)
         if ready.must_sync:
-            # The disk works while the rest is done: what is applied now is durable already.
+            # Overlap the write with the work below. The entries applied now are already durable.
             self.writer.add(ready)
         if ready.leadership is not None:
             self._note_leadership(ready.leadership)
@@ -414,7 +414,7 @@ class Driver(Generic[ResultT]):
         if ready.must_sync:
             return
         if self.held is None and self.writer.try_absorb(ready):
-            # Nothing of it has to be written before its messages go and the core hears of it.
+            # Nothing must be written before sending its messages and advancing the core.
             self.messenger.send(ready.messages_after_persist)
             self.node.advance(ready.number, self.now_ms)
         else:
@@ -432,7 +432,7 @@ class Driver(Generic[ResultT]):
             self._snapshotter.begin()
 
     def propose_control(self, payload: bytes) -> None:
-        """Proposes an entry of the driver's own; lost ones are proposed again by their reason."""
+        """Propose a `SystemState` entry, best effort. Callers repeat it while it is needed."""
         try:
             self.node.propose([payload], self.now_ms)
         except RaftError:
@@ -451,14 +451,14 @@ class Driver(Generic[ResultT]):
             listener.on_leadership(leadership.term, leadership.leader, leadership.is_leader)
 
     def on_durable(self, readies: list[Ready]) -> None:
-        """The writer made these durable."""
+        """Send the messages of Readies that are now durable, and advance the Raft core."""
         if self.is_over:
             return
         if self.held is not None:
             self.held += readies
             return
         if any(ready.snapshot is not None for ready in readies):
-            # Until the core hears of it, nothing after the snapshot is handed out to be applied.
+            # The core releases no entries after the snapshot until it is advanced.
             self.held = list(readies)
             self._snapshotter.restore(self._end_restore)
             return
@@ -472,7 +472,7 @@ class Driver(Generic[ResultT]):
         self._run_pump()
 
     def _end_restore(self, latest: StoredSnapshot) -> None:
-        """The machine holds the latest snapshot: goes on with what was held back for it."""
+        """Process the Readies that were deferred while the snapshot was restored."""
         held, self.held = self.held or [], None
         if self.is_over:
             return
@@ -529,7 +529,7 @@ class Driver(Generic[ResultT]):
         self._note_restored(latest)
 
     def _note_restored(self, latest: StoredSnapshot) -> None:
-        """Clients whose commands or reads the snapshot covers wait no longer."""
+        """Complete the pending commands and reads that the snapshot covers."""
         self.applier.control.keep_members(latest.meta.configuration)
         self.waiting.note_restored(latest.meta.index)
         self.waiting.serve_reads(latest.meta.index)

@@ -1,8 +1,8 @@
-"""What a member does once in a while: looks at its disk, announces alarms and where its clients
-reach it, has states compared, and hands leadership to who is better off.
+"""Periodic maintenance of a Raft member.
 
-Owns the free room as last seen, and when the next comparison is due. Never changes what clients
-see but through the log, and never blocks: the disk is asked on a thread.
+It checks free disk space (on a thread), raises alarms, publishes the client address, starts state
+hash checks, and transfers leadership away from a full or corrupt member. All client-visible changes
+go through the log.
 """
 
 from __future__ import annotations
@@ -39,18 +39,18 @@ if TYPE_CHECKING:
     from neuro.raft import NodeId
 
 RECLAIM_PAUSE_MS = 10_000
-"""Between two snapshots for the sake of room."""
+"""Minimum interval between snapshots taken to free disk space."""
 COMPARE_PAUSE_MS = 2_000
-"""At least so long between two comparisons: the next one does not wait for who is still silent."""
+"""Minimum interval between hash checks, since a new one stops waiting for replies to the last."""
 
 
 class Housekeeper:
-    """The rounds of one member; belongs to its event loop."""
+    """Background task for a member's disk space checks, alarms and state hash checks."""
 
     def __init__(
         self, driver: MemberHost, reclaim: Callable[[], None], mend_snapshot: Callable[[], None]
     ) -> None:
-        """Begins nothing yet; `reclaim` is to shorten the log as far as it goes."""
+        """Create the task without starting it. `reclaim` must fully compact the log."""
         self._driver = driver
         self._reclaim = reclaim
         self._mend_snapshot = mend_snapshot
@@ -65,18 +65,18 @@ class Housekeeper:
         self.free_bytes = driver.storage.disk.free_bytes()
 
     def start(self) -> None:
-        """Begins."""
+        """Start the periodic maintenance task."""
         self._task = self._driver.loop.create_task(self._run())
 
     async def close(self) -> None:
-        """Ends."""
+        """Cancel the maintenance task and wait for it to end."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
     @property
     def lacks_space(self) -> bool:
-        """True while this member's disk is short of room."""
+        """Whether this member is low on disk space."""
         writer = self._driver.writer
         return self._has_little or writer.is_short or writer.is_full
 
@@ -90,13 +90,13 @@ class Housekeeper:
                 driver.fail(error)
                 return
             reserve = driver.settings.space_reserve_bytes
-            # Twice the reserve to clear, so that it does not flicker.
+            # Clearing the alarm takes twice the reserve, so that it does not flap.
             limit = 2 * reserve if self._has_little else reserve
             self._has_little = self.free_bytes < limit
             self._announce(AlarmKind.NO_SPACE, is_on=self.lacks_space)
             self._give_room_back()
             self._mend_snapshot()
-            with suppress(UnitError):  # an address that is none was given by `force-new`
+            with suppress(UnitError):  # `force-new` may have set an invalid address.
                 self._tell_client_port()
             driver.version.tell()
             self._hand_over()
@@ -104,7 +104,7 @@ class Housekeeper:
             await asyncio.sleep(driver.settings.housekeeping_ms / 1_000)
 
     def _give_room_back(self) -> None:
-        """A full disk may be full of our own log, which nothing shortens while puts are refused."""
+        """Compact the log on a full disk, since rejected puts would never trigger a snapshot."""
         driver = self._driver
         is_soon = driver.now_ms - self._reclaimed_ms < RECLAIM_PAUSE_MS
         if self.lacks_space and not is_soon and driver.storage.wal.status().segment_count > 1:
@@ -119,14 +119,14 @@ class Housekeeper:
             driver.propose_control(encode_alarm(alarm, is_on=is_on))
 
     def _tell_client_port(self) -> None:
-        """Founders can not agree on ports that each was told alone, so each says its own.
+        """Publish this member's client port, which the other initial members cannot know.
 
-        Whoever names another port than the usual one knows better: it may be that of a proxy.
+        A configured non-default port is kept, because it may belong to a proxy.
         """
         driver = self._driver
         node, addresses = driver.node.id, dict(driver.node.configuration.addresses)
         raft, client = split_member_address(addresses.get(node, ""))
-        # A witness keeps no such words, and would say them for ever.
+        # A witness does not apply these entries, so it would propose this forever.
         if not driver.client_port or not raft or node in driver.node.configuration.witnesses:
             return
         known = parse_address(client) if client else None
@@ -137,17 +137,17 @@ class Housekeeper:
                 driver.propose_control(encode_client_address(node, address))
 
     def compare(self, recorded: HashCheck | None) -> None:
-        """Says in the log what this member's state is, where that is asked for.
+        """Propose this member's state hash if a hash check needs it.
 
         Args:
-            recorded: the hash that was just recorded; a leader begins a comparison with it.
+            recorded: The hash just recorded, if any. A leader starts a new check with it.
         """
         driver, control = self._driver, self._driver.applier.control
         if recorded is None and not control.is_asked:
             return
         control.is_asked = False
         if driver.is_corrupt:
-            # They were let in before this was known, maybe by a member that had just started.
+            # These requests were admitted before the corruption was known.
             corrupt = StateCorrupt(nodes=(driver.node.id,))
             driver.waiting.fail_all(OutcomeUnknown("the member's state is corrupt"), corrupt)
         said = control.find_answer(driver.node.id)
@@ -162,22 +162,22 @@ class Housekeeper:
         driver.propose_control(encode_hash(said, driver.node.id))
 
     def check_heir(self, target: NodeId) -> None:
-        """Refuses to hand leadership from a good state to a corrupt one.
+        """Check that a leadership transfer would not go from a healthy to a corrupt member.
 
         Raises:
-            InvalidTransfer: it would be.
+            InvalidTransfer: The target's state is corrupt and this member's is not.
         """
         if self._driver.applier.control.is_corrupt(target) and not self._driver.is_corrupt:
             raise InvalidTransfer(f"the state of node {target} is corrupt", target=target)
 
     def _ask_for_hashes(self) -> None:
-        """Has a comparison begin when something was applied, or a long time went by."""
+        """Start a hash check if entries were applied or the idle interval has passed."""
         driver, control, settings = (
             self._driver,
             self._driver.applier.control,
             self._driver.settings,
         )
-        # What the leader said in the last one is an entry itself.
+        # The leader's hash from the last check is itself an entry.
         is_changed = driver.applier.applied_index > self._compared_index + 1
         pause_ms = settings.compare_idle_ms
         if control.is_undecided:
@@ -188,10 +188,10 @@ class Housekeeper:
             driver.propose_control(encode_hash_request())
 
     def _hand_over(self) -> None:
-        """Has another member lead while this one's state is corrupt, if that one's is right, or
-        its disk is full, if that one's has room: a leader without room refuses all writes.
+        """Transfer leadership to a healthy member if this one is corrupt or out of space.
 
-        Such a member may still win an election: its log may be the only complete one.
+        A full leader rejects all writes. Such a member may still win an election, because its log
+        may be the only complete one.
         """
         driver, control = self._driver, self._driver.applier.control
         if not (driver.is_corrupt or self.lacks_space) or driver.node.role is not Role.LEADER:

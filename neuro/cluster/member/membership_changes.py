@@ -1,8 +1,7 @@
-"""What a client's change of members or of the leader has to pass, and when it has ended.
+"""Availability checks and completion tracking for membership changes and leader transfers.
 
-Owns the checks that keep a slip of an operator from stopping the group. Never asks whether a change
-is safe for the data: that is the core's, which takes any such change, also one that waits for
-members to come.
+The Raft core accepts any change that is safe for the data, even one that would stall the cluster
+until absent members appear. These checks stop such operator mistakes.
 """
 
 from __future__ import annotations
@@ -30,11 +29,11 @@ if TYPE_CHECKING:
 
 
 class NotLevel(InvalidChange):
-    """Members that the change counts on are away or behind; it may pass later."""
+    """The change depends on members that are down or lagging. It may succeed later."""
 
 
 def find_level_peers(driver: MemberHost, silent_ms_max: int) -> dict[NodeId, LogIndex]:
-    """The peers that a leader has heard of late and streams entries to, and what they hold."""
+    """Return the match index of each peer that responded recently and is replicating."""
     return {
         peer.node: peer.match_index
         for peer in driver.node.peers()
@@ -45,7 +44,7 @@ def find_level_peers(driver: MemberHost, silent_ms_max: int) -> dict[NodeId, Log
 async def change_members(
     driver: MemberHost, changes: Sequence[Change], timeout_ms: int
 ) -> Configuration:
-    """See `Replica.change_members`."""
+    """Validate and propose a membership change, and wait for the resulting configuration."""
     driver.check_runs()
     await _admit_changes(driver, changes)
     driver.check_runs()
@@ -62,7 +61,7 @@ async def change_members(
 
 
 async def transfer_leadership(driver: MemberHost, target: NodeId, timeout_ms: int) -> None:
-    """See `Replica.transfer_leadership`."""
+    """Start a leadership transfer and wait until `target` leads."""
     driver.node.transfer_leadership(target, driver.now_ms)
     driver.wake()
     try:
@@ -77,19 +76,19 @@ async def transfer_leadership(driver: MemberHost, target: NodeId, timeout_ms: in
 
 
 async def _admit_changes(driver: MemberHost, changes: Sequence[Change]) -> None:
-    """Returns when the changes may be proposed.
+    """Wait until the changes are safe to propose.
 
-    The members that they count on have an election timeout to give a sign of life, and to get
-    level: one that died just now would still pass for alive.
+    The members that they depend on must respond and catch up within an election timeout. Otherwise
+    one that has just died would count as alive.
 
     Raises:
-        InvalidChange: they would stop the group, or name a member that is not meant.
+        InvalidChange: The changes would stall the cluster or conflict with a member.
     """
     goal, began_ms, options = driver.node.last_index, driver.now_ms, driver.options
     while True:
         waited_ms = driver.now_ms - began_ms
         try:
-            # What the core says of a peer's silence may be as old as its last heartbeat.
+            # The core's silence time for a peer can be stale by one heartbeat.
             _check_changes(driver, changes, goal, waited_ms - options.heartbeat_ms)
             return
         except NotLevel:
@@ -99,14 +98,14 @@ async def _admit_changes(driver: MemberHost, changes: Sequence[Change]) -> None:
 
 
 def _make_end_test(driver: MemberHost, index: LogIndex) -> Callable[[], bool]:
-    """Whether the change that was just proposed, at `index`, has ended."""
+    """Return a predicate for whether the change proposed at `index` has completed."""
     node = driver.node
     begun = node.configuration
     final = leave_joint(begun) if begun.is_joint else begun
 
     def has_ended() -> bool:
         if node.role is not Role.LEADER:
-            # A leader that is no member any more steps down at the commit, before it applies it.
+            # A removed leader steps down at the commit, before it applies the entry.
             return node.configuration == final and not node.is_change_pending
         return driver.applier.applied_index >= index and not node.configuration.is_joint
 
@@ -118,7 +117,7 @@ def _check_changes(
 ) -> None:
     node = driver.node
     if node.role is not Role.LEADER or node.is_change_pending:
-        return  # the core refuses it, and says why
+        return  # The core rejects it with a specific error.
     before = node.configuration
     after = change_configuration(before, changes)
     for change in changes:
@@ -134,7 +133,7 @@ def _check_changes(
             )
     if after.voters == before.voters:
         return
-    # A group that is short of votes already may get rid of members that are away.
+    # A cluster that already lacks votes may still remove members that are down.
     known = find_level_peers(driver, driver.options.election_timeout_ms_min)
     lacking = _count_lacking(before.voters, {node.id, *known})
     for voters in (after.voters, after.outgoing):
@@ -168,7 +167,7 @@ def _check_newcomer(before: Configuration, after: Configuration, change: Change)
 
 
 def _count_lacking(voters: Collection[NodeId], level: Collection[NodeId]) -> int:
-    """How many votes a majority of `voters` would wait for."""
+    """Return how many more caught-up voters a quorum of `voters` would need."""
     if not voters:
         return 0
     return max(0, majority_count(len(voters)) - len(set(voters).intersection(level)))

@@ -1,8 +1,4 @@
-"""What passes between a member and the others: messages and snapshots, in and out.
-
-Owns the `MemberReceiver` that a transport calls, and who is being sent a snapshot. Never decides
-what is said: that is the core's.
-"""
+"""Routes Raft messages and snapshots between the driver and the peer transport."""
 
 from __future__ import annotations
 
@@ -26,7 +22,7 @@ _log = logging.getLogger("neuro.cluster")  # Rate-limited by `RepetitionFilter`.
 
 
 class Messenger:
-    """The mail of one member; belongs to its event loop."""
+    """A member's `MemberReceiver`: feeds peer messages to the Raft core and sends its output."""
 
     def __init__(self, driver: MemberHost, snapshotter: Snapshotter) -> None:
         self._driver = driver
@@ -34,7 +30,7 @@ class Messenger:
         self.sending: set[NodeId] = set()
 
     def receive(self, messages: Sequence[Message], version: int = FIRST_VERSION) -> None:
-        """Messages from peers; see `MemberReceiver`."""
+        """Pass a batch of messages from one peer through the vote gate to the Raft core."""
         driver = self._driver
         if driver.is_over:
             return
@@ -67,27 +63,27 @@ class Messenger:
             _log_violation(message, violation)
 
     def report_unreachable(self, peer: NodeId) -> None:
-        """Messages to that peer were lost; see `MemberReceiver`."""
+        """Notify the Raft core that messages to `peer` were lost."""
         driver = self._driver
         if driver.is_over:
             return
         driver.node.report_unreachable(peer, driver.now_ms)
         if peer not in self.sending:
-            # A snapshot that had arrived may have died with the peer before it was durable.
+            # A delivered snapshot may have been lost with the peer before it was durable.
             driver.node.report_snapshot_failed(peer, driver.now_ms)
 
     def report_restarted(self, peer: NodeId) -> None:
-        """That peer lost what it had not made durable; see `MemberReceiver`."""
+        """Notify the Raft core that `peer` restarted and lost its unsynced state."""
         driver = self._driver
         if driver.is_over:
             return
         driver.node.report_unreachable(peer, driver.now_ms)
-        # Also one that is under way: if it goes to the new incarnation, the next offer joins it.
+        # Also fail a running transfer. If it reaches the new process, the next offer joins it.
         driver.node.report_snapshot_failed(peer, driver.now_ms)
         driver.wake()
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Hands messages to the transport, snapshots with their bytes."""
+        """Send Raft messages through the transport, streaming the file for `InstallSnapshot`."""
         driver = self._driver
         if not messages:
             return
@@ -100,7 +96,7 @@ class Messenger:
 
     def _send_snapshot(self, message: InstallSnapshot) -> None:
         driver = self._driver
-        # After `force-new` the stored one names the group before, which nobody may join.
+        # After `force-new`, the stored snapshot describes the old cluster and must not be sent.
         is_ours = message.snapshot.configuration.group == driver.node.configuration.group
         source = driver.storage.snapshots.open_source(message) if is_ours else None
         if source is None:
@@ -110,7 +106,7 @@ class Messenger:
             driver.transport.send_snapshot(source)
 
     def report_snapshot(self, peer: NodeId, is_delivered: bool) -> None:
-        """What became of an outgoing transfer."""
+        """Report the outcome of an outgoing snapshot transfer to the Raft core."""
         driver = self._driver
         self.sending.discard(peer)
         if driver.is_over:
@@ -123,7 +119,7 @@ class Messenger:
         driver.wake()
 
     def begin_snapshot(self, offer: SnapshotOffer) -> int:
-        """See `MemberReceiver.begin_snapshot`."""
+        """Validate an incoming snapshot offer and return the offset to resume from."""
         self._driver.check_runs()
         if not self._driver.node.heeds(offer.message):
             raise ReplicaError("snapshot rejected: its sender cannot be the leader")
@@ -133,12 +129,12 @@ class Messenger:
         return self._snapshotter.begin_incoming(offer)
 
     def write_snapshot(self, offer: SnapshotOffer, offset: int, data: bytes) -> int:
-        """See `MemberReceiver.write_snapshot`."""
+        """Store a chunk of an incoming snapshot and return the contiguous bytes received."""
         self._driver.check_runs()
         return self._snapshotter.write_incoming(offer, offset, data)
 
     async def finish_snapshot(self, offer: SnapshotOffer) -> None:
-        """See `MemberReceiver.finish_snapshot`."""
+        """Verify a fully received snapshot and pass it to the Raft core."""
         self._driver.check_runs()
         await self._snapshotter.finish_incoming(offer)
 

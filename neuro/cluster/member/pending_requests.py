@@ -1,9 +1,7 @@
-"""Clients' requests under way in one member: their room, their deadlines, their one answer.
+"""Admission limits, deadlines and batching for a member's in-flight client requests.
 
-Owns the bounds on what waits (count and bytes) and the deadlines. Never decides an outcome; it only
-says that time ran out. A request under way is a `Submission`, which is told its end exactly once,
-however many of deadline, application, loss of leadership and shutdown happen: so a request costs
-one small object, and no task, timer or future of its own.
+Each request is a `Submission` that completes exactly once, whether by application, timeout, loss of
+leadership or shutdown. It costs one small object and needs no task, timer or future.
 """
 
 from __future__ import annotations
@@ -18,14 +16,14 @@ from neuro.errors import NeuroCacheError
 from neuro.raft import Busy, LogIndex, Node, RaftError, Role
 
 BATCH_BYTES_MAX: Final = 1 << 20
-"""Commands handed to the core in one batch, and forwarded in one message."""
+"""Approximate size limit of a batch that is proposed, or forwarded to the leader, at once."""
 ResultT = TypeVar("ResultT")
 OVERHEAD_BYTES: Final = 256
-"""Counted for each command beside its payload, for the objects around it."""
+"""Memory charged to each command in addition to its payload."""
 
 
 class Submission(Generic[ResultT]):
-    """One request under way; `payload` is None for a read, and once a command has its answer."""
+    """One in-flight request. `payload` is None for a read and for a completed command."""
 
     __slots__ = ("_desk", "_is_done", "_waiter", "payload", "timeout_ms")
 
@@ -43,31 +41,31 @@ class Submission(Generic[ResultT]):
         self.timeout_ms = timeout_ms
 
     def done(self) -> bool:
-        """True when it has its answer."""
+        """Whether the request has completed."""
         return self._is_done
 
     def is_abandoned(self) -> bool:
-        """True when nobody waits any more; then it is over, too."""
+        """Whether the request has completed. Completes it if its client has stopped waiting."""
         if not self._is_done and self._waiter.done():
             self._end()
         return self._is_done
 
     def set_result(self, result: ResultT) -> None:
-        """Answers, unless that was done."""
+        """Complete the request with a result, unless it has already completed."""
         if not self._is_done:
             self._end()
             if not self._waiter.done():
                 self._waiter.set_result(result)
 
     def set_exception(self, error: NeuroCacheError) -> None:
-        """Refuses, unless it was answered."""
+        """Fail the request with an error, unless it has already completed."""
         if not self._is_done:
             self._end()
             if not self._waiter.done():
                 self._waiter.set_exception(error)
 
     def expire(self) -> None:
-        """Time ran out: a read has changed nothing, a command may yet take effect."""
+        """Fail the request on timeout: `ReplicaTimeout` for reads, `OutcomeUnknown` for writes."""
         if self.payload is None:
             text = f"the leader did not confirm the read within {self.timeout_ms} ms"
             self.set_exception(ReplicaTimeout(text, timeout_ms=self.timeout_ms))
@@ -79,20 +77,20 @@ class Submission(Generic[ResultT]):
     def _end(self) -> None:
         self._is_done = True
         self._desk.leave(self)
-        # Its place in the log may be waited for long after that.
+        # Free the payload, since a waiter may reference this object for much longer.
         self.payload = None
 
 
 class SubmissionDesk:
-    """All requests under way; belongs to the event loop."""
+    """Enforces count limits, size limits and deadlines on a member's in-flight requests."""
 
     def __init__(self, count_max: int, bytes_max: int) -> None:
-        """Begins empty.
+        """Create an empty table.
 
         Args:
-            count_max: Commands under way, and as many reads beside them.
-            bytes_max: Bytes of their payloads, `OVERHEAD_BYTES` for each included. A command
-                larger than that is taken when it is alone.
+            count_max: Maximum in-flight commands, and separately maximum in-flight reads.
+            bytes_max: Maximum total payload size, including `OVERHEAD_BYTES` per command. A larger
+                command is admitted if no other is in flight.
         """
         self._count_max = count_max
         self._bytes_max = bytes_max
@@ -106,15 +104,15 @@ class SubmissionDesk:
         self.read_count = 0
         self.commands_taken = 0
         self.reads_taken = 0
-        """Both since the start."""
+        """Totals of admitted commands and reads since startup."""
 
     def enter_command(
         self, waiter: Waiter[ResultT], payload: bytes, timeout_ms: int
     ) -> Submission[ResultT]:
-        """Takes in a command.
+        """Admit a command and start its deadline.
 
         Raises:
-            Busy: there is no room; `bound` says for what.
+            Busy: A limit is reached; `bound` names it.
         """
         self._admit(payload)
         submission = Submission(self, waiter, payload, timeout_ms)
@@ -134,10 +132,10 @@ class SubmissionDesk:
         self.command_bytes += size_bytes
 
     def enter_read(self, waiter: Waiter[ResultT], timeout_ms: int) -> Submission[ResultT]:
-        """Takes in a read.
+        """Admit a linearizable read and start its deadline.
 
         Raises:
-            Busy: there is no room.
+            Busy: Too many reads are in flight.
         """
         if self.read_count >= self._count_max:
             text = f"too many pending reads (limit {self._count_max}); try again shortly"
@@ -149,7 +147,7 @@ class SubmissionDesk:
         return submission
 
     def leave(self, submission: Submission[Any]) -> None:
-        """It has its answer; each leaves once."""
+        """Release the capacity and deadline of a completed request. Call once per request."""
         if submission.payload is None:
             self.read_count -= 1
         else:
@@ -161,11 +159,11 @@ class SubmissionDesk:
         bucket = self._deadlines[item.timeout_ms]
         del bucket[item]
         if not bucket:
-            # Clients choose timeouts: an empty bucket must not stay for each ever chosen.
+            # Clients choose their timeouts, so empty buckets would accumulate.
             del self._deadlines[item.timeout_ms]
 
     def close(self) -> None:
-        """No deadline is kept any more."""
+        """Cancel the deadline timer."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -206,7 +204,7 @@ CommandT = TypeVar("CommandT", bound=Submission[Any])
 def split_batches(
     commands: list[CommandT], bytes_max: int
 ) -> Iterator[tuple[list[bytes], list[CommandT]]]:
-    """Payloads and commands in runs of about `bytes_max`, without those nobody waits for."""
+    """Yield (payloads, commands) batches of about `bytes_max`, skipping abandoned commands."""
     batch: list[CommandT] = []
     payloads: list[bytes] = []
     size_bytes = 0
@@ -224,16 +222,16 @@ def split_batches(
 
 
 def refuse_all(submissions: Iterable[Waiter[Any]], error: NeuroCacheError) -> None:
-    """Ends them all with the same failure."""
+    """Fail every waiter with the same error."""
     for submission in submissions:
         submission.set_exception(error)
 
 
-# -- What clients asked of a member, on its way to the core: reads and commands, in batches.
+# -- Batching of reads and commands on their way to the Raft core.
 
 
 class Intake(Generic[ResultT]):
-    """Requests between two runs of the pump."""
+    """Buffer of client requests that have not been passed to the Raft core yet."""
 
     def __init__(self, node: Node, waiting: Waiting[ResultT]) -> None:
         self._node = node
@@ -243,17 +241,17 @@ class Intake(Generic[ResultT]):
 
     @property
     def is_empty(self) -> bool:
-        """True when nobody waits here."""
+        """Whether no request is buffered."""
         return not (self.commands or self.readers)
 
     def refuse(self, error: NeuroCacheError) -> None:
-        """Ends them all with the same failure."""
+        """Fail all buffered requests with the same error."""
         for requests in (self.commands, self.readers):
             refuse_all(requests, error)
             requests.clear()
 
     def hand_over(self, now_ms: int, *, is_disk_busy: bool) -> None:
-        """Gives the core what it can use now."""
+        """Pass the buffered reads to the Raft core, and the commands unless they should batch."""
         if self.readers:
             readers, self.readers = self.readers, []
             try:
@@ -266,12 +264,12 @@ class Intake(Generic[ResultT]):
                 self._propose(payloads, batch, now_ms)
 
     def _must_gather(self, *, is_disk_busy: bool) -> bool:
-        """Whether commands wait for more, to share one append a peer, one write and one sync.
+        """Whether to delay commands so that they share one append, one write and one sync.
 
-        While its disk is busy a leader could not apply them anyway. After that they wait until they
-        are as many as those under way, or those are committed: a batch costs three members the same
-        whatever it holds, and whoever was just answered is about to ask again. A lone client waits
-        for nobody. What they hold is bounded by the desk.
+        A leader could not apply them while its disk is busy. After that, they wait until they are
+        as many as the uncommitted entries, because a batch has a fixed cost and clients that just
+        got a response will send again. A single client never waits. `PendingRequests` bounds the
+        memory.
         """
         node = self._node
         if node.role is not Role.LEADER:

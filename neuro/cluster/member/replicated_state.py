@@ -1,12 +1,11 @@
-"""All that a group replicates: the key-value store, and the metadata of the cache beside it.
+"""The combined state machine of a cluster: the KV store plus the cache metadata.
 
-Owns the state machine that a member's driver gets: which part a command belongs to, the time that
-both share, one hash, one snapshot. Never knows what a command means.
+It routes each command to one of the two, and gives them a shared clock, hash and snapshot.
 
-The snapshot: the key-value store's own bytes alone while nobody has used the metadata, which is
-also what members of before knew. Else `NCS1`, then frames of kind (1 byte), length (4, big-endian)
-and bytes; then a frame of kind 0 with a BLAKE2b digest of all before it. Access patterns and the
-nodes' secrets have a frame each behind the shards, left out where there never were any.
+While the metadata is unused, a snapshot is just that of the KV store, which older builds can read.
+Otherwise it is `NCS1`, then frames of kind (1 byte), length (4 bytes, big-endian) and data, then a
+frame of kind 0 with a BLAKE2b digest of everything before it. Access patterns and secrets each have
+a frame after the shards, omitted if never used.
 """
 
 from __future__ import annotations
@@ -24,19 +23,19 @@ from neuro.cluster.metadata.node_registry import SHARD_COUNT
 from neuro.cluster.metadata.snapshot_chunks import gather_shards, load_piece
 from neuro.cluster.metadata.state_machine import CHAIN_START
 
-MAGIC: Final = b"NCS1"  # the key-value store's first byte is below 0x09
+MAGIC: Final = b"NCS1"  # A KV snapshot's first byte is below 0x09.
 HEAD_VERSION: Final = 1
 PATTERNS_VERSION: Final = 1
 SECRETS_VERSION: Final = 1
 _END, _KEYS, _HEAD, _SHARDS, _PATTERNS, _SECRETS = 0, 1, 2, 3, 4, 5
 FRAME_BYTES: Final = 64 << 10
-"""Shards are gathered into frames of this size at least: small pieces cost the disk more."""
+"""Minimum frame size into which shards are grouped, because small writes cost more."""
 _DIGEST_BYTES: Final = 16
 _FRAME_HEAD_BYTES: Final = 5
 
 
 class ReplicatedState:
-    """Deterministic: equal logs give equal results, hashes and snapshots."""
+    """Deterministic `StateMachine` that combines the KV store and the cache metadata."""
 
     __slots__ = ("keys", "metadata")
 
@@ -46,7 +45,7 @@ class ReplicatedState:
 
     @property
     def state_hash(self) -> bytes:
-        """16 bytes that depend on every command applied and on every result given."""
+        """16-byte hash of all applied commands and their results."""
         chain = self.metadata.chain
         if chain == CHAIN_START:
             return self.keys.state_hash
@@ -54,21 +53,21 @@ class ReplicatedState:
 
     @property
     def time_ms(self) -> int:
-        """Machine time: elapsed milliseconds that leaders put into the log."""
+        """The replicated clock: elapsed milliseconds that leaders have committed to the log."""
         return self.keys.time_ms
 
     @property
     def lease_count(self) -> int:
-        """Leases for which time has to pass: those of clients, and those of nodes."""
+        """Number of client and node leases, which need the replicated clock to advance."""
         return self.keys.lease_count + self.metadata.registry.live_count
 
     @property
     def session_count(self) -> int:
-        """Sessions of clients."""
+        """Number of open KV client sessions."""
         return self.keys.session_count
 
     def apply(self, index: int, term: int, payload: bytes) -> Outcome:
-        """Executes a committed command."""
+        """Apply a committed command to the KV store or the metadata, and return its result."""
         keys = self.keys
         if payload and payload[0] == COMMAND_MARK:
             return self.metadata.apply(index, term, payload, keys.time_ms)
@@ -79,7 +78,7 @@ class ReplicatedState:
         return result
 
     def snapshot(self) -> Iterator[bytes]:
-        """The state as of now, in chunks that another thread may drain."""
+        """Capture the current state and return its chunks, which another thread may read."""
         keys, metadata = self.keys.snapshot(), self.metadata
         if metadata.chain == CHAIN_START:
             return keys
@@ -89,10 +88,10 @@ class ReplicatedState:
         return _write(keys, head, metadata.freeze_entries(), patterns, secrets)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replaces the state; it stays as it was when the bytes are no state.
+        """Replace the state with that of a snapshot.
 
         Raises:
-            ValueError: the bytes are no state.
+            ValueError: The snapshot is invalid. The state is unchanged.
         """
         keys, metadata = KeyValueMachine(), MetadataMachine()
         _read(chunks, keys.restore, metadata)
@@ -100,7 +99,7 @@ class ReplicatedState:
         self.metadata = metadata
 
     def verify(self, chunks: Iterable[bytes]) -> None:
-        """Raises ValueError where `restore` would; changes nothing, and keeps little at a time."""
+        """Raise `ValueError` if `restore` would, using little memory and changing nothing."""
         _read(chunks, self.keys.verify, MetadataMachine(), keeps_entries=False)
 
 
@@ -212,7 +211,7 @@ def _load_secrets(metadata: MetadataMachine, data: bytes) -> None:
 
 
 def _frames(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
-    """Kind and bytes of each frame but the last, which is checked."""
+    """Yield the kind and data of each frame, and verify the digest in the final one."""
     digest: Any = blake2b(MAGIC, digest_size=_DIGEST_BYTES)
     pending = bytearray()
     for chunk in chunks:

@@ -1,7 +1,4 @@
-"""The tunables of one member's shell: bytes, counts and milliseconds.
-
-Owns the numbers and the reasons for them; those of the core are in `neuro.raft.options`.
-"""
+"""Settings of the Raft driver. Those of the Raft core are in `neuro.raft.options`."""
 
 from __future__ import annotations
 
@@ -12,25 +9,26 @@ from neuro.cluster.feature_versions import VERSION
 
 @dataclass(frozen=True, slots=True)
 class DriverSettings:
-    """When a member snapshots, compacts and refuses; bytes and counts."""
+    """Thresholds for a member's snapshots, log compaction, admission limits and hash checks."""
 
     snapshot_entry_count: int = 100_000
     snapshot_log_bytes: int = 64 << 20
-    """A snapshot is taken when so much was applied since the last one. It costs each member as much
-    processor time as some thousand writes, and the log between two is kept in memory."""
+    """A snapshot is taken after this many entries or bytes. It costs as much CPU as a few thousand
+    writes, and the log between snapshots is kept in memory.
+    """
     entry_count_kept: int = 5_000
-    """Entries kept behind a snapshot for peers that are a little behind."""
+    """Entries kept after a snapshot, for peers that lag slightly."""
     space_reserve_bytes: int = 64 << 20
-    """With less room than this, only commands that free space are taken."""
+    """Free disk space below which only commands that free space are accepted."""
     proposals_pending_max: int = 100_000
     proposals_pending_bytes_max: int = 128 << 20
-    """Commands of this member's clients that wait for their application, in count and bytes: past
-    either, clients are told `busy`. Twice what the core lets a leader have uncommitted. As many
-    reads may wait beside them."""
+    """Count and size limits of in-flight commands, above which clients get `busy`. They are twice
+    the core's limit on uncommitted entries. The count also limits in-flight reads.
+    """
     housekeeping_ms: int = 1_000
     compare_ms: int = 60_000
-    """A group that writes little has its states compared this often, by two small entries."""
+    """Interval between state hash checks under light write load. Each costs two small entries."""
     compare_idle_ms: int = 600_000
-    """And one that writes nothing: memory may fail without a command."""
+    """Interval between hash checks without any writes, since memory can fail while idle."""
     version: int = VERSION
-    """What this member says that it knows; tests have it play an older build."""
+    """Feature version that this member reports. Tests lower it to act as an older build."""

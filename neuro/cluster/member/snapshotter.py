@@ -1,7 +1,7 @@
-"""Snapshots in a running member: its own, taken aside, and those its leader sends.
+"""Takes, receives and restores the snapshots of a running member.
 
-Owns the thread that writes and verifies them, and the step from a stored snapshot to a
-shorter log. Never holds up proposals: the state is frozen in one call, and drained elsewhere.
+Snapshots do not block proposals: the state is captured in one short call, then written and verified
+on a worker thread.
 """
 
 from __future__ import annotations
@@ -24,16 +24,17 @@ if TYPE_CHECKING:
     from neuro.cluster.member.host import MemberHost
 
 CORRUPT_PATIENCE: Final = 8
-"""A corrupt member's log grows so many times as long: with the last good snapshot it may give the
-right state again after a restart. Then memory counts for more, and the damage is made durable."""
+"""Factor by which a corrupt member delays snapshots, since a restart from the last good one may
+repair it. Beyond that, bounding memory matters more, and the corruption is persisted.
+"""
 
 VERIFY_PAUSE_MS: Final = 60_000
-"""A healthy snapshot that a peer can not be sent is read this often at most."""
+"""Minimum interval between verifications of a snapshot that could not be sent to a peer."""
 _log = logging.getLogger("neuro.cluster")
 
 
 class Snapshotter:
-    """The snapshots of one member; all methods belong to its event loop."""
+    """Schedules a member's snapshots and log compaction. Use from its event loop only."""
 
     def __init__(self, driver: MemberHost) -> None:
         self._driver = driver
@@ -44,22 +45,22 @@ class Snapshotter:
         self._verifying: asyncio.Task[None] | None = None
         self._verify_ms = driver.now_ms
         self._resume_ms = driver.now_ms
-        """Until then none is due: the last one found no room."""
+        """No snapshot is due before this time, because the last one failed."""
         self._syncing: asyncio.Task[None] | None = None
         self._held_bytes = self._synced_bytes = 0
-        """Of the incoming one: how much is here, and how much the disk was given to sync."""
+        """Bytes of the incoming snapshot that were received, and that were submitted for a sync."""
 
     async def close(self) -> None:
-        """Waits for what is under way."""
+        """Wait for all snapshot work in progress to finish."""
         await asyncio.to_thread(self._worker.shutdown, wait=True)
         for task in (self._task, self._restoring, self._syncing, self._verifying):
             if task is not None:
                 await asyncio.gather(task, return_exceptions=True)
 
-    # -- our own
+    # -- local snapshots
 
     def is_due(self) -> bool:
-        """True when enough was applied since the last one, and none is under way."""
+        """Whether enough was applied since the last snapshot, and none is in progress."""
         driver, settings = self._driver, self._driver.settings
         latest = self._store.latest
         since = driver.applier.applied_index - (latest.meta.index if latest else 0)
@@ -75,12 +76,12 @@ class Snapshotter:
     def begin(
         self, *, is_urgent: bool = False, is_asked_for: bool = False
     ) -> asyncio.Task[StoredSnapshot]:
-        """Freezes the state and begins to store it; a failing disk ends the member.
+        """Capture the state and start writing it as a snapshot. A disk failure stops the member.
 
         Args:
-            is_urgent: the log is shortened at once and keeps no tail: room is short, or the tail
-                must not be read.
-            is_asked_for: an operator wants it. As an urgent one it may use the reserve.
+            is_urgent: Compact the log immediately and keep no tail, because space is low or the old
+                entries must not be readable. May use the disk space reserve.
+            is_requested: An operator requested the snapshot. May also use the reserve.
         """
         applier = self._driver.applier
         meta = self._driver.node.note_snapshot(applier.applied_index)
@@ -98,7 +99,7 @@ class Snapshotter:
                 self._resume_ms = self._driver.now_ms + RECLAIM_PAUSE_MS
                 raise
             except SnapshotCorrupt as error:
-                # The one before and the log stay: with them the member can start again.
+                # The previous snapshot and the log are kept, so the member can still restart.
                 self._resume_ms = self._driver.now_ms + VERIFY_PAUSE_MS
                 _log.error("new snapshot failed verification", extra={"reason": str(error)})
                 raise
@@ -113,17 +114,17 @@ class Snapshotter:
         return self._task
 
     def reclaim(self) -> None:
-        """Gives the room of the log back: a snapshot stands for everything that was applied."""
+        """Free disk space by taking a snapshot and discarding all applied log entries."""
         driver = self._driver
         is_possible = driver.applier.applied_index > 0 and not driver.node.is_installing
         if self._task is None and is_possible and not driver.is_over:
             self.begin(is_urgent=True)
 
     def mend(self) -> None:
-        """Reads the stored snapshot once a peer did not get it; makes it anew if it is damaged, or
-        of the group that `force-new` ended.
+        """After a failed transfer, replace the snapshot if it is corrupt or predates `force-new`.
 
-        All who need it would be sent the same damage; a quiet group takes no other for hours.
+        Otherwise every peer would receive the same bad file, and an idle cluster may take no new
+        snapshot for hours.
         """
         now_ms, latest = self._driver.now_ms, self._store.latest
         if not self._store.is_doubted or latest is None or now_ms < self._verify_ms:
@@ -139,7 +140,7 @@ class Snapshotter:
                 if await driver.loop.run_in_executor(self._worker, self._store.verify, latest):
                     return
             except FileNotFoundError:
-                return  # a later one has taken its place
+                return  # A newer snapshot has replaced it.
             except OSError as error:
                 driver.fail(error)
                 return
@@ -149,11 +150,11 @@ class Snapshotter:
             self.begin()
 
     async def take(self, *, keeps_tail: bool = True) -> StoredSnapshot:
-        """Stores the state as it is now.
+        """Take a snapshot of the current state and wait until it is durable.
 
         Raises:
-            NoSpace, ReplicaStopped: the disk is full, or failed.
-            StateCorrupt, ReplicaError: there is no state, or none to be trusted.
+            NoSpace, ReplicaStopped: The disk is full or failed.
+            StateCorrupt, ReplicaError: The state is corrupt or not available yet.
         """
         while self._task is not None:
             await asyncio.wait([self._task])
@@ -186,7 +187,7 @@ class Snapshotter:
         entry_count_kept = catch_up_bytes = 0
         if not is_urgent:
             entry_count_kept = driver.settings.entry_count_kept
-            # Past that, the next snapshot is sent sooner than the log since the last.
+            # Beyond this size, sending the snapshot is faster than sending the log.
             catch_up_bytes = max(driver.settings.snapshot_log_bytes, stored.size_bytes)
         kept = driver.node.suggest_compaction(entry_count_kept, catch_up_bytes)
         driver.writer.compact(driver.node.compact(kept), is_urgent=is_urgent)
@@ -197,9 +198,9 @@ class Snapshotter:
             task.exception()
 
     def restore(self, end: Callable[[StoredSnapshot], None]) -> None:
-        """Reads the latest snapshot into the machine, off the event loop.
+        """Load the latest snapshot into the state machine on a worker thread, then call `end`.
 
-        Nothing is applied meanwhile: the core waits until the snapshot counts as durable.
+        No entries are applied in the meantime, because the core has not been advanced.
         """
         latest = self._store.latest
         check(latest is not None, "a snapshot was installed")
@@ -212,15 +213,15 @@ class Snapshotter:
                 chunks = self._store.read(latest)
                 await driver.loop.run_in_executor(self._worker, machine.restore, chunks)
                 end(latest)
-            except Exception as error:  # noqa: BLE001  (a state that is none ends the member)
+            except Exception as error:  # noqa: BLE001  (an invalid snapshot stops the member)
                 driver.fail(error)
 
         self._restoring = driver.loop.create_task(read())
 
-    # -- the leader's
+    # -- snapshots from the leader
 
     def begin_incoming(self, offer: SnapshotOffer) -> int:
-        """See `MemberReceiver.begin_snapshot`."""
+        """Prepare to receive a snapshot and return the offset to resume from."""
         if offer.message.witness:
             return 0
         held = self._guard(lambda: self._store.begin_incoming(offer))
@@ -228,7 +229,7 @@ class Snapshotter:
         return held
 
     def write_incoming(self, offer: SnapshotOffer, offset: int, data: bytes) -> int:
-        """See `MemberReceiver.write_snapshot`."""
+        """Store a chunk of an incoming snapshot and return the contiguous bytes received."""
         held = self._guard(lambda: self._store.write_incoming(offer, offset, data))
         self._held_bytes = held
         if held - self._synced_bytes >= PIECE_BYTES and self._syncing is None:
@@ -247,7 +248,7 @@ class Snapshotter:
             self._syncing = None
 
     async def finish_incoming(self, offer: SnapshotOffer) -> None:
-        """See `MemberReceiver.finish_snapshot`."""
+        """Verify a fully received snapshot and pass its message to the Raft core."""
         driver = self._driver
         if not offer.message.witness:
             verify = driver.applier.machine.verify
@@ -270,7 +271,7 @@ class Snapshotter:
             driver.fail(error)
         driver.wake()
         if not driver.node.is_installing:
-            # Old news to the core: nothing that arrived is on its way into the log.
+            # The core ignored the snapshot as outdated, so it will not be installed.
             driver.incoming.clear()
             self._store.discard_verified()
 

@@ -1,7 +1,6 @@
-"""What an operator learns of a member: its status, and in its log leaders, alarms, a removal.
+"""Builds a member's status, and logs each leader change, alarm and removal once.
 
-Owns what was told, so that each change is told once. Looks once in a while, never decides anything,
-and says only to a member without a log what it can not know: whether its id was removed.
+A member with an empty log also probes its peers to learn whether its ID was removed.
 """
 
 from __future__ import annotations
@@ -21,9 +20,9 @@ if TYPE_CHECKING:
     from neuro.raft import NodeId, Term
 
 LEADERLESS_ROUND_COUNT: Final = 5
-"""An election takes one to three seconds: this one has failed, or nobody can win."""
+"""Polls without a leader before a warning. An election normally takes 1 to 3 s."""
 VOTELESS_ROUND_COUNT: Final = 15
-"""Rounds after which an operator should know that a member has no vote."""
+"""Polls before warning that a member still cannot vote."""
 _MEANING: Final = {
     AlarmKind.NO_SPACE: "the member's disk is nearly full; puts are rejected while this applies "
     "to the leader or to most voters",
@@ -35,7 +34,7 @@ _log = logging.getLogger("neuro.cluster")
 
 
 def describe_member(driver: MemberHost, free_bytes: int) -> ReplicaStatus:
-    """See `Replica.status`."""
+    """Collect a member's Raft, storage and membership state into a `ReplicaStatus`."""
     node, identity, latest = driver.node, driver.storage.identity, driver.storage.snapshots.latest
     wal = driver.storage.wal.status()
     return ReplicaStatus(
@@ -72,13 +71,13 @@ def describe_member(driver: MemberHost, free_bytes: int) -> ReplicaStatus:
 
 
 def describe_snapshot(stored: StoredSnapshot) -> SnapshotInfo:
-    """A stored snapshot as operators are told of it."""
+    """Summarize a stored snapshot for status output."""
     meta = stored.meta
     return SnapshotInfo(meta.index, meta.term, stored.size_bytes, stored.head.taken_ms)
 
 
 class Reporter:
-    """The news of one member; belongs to its event loop."""
+    """Logs changes in a member's leader, alarms and voting status."""
 
     def __init__(self, driver: MemberHost) -> None:
         self._driver = driver
@@ -89,7 +88,7 @@ class Reporter:
         self._is_removal_told = False
 
     def look(self) -> None:
-        """Tells what has changed since the last look."""
+        """Log whatever has changed since the last call."""
         node = self._driver.node
         self._tell_alarms()
         if node.is_removed:
@@ -149,8 +148,8 @@ class Reporter:
         driver, node = self._driver, self._driver.node
         peers = find_peers(node.configuration, driver.seeds, node.id)
         if not node.configuration.members():
-            # Nobody sends anything to an id that was removed, but whoever is asked for a vote says
-            # so. A log without an entry wins none.
+            # A removed ID receives no messages, but peers report the removal in reply to a
+            # pre-vote. An empty log cannot win that vote.
             driver.messenger.send([PreVote(node.id, peer, node.term + 1, 0, 0) for peer in peers])
         self._voteless_rounds += 1
         if self._voteless_rounds != VOTELESS_ROUND_COUNT:

@@ -1,7 +1,7 @@
-"""Makes the state machine's time pass on whoever leads.
+"""Advances the replicated clock by proposing TICK commands on the leader.
 
-Owns the task that proposes TICKs; `machine.ticker` decides when and for how long. It exists because
-leases and sessions may not expire by any member's clock alone, only by the log.
+Leases and sessions must expire through the log, not by any one member's clock.
+`neuro.cluster.kv.ticker` decides when to tick and by how much.
 """
 
 from __future__ import annotations
@@ -20,32 +20,32 @@ if TYPE_CHECKING:
     from neuro.cluster.replica import Replica
 
 POLL_S: Final = 0.1
-"""How exactly the ticker's intervals are kept."""
+"""Polling interval in seconds, which is the precision of the ticks."""
 
 _logger = logging.getLogger(__name__)
 
 
 class TimedMachine(Protocol):
-    """What needs its time to pass."""
+    """A state machine whose leases and sessions expire by the replicated clock."""
 
     @property
     def time_ms(self) -> int:
-        """The machine's time."""
+        """Current value of the replicated clock."""
         ...
 
     @property
     def lease_count(self) -> int:
-        """Leases that exist."""
+        """Number of active leases."""
         ...
 
     @property
     def session_count(self) -> int:
-        """Sessions that exist."""
+        """Number of open client sessions."""
         ...
 
 
 class MachineClock:
-    """One for each member; does nothing while another leads."""
+    """Background task that proposes clock ticks while this member is the leader."""
 
     def __init__(self, replica: Replica[Outcome], machine: TimedMachine, clock: Clock) -> None:
         self._replica = replica
@@ -57,14 +57,14 @@ class MachineClock:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begins; needs a running loop."""
+        """Start the task on the running event loop."""
         status = self._replica.status()
         self._leads = status.leader.node == status.node
         self._leave = self._replica.subscribe(self)
         self._task = asyncio.create_task(self._run())
 
     async def close(self) -> None:
-        """Ends."""
+        """Stop the task and unsubscribe from the replica."""
         if self._leave is not None:
             self._leave()
             self._leave = None
@@ -74,16 +74,16 @@ class MachineClock:
             self._task = None
 
     def on_applied(self, _index: int) -> None:
-        """The sooner the ticker sees the new time, the less of it is lost."""
+        """Show the ticker the new clock value promptly, so that little elapsed time is lost."""
         if self._leads:
             self._ticker.observe(self._machine.time_ms, self._clock.monotonic_ms())
 
     def on_restored(self, _index: int) -> None:
-        """A member that is sent a snapshot does not lead."""
+        """Stop measuring time, since a member that receives a snapshot is not the leader."""
         self._ticker.stop()
 
     def on_leadership(self, _term: int, _leader: int, is_leader: bool) -> None:
-        """Time that was measured in another term is void."""
+        """Discard the time measured in the previous term."""
         self._leads = is_leader
         self._ticker.stop()
 
@@ -103,5 +103,5 @@ class MachineClock:
             try:
                 await self._replica.propose(payload, frees_space=True)
             except NeuroCacheError as error:
-                # The next poll measures anew: time stands still meanwhile, nothing else is lost.
+                # The next poll measures again. The replicated clock only pauses until then.
                 _logger.debug("clock tick not committed", extra={"reason": error.message})

@@ -1,14 +1,12 @@
-"""Whether a member may take part in elections: not while its disk may have forgotten.
+"""Keeps a member out of elections while it may have lost its persistent state.
 
-Owns the gate in front of the core. A member whose directory was empty at start can not tell
-a new group from a lost disk. A lost disk forgot votes (two in one term elect two leaders) and
-acknowledged entries (a candidate without them could win). So it neither votes nor campaigns
-until one of these holds:
+A member that starts with an empty directory cannot distinguish a new cluster from a lost disk.
+After a disk loss it could vote twice in one term, or elect a candidate that lacks entries it had
+acknowledged. So it neither votes nor campaigns until one of these holds:
 
-- every other founder was heard campaigning from the founding position: the group is new;
-- it has applied an entry of the current term: it holds whatever it had acknowledged before
-  that leader's election, because a leader has all of it. It never votes in that term, nor in
-  an earlier one: there it may have voted already.
+- Every other initial member has campaigned from the bootstrap position, so the cluster is new.
+- It has applied an entry of the current term, so it holds all it acknowledged before this leader's
+  election. It never votes in that term or an earlier one, where it may have voted already.
 
 Source: dissertation section 11.7.2, and figure 3.1 on what must persist.
 """
@@ -34,23 +32,23 @@ _ELECTION = (PreVoteReply, RequestVote, TimeoutNow, VoteReply)
 
 
 class Ballot:
-    """The gate of one member."""
+    """Filter that hides election messages from a member that started with an empty disk."""
 
     def __init__(self, identity: Identity, founders: Configuration | None) -> None:
         self.is_voteless = identity.is_voteless
         self.vote_floor: Term = identity.vote_floor
-        """Votes of this term and below are never given."""
+        """The member never votes in this term or an earlier one."""
         self._node_id = identity.node
         self._unheard: set[NodeId] = set(founders.voters) - {identity.node} if founders else set()
         self._founding = found_group(founders) if founders else None
         self.is_decided = False
-        """True when it may vote as soon as that is durable."""
+        """Whether the member may vote once this decision is durable."""
         self.is_new_voice = False
-        """True when a founder was heard for the first time, and may not have heard this one."""
+        """Whether an initial member was just seen for the first time and may not know this one."""
 
     @property
     def unheard(self) -> tuple[NodeId, ...]:
-        """The founders a new group still waits for; none for a member that joins."""
+        """Initial members that have not been seen yet. Empty when joining a running cluster."""
         return tuple(sorted(self._unheard))
 
     @property
@@ -63,25 +61,25 @@ class Ballot:
         return self.is_voteless and self._founding is None
 
     def admits(self, message: Message, node: Node) -> bool:
-        """False when the core must not see the message."""
+        """Whether a message may be passed to the Raft core."""
         if not self.is_voteless:
             return not isinstance(message, RequestVote) or message.term > self.vote_floor
         if isinstance(message, PreVote):
             self._note_founder(message)
             return False
         if isinstance(message, Heartbeat) and message.commit > node.last_index:
-            # The leader knows a longer log of this member than the disk holds.
+            # The leader assumes that this member has entries that its disk lacks.
             return False
         if isinstance(message, PreVoteReply) and message.removed and not message.granted:
-            # It helps nobody into office, and says why nobody will ever send a log.
+            # This reply elects no one, and it explains why no leader will contact this member.
             return True
         return not isinstance(message, _ELECTION)
 
     def answer(self, message: Message, node: Node, now_ms: int) -> tuple[Message, ...]:
-        """What is said in the core's place to a message that it must not see.
+        """Return the replies to a message that was withheld from the Raft core.
 
-        A leader that counts on a log that this disk does not hold is told so. A founder that came
-        up late hears of this one at once, not at its next timeout.
+        A leader that assumes lost entries gets a rejection. A newly seen initial member triggers a
+        campaign, so that it learns of this one without waiting for a timeout.
         """
         if isinstance(message, Heartbeat):
             return (deny_log(message, node),) if message.term >= node.term else ()
@@ -91,13 +89,13 @@ class Ballot:
         return ()
 
     def note_applied(self, term: Term, current_term: Term) -> None:
-        """An entry of `term` was applied while the member was in `current_term`."""
+        """Allow voting in later terms once an entry of `current_term` has been applied."""
         if self.is_voteless and not self.is_decided and term == current_term:
             self.vote_floor = current_term
             self.is_decided = True
 
     def open(self) -> None:
-        """The decision is durable."""
+        """Enable voting, after the decision has been made durable."""
         self.is_voteless = False
 
     def _note_founder(self, message: PreVote) -> None:
@@ -111,7 +109,7 @@ class Ballot:
 
 
 def deny_log(heartbeat: Heartbeat, node: Node) -> AppendReply:
-    """Tells a leader that acknowledged entries are gone; promises nothing, so it may go at once."""
+    """Build the rejection that reports lost entries to a leader. It needs no prior sync."""
     return AppendReply(
         node.id,
         heartbeat.sender,
@@ -125,10 +123,10 @@ def deny_log(heartbeat: Heartbeat, node: Node) -> AppendReply:
 
 
 def withhold_round(message: Message) -> Message:
-    """The message without what would confirm a leader.
+    """Return a reply without the heartbeat round that would confirm the leader's authority.
 
-    A member without a vote may have helped a later leader into office and forgotten it: what it
-    says must not prove to an older one that it still leads.
+    A member that lost its disk may have voted for a newer leader, so its replies must not prove
+    that an older one still leads.
     """
     is_refusal = isinstance(message, AppendReply) and message.rejected
     if isinstance(message, (AppendReply, HeartbeatReply)) and not is_refusal:

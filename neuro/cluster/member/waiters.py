@@ -1,7 +1,7 @@
-"""Clients that wait: for a command to be applied, for a read index to be reached.
+"""Tracks clients that wait for a command to be applied or a read index to be reached.
 
-Owns the futures of one member. Never decides an outcome it does not know: NotLeader means that
-the command can never take effect, OutcomeUnknown that it may have.
+`NotLeader` is reported only if the command can never be applied. Otherwise the error is
+`OutcomeUnknown`.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from neuro.raft import (
 
 ResultT = TypeVar("ResultT")
 RECENT_COUNT_MAX: Final = 8_192
-"""Results kept for commands whose place the leader tells after they were applied here."""
+"""Recent results kept for forwarded commands that are applied before their index is known."""
 FINISHED_COUNT_MIN: Final = 32
-"""With so many batches waiting it is worth looking for those that nobody waits for any more."""
+"""Minimum number of waiting batches before abandoned ones are swept."""
 
 
 class _Placed(Generic[ResultT]):
-    """Commands that follow each other in the log from index `first` on."""
+    """Waiters for consecutive log entries starting at index `first`."""
 
     __slots__ = ("first", "is_local", "term", "waiters")
 
@@ -50,12 +50,12 @@ class _Placed(Generic[ResultT]):
 
     @property
     def end(self) -> LogIndex:
-        """The index after the last."""
+        """The log index after the last entry."""
         return self.first + len(self.waiters)
 
 
 class Waiting(Generic[ResultT]):
-    """The waiting clients of one member; futures that are done already are left alone."""
+    """Matches applied entries and read indices to a member's waiting client requests."""
 
     def __init__(self) -> None:
         self._asked: dict[RequestId, tuple[bool, Sequence[Waiter[Applied[ResultT]]]]] = {}
@@ -71,11 +71,11 @@ class Waiting(Generic[ResultT]):
     def ask(
         self, request: RequestId, is_local: bool, futures: Sequence[Waiter[Applied[ResultT]]]
     ) -> None:
-        """A batch of commands was handed to the core."""
+        """Register the waiters of a batch of commands that was proposed to the Raft core."""
         self._asked[request] = (is_local, futures)
 
     def place(self, state: ProposalState, applied_index: LogIndex) -> None:
-        """The core tells where a batch stands in the log, or why it does not."""
+        """Assign a proposed batch its log indices, or fail it if it was rejected."""
         asked = self._asked.pop(state.request, None)
         if asked is None:
             return
@@ -104,7 +104,7 @@ class Waiting(Generic[ResultT]):
                 )
 
     def note_applied(self, first: LogIndex, term: Term, results: Sequence[ResultT | None]) -> None:
-        """Entries of one term took effect; the result is None for what is not a command."""
+        """Complete the waiters of applied entries from index `first`. Non-commands have None."""
         if self._asked:
             for index, result in enumerate(results, first):
                 self._recent[index] = (term, result)
@@ -120,7 +120,7 @@ class Waiting(Generic[ResultT]):
             self._placed = [placed for placed in self._placed if placed.end > end]
 
     def note_restored(self, index: LogIndex) -> None:
-        """A snapshot skipped entries: what became of those commands is not known here."""
+        """Fail the commands that a snapshot at `index` covers, since their results are unknown."""
         for placed in self._placed:
             for future in placed.waiters[: max(0, index + 1 - placed.first)]:
                 _fail(
@@ -133,7 +133,7 @@ class Waiting(Generic[ResultT]):
         self._placed = [placed for placed in self._placed if placed.end > index + 1]
 
     def lose_leadership(self) -> None:
-        """Nobody is left waiting in silence; the commands may still take effect."""
+        """Fail all commands in the log with `OutcomeUnknown` after a loss of leadership."""
         lost, self._placed = self._placed, []
         for placed in lost:
             for future in placed.waiters:
@@ -142,11 +142,11 @@ class Waiting(Generic[ResultT]):
     # -- reads
 
     def ask_read(self, request: RequestId, futures: Sequence[Waiter[LogIndex]]) -> None:
-        """A batch of reads was handed to the core."""
+        """Register the waiters of a read index request to the Raft core."""
         self._reads[request] = futures
 
     def note_read(self, state: ReadState, leader: NodeId) -> None:
-        """A batch of reads has its index, or none."""
+        """Assign a batch of reads its read index, or fail it if the request was rejected."""
         futures = self._reads.pop(state.request, [])
         if state.code is Code.OK:
             self._ripe_count += 1
@@ -160,16 +160,16 @@ class Waiting(Generic[ResultT]):
             _fail(future, error)
 
     def serve_reads(self, applied_index: LogIndex) -> None:
-        """Lets the reads go that the state has reached."""
+        """Complete the reads whose read index has been applied."""
         while self._ripe and self._ripe[0][0] <= applied_index:
             for future in heappop(self._ripe)[2]:
                 if not future.done():
                     future.set_result(applied_index)
 
     def _forget_finished(self) -> None:
-        """Lets go of batches whose time ran out: a disk that hangs has nothing applied for hours.
+        """Drop timed-out batches, which accumulate while a disk hangs.
 
-        Only when they are twice as many as the last time, so that each is looked at about once.
+        The sweep runs only when their number has doubled, so its amortized cost is constant.
         """
         if len(self._placed) + len(self._ripe) < self._count_to_look_at:
             return
@@ -182,7 +182,7 @@ class Waiting(Generic[ResultT]):
     # -- end
 
     def fail_all(self, unknown: NeuroCacheError, untouched: NeuroCacheError) -> None:
-        """The member ends: commands under way get `unknown`, reads `untouched`."""
+        """Fail all pending commands with `unknown` and all pending reads with `untouched`."""
         for future in self._all_commands():
             _fail(future, unknown)
         for reads in (*self._reads.values(), *(item[2] for item in self._ripe)):
@@ -199,14 +199,14 @@ class Waiting(Generic[ResultT]):
 
 
 def _is_awaited(waiters: Sequence[Waiter[Any]]) -> bool:
-    """Whether anybody waits still."""
+    """Whether any of the waiters is still pending."""
     return not all(waiter.done() for waiter in waiters)
 
 
 def _settle_run(
     placed: _Placed[ResultT], first: LogIndex, term: Term, results: Sequence[ResultT | None]
 ) -> None:
-    """Tells those of the placed commands that lie among the entries from `first` on."""
+    """Complete the waiters in `placed` whose entries are in the batch starting at `first`."""
     low = max(first, placed.first)
     positions = range(low - placed.first, min(first + len(results), placed.end) - placed.first)
     for position in positions:
@@ -243,10 +243,10 @@ def _settle(
 
 
 def _refusal(state: ProposalState) -> NeuroCacheError:
-    """What became of a forwarded batch that has no place in the log.
+    """Return the error for a forwarded batch that the leader rejected.
 
-    A transport may repeat a message: one copy was refused, another may yet be taken. Only
-    what every leader refuses is certain.
+    The transport may duplicate messages, so another copy may still be accepted. The outcome is
+    certain only if every leader would reject it.
     """
     if state.code is Code.TOO_LARGE:
         return PayloadTooLarge("the write exceeds the leader's maximum entry size")
@@ -258,7 +258,7 @@ def _fail(future: Waiter[Any], error: NeuroCacheError) -> None:
         future.set_exception(error)
 
 
-# -- Clients that wait until something is so: a change in force, a new leader.
+# -- Clients that wait for a condition, such as a completed membership change or a new leader.
 
 
 @dataclass(slots=True)
@@ -269,23 +269,23 @@ class _Condition:
 
 
 class Conditions:
-    """What the clients of one member wait for."""
+    """Futures that complete when a predicate on the member's state becomes true."""
 
     def __init__(self) -> None:
         self._waiting: list[_Condition] = []
 
     def add(self, test: Callable[[], bool], *, needs_leadership: bool) -> asyncio.Future[None]:
-        """A future that is done once `test` holds.
+        """Return a future that completes once `test` returns True.
 
         Args:
-            needs_leadership: in vain once this member leads no more.
+            needs_leadership: Whether to fail the future if this member loses leadership.
         """
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.append(_Condition(test, future, needs_leadership))
         return future
 
     def check(self) -> None:
-        """Lets those go whose test holds now."""
+        """Evaluate all predicates and complete the futures of those that hold."""
         if not self._waiting:
             return
         waiting = []
@@ -299,13 +299,13 @@ class Conditions:
         self._waiting = waiting
 
     def lose_leadership(self, error: NeuroCacheError) -> None:
-        """Tells those that wait in vain from now on."""
+        """Fail the futures that require this member to be the leader."""
         for condition in self._waiting:
             if condition.needs_leadership and not condition.future.done():
                 condition.future.set_exception(error)
 
     def fail_all(self, error: NeuroCacheError) -> None:
-        """The member ends."""
+        """Fail all pending futures, because the member has stopped."""
         for condition in self._waiting:
             if not condition.future.done():
                 condition.future.set_exception(error)

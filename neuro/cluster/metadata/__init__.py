@@ -1,7 +1,8 @@
-"""The replicated metadata of the cache: who holds what, who is there, what was purged.
+"""Replicated cache metadata: the object directory, node registry, purges and secrets.
 
-Owns the state machine beside the key-value store, and the bytes of its commands. Never reads a
-clock, opens a file or draws a random number: equal logs give equal bytes of state on every member.
+`directory_api` defines the interfaces that the cache uses. `state_machine` applies the `commands`
+to `node_registry`, `auxiliary_tables` and the native directory. It is deterministic: it uses no
+clock, I/O or randomness, so equal logs give byte-identical state on every member.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""What clients asked for one after the other: access patterns, from which prediction learns.
+"""Access patterns: per-client URL sequences that nodes share to train the prefetch model.
 
-Owns the value, its bytes for a log, and the protocol through which nodes share them. Never who the
-clients are, and never a private URL: neuro.prefetch.sessionizer sees to that before a pattern
-exists. It stands beside neuro.cluster.metadata.directory_api, below both `edge` and `cluster`, for the same
-reason.
+This module defines the type, its encoding and the sharing interface. `neuro.prefetch.sessionizer`
+removes client identities and private URLs before a pattern is created. Like `directory_api`, it is
+shared by the cache and the cluster.
 """
 
 from __future__ import annotations
@@ -21,55 +20,55 @@ if TYPE_CHECKING:
 FORM_VERSION: Final = 1
 CLIENT_ID_BYTES: Final = 8
 STEPS_MAX: Final = 128
-"""A few pages with all that belongs to them; more would let one client speak for many."""
-BATCH_BYTES_MAX: Final = 64 << 10  # no more than the log takes, see neuro.cluster.metadata.limits
-"""Some hundred patterns, applied in well under a millisecond."""
+"""URLs per pattern: a few pages with their subresources. More would overweight one client."""
+BATCH_BYTES_MAX: Final = 64 << 10  # Within the log's limit; see neuro.cluster.metadata.limits.
+"""Batch size limit: a few hundred patterns, applied in well under 1 ms."""
 TICKS_PER_S: Final = 10
-# What msgpack needs at most around a URL, a pattern, and a step.
+# Maximum MessagePack overhead per URL, pattern, step and batch.
 _KEY_COST, _PATTERN_COST, _STEP_COST, _BATCH_COST = 3, 24, 6, 16
 
 
 class PatternsInvalid(NeuroCacheError):
-    """Bytes that are no access patterns of this version."""
+    """A batch of access patterns is corrupt or has an unsupported format version."""
 
     code = "patterns_invalid"
 
 
 @dataclass(frozen=True, slots=True)
 class AccessPattern:
-    """One session of one client at one node, as far as it may be told."""
+    """The shareable URLs that one client requested from one node in one session."""
 
     client_id: bytes
-    """Means something for a day at most and on one node; equal ids are one client."""
+    """Pseudonymous client ID, stable for at most a day and only on one node."""
     started_s: int
-    """Wall seconds."""
+    """Unix time at which the session started."""
     urls: tuple[bytes, ...]
-    """Primary keys, in order; no two neighbours are equal."""
+    """Primary cache keys in request order, without consecutive duplicates."""
     times: tuple[int, ...]
-    """For each URL, tenths of seconds since the start."""
+    """Time of each request since the session started, in units of 0.1 s."""
 
 
 class Patterns(Protocol):
-    """The newest patterns of all nodes. Calls never wait; all belong to one event loop.
+    """Non-blocking interface for sharing recent access patterns among all nodes.
 
-    Kept by the contract in tests/cluster/control_plane/test_control_plane.py.
+    Use from one event loop. Contract tests: tests/cluster/control_plane/test_control_plane.py.
     """
 
     def share(self, patterns: Sequence[AccessPattern]) -> None:
-        """Tells every node. Some may be lost: while there is no quorum, or when they are many."""
+        """Publish patterns to all nodes. They may be dropped under load or without a quorum."""
         ...
 
     def recent(self) -> Iterator[tuple[AccessPattern, ...]]:
-        """All that is kept as of now, oldest first; another thread may go through it."""
+        """Return the retained batches, oldest first. Another thread may consume the iterator."""
         ...
 
 
 def pack_patterns(
     patterns: Sequence[AccessPattern], *, bytes_max: int = BATCH_BYTES_MAX
 ) -> tuple[bytes, int]:
-    """A batch of as many as fit, from the first on, and how many those are.
+    """Encode as many leading patterns as fit in `bytes_max`; return the bytes and the count.
 
-    In clear on purpose: whoever keeps the log can see what is in it. Each URL stands there once.
+    Each URL is stored once, deliberately in plaintext so that operators can audit the log.
     """
     numbers: dict[bytes, int] = {}
     rows: list[Any] = []
@@ -87,10 +86,10 @@ def pack_patterns(
 
 
 def read_patterns(data: bytes) -> tuple[AccessPattern, ...]:
-    """What `pack_patterns` made.
+    """Decode a batch of access patterns encoded by `pack_patterns`.
 
     Raises:
-        PatternsInvalid: another version, or damaged.
+        PatternsInvalid: The batch is corrupt or has another format version.
     """
     try:
         version, *parts = msgpack.unpackb(data)

@@ -1,7 +1,7 @@
-"""What the state keeps beside nodes and objects: purges, access patterns, secrets.
+"""Bounded tables of the metadata state: recent purges, access patterns and secrets.
 
-Owns the bounds on what is kept of each, and the one order of purges, for nodes that were down.
-Never decides what a purge means, nor which nodes have applied it.
+Their contents are opaque here. Purges are retained in order so that nodes that were down can catch
+up.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from neuro.cluster.metadata.limits import (
 )
 
 Batch = tuple[int, bytes]
-"""When its newest session began, in wall seconds of its node, and its bytes."""
+"""The Unix start time of a batch's newest session, and the encoded batch."""
 ANY_REVISION = (1 << 64) - 1
 
 
 class PurgeRecord:
-    """Messages by sequence number; the first is 1."""
+    """Bounded history of purge messages, numbered from 1."""
 
     __slots__ = ("_messages", "_size_bytes", "last_sequence")
 
@@ -37,7 +37,7 @@ class PurgeRecord:
         self.last_sequence = 0
 
     def append(self, message: bytes) -> int:
-        """The sequence number of the next purge."""
+        """Add a purge, evict the oldest ones if over a limit, and return its sequence number."""
         self.last_sequence += 1
         self._messages.append(message)
         self._size_bytes += len(message)
@@ -46,7 +46,7 @@ class PurgeRecord:
         return self.last_sequence
 
     def after(self, sequence: int) -> tuple[list[tuple[int, bytes]], bool]:
-        """Later purges with their numbers, and whether these are all there were."""
+        """Return the numbered purges after `sequence`, and whether none of them was evicted."""
         first = self.last_sequence - len(self._messages) + 1
         start = max(first, sequence + 1)
         kept = [
@@ -56,15 +56,15 @@ class PurgeRecord:
         return kept, sequence + 1 >= first
 
     def to_fields(self) -> list[Any]:
-        """For a snapshot."""
+        """Serialize the table for a snapshot."""
         return [self.last_sequence, list(self._messages)]
 
     @classmethod
     def from_fields(cls, fields: list[Any]) -> PurgeRecord:
-        """What `to_fields` gave.
+        """Rebuild the table from the output of `to_fields`.
 
         Raises:
-            ValueError, TypeError: it is not that.
+            ValueError, TypeError: The input is malformed.
         """
         record = cls()
         record.last_sequence = int(fields[0])
@@ -73,11 +73,11 @@ class PurgeRecord:
         return record
 
 
-# -- The newest access patterns of the group, as batches that nobody here reads.
+# -- Recent access patterns, stored as opaque batches.
 
 
 class PatternRecord:
-    """Batches in the order of the log."""
+    """Bounded history of encoded access pattern batches, in log order."""
 
     __slots__ = ("_batches", "last_sequence", "size_bytes")
 
@@ -85,13 +85,13 @@ class PatternRecord:
         self._batches: deque[Batch] = deque()
         self.size_bytes = 0
         self.last_sequence = 0
-        """Of the newest batch; the first one is 1."""
+        """Sequence number of the newest batch, counting from 1."""
 
     def __len__(self) -> int:
         return len(self._batches)
 
     def append(self, newest_s: int, data: bytes) -> None:
-        """One more; what is too old beside it, or too much, goes."""
+        """Add a batch, and evict the oldest ones that exceed the age, count or size limit."""
         self.last_sequence += 1
         self._batches.append((newest_s, data))
         self.size_bytes += len(data)
@@ -103,20 +103,20 @@ class PatternRecord:
             self.size_bytes -= len(self._batches.popleft()[1])
 
     def after(self, sequence: int) -> list[bytes]:
-        """The batches that came later, as far as they are kept."""
+        """Return the retained batches with a sequence number above `sequence`."""
         count = min(self.last_sequence - sequence, len(self._batches))
         return [data for _, data in islice(self._batches, len(self._batches) - count, None)]
 
     def to_fields(self) -> list[Any]:
-        """For a snapshot; shares the bytes, so it costs no more than their number."""
+        """Serialize the table for a snapshot, without copying the batches."""
         return [self.last_sequence, list(self._batches)]
 
     @classmethod
     def from_fields(cls, fields: list[Any]) -> PatternRecord:
-        """What `to_fields` gave.
+        """Rebuild the table from the output of `to_fields`.
 
         Raises:
-            ValueError, TypeError: it is not that.
+            ValueError, TypeError: The input is malformed.
         """
         last_sequence, batches = fields
         record = cls()
@@ -127,13 +127,12 @@ class PatternRecord:
         return record
 
 
-# -- Small secrets that the nodes of a group share: keys of tickets, certificates with theirs. No
-# client of the store can ask for them: they stand beside its keys, not among them. Whoever has a
-# member's disk or a snapshot has them.
+# -- Shared secrets, such as TLS session ticket keys and certificates with their keys. KV clients
+# cannot read them, but anyone with a member's disk or a snapshot can.
 
 
 class SecretRecord:
-    """Values with the log index of their last change."""
+    """Replicated table of named secrets, each versioned by the log index of its last change."""
 
     __slots__ = ("_values", "revision", "size_bytes")
 
@@ -141,16 +140,16 @@ class SecretRecord:
         self._values: dict[str, tuple[int, bytes]] = {}
         self.size_bytes = 0
         self.revision = 0
-        """Of the newest change, forgetting included."""
+        """Log index of the latest change, including deletions."""
 
     def put(self, index: int, name: str, value: bytes, expected: int) -> None:
-        """Keeps a value, or forgets the name where it is empty.
+        """Store a secret at log index `index`, or delete it if `value` is empty.
 
         Args:
-            expected: the revision that the name must have, 0: there must be none.
+            expected: The revision that the secret must have: 0 for absent, or `ANY_REVISION`.
 
         Raises:
-            Refusal: it has another one, or there is no room.
+            Refusal: The revision does not match, or the table is full.
         """
         revision, old = self._values.get(name, (0, b""))
         if expected not in (ANY_REVISION, revision):
@@ -168,19 +167,19 @@ class SecretRecord:
         return len(self._values)
 
     def items(self, prefix: str) -> dict[str, tuple[int, bytes]]:
-        """Revision and value of each name that begins so."""
+        """Return the revision and value of each secret whose name starts with `prefix`."""
         return {name: found for name, found in self._values.items() if name.startswith(prefix)}
 
     def to_fields(self) -> list[Any]:
-        """For a snapshot."""
+        """Serialize the table for a snapshot."""
         return [self.revision, [[name, *found] for name, found in self._values.items()]]
 
     @classmethod
     def from_fields(cls, fields: list[Any]) -> SecretRecord:
-        """What `to_fields` gave.
+        """Rebuild the table from the output of `to_fields`.
 
         Raises:
-            ValueError, TypeError: it is not that.
+            ValueError, TypeError: The input is malformed.
         """
         revision, values = fields
         record = cls()

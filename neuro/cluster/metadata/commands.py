@@ -1,18 +1,18 @@
-"""Commands of the metadata as the log holds them.
+"""Binary encoding of metadata commands in the replicated log.
 
-Owns the bytes: the mark, a version, the operation, node and epoch, then what the operation needs.
-Plain records instead of msgpack: one command names thousands of objects. Never judges a command.
+Commands use fixed-size records instead of MessagePack, because one can list thousands of objects.
+Sizes are in bytes and integers are little-endian:
 
-    mark 1, version 1, op 1, node 2, epoch 8       numbers are little-endian
+    header    mark 1, version 1, op 1, node 2, epoch 8
     JOIN      ttl_ms 4, load 2, purge position 8, content address in UTF-8
     RENEW     load 2
-    LEAVE     nothing
+    LEAVE     no body
     CHANGES   count of announced 4, announced (60 each), withdrawn (16 each)
     COUNTS    key and count (20 each)
     PURGE     a purge message, see neuro.cache.purge_rule
     APPLIED   purge position 8
-    PATTERNS  start of the newest one in wall seconds 8, patterns, see neuro.cluster.metadata.access_patterns
-    SECRET    expected revision 8, length of the name 1, name, value; see SecretRecord
+    PATTERNS  Unix start time of the newest pattern 8, patterns, see access_patterns
+    SECRET    expected revision 8, name length 1, name, value; see SecretTable
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 COMMAND_MARK: Final = 0x4D
-"""Commands of the key-value store begin with 0x96, the driver's own entries with 0xC1."""
+"""First byte of a metadata command. KV commands start with 0x96, control entries with 0xC1."""
 COMMAND_VERSION: Final = 1
 _HEAD: Final = struct.Struct("<BBBHQ")
 JOIN_HEAD: Final = struct.Struct("<IHQ")
@@ -37,7 +37,7 @@ _SECRET_HEAD: Final = struct.Struct("<QB")
 
 
 class Op(IntEnum):
-    """What a command does; the numbers are in logs on disk and never change."""
+    """Operation code of a metadata command. The values are stored on disk and must not change."""
 
     JOIN = 1
     RENEW = 2
@@ -51,7 +51,7 @@ class Op(IntEnum):
 
 
 class Command(NamedTuple):
-    """One command; epoch 0 where it needs none."""
+    """A decoded metadata command. `epoch` is 0 for operations that need no lease."""
 
     op: int
     node: int
@@ -60,15 +60,15 @@ class Command(NamedTuple):
 
 
 def make_command(op: Op, node: int, epoch: int, body: bytes = b"") -> bytes:
-    """The bytes of a command."""
+    """Encode a metadata command from `node` for the replicated log."""
     return _HEAD.pack(COMMAND_MARK, COMMAND_VERSION, op, node, epoch) + body
 
 
 def parse_command(payload: bytes) -> Command:
-    """The command in a payload.
+    """Decode the header of a metadata command.
 
     Raises:
-        ValueError: the bytes are no command of this version.
+        ValueError: The payload is not a metadata command of this version.
     """
     if len(payload) < _HEAD.size:
         raise ValueError("not a command")
@@ -79,21 +79,21 @@ def parse_command(payload: bytes) -> Command:
 
 
 def pack_changes(announced: list[bytes], withdrawn: list[bytes]) -> bytes:
-    """The body of CHANGES; no key is in both."""
+    """Encode the body of a CHANGES command. No key may be in both lists."""
     return b"".join((COUNT.pack(len(announced)), *announced, *withdrawn))
 
 
 def pack_secret(name: str, value: bytes, expected: int) -> bytes:
-    """The body of SECRET."""
+    """Encode the body of a SECRET command with its expected revision."""
     text = name.encode("ascii")
     return _SECRET_HEAD.pack(expected, len(text)) + text + value
 
 
 def split_secret(body: bytes) -> tuple[str, bytes, int]:
-    """Name, value and expected revision.
+    """Decode the body of a SECRET command into name, value and expected revision.
 
     Raises:
-        ValueError: they are not whole.
+        ValueError: The body is truncated or has no name.
     """
     if len(body) < _SECRET_HEAD.size:
         raise ValueError("a secret is cut")
@@ -105,10 +105,10 @@ def split_secret(body: bytes) -> tuple[str, bytes, int]:
 
 
 def split_changes(body: bytes) -> tuple[bytes, bytes]:
-    """Announced and withdrawn records.
+    """Split the body of a CHANGES command into announced and withdrawn records.
 
     Raises:
-        ValueError: they are not whole.
+        ValueError: The body is truncated.
     """
     if len(body) < COUNT.size:
         raise ValueError("no count")

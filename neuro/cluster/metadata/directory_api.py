@@ -1,14 +1,11 @@
-"""What the nodes of a cluster tell each other about what they hold, and who is there.
+"""Interfaces between the cache and the control plane: object directory, leases and purge log.
 
-Owns the terms and protocols through which a node's edge speaks with the control plane: entries,
-nodes, the log of purges. Never content, and never a URL in clear: a key goes out as its hash. It
-exists below both sides, so that neither `edge` nor `cluster` knows the other, and any control plane
-that keeps these promises can stand behind it (tests/cluster/control_plane).
+Neither side imports the other, and any backend that passes tests/cluster/control_plane can
+implement them. The directory holds key hashes, never URLs or content, and lists only the objects
+that `announce_policy.py` selects.
 
-Entries are of the few objects that all gain from knowing (announce_policy.py).
-
-Everything here is advice but for the purges: an entry may name a node that has evicted the object a
-moment ago. Whoever fetches from a node verifies the hash, and falls through to the next source.
+Everything except purges is advisory: a listed node may have just evicted the object. A node that
+fetches from a peer verifies the hash and falls back to the next source.
 """
 
 from __future__ import annotations
@@ -30,40 +27,40 @@ LOAD_MAX: Final = 1_000
 
 
 class PurgeRefused(NeuroCacheError):
-    """The log of purges did not take it; certainly nothing was purged anywhere."""
+    """The purge was not committed, so nothing was purged on any node."""
 
     code = "purge_no_quorum"
 
 
 class PurgeUncertain(NeuroCacheError):
-    """The log may have taken it, or may yet; to purge again is safe, and the thing to do."""
+    """The purge may or may not be committed. It is safe to send it again."""
 
     code = "purge_uncertain"
 
 
 def hash_key(key: bytes) -> bytes:
-    """A stored key, that of a variant included, as the cluster names it: 16 bytes.
+    """Return the cluster-wide 16-byte hash of a cache key, including any variant part.
 
-    The slab's own hash is keyed with a secret of each arena, so two nodes cannot compare it.
-    The twin of `digestOf` in zig/src/slab/change_feed.zig.
+    The slab's own hash uses a per-arena secret, so nodes cannot compare it. Mirrored by `digestOf`
+    in zig/src/slab/change_feed.zig.
     """
     return blake2b(key, digest_size=KEY_HASH_BYTES, person=_PERSON).digest()
 
 
 @dataclass(frozen=True, slots=True)
 class Holding:
-    """An object that this node holds. `content_hash` is SHA-256 of the body as stored."""
+    """Announcement of an object cached on this node. `content_hash` is the body's SHA-256."""
 
     key_hash: bytes
     content_hash: bytes
     size_bytes: int
     expires_at: int
-    """Wall seconds from which it is stale; 2**32 - 1: never."""
+    """Unix time at which the object becomes stale, or 2**32 - 1 for never."""
 
 
 @dataclass(frozen=True, slots=True)
 class CacheEntry:
-    """One object, and who holds it. `nodes` are ids of live nodes, sorted; never empty."""
+    """Directory entry of one object. `nodes` has the sorted IDs of 1 or more live holders."""
 
     key_hash: bytes
     content_hash: bytes
@@ -71,75 +68,77 @@ class CacheEntry:
     nodes: tuple[int, ...]
     expires_at: int
     access_count: int
-    """Of all nodes, as far as they have told; saturates, and starts anew with new content."""
+    """Accesses reported by all nodes. Saturates, and resets when the content changes."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeInfo:
-    """One node. `content_address` is where peers fetch objects from it; empty: nowhere."""
+    """A registered node. Peers fetch objects from `content_address`, unless it is empty."""
 
     id: int
     content_address: str
     epoch: int
-    """Another one each time it begins anew with nothing announced."""
+    """ID of the node's lease, which changes each time it registers."""
     is_alive: bool
     load: int = 0
-    """0 (idle) to LOAD_MAX, as it last said."""
+    """Last reported load, from 0 (idle) to `LOAD_MAX`."""
 
 
 class Metadata(Protocol):
-    """Who has what. Calls never wait and never do I/O; all belong to one event loop."""
+    """Directory of which nodes cache which objects. Non-blocking; use from one event loop."""
 
     def find(self, key_hash: bytes) -> CacheEntry | None:
-        """The entry as this node's replica knows it; None when no live node holds it."""
+        """Look up an object in the local replica. Return None if no live node has it."""
         ...
 
     def announce(self, holding: Holding) -> None:
-        """This node holds it. Sent within 100 ms, together with others."""
+        """Announce that this node has cached an object. Sent in a batch within 100 ms."""
         ...
 
     def withdraw(self, key_hash: bytes) -> None:
-        """This node does not hold it any more. The later of two calls for a key wins."""
+        """Announce that this node no longer has an object. The last call for a key wins."""
         ...
 
     def count_access(self, key_hash: bytes, count: int = 1) -> None:
-        """It was asked for here. Sent now and then; counts beyond a bound are left out."""
+        """Count local requests for an object. Counts are sent periodically, best effort."""
         ...
 
     def nodes(self) -> tuple[NodeInfo, ...]:
-        """Nodes whose lease runs, sorted by id, this one included: those to place objects on."""
+        """Return the nodes with a live lease, including this one, sorted by ID."""
         ...
 
     def report_load(self, load: int) -> None:
-        """What others are told with the next renewal of the lease."""
+        """Set the load that this node reports with its next lease renewal."""
         ...
 
 
 class Membership(Protocol):
-    """Leases of nodes. A node whose lease has run out is not in `Metadata.nodes`, and all that it
-    announced is withdrawn with it; back again, it has another epoch and announces anew."""
+    """This node's lease in the cluster.
+
+    When a lease expires, the node leaves `Metadata.nodes` and all its announcements are withdrawn.
+    It then registers with a new epoch and announces its objects again.
+    """
 
     @property
     def own(self) -> NodeInfo | None:
-        """This node as the cluster sees it; None while it has no lease."""
+        """This node's registry entry, or None while it has no lease."""
         ...
 
     def watch_epoch(self, listener: Callable[[int], None]) -> Callable[[], None]:
-        """Calls with this node's epoch, now if there is one, and when it has a new one.
+        """Call `listener` with the current and each new lease epoch; return an unsubscriber.
 
-        Whoever announces then says everything that the node holds: nothing said before counts.
+        A new epoch has no announcements, so the listener must announce all objects again.
         """
         ...
 
     def begin_anew(self) -> None:
-        """Asks for another epoch: what was said may be wrong, and is withdrawn with the old one."""
+        """Register under a new epoch, which withdraws all of this node's announcements."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """Purges in order. `is_complete` False: some before them are forgotten, and may have named
-    anything."""
+    """Purges in log order. If not `is_complete`, some are lost and could match any object."""
 
     purges: tuple[Purge, ...]
     is_complete: bool = True
@@ -147,87 +146,87 @@ class Replay:
 
 @dataclass(frozen=True, slots=True)
 class PurgeProgress:
-    """Where a purge is in force. Ids, sorted; `pending` live ones of which it is not known."""
+    """Sorted IDs of the nodes that have applied a purge, are still pending, or are down."""
 
     applied: tuple[int, ...]
     pending: tuple[int, ...]
     down: tuple[int, ...]
-    """Without a lease; it will not serve older objects before it has carried the purge out."""
+    """Nodes without a lease. They apply the purge before they serve older objects again."""
 
 
 class SharedPurgeLog(Protocol):
-    """The purges of all nodes, in one order. Sequence numbers begin with 1, without gaps.
+    """Cluster-wide ordered log of purges, numbered from 1 without gaps.
 
-    Who fetches from a peer sends `position` along, and a peer whose own is lower answers that it
-    does not have the object: it may hold what the asking node was told to forget.
+    A peer fetch carries the requester's `position`. A peer with a lower one reports a miss, because
+    its copy may already be purged.
     """
 
     @property
     def identity(self) -> bytes:
-        """16 bytes that name this log: a position in another one means nothing here."""
+        """16-byte ID of the log. Sequence numbers are comparable only under the same ID."""
         ...
 
     @property
     def position(self) -> int:
-        """Up to here every purge is in force in this node, durably."""
+        """Sequence number up to which this node has durably applied all purges."""
         ...
 
     @property
     def last_sequence(self) -> int:
-        """Of the newest purge that this node's replica knows; 0: there was none."""
+        """Sequence number of the newest purge in the local replica, or 0 if there is none."""
         ...
 
     @property
     def is_current(self) -> bool:
-        """Whether, since its start, the replica has been as new as any acknowledged purge."""
+        """Whether the local replica has caught up with all acknowledged purges since startup."""
         ...
 
     @property
     def has_left(self) -> bool:
-        """Whether this node was removed from the group, and hears of no purge any more."""
+        """Whether this node was removed from the cluster and receives no more purges."""
         ...
 
     async def append(self, purge: Purge) -> int:
-        """Makes it durable in the group, and gives its sequence number.
+        """Commit a purge durably to the cluster and return its sequence number.
 
         Raises:
-            PurgeRefused: there is no quorum, or too much is on its way.
-            PurgeUncertain: nobody knows.
-            PurgeInvalid: it is longer than a purge may be.
+            PurgeRejected: There is no quorum, or too many writes are pending.
+            PurgeUncertain: The outcome is unknown.
+            PurgeInvalid: The purge is too large.
         """
         ...
 
     def replay(self, after: int) -> Replay:
-        """Purges with greater sequence numbers that are known here."""
+        """Return the locally known purges with a sequence number above `after`."""
         ...
 
     def mark_applied(self, sequence: int) -> None:
-        """Everything up to here is in force in this node, durably; others are told soon."""
+        """Record that this node has durably applied all purges up to `sequence`."""
         ...
 
     async def wait_applied(self, sequence: int, timeout_s: float) -> PurgeProgress:
-        """Waits until every live node has applied it, or for so long; who has."""
+        """Wait until all live nodes have applied a purge or time runs out; return the progress."""
         ...
 
     def watch_purges(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """Calls when purges came, or `is_current` or `has_left` became true; the result ends it."""
+        """Call `listener` on new purges, catch-up or removal; return an unsubscribe function."""
         ...
 
 
 class ControlPlane(Protocol):
-    """The four services of one control plane, as a node uses them."""
+    """The cluster services that a node's cache uses."""
 
     @property
     def metadata(self) -> Metadata:
-        """Who has what."""
+        """The directory of which nodes cache which objects."""
         ...
 
     @property
     def membership(self) -> Membership:
-        """Who is there."""
+        """This node's lease in the cluster."""
         ...
 
     @property
     def purges(self) -> SharedPurgeLog:
-        """What must be forgotten."""
+        """The cluster-wide log of purges."""
         ...

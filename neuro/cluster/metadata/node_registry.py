@@ -1,11 +1,8 @@
-"""The nodes that share their caches: leases, epochs, and the slots that stand for them in entries.
+"""Registry of cache nodes: their leases, epochs and directory slots.
 
-Owns who is alive by the machine's time, and which slots are in use, to be cleaned, or free. Never
-touches entries: it says which slots count and which are to be swept, `machine` does it.
-
-A node that ends, or begins anew, leaves its slot: from then on the slot does not count, so that all
-it had announced is withdrawn in one step, whatever the number of objects. The slot is free for
-another node when the sweep has been through all entries.
+Directory entries refer to nodes by slot. When a lease ends, its slot is marked dead, which
+withdraws all of the node's announcements in one step. The slot can be reused after `state_machine`
+has swept it from all entries.
 """
 
 from __future__ import annotations
@@ -19,7 +16,7 @@ SHARD_COUNT: Final = 1_024
 
 
 class NodeRecord(NamedTuple):
-    """A node; slot -1: its lease has ended."""
+    """Registry entry of one node. `slot` is -1 once its lease has ended."""
 
     node: int
     epoch: int
@@ -29,63 +26,63 @@ class NodeRecord(NamedTuple):
     load: int
     address: str
     position: int
-    """Its purge position, as it last said."""
+    """The purge sequence number that the node last reported as applied."""
 
     @property
     def is_alive(self) -> bool:
-        """Whether its lease runs."""
+        """Whether the node holds a lease."""
         return self.slot >= 0
 
 
 class Registry:
-    """All nodes by id, and what becomes of slots."""
+    """Table of cache nodes by ID, with the allocation state of their directory slots."""
 
     __slots__ = ("_by_slot", "_dirty", "nodes", "version")
 
     def __init__(self) -> None:
         self.nodes: dict[int, NodeRecord] = {}
         self.version = 0
-        """Rises with each change that others may see. Not part of the state."""
+        """Change counter for local observers. Not replicated."""
         self._by_slot: dict[int, int] = {}
-        self._dirty: dict[int, int] = {}  # shards that the sweep has yet to clean
+        self._dirty: dict[int, int] = {}  # Shards left to sweep, by slot.
 
     @property
     def live_count(self) -> int:
-        """Nodes whose lease runs."""
+        """Number of nodes that hold a lease."""
         return len(self._by_slot)
 
     @property
     def live_mask(self) -> int:
-        """The slots that count."""
+        """Bit mask of the slots of live nodes."""
         return _mask_of(self._by_slot)
 
     @property
     def dirty_mask(self) -> int:
-        """The slots to be swept."""
+        """Bit mask of the slots that still have to be swept."""
         return _mask_of(self._dirty)
 
     def node_of(self, slot: int) -> int:
-        """Who stands behind a live slot."""
+        """Return the ID of the live node that occupies a slot."""
         return self._by_slot[slot]
 
     def live(self) -> list[NodeRecord]:
-        """Nodes whose lease runs, sorted."""
+        """Return the records of the nodes that hold a lease, sorted by ID."""
         return [self.nodes[node] for node in sorted(self._by_slot.values())]
 
     def find(self, node: int, epoch: int) -> NodeRecord | None:
-        """The node, if its lease runs and it is of this epoch."""
+        """Return a node's record if it holds a lease of this epoch, and otherwise None."""
         record = self.nodes.get(node)
         return record if record and record.is_alive and record.epoch == epoch else None
 
     def free_slot(self) -> int | None:
-        """The lowest slot that nobody has and that is clean."""
+        """Return the lowest slot that is unused and fully swept, or None."""
         for slot in range(SLOT_COUNT):
             if slot not in self._by_slot and slot not in self._dirty:
                 return slot
         return None
 
     def join(self, record: NodeRecord) -> None:
-        """A node begins, in a free slot; what it was before ends."""
+        """Register a node in a free slot, ending any previous lease of that node."""
         self.end(record.node)
         self.nodes.pop(record.node, None)
         self.nodes[record.node] = record
@@ -93,18 +90,18 @@ class Registry:
         self.version += 1
 
     def put(self, record: NodeRecord) -> None:
-        """New facts of a live node."""
+        """Replace the record of a live node."""
         self.nodes[record.node] = record
         self.version += 1
 
     def end(self, node: int) -> None:
-        """A node's lease ends; nothing when it has none."""
+        """End a node's lease, if it has one, and mark its slot for sweeping."""
         record = self.nodes.get(node)
         if record is None or not record.is_alive:
             return
         del self._by_slot[record.slot]
         self._dirty[record.slot] = SHARD_COUNT
-        # To the end, so that the longest dead are the first to be forgotten.
+        # Move it to the end, so that the longest dead nodes are dropped first.
         del self.nodes[node]
         self.nodes[node] = record._replace(slot=-1)
         dead = [known.node for known in self.nodes.values() if not known.is_alive]
@@ -113,7 +110,7 @@ class Registry:
         self.version += 1
 
     def expire(self, time_ms: int) -> bool:
-        """Ends the leases that have run out; whether there were any."""
+        """End the leases that have expired by `time_ms`, and return whether there were any."""
         late = [
             record.node
             for record in self.nodes.values()
@@ -124,13 +121,13 @@ class Registry:
         return bool(late)
 
     def note_swept(self, shard_count: int) -> None:
-        """So many more shards hold nothing of the dirty slots."""
+        """Record that `shard_count` more shards were swept, and free the finished slots."""
         self._dirty = {
             slot: left - shard_count for slot, left in self._dirty.items() if left > shard_count
         }
 
     def to_fields(self) -> list[Any]:
-        """For a snapshot; equal registries give equal fields."""
+        """Serialize the registry for a snapshot. Equal registries give equal output."""
         return [
             [list(record) for record in self.nodes.values()],
             sorted(self._dirty.items()),
@@ -138,10 +135,10 @@ class Registry:
 
     @classmethod
     def from_fields(cls, fields: list[Any]) -> Registry:
-        """What `to_fields` gave.
+        """Rebuild the registry from the output of `to_fields`.
 
         Raises:
-            ValueError, TypeError: it is not that.
+            ValueError, TypeError: The input is malformed.
         """
         registry = cls()
         for values in fields[0]:

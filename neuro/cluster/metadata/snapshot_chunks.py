@@ -1,6 +1,6 @@
-"""The table of entries in pieces that a disk or a message likes: several shards in each.
+"""Groups the shards of the object directory into snapshot chunks, and loads them back.
 
-Owns the border between shards: a count, then so many entries. Never changes their order.
+Each shard is a count followed by that many entries. Their order is preserved.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def gather_shards(shards: Iterable[bytes], size_bytes: int) -> Iterator[bytes]:
-    """Pieces of at least so many bytes, but for the last; a piece ends with a shard."""
+    """Concatenate shards into chunks of at least `size_bytes`, except for the last chunk."""
     gathered: list[bytes] = []
     total = 0
     for shard in shards:
@@ -28,10 +28,10 @@ def gather_shards(shards: Iterable[bytes], size_bytes: int) -> Iterator[bytes]:
 
 
 def load_piece(entries: native.MetadataTable, number: int, data: bytes) -> int:
-    """Fills shards of an empty table, from `number` on; the number of the next one.
+    """Load a chunk's shards into a table, starting at shard `number`; return the next number.
 
     Raises:
-        ValueError: they are not whole.
+        ValueError: A shard is truncated.
     """
     at = 0
     while at < len(data):

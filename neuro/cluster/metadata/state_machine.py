@@ -1,7 +1,6 @@
-"""The state machine of the metadata: what committed commands mean.
+"""State machine that applies metadata commands and serves local directory lookups.
 
-Owns `apply`, the rolling hash, and the reads of local state. Never waits, and never judges whether
-an announcement is true: nodes verify what they fetch.
+Announcements are not validated, because nodes verify the objects that they fetch from peers.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ _pack = msgpack.Packer().pack
 
 
 class MetadataMachine:
-    """Deterministic: equal logs give equal results, hashes and snapshots."""
+    """Deterministic state machine for the object directory, nodes, purges, patterns and secrets."""
 
     __slots__ = ("_cursor", "chain", "entries", "patterns", "purges", "registry", "secrets")
 
@@ -44,7 +43,7 @@ class MetadataMachine:
     # ------------------------------------------------------------- commands
 
     def apply(self, index: int, term: int, payload: bytes, time_ms: int) -> Outcome:
-        """Executes a committed command; a refusal is a result like any other."""
+        """Apply a committed metadata command and return its result, which may be a rejection."""
         try:
             result = Outcome(codes.OK, 0, self._execute(index, payload, time_ms))
         except Refusal as refusal:
@@ -55,7 +54,7 @@ class MetadataMachine:
         return result
 
     def pass_time(self, time_ms: int) -> None:
-        """The machine's time is now this: leases may have run out."""
+        """Advance the replicated clock to `time_ms` and expire node leases."""
         if self.registry.expire(time_ms):
             self.entries.set_live(self.registry.live_mask)
         self._sweep()
@@ -158,7 +157,7 @@ class MetadataMachine:
         return record
 
     def _sweep(self) -> None:
-        """A step of the way through all entries, while somebody's slot is to be freed."""
+        """Remove dead slots from the next batch of entries, if any slot needs sweeping."""
         mask = self.registry.dirty_mask
         if not mask:
             return
@@ -169,7 +168,7 @@ class MetadataMachine:
     # ------------------------------------------------------------- reads
 
     def find(self, key_hash: bytes) -> CacheEntry | None:
-        """An entry as of the last command applied; None when no live node holds it."""
+        """Look up an object in the directory. Return None if no live node has it."""
         found = self.entries.find(key_hash)
         if found is None:
             return None
@@ -181,25 +180,25 @@ class MetadataMachine:
     # ------------------------------------------------------------- snapshots
 
     def head_fields(self) -> list[Any]:
-        """Everything but entries, patterns and secrets, for a snapshot."""
+        """Serialize everything except entries, patterns and secrets for a snapshot."""
         return [
             *(self.chain, self._cursor),
             *(self.registry.to_fields(), self.purges.to_fields()),
         ]
 
     def freeze_entries(self) -> Iterator[bytes]:
-        """The entries as of now, one piece for each shard."""
+        """Capture the directory entries and return them serialized, one item per shard."""
         return self.entries.freeze()
 
     def forget_entries(self) -> None:
-        """Empties the table, for who only looks whether its pieces are whole."""
+        """Empty the directory, to save memory when only verifying a snapshot."""
         self.entries = native.MetadataTable(limits.ENTRY_COUNT_MAX)
 
     def restore_head(self, fields: list[Any]) -> None:
-        """What `head_fields` gave, into an empty machine.
+        """Load the output of `head_fields` into an empty state machine.
 
         Raises:
-            ValueError, TypeError: it is not that.
+            ValueError, TypeError: The input is malformed.
         """
         chain, self._cursor, registry, purges = fields
         self.chain = bytes(chain)

@@ -1,1 +1,5 @@
-"""The cluster's own certificate authority, and whom a node believes."""
+"""Public key infrastructure for mutual TLS within a cluster.
+
+`ca` creates the certificate authority (CA) and issues certificates, `cert_renewal` extends them,
+and `trust_store` handles revocation and CA rotation.
+"""

@@ -1,11 +1,11 @@
-"""The cluster's own certificate authority: makes it, issues certificates, reads identities.
+"""The cluster's certificate authority (CA): creates it, issues certificates, reads identities.
 
-Owns the files `ca.pem` and `ca.key` and what stands in a certificate. Never talks to anybody. A
-running node needs `ca.key` only where the group itself signs (neuro.cluster.join).
+The CA consists of `ca.pem` and `ca.key`. A running node needs the key only with a managed CA
+(`neuro.cluster.join`).
 
-Who a certificate speaks for is a URI in its subject alternative names, `urn:neurocache:node:3` or
-`urn:neurocache:client:backup`. Host names stand there too, for clients that check them; members do
-not, because an address may change while a node stays who it is.
+A certificate's identity is a URI subject alternative name, such as `urn:neurocache:node:3` or
+`urn:neurocache:client:backup`. Host names are included for clients that check them. Members do not,
+because a node's address may change.
 
 Source: RFC 5280 sections 4.2.1.6 (alternative names), 4.2.1.9 (basic constraints), 4.2.1.12
 (extended key usage).
@@ -36,10 +36,10 @@ from neuro.errors import NeuroCacheError
 AUTHORITY_DAYS: Final = 3_650
 CERTIFICATE_DAYS: Final = 365
 BACKDATE: Final = timedelta(days=1)
-"""Clocks of members differ, by a time zone too; a certificate must be valid everywhere at once."""
+"""How far certificates are backdated, to tolerate clock skew and wrong time zones."""
 URN_PREFIX: Final = "urn:neurocache:"
 ISSUED_NAME: Final = "issued"
-"""Serial numbers and names of all certificates of an authority, beside it: for revocation."""
+"""File next to the CA that lists the serial and identity of each certificate, for revocation."""
 NODE_ID_MAX: Final = 2**63 - 1
 _ROLE_PREFIX: Final = "neurocache role "
 _CLIENT_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.ASCII)
@@ -47,14 +47,14 @@ _NODE_NUMBER = re.compile(r"[1-9][0-9]{0,18}", re.ASCII)
 
 
 class CertificateError(NeuroCacheError):
-    """A certificate or key can not be made, read or believed; `path` names the file, if any."""
+    """A certificate or key cannot be created, read or trusted. `path` is the file, if any."""
 
     code = "certificate_error"
     path: str = ""
 
 
 class IdentityKind(StrEnum):
-    """Whom a certificate speaks for."""
+    """Whether a certificate identifies a cluster node or a client."""
 
     NODE = "node"
     CLIENT = "client"
@@ -62,25 +62,25 @@ class IdentityKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A member (`name` is its id in decimal digits) or a client of the cluster."""
+    """The node or client that a certificate identifies. A node's `name` is its decimal ID."""
 
     kind: IdentityKind
     name: str
 
     @property
     def node(self) -> int:
-        """The member's id; 0 for a client."""
+        """The node ID, or 0 for a client."""
         return int(self.name) if self.kind is IdentityKind.NODE else 0
 
     @property
     def urn(self) -> str:
-        """The identity as it stands in a certificate."""
+        """The identity as a URN for the subject alternative name."""
         return f"{URN_PREFIX}{self.kind}:{self.name}"
 
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """What one end of a connection needs: the authority, its own certificate, and its key."""
+    """Paths of the CA certificate, own certificate and private key for mutual TLS."""
 
     ca: Path
     certificate: Path
@@ -90,10 +90,10 @@ class TlsFiles:
 def init_authority(
     directory: Path, *, name: str = "neurocache", days: int = AUTHORITY_DAYS
 ) -> Path:
-    """Makes `ca.pem` and `ca.key` in the directory; the path of the certificate.
+    """Create a CA as `ca.pem` and `ca.key` in `directory`, and return the certificate's path.
 
     Raises:
-        CertificateError: there is one already (it is never overwritten), or a file fails.
+        CertificateError: A CA already exists there, or a file cannot be written.
     """
     _check_days(days)
     key = ec.generate_private_key(ec.SECP256R1())
@@ -119,12 +119,13 @@ def issue_node(
     out: Path | None = None,
     days: int = CERTIFICATE_DAYS,
 ) -> TlsFiles:
-    """Issues `node-N.pem` and `node-N.key` for a member, in `out` or beside the authority.
+    """Issue `node-N.pem` and `node-N.key` for a member, in `out` or the CA's directory.
 
     Args:
-        hosts: names and addresses clients reach the member at; loopback is always among them.
+        hosts: Names and addresses at which clients reach the member. Loopback is always added.
+
     Raises:
-        CertificateError: the authority can not be read, or a file exists already.
+        CertificateError: The CA cannot be read, or a file already exists.
     """
     if not 1 <= node <= NODE_ID_MAX:
         raise CertificateError(f"invalid node ID {node}: expected 1 to {NODE_ID_MAX}")
@@ -140,7 +141,7 @@ def sign_node(
     days: int,
     role: ClientRole | None,
 ) -> x509.Certificate:
-    """A member's certificate for a key that stays where it was made."""
+    """Sign and return a node certificate for an existing public key."""
     return _sign(issuer, issuer_key, Identity(IdentityKind.NODE, str(node)), key, hosts, days, role)
 
 
@@ -152,10 +153,10 @@ def issue_client(
     out: Path | None = None,
     days: int = CERTIFICATE_DAYS,
 ) -> TlsFiles:
-    """Issues `client-NAME.pem` and `client-NAME.key` for a client of the cluster.
+    """Issue `client-NAME.pem` and `client-NAME.key` for a KV client with the given role.
 
     Raises:
-        CertificateError: as for `issue_node`, or the name is not lower-case letters and digits.
+        CertificateError: The name is invalid, the CA cannot be read, or a file already exists.
     """
     if _CLIENT_NAME.fullmatch(name) is None:
         raise CertificateError(f"invalid client name `{name}`: use a-z, 0-9, `.`, `_` and `-`")
@@ -163,12 +164,12 @@ def issue_client(
 
 
 def read_role(der: bytes) -> ClientRole:
-    """What the certificate's holder may ask; the caller has verified its chain.
+    """Return the KV API role in a DER certificate whose chain the caller has verified.
 
-    A certificate without a role, as that of a member with data, may do everything.
+    A certificate without a role, such as that of a data member, is an admin.
 
     Raises:
-        CertificateError: the role is none that is known here.
+        CertificateError: The role is unknown.
     """
     try:
         subject = x509.load_der_x509_certificate(der).subject
@@ -180,15 +181,15 @@ def read_role(der: bytes) -> ClientRole:
 
 
 def is_witness(der: bytes) -> bool:
-    """Whether a node's certificate is one for the vote alone; raises as `read_role` does."""
+    """Whether a DER node certificate belongs to a witness. Raises like `read_role`."""
     return read_role(der) is not ClientRole.ADMIN
 
 
 def read_identity(der: bytes) -> Identity:
-    """Whom a certificate speaks for; the caller has verified its chain.
+    """Return the node or client identity in a DER certificate that the caller has verified.
 
     Raises:
-        CertificateError: it names nobody of ours, or more than one.
+        CertificateError: The certificate does not have exactly one valid identity.
     """
     try:
         certificate = x509.load_der_x509_certificate(der)
@@ -212,22 +213,22 @@ def read_identity(der: bytes) -> Identity:
 
 
 def make_server_context(files: TlsFiles) -> ssl.SSLContext:
-    """TLS 1.3 for the accepting side; whoever connects must show a certificate of the authority.
+    """Create a TLS 1.3 server context that requires client certificates from the CA.
 
     Raises:
-        CertificateError: a file can not be used.
+        CertificateError: A file cannot be loaded.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    # A resumed session would skip the client's certificate on some stacks: none is offered.
+    # Disable resumption, because some TLS stacks would skip the client certificate.
     context.num_tickets = 0
     return _load(context, files)
 
 
 def make_client_context(files: TlsFiles) -> ssl.SSLContext:
-    """TLS 1.3 for the connecting side; names are not checked, the caller compares identities.
+    """Create a TLS 1.3 client context without host name checks; the caller checks identities.
 
     Raises:
-        CertificateError: a file can not be used.
+        CertificateError: A file cannot be loaded.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -235,12 +236,12 @@ def make_client_context(files: TlsFiles) -> ssl.SSLContext:
 
 
 def reload(context: ssl.SSLContext, files: TlsFiles) -> None:
-    """Has new connections of a context use what the files hold now.
+    """Reload the certificate files into a TLS context, for new connections.
 
-    The authority's certificates are added; `trust` knows which are in force.
+    CA certificates can only be added to a context. `TrustStore` enforces the current set.
 
     Raises:
-        CertificateError: a file can not be used; the context is as before.
+        CertificateError: A file cannot be loaded. The context is unchanged.
     """
     _load(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), files)
     _load(context, files)
@@ -251,7 +252,7 @@ def _load(context: ssl.SSLContext, files: TlsFiles) -> ssl.SSLContext:
     context.verify_mode = ssl.CERT_REQUIRED
     try:
         context.load_verify_locations(files.ca)
-        # Without a callback OpenSSL would ask for a passphrase on the terminal and hang there.
+        # Without a callback, OpenSSL would block on a passphrase prompt.
         context.load_cert_chain(files.certificate, files.key, password=lambda: "")
     except (OSError, ValueError) as error:
         where = f"`{files.ca}`, `{files.certificate}` or `{files.key}`"
@@ -278,7 +279,7 @@ def _issue(
     directory = out or authority
     directory.mkdir(parents=True, exist_ok=True)
     files = TlsFiles(authority / "ca.pem", directory / f"{stem}.pem", directory / f"{stem}.key")
-    # First the record: what is not in it could not be revoked by name.
+    # Record the serial number first, or the certificate could not be revoked by name.
     append_line(authority / ISSUED_NAME, f"{certificate.serial_number:x} {identity.urn}")
     _write_new(files.key, encode_key(key), 0o600)
     _write_new(files.certificate, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
@@ -364,10 +365,10 @@ def _check_authority(
 
 
 def read_authority(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
-    """Certificate and key of an authority.
+    """Load the CA certificate and private key from a directory.
 
     Raises:
-        CertificateError: they can not be used.
+        CertificateError: They are unreadable, do not match, or the key is not ECDSA.
     """
     certificate_path, key_path = directory / "ca.pem", directory / "ca.key"
     try:
@@ -392,10 +393,10 @@ def read_authority(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurveP
 
 
 def read_key(path: Path) -> ec.EllipticCurvePrivateKey:
-    """A member's key.
+    """Load an elliptic curve private key from a PEM file.
 
     Raises:
-        CertificateError: it can not be read, or is of another kind than those made here.
+        CertificateError: The file is unreadable or has another key type.
     """
     try:
         key = serialization.load_pem_private_key(path.read_bytes(), password=None)
@@ -431,7 +432,7 @@ def start_certificate(
 
 
 def make_key_usage(*, is_authority: bool) -> x509.KeyUsage:
-    """Signing certificates, or nothing but handshakes."""
+    """Build the Key Usage extension: certificate signing for a CA, otherwise signatures only."""
     return x509.KeyUsage(
         digital_signature=not is_authority,
         key_cert_sign=is_authority,
@@ -457,7 +458,7 @@ def _name(text: str, role: ClientRole | None = None) -> x509.Name:
 
 
 def make_host(host: str) -> x509.GeneralName:
-    """A host name or address as an alternative name."""
+    """Convert a host name or IP address to a subject alternative name."""
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:
@@ -476,7 +477,7 @@ def _check_days(days: int) -> None:
 
 
 def encode_key(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """As it stands in a file."""
+    """Encode a private key as unencrypted PKCS #8 PEM."""
     return key.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
@@ -485,10 +486,10 @@ def encode_key(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def append_line(path: Path, line: str) -> None:
-    """Adds a line to a list beside the authority; durable on return.
+    """Append a line to a file and sync it.
 
     Raises:
-        CertificateError: it can not be written.
+        CertificateError: The file cannot be written.
     """
     try:
         with path.open("a", encoding="utf-8") as stream:
@@ -500,7 +501,7 @@ def append_line(path: Path, line: str) -> None:
 
 
 def _write_new(path: Path, data: bytes, mode: int) -> None:
-    """Writes a file that must not exist; a key is never readable by others, not even briefly."""
+    """Create a file with `mode` set from the start, and fail if it already exists."""
     try:
         file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
         with os.fdopen(file, "wb") as stream:

@@ -1,8 +1,7 @@
-"""Certificates of the group end: when, and others for the same keys.
+"""Expiry checks and renewal of cluster certificates.
 
-Owns the new dates. A renewed certificate says what the old one said and belongs to the same key, so
-that one file is to be copied, nothing in it is secret, and old and new ones get along with each
-other while nodes change over. Never touches a key.
+Renewal changes only the validity period and keeps the key. Only one non-secret file has to be
+copied, and old and new certificates interoperate during a rollout.
 
 Source: RFC 5280 sections 4.1.2.5 (validity), 4.2.1.1 (the issuer is found by its key).
 """
@@ -40,19 +39,18 @@ _ISSUED = ("node-*.pem", "client-*.pem")
 
 
 def is_ending(begin: datetime, end: datetime, now: datetime) -> bool:
-    """Whether somebody has to look: two weeks before the end, or a sixth of a shorter life.
+    """Whether a certificate expires within 14 days, or within 1/6 of a shorter validity.
 
-    Whatever renews certificates by itself has done it with a third left.
+    Automatic renewal happens with 1/3 left, so this means that an operator has to act.
     """
     return end - now < min(_WARNING, (end - begin) / 6)
 
 
 def find_lives(files: Iterable[Path]) -> dict[Path, tuple[datetime, datetime]]:
-    """From when until when the certificates in files are valid.
+    """Return the (not before, not after) validity period of each certificate file.
 
-    Of several authorities, as in a `ca.pem` that changes, the one that ends last counts; of a chain
-    its first, which is the one that is shown. A file that cannot be read, or holds none, is left
-    out.
+    For a CA bundle, the certificate that expires last is used; for a chain, the leaf. Unreadable
+    and empty files are omitted.
     """
     found = {}
     for file in files:
@@ -68,15 +66,14 @@ def find_lives(files: Iterable[Path]) -> dict[Path, tuple[datetime, datetime]]:
 
 
 def renew(authority: Path, files: Sequence[Path] = ()) -> dict[Path, datetime]:
-    """Replaces certificates by such with a whole life before them; when these end, by file.
+    """Renew certificate files in place, and return the new expiry time of each.
 
     Args:
-        files: certificates of the authority; none: all nodes' and clients' beside it that were not
-            revoked. The authority's own is renewed with them when it would end before them.
+        files: Certificates issued by this CA. If empty, all unrevoked node and client certificates
+            in the CA's directory. The CA is renewed too if it would expire before them.
 
     Raises:
-        CertificateError: there is none, or one is not of this authority, is revoked, or can not be
-            read or written.
+        CertificateError: No certificate is found, or one is foreign, revoked or inaccessible.
     """
     issuer, key = read_authority(authority)
     revoked = read_revoked(authority / REVOKED_NAME)
@@ -106,7 +103,7 @@ def renew(authority: Path, files: Sequence[Path] = ()) -> dict[Path, datetime]:
         ends[file] = issuer.not_valid_after_utc
     for file, old in chosen.items():
         new = sign_again(old, issuer, key, CERTIFICATE_DAYS)
-        # First the record: what is not in it could not be revoked by name.
+        # Record the serial number first, or the certificate could not be revoked by name.
         urn = read_identity(new.public_bytes(Encoding.DER)).urn
         append_line(authority / ISSUED_NAME, f"{new.serial_number:x} {urn}")
         replace_certificates(file, new)
@@ -129,7 +126,7 @@ def _find_issued(authority: Path) -> list[Path]:
 def sign_again(
     old: x509.Certificate, issuer: x509.Certificate, key: ec.EllipticCurvePrivateKey, days: int
 ) -> x509.Certificate:
-    """What `old` says, for so many days from now."""
+    """Reissue a certificate with the same key and extensions, valid for `days` from now."""
     public = old.public_key()
     if not isinstance(public, ec.EllipticCurvePublicKey):
         raise CertificateError(
@@ -147,7 +144,7 @@ def sign_again(
 
 
 def replace_certificates(file: Path, *certificates: x509.Certificate) -> None:
-    """Whole or not at all: a node may read it at any time."""
+    """Replace a PEM file atomically, because a node may read it at any time."""
     draft = file.with_name(f".{file.name}")
     try:
         with draft.open("wb") as stream:

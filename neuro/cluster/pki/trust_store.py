@@ -1,13 +1,12 @@
-"""Whom a running node believes, beyond what TLS has checked already.
+"""Certificate revocation and CA rotation, checked in addition to TLS verification.
 
-Owns the authority's certificates in force and the list of revoked ones, both read again while the
-node runs, and the connections that were let in by them. A TLS context only ever learns: it goes on
-trusting an authority that was replaced, and knows no revocation without signed lists that expire.
-So every certificate passes here before it counts, and once more when the files change.
+A TLS context cannot drop a replaced CA and supports revocation only through signed lists that
+expire. Every peer certificate is therefore checked here when it connects, and again when the files
+change.
 
-The list is a text file `revoked` beside `ca.pem`: a line for each certificate, with its serial
-number in hexadecimal digits and whom it named. `neurocache ctl ca revoke` writes it; it is copied
-to the nodes as `ca.pem` is.
+The revocation list is the text file `revoked` next to `ca.pem`, with one hexadecimal serial number
+and identity per line. `neurocache ctl ca revoke` writes it, and it is copied to the nodes like
+`ca.pem`.
 
 Source: RFC 5280 sections 4.1.2.2 (a serial number is unique to its issuer), 5.3.
 """
@@ -41,13 +40,13 @@ _log = logging.getLogger("neuro.cluster")
 
 
 class Trust:
-    """The authority in force and what it took back; belongs to the event loop."""
+    """The trusted CAs, the revoked certificates and the connections admitted under them."""
 
     def __init__(self, files: TlsFiles) -> None:
-        """Reads the files.
+        """Load the CA certificates and the revocation list.
 
         Raises:
-            CertificateError: one can not be used.
+            CertificateError: A file cannot be loaded.
         """
         self._ca = files.ca
         self._authorities: list[x509.Certificate] = []
@@ -55,14 +54,14 @@ class Trust:
         self._admitted: list[asyncio.Transport] = []
         self._sweep_count = _SWEEP_COUNT_MIN
         self.is_member: Callable[[int], bool] | None = None
-        """Where the group itself signs, a node's certificate counts only while it is a member."""
+        """With a managed CA, a node certificate is trusted only while this returns True."""
         self.reload()
 
     def reload(self) -> None:
-        """Reads the files again, and ends the connections that they let in no more.
+        """Reload the CAs and the revocation list, and close connections no longer trusted.
 
         Raises:
-            CertificateError: one can not be used; everything is as before.
+            CertificateError: A file cannot be loaded. Nothing is changed.
         """
         try:
             authorities = x509.load_pem_x509_certificates(self._ca.read_bytes())
@@ -75,7 +74,7 @@ class Trust:
         self.judge_again()
 
     def judge_again(self) -> None:
-        """Ends the connections whose certificates count no more."""
+        """Check all admitted connections again and close those that are no longer trusted."""
         self._sweep()
         for transport in self._admitted:
             try:
@@ -88,7 +87,7 @@ class Trust:
                 transport.abort()
 
     def check(self, der: bytes) -> None:
-        """Raises CertificateError unless the certificate counts now."""
+        """Raise `CertificateError` unless a DER certificate is currently trusted."""
         try:
             certificate = x509.load_der_x509_certificate(der)
         except ValueError as error:
@@ -105,10 +104,10 @@ class Trust:
             raise CertificateError(f"node {node} is not a member")
 
     def admit(self, transport: asyncio.Transport) -> bytes:
-        """The certificate at the other end of a TLS connection; a later `reload` may end it.
+        """Check and return a TLS connection's peer certificate, and track it for revocation.
 
         Raises:
-            CertificateError: it does not count.
+            CertificateError: The certificate is not trusted.
         """
         der = _certificate_of(transport)
         self.check(der)
@@ -118,21 +117,21 @@ class Trust:
         return der
 
     def _sweep(self) -> None:
-        """Forgets connections that are over."""
+        """Stop tracking closed connections."""
         self._admitted = [each for each in self._admitted if not each.is_closing()]
         self._sweep_count = max(_SWEEP_COUNT_MIN, 2 * len(self._admitted))
 
 
 def find_revoked(ca: Path) -> Path:
-    """Where the list is that belongs to an authority's certificate."""
+    """Return the path of the revocation list for a CA certificate file."""
     return ca.with_name(REVOKED_NAME)
 
 
 def read_revoked(path: Path) -> frozenset[int]:
-    """The serial numbers in a list; none where there is no list.
+    """Return the serial numbers in a revocation list. A missing file means none.
 
     Raises:
-        CertificateError: it can not be read to the end.
+        CertificateError: The file is unreadable or malformed.
     """
     try:
         lines = path.read_text(encoding="utf-8").splitlines()
@@ -144,10 +143,10 @@ def read_revoked(path: Path) -> frozenset[int]:
 
 
 def revoke(authority: Path, identity: Identity) -> list[int]:
-    """Takes back every certificate that was issued to somebody; their serial numbers.
+    """Revoke all certificates issued to a node or client, and return their serial numbers.
 
     Raises:
-        CertificateError: none is known, or the list can not be written.
+        CertificateError: No such certificate is known, or the list cannot be written.
     """
     stem = authority / f"{identity.kind}-{identity.name}.pem"
     serials = _read_issued(authority / ISSUED_NAME, identity)
@@ -162,10 +161,10 @@ def revoke(authority: Path, identity: Identity) -> list[int]:
 
 
 def revoke_file(authority: Path, certificate: Path) -> list[int]:
-    """Takes back one certificate; its serial number.
+    """Revoke the certificate in a file, and return its serial number in a list.
 
     Raises:
-        CertificateError: it can not be read, is not of this authority, or the list not written.
+        CertificateError: It is unreadable or from another CA, or the list cannot be written.
     """
     found = read_certificate(certificate)
     if not has_signed(read_certificate(authority / "ca.pem"), found):
@@ -192,10 +191,10 @@ def _read_issued(path: Path, identity: Identity) -> set[int]:
 
 
 def read_certificate(path: Path) -> x509.Certificate:
-    """The first certificate in a file.
+    """Load the first certificate in a PEM file.
 
     Raises:
-        CertificateError: it can not be read, or holds none.
+        CertificateError: The file is unreadable or contains no certificate.
     """
     try:
         return x509.load_pem_x509_certificate(path.read_bytes())
@@ -210,7 +209,7 @@ def _certificate_of(transport: asyncio.Transport) -> bytes:
 
 
 def has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
-    """Whether a certificate is of this authority."""
+    """Whether `certificate` was issued directly by `issuer`."""
     try:
         certificate.verify_directly_issued_by(authority)
     except (ValueError, TypeError, InvalidSignature):

@@ -1,7 +1,6 @@
-"""What a client of the key-value store has to expect, by stable code.
+"""Exceptions raised by the KV client, each with a stable error code.
 
-Owns the failures as clients see them, whatever member or transport they come from. Loads nothing
-of the server: `neurocache ctl` imports it.
+`neurocache ctl` imports this module, so it must not import server code.
 
     ClientError                     client_error            remote_code, details, is_certain
     ├── KeyNotFound                 not_found
@@ -25,9 +24,10 @@ from neuro.errors import NeuroCacheError
 
 
 class ClientError(NeuroCacheError):
-    """A request failed. `remote_code` is the code as it came, also where no class here has it.
+    """Base class of failed KV requests.
 
-    `is_certain`: the request certainly has had no effect.
+    `remote_code` is the code sent by the server, even if no subclass matches it. `is_certain` is
+    True if the request is known to have had no effect.
     """
 
     code = "client_error"
@@ -37,61 +37,61 @@ class ClientError(NeuroCacheError):
 
 
 class KeyNotFound(ClientError):
-    """There is no such key."""
+    """The key does not exist."""
 
     code = "not_found"
 
 
 class InvalidKey(ClientError):
-    """What was given can not be a key; the message says why."""
+    """The key is malformed; the message gives the reason."""
 
     code = "invalid_key"
 
 
 class InvalidRequest(ClientError):
-    """The request makes no sense; the message says why."""
+    """The request is malformed; the message gives the reason."""
 
     code = "invalid_request"
 
 
 class CompareFailed(ClientError):
-    """The key is not as it was expected to be; nothing was written."""
+    """A compare-and-swap condition did not hold, so nothing was written."""
 
     code = "compare_failed"
 
 
 class Compacted(ClientError):
-    """That revision is forgotten, or yet to come; read anew and go on from there."""
+    """The revision was compacted or is in the future. Read again at the current revision."""
 
     code = "compacted"
 
 
 class LeaseNotFound(ClientError):
-    """There is no such lease, or it has expired."""
+    """The lease does not exist or has expired."""
 
     code = "lease_not_found"
 
 
 class SessionExpired(ClientError):
-    """The cluster has forgotten this client's session."""
+    """The client's session no longer exists in the cluster."""
 
     code = "session_expired"
 
 
 class NotLeader(ClientError):
-    """Only the leader can do it; `details["leader"]` says who that is, where it is known."""
+    """The operation requires the leader, which `details["leader"]` identifies if known."""
 
     code = "not_leader"
 
 
 class RequestTimeout(ClientError):
-    """No answer in time, and certainly no effect."""
+    """The request timed out and is known to have had no effect."""
 
     code = "request_timeout"
 
 
 class OutcomeUnknown(ClientError):
-    """The request may have had its effect, or may yet have it."""
+    """The request may have been applied, or may still be applied later."""
 
     code = "outcome_unknown"
     is_certain = False
@@ -114,7 +114,7 @@ _CLASSES: dict[str, type[ClientError]] = {
 
 
 def make_client_error(error: dict[str, Any]) -> ClientError:
-    """The failure in an answer's `error`."""
+    """Convert the `error` object of a response to the matching exception."""
     code = str(error.get("code", "client_error"))
     details = {
         name: value for name, value in error.items() if name not in ("code", "message", "certain")

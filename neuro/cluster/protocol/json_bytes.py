@@ -1,8 +1,8 @@
-"""Bytes in messages that may be JSON.
+"""Representation of binary values in KV API messages that may be JSON.
 
-Owns one rule: in msgpack bytes are bytes; in JSON a field `x` that is valid UTF-8 is text, and any
-other is `x_b64`, base64, as are all of a message that would not fit a frame otherwise. Both
-spellings are understood in both encodings.
+MessagePack carries bytes directly. In JSON, a field `x` is text if it is valid UTF-8, and otherwise
+base64 in `x_b64`. All values use base64 if the message would not otherwise fit in a frame. Both
+forms are accepted in both encodings.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from neuro.cluster.protocol.errors import InvalidRequest
 
 
 def take_bytes(message: dict[str, Any], name: str) -> bytes | None:
-    """The bytes of a field, or None where neither spelling of it is there.
+    """Return the bytes in field `name` or `name_b64`, or None if neither is present.
 
     Raises:
-        InvalidRequest: it is neither text nor bytes nor base64.
+        InvalidRequest: The field is not text, bytes or valid base64.
     """
     value = message.get(name)
     if isinstance(value, bytes):
@@ -37,11 +37,11 @@ def take_bytes(message: dict[str, Any], name: str) -> bytes | None:
 
 
 def make_json_ready(value: Any, *, has_text: bool = True) -> Any:
-    """The same message without bytes.
+    """Return a copy of a message with its bytes converted to text or base64 for JSON.
 
     Args:
-        has_text: False makes base64 of all of them. A control character takes six bytes in JSON,
-            so that the results of a transaction may not fit a frame as text.
+        has_text: If False, always use base64. A control character takes 6 bytes in JSON, so a
+            transaction's results may not fit in a frame as text.
     """
     if isinstance(value, dict):
         ready: dict[str, Any] = {}

@@ -1,7 +1,7 @@
-"""What a client may ask, by the role in its certificate.
+"""Role-based authorization for the KV API.
 
-Owns the roles and the operations of each. Never reads a certificate: `ca` does. Roles bound what a
-stolen or misused client can do; between readers and writers of different keys there is no wall.
+The role comes from the client certificate, which `pki.ca` parses. Roles limit the damage from a
+stolen or misused client. There is no per-key access control.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from neuro.cluster.protocol.errors import ClientError
 
 
 class ClientRole(StrEnum):
-    """Each may do what those before it may."""
+    """Access level of a KV client. Each role includes the permissions of the previous ones."""
 
     READER = "reader"
     WRITER = "writer"
@@ -21,7 +21,7 @@ class ClientRole(StrEnum):
 
 
 class Forbidden(ClientError):
-    """The client's role does not allow the operation; nothing was done."""
+    """The client's role does not allow the operation, which was not run."""
 
     code = "forbidden"
 
@@ -41,7 +41,7 @@ _WRITER: Final = frozenset(
 
 
 def check_allowed(role: ClientRole, op: str) -> None:
-    """Raises Forbidden unless the role may do it; what is not listed is for admins."""
+    """Raise `Forbidden` unless `role` may run `op`. Unlisted operations require admin."""
     if role is ClientRole.ADMIN or op in _READER or (role is ClientRole.WRITER and op in _WRITER):
         return
     needed = ClientRole.WRITER if op in _WRITER else ClientRole.ADMIN

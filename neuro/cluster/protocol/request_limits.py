@@ -1,6 +1,6 @@
-"""What a request to the store may have at most, for members and their clients.
+"""Size limits of KV requests, shared by servers and clients.
 
-Owns these numbers and the sentences about them. Loads nothing: `neurocache ctl` imports it.
+`neurocache ctl` imports this module, so it must stay cheap to import.
 """
 
 from __future__ import annotations
@@ -10,16 +10,16 @@ from typing import Final
 from neuro.cluster.protocol.errors import ClientError
 
 VALUE_BYTES_MAX: Final = 1 << 20
-"""One value fits a Raft append; larger things belong into the cache's slab."""
+"""Maximum value size. A value must fit in one Raft append; larger data belongs in the cache."""
 REQUEST_BYTES_MAX: Final = 8 << 20
-"""A transaction at its limit, in base64."""
+"""Maximum request size: enough for the largest transaction in base64."""
 
 
 def check_value(value: bytes) -> bytes:
-    """The value, if it is not too large.
+    """Return `value` unchanged after checking it against the KV value size limit.
 
     Raises:
-        ClientError: it is; nothing was sent.
+        ClientError: The value is too large. Nothing was sent.
     """
     if len(value) > VALUE_BYTES_MAX:
         text = f"value too large: {len(value):,} bytes, the limit is {VALUE_BYTES_MAX >> 20} MiB"
@@ -28,10 +28,10 @@ def check_value(value: bytes) -> bytes:
 
 
 def check_request(size_bytes: int) -> None:
-    """Returns if a member takes a request of this size.
+    """Check the size of an encoded request before sending it.
 
     Raises:
-        ClientError: it would end the connection; nothing was sent.
+        ClientError: The request is so large that the server would close the connection.
     """
     if size_bytes > REQUEST_BYTES_MAX:
         text = (

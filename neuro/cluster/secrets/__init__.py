@@ -1,1 +1,4 @@
-"""The secrets package."""
+"""Storage for TLS secrets such as ACME account keys and site certificates.
+
+`local_store` keeps them in files, and `replicated_store` also shares them across a cluster.
+"""

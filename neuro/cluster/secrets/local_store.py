@@ -1,7 +1,7 @@
-"""Small secrets by name: account keys, certificates with theirs, proofs for an ACME server.
+"""The `SecretStore` interface, and its file-based implementation for a single node.
 
-Owns the protocol `Vault` and the one for a node alone: a file for each, readable by the node's user
-only. Nodes of a group keep them together (`common_vault`).
+Secrets include ACME account keys, certificates with their keys, and challenge responses. Each is
+one file that only the node's user can read.
 """
 
 from __future__ import annotations
@@ -19,59 +19,59 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 VALUE_BYTES_MAX: Final = 65_536
-"""A chain of certificates with its key is some 5,000."""
+"""Maximum size of a secret. A certificate chain with its key is about 5,000 bytes."""
 DIRECTORY_NAME: Final = "https/vault"
-"""Below the data directory."""
+"""Location of the secrets, relative to the data directory."""
 _DRAFT: Final = "."
-"""How the name of a file begins that is not whole yet; no secret's does."""
+"""Name prefix of temporary files. No secret's name starts with it."""
 _NAME = re.compile(r"[a-z0-9][A-Za-z0-9._-]*(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*", re.ASCII)
 
 
 class Vault(Protocol):
-    """All calls belong to the event loop. Names are words with `/` between them."""
+    """Store of small secrets with `/`-separated names. Use from the event loop only."""
 
     def items(self, prefix: str) -> dict[str, bytes]:
-        """What is known here under names that begin so."""
+        """Return the locally known secrets whose names start with `prefix`."""
         ...
 
     async def put(self, name: str, value: bytes | None) -> None:
-        """Keeps a value, durable on return; None forgets it.
+        """Store a secret durably, or delete it if `value` is None.
 
         Raises:
-            OSError, NeuroCacheError: it cannot be kept now.
+            OSError, NeuroCacheError: The secret cannot be stored now.
         """
         ...
 
     async def take_turn(self, seconds: int) -> bool:
-        """Whether this node alone may ask an ACME server for so long."""
+        """Try to lock ACME issuance to this node for `seconds`; return whether that worked."""
         ...
 
     async def end_turn(self) -> None:
-        """Others may ask, if it was this node's turn."""
+        """Release the ACME issuance lock if this node holds it."""
         ...
 
     async def wait_current(self) -> None:
-        """Returns when nothing is missing that was kept before this node started."""
+        """Wait until all secrets stored before this node started are available."""
         ...
 
     def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """Calls when values have changed; the result ends it."""
+        """Call `listener` whenever a secret changes; return an unsubscribe function."""
         ...
 
 
 def check_name(name: str) -> None:
-    """A name becomes a path: nobody from outside chooses one."""
+    """Assert that a secret name is safe as a path. Names must never come from remote input."""
     check(_NAME.fullmatch(name) is not None, f"`{name}` must be a valid secret name")
 
 
 class FileVault:
-    """The vault of a node that is no member of a group."""
+    """`SecretStore` that keeps each secret in a local file, for a standalone node."""
 
     def __init__(self, data_dir: Path, directory: str = DIRECTORY_NAME) -> None:
-        """Reads what is there.
+        """Load all existing secrets into memory.
 
         Raises:
-            OSError: it cannot be read.
+            OSError: The directory cannot be read.
         """
         self._root = data_dir / directory
         self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -83,11 +83,11 @@ class FileVault:
         }
 
     def items(self, prefix: str) -> dict[str, bytes]:
-        """See `Vault`."""
+        """Return the secrets whose names start with `prefix`."""
         return {name: value for name, value in self._values.items() if name.startswith(prefix)}
 
     async def put(self, name: str, value: bytes | None) -> None:
-        """See `Vault`."""
+        """Write a secret's file durably, or delete it if `value` is None."""
         check_name(name)
         file = self._root / name
         if value is None:
@@ -98,23 +98,23 @@ class FileVault:
             self._values[name] = value
         self._on_change()
 
-    async def take_turn(self, seconds: int) -> bool:  # noqa: ARG002  (nobody else asks)
-        """See `Vault`."""
+    async def take_turn(self, seconds: int) -> bool:  # noqa: ARG002  (there is no other node)
+        """Return True, since a standalone node needs no ACME issuance lock."""
         return True
 
     async def end_turn(self) -> None:
-        """See `Vault`."""
+        """Do nothing, since a standalone node needs no ACME issuance lock."""
 
     async def wait_current(self) -> None:
-        """See `Vault`."""
+        """Return immediately, since the files were loaded at construction."""
 
     def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """See `Vault`."""
+        """Call `listener` whenever a secret changes; return an unsubscribe function."""
         return self._on_change.watch(listener)
 
 
 def _write(file: Path, value: bytes) -> None:
-    """Whole or not at all, and never readable by others."""
+    """Write a file atomically and durably, readable only by its owner."""
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     new = file.with_name(f"{_DRAFT}{time.monotonic_ns()}")
     handle = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

@@ -1,11 +1,9 @@
-"""The vault of a node that is, or may become, one of several: files, and the group's log.
+"""Secret store that uses local files on a single node and the replicated log in a cluster.
 
-Owns which of the two holds. A node alone keeps its secrets in files, where nobody can copy them who
-speaks to the store. With the first other member they are carried up into the group's log, and from
-then on all nodes read and write them there. The files stay, as a copy: clients come with the start
-of a node, and its replica knows nothing before there is a quorum. So whoever loses its group, or
-the log, still has them, and brings them along. What a group, or a backup of one, has left in the
-log of a node alone goes back into its files, and out of the log.
+A single node keeps secrets only in files, out of reach of KV clients. When a second member appears,
+they are uploaded to the log, where all nodes then read and write them. The files remain as a copy,
+because clients connect before there is a quorum and because the log may be lost. If a single node
+finds secrets in its log, from a former cluster or a backup, it moves them back to files.
 """
 
 from __future__ import annotations
@@ -26,34 +24,36 @@ if TYPE_CHECKING:
     from neuro.cluster.secrets.local_store import FileVault
 
 KEPT: Final = ("account/", "certificate/", "failure/", "tickets")
-"""What stays in files; nobody ever forgets any of it. Proofs are good for a minute."""
+"""Prefixes of secrets that are also kept in files and never deleted. ACME challenge responses are
+not, since they are valid for only a minute.
+"""
 _OF_OTHERS: Final = ("config/", "count/", "dns/")
-"""Changes all the time, and is none of our business."""
+"""Prefixes that other components use. They change often and are ignored here."""
 _WAIT_S: Final = 5.0
-"""For a group to be there, before whoever writes is told that it is not."""
+"""Seconds that a write waits for the cluster before it fails."""
 _CARRY_S: Final = 60
-"""Nobody else asks for certificates that are on their way; thousands take seconds."""
+"""Seconds to hold the ACME lock during an upload. Thousands of certificates take a few seconds."""
 _FOUNDING_S: Final = 2.0
-"""In a group that has nothing yet, another founder may be about to bring what it had alone."""
+"""Seconds to wait in an empty cluster, in case another initial member uploads its secrets."""
 _AGAIN_S: Final = 1.0
 _log = logging.getLogger("neuro.server")
 
 
 class CommonVault:
-    """See `Vault`; `start`, then `close`."""
+    """`SecretStore` that shares secrets through the cluster and keeps a copy in local files."""
 
     def __init__(self, own: FileVault, group: GroupSecrets, company: asyncio.Event | None) -> None:
-        """`company` is set once there are other nodes; None: there may always be some."""
+        """Create the store. `company` is set once there are other nodes; None assumes there are."""
         self._own = own
         self._group = group
         self._company = company or asyncio.Event()
         if company is None:
             self._company.set()
-        self._is_newest = self._is_alone  # what others bring along is from an earlier group
-        self._turn_s = 0  # for how long this node has taken its turn while it was alone
+        self._is_newest = self._is_alone  # Other nodes' files are from an earlier cluster.
+        self._turn_s = 0  # Duration of the lock taken while standalone.
         self._known: dict[str, bytes] = {}
-        self._left_out: set[str] = set()  # the group has no room for them
-        self._is_settled = asyncio.Event()  # alone, and its files have all that there is
+        self._left_out: set[str] = set()  # Names that do not fit in the cluster.
+        self._is_settled = asyncio.Event()  # Standalone, and the files are complete.
         self._is_joined = asyncio.Event()
         self._has_changed = asyncio.Event()
         self._on_change: Signal[[]] = Signal()
@@ -61,11 +61,11 @@ class CommonVault:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Goes to the group as soon as there is one."""
+        """Start the task that synchronizes the local files with the cluster."""
         self._task = keep_running(self._run, "secret replication")
 
     async def close(self) -> None:
-        """What there is can still be read."""
+        """Stop synchronizing. Secrets remain readable."""
         for leave in self._leave:
             leave()
         if self._task is not None:
@@ -73,7 +73,7 @@ class CommonVault:
             await asyncio.gather(self._task, return_exceptions=True)
 
     def items(self, prefix: str) -> dict[str, bytes]:
-        """See `Vault`."""
+        """Return the secrets whose names start with `prefix`, preferring the cluster's values."""
         own = self._own.items(prefix)
         if not self._is_joined.is_set():
             return own
@@ -81,14 +81,14 @@ class CommonVault:
         return kept | self._group.items(prefix)
 
     async def put(self, name: str, value: bytes | None) -> None:
-        """See `Vault`."""
+        """Store or delete a secret in the cluster, or in a file if standalone or it is full."""
         if value is None:
             await self._own.put(name, None)
         keeper = await self._find_keeper()
         try:
             await keeper.put(name, value)
         except CommandRefused:
-            # No room. An older value there would hide this one.
+            # The cluster's store is full. An older value there would shadow a local one.
             if not name.startswith(KEPT) or self._group.items(name).get(name):
                 raise
             self._leave_out(name)
@@ -96,22 +96,22 @@ class CommonVault:
             self._on_change()
 
     async def take_turn(self, seconds: int) -> bool:
-        """See `Vault`."""
+        """Try to lock ACME issuance to this node for `seconds`; return whether that worked."""
         keeper = await self._find_keeper()
         self._turn_s = seconds
         return await keeper.take_turn(seconds)
 
     async def end_turn(self) -> None:
-        """See `Vault`."""
+        """Release the ACME issuance lock if this node holds it."""
         self._turn_s = 0
         await (await self._find_keeper()).end_turn()
 
     async def wait_current(self) -> None:
-        """See `Vault`."""
+        """Wait until the local files and the cluster have been synchronized once."""
         await (self._is_settled if self._is_alone else self._is_joined).wait()
 
     def watch(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """See `Vault`."""
+        """Call `listener` whenever a secret changes; return an unsubscribe function."""
         return self._on_change.watch(listener)
 
     @property
@@ -119,10 +119,10 @@ class CommonVault:
         return not self._company.is_set()
 
     async def _find_keeper(self) -> FileVault | GroupSecrets:
-        """Where to write now.
+        """Return the store that writes currently go to.
 
         Raises:
-            TimeoutError: the log cannot be read yet; of several nodes, it has no quorum.
+            TimeoutError: The log is not readable yet, for example for lack of a quorum.
         """
         keeper = self._own if self._is_alone else self._group
         async with asyncio.timeout(_WAIT_S):
@@ -134,7 +134,7 @@ class CommonVault:
             self._on_change()
 
     def _note_group(self) -> None:
-        """Before this node has joined, its replica still goes through what has long changed."""
+        """Notify listeners of cluster changes, except while the replica replays old entries."""
         known = self._read_ours()
         is_new, self._known = known != self._known, known
         if is_new and self._is_joined.is_set():
@@ -163,9 +163,9 @@ class CommonVault:
             await self._has_changed.wait()
 
     async def _settle(self) -> None:
-        """Takes what is left in the log back into the files: one day, others might read it there.
+        """Move secrets from the log to files, so that future members cannot read them there.
 
-        Where both have a value, the file's stays: this node may have been alone since the group.
+        If both have a value, the file wins, because it may have changed since the cluster ended.
         """
         own, left = self._own.items(""), self._group.items("")
         missing = {name: value for name, value in left.items() if name not in own}
@@ -177,7 +177,7 @@ class CommonVault:
             await self._group.forget(kept)
 
     async def _carry_up(self) -> None:
-        """Gives the group what only this node has: it was alone, or the group has lost its log."""
+        """Upload the secrets that only this node has, as after standalone use or a lost log."""
         known, own = self._group.items(""), self._own.items("")
         if self._is_newest:
             missing = [name for name, value in own.items() if known.get(name) != value]
@@ -195,7 +195,7 @@ class CommonVault:
         self._is_newest = False
 
     def _leave_out(self, name: str) -> None:
-        """Not offered again: each time would be an entry of the log, from every node."""
+        """Stop uploading a secret that does not fit, since each attempt costs a log entry."""
         if not self._left_out:
             _log.warning(
                 "cluster secret store full",
@@ -204,7 +204,7 @@ class CommonVault:
         self._left_out.add(name)
 
     async def _copy_down(self, values: Mapping[str, bytes]) -> bool:
-        """Whether the files have all of them now."""
+        """Save secrets to local files, and return whether all were written."""
         own = self._own.items("")
         for name, value in values.items():
             if name.startswith(KEPT) and own.get(name) != value:
@@ -214,12 +214,12 @@ class CommonVault:
                     reason = error.strerror
                     _log.warning("saving cluster secret to disk failed", extra={"reason": reason})
                     return False
-                await asyncio.sleep(0)  # each is written to the disk: others have their turn
+                await asyncio.sleep(0)  # Each write blocks on the disk, so yield between them.
         return True
 
 
 async def _insist(work: Callable[[], Awaitable[None]]) -> None:
-    """Again and again, until the group has taken it."""
+    """Retry `work` until the cluster accepts it."""
     while True:
         try:
             return await work()

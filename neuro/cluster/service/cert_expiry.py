@@ -1,7 +1,4 @@
-"""Certificates that end: what the status document says of it, and who is told.
-
-Owns the words and how often they are said. Never reads a file, and renews nothing.
-"""
+"""Certificate expiry in the status document, and daily log warnings about it."""
 
 from __future__ import annotations
 
@@ -17,13 +14,13 @@ if TYPE_CHECKING:
 
 _TELL_EVERY_S: Final = 86_400.0
 _LOOK_EVERY_S: Final = 600.0
-"""Of a certificate for a day, only the last hours are its end."""
+"""Seconds between checks. A one-day certificate is "expiring soon" for only a few hours."""
 _S_PER_DAY: Final = 86_400
 _log = logging.getLogger("neuro.server")
 
 
 def describe_life(begin: datetime, end: datetime, now: datetime) -> dict[str, Any]:
-    """How long a certificate lasts, for the status document."""
+    """Return a certificate's expiry time, days left and warning flag for the status document."""
     return {
         "expires_at": end.isoformat().replace("+00:00", "Z"),
         "days_left": round((end - now).total_seconds() / _S_PER_DAY, 2),
@@ -32,17 +29,17 @@ def describe_life(begin: datetime, end: datetime, now: datetime) -> dict[str, An
 
 
 class EndWarning:
-    """Names in the log, once a day, each certificate that is about to expire, or has."""
+    """Logs a warning once a day for each certificate that has expired or is about to."""
 
     def __init__(self) -> None:
         self._next_s = 0.0
         self._told_s: dict[tuple[str, str], float] = {}
 
     def give(self, describe: Callable[[], Iterable[Mapping[str, Any]]]) -> None:
-        """If it is time.
+        """Log the expiry warnings that are due, checking at most every 10 minutes.
 
         Args:
-            describe: Gives rows with what `describe_life` says, and `file` or `from`.
+            describe: Returns rows from `describe_expiry`, each with a `file` or `from` key.
         """
         now_s = time.monotonic()
         if now_s < self._next_s:

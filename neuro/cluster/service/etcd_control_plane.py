@@ -1,7 +1,7 @@
-"""The control plane of a node whose group agrees in etcd: no member of a store runs here.
+"""Runs a node's control plane on an external etcd, without a local Raft member or KV store.
 
-Owns the connection to etcd and this node's part in the group, with the same face as `control`. etcd
-need not be there when the node starts, nor stay: the node serves on, as without a quorum.
+It has the same interface as `raft_control_plane`. If etcd is unreachable, even at startup, the node
+keeps serving as it would without a quorum.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ _MS_PER_S: Final = 1_000
 
 
 class EtcdControl:
-    """One node's part; `start` once, then `stop` once.
+    """Lifecycle of a node's etcd-backed control plane. Call `start` once, then `stop` once.
 
-    `content_address` is where other nodes get objects from this one; empty: nowhere.
+    Peers fetch objects from this node at `content_address`, unless it is empty.
     """
 
     has_peers = True
-    """Others may come, and may have purged, without a word to this node."""
+    """Always True, because other nodes can join and purge without contacting this one."""
     company = None
 
     def __init__(self, config: Config, content_address: str = "") -> None:
@@ -65,21 +65,21 @@ class EtcdControl:
         self.client_address = ""
 
     def describe_door(self) -> None:
-        """No member connects to this one: they meet in etcd."""
+        """Return None, because a node that uses etcd has no Raft listener."""
 
     async def start(self) -> None:
-        """Begins to take part; returns whether or not etcd answers.
+        """Start the control plane without waiting for etcd to respond.
 
         Raises:
-            StartError: an address or a certificate can not be used, and why.
-            ConfigError: the password file holds no password.
+            StartError: An address or a certificate is unusable.
+            ConfigError: The password file contains no password.
         """
         async with contextlib.AsyncExitStack() as stack:
             await self._start_parts(stack)
             self._stack = stack.pop_all()
 
     async def stop(self) -> None:
-        """Gives the lease back, so that nobody asks this node any more."""
+        """Stop, and release the lease so that peers stop fetching from this node."""
         await self._stack.aclose()
 
     async def _start_parts(self, stack: contextlib.AsyncExitStack) -> None:
@@ -100,7 +100,7 @@ class EtcdControl:
         stack.push_async_callback(self.plane.stop)
 
     async def _refuse_store(self, stack: contextlib.AsyncExitStack) -> None:
-        """Reads the node's certificates, and tells clients of the store that there is none."""
+        """Load the node's certificates, and reject KV clients with an explanatory error."""
         config, files, context = self._config, find_tls_files(self._config), None
         if files is not None:
             try:
@@ -151,19 +151,19 @@ class EtcdControl:
         return EtcdAccess(endpoints, context, config.user or "", password)
 
     def describe_certificates(self) -> list[dict[str, Any]]:
-        """Those that nodes show each other and etcd, and how long they last."""
+        """Return the expiry status of the certificates used for peers and for etcd."""
         return [row for watch in self._certificates for row in watch.describe()]
 
     def list_members(self) -> Sequence[int]:
-        """The nodes of the group: nobody is ever removed from it, so those that live."""
+        """Return the IDs of the live nodes, since the etcd backend has no fixed membership."""
         return [] if self.plane is None else [node.id for node in self.plane.nodes()]
 
     def find_faults(self) -> Sequence[str]:
-        """Why this node may not know what its group decides; `describe` has the words for it."""
+        """Return status codes for why this node may be missing cluster updates, if any."""
         return ["etcd_unreachable"] if self._log is None or self._log.fault else []
 
     def describe(self) -> dict[str, Any]:
-        """How this node gets on with etcd, for the status document and the metrics."""
+        """Return the state of the etcd connection, for the status document and metrics."""
         client, log, upkeep = self._client, self._log, self._upkeep
         if client is None or log is None or upkeep is None:
             return {"kind": "etcd"}
@@ -182,10 +182,10 @@ class EtcdControl:
 
 
 def _load_etcd_files(context: ssl.SSLContext, config: EtcdConfig) -> None:
-    """New connections to etcd use what the files hold now.
+    """Reload the etcd TLS files into `context`, for new connections.
 
     Raises:
-        CertificateError: one can not be used.
+        CertificateError: A file cannot be loaded.
     """
     try:
         context.load_verify_locations(config.tls_ca_file)

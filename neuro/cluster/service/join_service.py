@@ -1,8 +1,7 @@
-"""What a node with `cluster.managed_ca` does beside being a member: its part in who is one.
+"""Background tasks of a node with `cluster.managed_ca`: joins, renewals and access control.
 
-Owns the tasks of it, and that only members' certificates open the ports of clients and of content.
-Never what is said or signed (neuro.cluster.join). A witness has no authority to keep: it only
-has its certificate renewed.
+Only certificates of current members are accepted on the client and content ports. A witness does
+not hold the CA key and only renews its own certificate. The protocol is in `neuro.cluster.join`.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ _log = logging.getLogger("neuro.server")
 
 
 class Enrolment:
-    """At work from its construction to `close`."""
+    """Runs a member's join server and certificate renewal from construction until `close`."""
 
     def __init__(
         self, files: TlsFiles, trust: Trust, driver: Driver[Any], transport: MemberTransport
@@ -48,7 +47,7 @@ class Enrolment:
         ]
 
     def keep_door(self, api: ClientApi, secrets: GroupSecrets, config: ClusterConfig) -> None:
-        """From now on this member invites, and answers knocks."""
+        """Start serving join requests and join token operations on the client API's port."""
         options = {"cluster.name": config.name, "cluster.transport": config.transport}
         keeper = Doorkeeper(self._driver, secrets, self._trust, self._files.ca.parent, options)
         api.requests.calls.update(invite=keeper.invite, uninvite=keeper.uninvite)
@@ -60,7 +59,7 @@ class Enrolment:
         ]
 
     async def close(self) -> None:
-        """Ends."""
+        """Cancel the background tasks and wait for them to end."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -69,7 +68,7 @@ class Enrolment:
         return node == self._driver.node.id or node in self._driver.node.configuration.members()
 
     async def _shut_out(self) -> None:
-        """Connections that a member had end with its removal, which may take two configurations."""
+        """Close the connections of removed members. A removal may take two configurations."""
         group = self._driver.node.configuration
         while True:
             await asyncio.sleep(LOOK_S)

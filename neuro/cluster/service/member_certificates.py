@@ -1,7 +1,6 @@
-"""This node's certificates among the nodes of its group, renewed while it runs.
+"""A node's cluster certificates: TLS contexts for peer traffic, and hot reloading of the files.
 
-Owns both ends of connections that carry content, when files are looked at, and who is told that a
-certificate ends. What can not be used changes nothing: the old certificate serves on.
+If new files cannot be loaded, the previous certificate stays in use.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ _Stamp = tuple[tuple[int, int, int], ...]
 
 @dataclass(frozen=True, slots=True)
 class ContentTls:
-    """Both ends of connections between nodes; renewed with the certificates."""
+    """Server and client TLS contexts for object transfers between nodes."""
 
     server: ssl.SSLContext
     client: ssl.SSLContext
@@ -52,16 +51,16 @@ class ContentTls:
 
     @classmethod
     def make(cls, files: TlsFiles) -> ContentTls:
-        """Reads the files.
+        """Build the TLS contexts and the trust store from certificate files.
 
         Raises:
-            CertificateError: one can not be used.
+            CertificateError: A file cannot be loaded.
         """
         return cls(make_server_context(files), make_client_context(files), Trust(files), files)
 
 
 def find_tls_files(config: Config) -> TlsFiles | None:
-    """The node's certificate in its group; None where it has none."""
+    """Return the paths of the node's cluster certificates, or None if not all are configured."""
     cluster = config.cluster
     files = (cluster.tls_ca_file, cluster.tls_certificate_file, cluster.tls_key_file)
     found: list[Path] = [file for file in files if file is not None]
@@ -74,7 +73,7 @@ def watch_certificates(
     others: Sequence[Callable[[], None]] = (),
     remedy: str = RENEW,
 ) -> CertificateWatch:
-    """Has contexts, and whoever else is named, use new files as they come; it runs."""
+    """Start and return a watcher that reloads `contexts` and calls `others` on file changes."""
     reloads: list[Callable[[], None]] = [partial(reload, context, files) for context in contexts]
     reloads += others
     watch = CertificateWatch(
@@ -88,7 +87,7 @@ def watch_certificates(
 
 
 class CertificateWatch:
-    """Calls what reloads a use of the files whenever one of them is another."""
+    """Polls certificate files, runs reload callbacks when they change, and warns before expiry."""
 
     def __init__(
         self,
@@ -99,8 +98,12 @@ class CertificateWatch:
         optional: Sequence[Path] = (),
         remedy: str = "",
     ) -> None:
-        """Begins to look with `start`; only files that are not `optional` have to be there, and
-        `remedy` is the command that renews them, if there is one."""
+        """Create the watcher without starting it.
+
+        Args:
+            optional: Files that are watched but may be missing.
+            fix: Command that renews the certificates, shown in expiry warnings.
+        """
         self._files = files
         self._optional = optional
         self._reloads = reloads
@@ -108,22 +111,22 @@ class CertificateWatch:
         self._remedy = remedy
         self._seen = self._stamp()
         self._lives = find_lives(files)
-        self._warning = EndWarning()  # without it the nodes would part on the day, all at once
-        self._fault = ""  # why the newest files are not used
+        self._warning = EndWarning()  # Expiry would disconnect all nodes at once.
+        self._fault = ""  # Why the newest files could not be loaded.
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begins to look."""
+        """Start polling the certificate files."""
         self._task = keep_running(self._run, "watch certificates")
 
     async def close(self) -> None:
-        """Looks no more."""
+        """Stop polling the certificate files."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
     def describe(self) -> list[dict[str, Any]]:
-        """Each file with certificates, and how long these last, for the status document."""
+        """Return the expiry status of each certificate file, for the status document."""
         now = datetime.now(UTC)
         return [
             {"file": str(file), **describe_life(begin, end, now), "fix": self._remedy}
@@ -140,8 +143,11 @@ class CertificateWatch:
             self._warning.give(self.describe)
 
     def _reload(self) -> bool:
-        """Whether the new ones are used. Key and certificate are two files: between their renewals
-        they do not fit, and a file may be readable later without a change of its own."""
+        """Run the reload callbacks and return whether they succeeded.
+
+        Failures are retried: key and certificate may be replaced separately, and a file may become
+        readable without changing.
+        """
         try:
             for reload in self._reloads:
                 reload()
@@ -155,7 +161,7 @@ class CertificateWatch:
         return True
 
     def _stamp(self) -> _Stamp:
-        """Tells one content of the files from another; empty while one is missing."""
+        """Return a fingerprint of the files' metadata, or () if a required file is missing."""
         try:
             stats = [file.stat() for file in self._files]
             stats += [file.stat() for file in self._optional if file.exists()]

@@ -1,7 +1,6 @@
-"""What an operator changes of the group through a node: who leads, who belongs to it.
+"""Cluster operations of the admin API: transfer leadership, remove a member, drain the node.
 
-Owns the way to the leader, which alone can do it, and whether the node is in rotation. Never
-decides whether a change is safe: the group does (neuro.cluster.member.membership_changes).
+Requests are forwarded to the leader, where `neuro.cluster.member.membership_changes` checks them.
 """
 
 from __future__ import annotations
@@ -21,36 +20,36 @@ if TYPE_CHECKING:
     Control = ControlPlane | EtcdControl
 
 TIMEOUT_MS: Final = 10_000
-"""For a change; a member that is asked in vain is passed over within it."""
+"""Timeout of one operation, including failover to other members."""
 _log = logging.getLogger("neuro.server")
 
 
 class GroupHand:
-    """One node's; `find_control` gives its member of the store, once and where there is one."""
+    """Runs an operator's membership commands. `find_control` returns the control plane, if any."""
 
     def __init__(self, find_control: Callable[[], Control | None]) -> None:
         self._find_control = find_control
         self.is_drained = False
-        """Taken out of rotation: it serves whoever still comes, and `/readyz` asks for nobody."""
+        """Whether the node is out of rotation. It still serves requests, but `/readyz` fails."""
 
     async def transfer(self, node: int, *, by: str) -> dict[str, Any]:
-        """Another member leads.
+        """Transfer Raft leadership to `node`, logging `by` as the requester.
 
         Raises:
-            GroupRefused: it does not, or that is not known.
+            GroupRefused: The transfer failed, or its outcome is unknown.
         """
         return await self._ask(by, "transfer", target=node)
 
     async def remove(self, node: int, *, by: str) -> dict[str, Any]:
-        """A member leaves for good: its id is never used again.
+        """Remove a member permanently, logging `by` as the requester. Its ID is never reused.
 
         Raises:
-            GroupRefused: it was not removed, or that is not known.
+            GroupRefused: The removal failed, or its outcome is unknown.
         """
         return await self._ask(by, "member_change", changes=[{"kind": "remove", "node": node}])
 
     async def drain(self, *, is_drained: bool, by: str) -> None:
-        """`/readyz` tells balancers to send nobody, and leadership is given away; or it is over."""
+        """Drain this node by failing `/readyz` and giving up leadership, or end the drain."""
         self.is_drained = is_drained
         if is_drained:
             _log.warning("node drained", extra={"by": by})
@@ -61,7 +60,7 @@ class GroupHand:
             await control.resign()
 
     def _find_member(self) -> ControlPlane | None:
-        """None where there is no store, or only etcd's."""
+        """Return the Raft control plane, or None if there is none or the cluster uses etcd."""
         control = self._find_control()
         return cast("ControlPlane", control) if hasattr(control, "open_client") else None
 

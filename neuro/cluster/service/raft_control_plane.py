@@ -1,10 +1,8 @@
-"""The member of the replicated store that runs in this node: its parts, and their order.
+"""Runs a node's Raft member: starts its disk, transport, driver and client API in order.
 
-Owns disk, transport, driver and client API of one member, and the ticks that make the store's time
-pass. Never decides anything about consensus. If the member fails (a disk error, a broken
-invariant), `ended` resolves and the edge keeps serving as it does without a quorum. The member is
-not restarted in this process: after a failed sync, only a fresh read of the log shows what is
-durable.
+If the member fails on a disk error or a broken invariant, `ended` resolves and the edge keeps
+serving as it does without a quorum. The member is not restarted in this process: after a failed
+sync, only a fresh read of the log shows what is durable.
 """
 
 from __future__ import annotations
@@ -64,13 +62,13 @@ DIRECTORY_NAME = "raft"
 _DAMAGE = ("wal_corrupt", "snapshot_corrupt", "identity_wrong")
 CATCH_UP_POLL_S = 0.05
 _HAND_OVER_S = 1.0
-"""A few round trips; an heir that takes longer is elected without this member's help."""
+"""Seconds to wait for a leadership transfer. After that, a normal election takes over."""
 
 
 class ControlPlane:
-    """One member; `start` once, then `stop` once.
+    """Lifecycle of a node's Raft member and control plane. Call `start` once, then `stop` once.
 
-    `content_address` is where other nodes get objects from this one; empty: nowhere.
+    Peers fetch objects from this node at `content_address`, unless it is empty.
     """
 
     def __init__(self, config: Config, content_address: str = "") -> None:
@@ -80,8 +78,8 @@ class ControlPlane:
         self._stack = contextlib.AsyncExitStack()
         self._clock = SystemClock()
         self._state = ReplicatedState()
-        # No member starts so often that it overtakes the clock, so a directory that was emptied
-        # is later than all its former incarnations.
+        # Starts are rarer than clock ticks, so a wiped directory gets a higher incarnation than any
+        # before it.
         self._first_incarnation = self._clock.wall_ms()
         self._driver: Driver[Outcome] | None = None
         self._is_joining = config.cluster.join
@@ -93,20 +91,20 @@ class ControlPlane:
         self.raft_address = config.cluster.raft_bind
         self.client_address = str(config.cluster.client_bind)
         self.company = asyncio.Event()
-        """Set once there are other nodes, or may be."""
+        """Set once the cluster has or expects other nodes."""
 
     async def start(self) -> None:
-        """Opens the data, listens, and takes part; there may be no leader yet.
+        """Open the Raft data and start listening, without waiting for a leader.
 
         Raises:
-            StartError: an address, a certificate or the data can not be used, and why.
+            StartError: An address, a certificate or the data directory is unusable.
         """
         async with contextlib.AsyncExitStack() as stack:
             await self._start_parts(stack)
             self._stack = stack.pop_all()
 
     async def stop(self) -> None:
-        """Ends the member; a leader hands over first, so that nobody waits for an election."""
+        """Stop the member. A leader first transfers leadership, to avoid an election delay."""
         await self.resign()
         await self._stack.aclose()
 
@@ -174,7 +172,7 @@ class ControlPlane:
                 enrolment.keep_door(api, secrets, config)
 
     def _start_plane(self, stack: contextlib.AsyncExitStack, driver: Driver[Outcome]) -> GroupPlane:
-        """What only a member with data does."""
+        """Start the clock ticks and the cache's control plane, which a witness does not run."""
         clock = MachineClock(driver, self._state, self._clock)
         clock.start()
         stack.push_async_callback(clock.close)
@@ -186,33 +184,33 @@ class ControlPlane:
         return plane
 
     def open_client(self, timeout_ms: int) -> Client:
-        """A client of the group that begins with this member, and finds the leader."""
+        """Create a KV client that connects to this member and follows redirects to the leader."""
         tls = None if self.content_tls is None else self.content_tls.client
         return Client([self.client_address], timeout_ms=timeout_ms, tls=tls)
 
     async def resign(self) -> None:
-        """Gives leadership away, if this member has it."""
+        """Transfer leadership to another voter if this member is the leader."""
         if self._driver is not None and not self.ended.done():
             await _resign(self._driver)
 
     def describe(self) -> dict[str, Any]:
-        """Which control plane this is; the rest stands under `store`."""
+        """Return the control plane type for the status document; details are under `store`."""
         return {"kind": "raft"}
 
     def describe_certificates(self) -> list[dict[str, Any]]:
-        """Those that members show each other, and how long they last."""
+        """Return the expiry status of this member's cluster certificates."""
         return [] if self._certificates is None else self._certificates.describe()
 
     def find_faults(self) -> Sequence[str]:
-        """Why this node may not know what its group decides; stable words."""
+        """Return status codes for why this node may be missing cluster updates, if any."""
         return [] if self.status is None else self.status.find_faults()
 
     def list_members(self) -> Sequence[int]:
-        """The nodes of the group, also those that are down."""
+        """Return the IDs of all cluster members, including those that are down."""
         return () if self._driver is None else self._driver.node.configuration.members()
 
     def describe_door(self) -> str | None:
-        """Where other members are heard; None while there are none."""
+        """Return the Raft listen address, or None while there are no other members."""
         return str(self.raft_address) if self.company.is_set() else None
 
     @property
@@ -258,7 +256,7 @@ class ControlPlane:
                 options=Options(commit_delay_ms=COMMIT_DELAY_MS, lease_reads=has_lease),
                 settings=DriverSettings(version=find_spoken_version()),
                 seeds=seeds,
-                # A leader that wakes up may have been replaced long ago.
+                # The boot clock includes suspended time, during which a lease may expire.
                 clock=BootClock() if has_lease else self._clock,
             )
         except OSError as error:
@@ -269,14 +267,14 @@ class ControlPlane:
             raise StartError(f"cannot access `{error.filename}`: {error.strerror}") from error
 
     def _founders(self) -> Configuration | None:
-        """The configuration every founder begins with; it must be the same on each."""
+        """Return the initial configuration, identical on all initial members; None if joining."""
         config = self._config
         if self._is_joining:
             return None
         peers = config.cluster.peers
         if not peers:
             raft, client = config.cluster.raft_bind, config.cluster.client_bind
-            # A port that the kernel chooses is another one after a restart: nobody is told it.
+            # An ephemeral port changes on restart, so it is not recorded.
             known = raft.port and client.port
             address = format_member_address(str(raft), str(client)) if known else ""
             return Configuration(
@@ -292,10 +290,9 @@ class ControlPlane:
         )
 
     def _check_founding(self, configuration: Configuration, directory: Path) -> None:
-        """Refuses to found a group with `--peers`, or to join one, on a node that is one by itself.
+        """Reject `--peers` or `--join` on a node that already forms a single-node cluster.
 
-        Members that came or went since the founding are no reason: the log knows better than
-        `--peers` who they are.
+        Other differences from `--peers` are allowed, because the log records the membership.
         """
         node, cluster = self._config.node.id, self._config.cluster
         strangers = {peer.node for peer in cluster.peers or ()} - {node, *configuration.removed}
@@ -313,7 +310,7 @@ class ControlPlane:
         move = ""
         if own != dict(configuration.addresses).get(node, ""):
             name = f"{cluster.name}-2"
-            # It began without a word on how others reach it: at an address of this machine alone.
+            # It was bootstrapped with an address that other hosts may be unable to reach.
             move = (
                 f"make it reachable with `neurocache ctl cluster force-new {directory} "
                 f"--cluster-id {name} --address '{own}' --yes`, set `--cluster-name {name}` on "
@@ -332,7 +329,7 @@ class ControlPlane:
         config = self._config
         own = [peer for peer in config.cluster.peers or () if peer.node == config.node.id]
         identity = load_identity(disk)
-        # The driver raises it when it opens the directory; nobody else can, it is locked.
+        # The driver increments the incarnation on open. The lock prevents any other change.
         is_known = identity is not None and identity.is_complete
         incarnation = 1 + (
             identity.incarnation if identity is not None and is_known else self._first_incarnation
@@ -349,7 +346,7 @@ class ControlPlane:
         )
 
     async def _watch_start(self, driver: Driver[Outcome], status: StoreStatus) -> None:
-        """Notes when the member has caught up: one linearizable read would be served."""
+        """Mark the member as caught up once a linearizable read succeeds."""
         while not driver.is_over:
             try:
                 await driver.read_barrier()
@@ -398,8 +395,7 @@ def _address_of(peer: Any) -> str:
 
 
 async def _resign(driver: Driver[Outcome]) -> None:
-    """Gives leadership, if the member has it, to the voter that has most of the log; returns when
-    another leads, or is not known to in time."""
+    """If leader, transfer leadership to the most up-to-date voter and wait briefly for it."""
     node = driver.node
     if node.leader != node.id or len(node.configuration.members()) == 1:
         return

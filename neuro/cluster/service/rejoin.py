@@ -30,7 +30,7 @@ def find_peers_to_rejoin(config: Config, founders: Configuration) -> dict[NodeId
     """Decide whether a node without a Raft log must rejoin its cluster.
 
     Returns:
-        The addresses of its former peers, or None if the node may bootstrap with `founders`.
+        The addresses of its former peers, or None if the node may bootstrap with `initial`.
         If no address is known, the result is empty and the node waits for the leader to connect.
 
     Raises:
@@ -61,7 +61,7 @@ class MembershipRecorder:
         self._is_outdated = asyncio.Event()
 
     async def run(self) -> None:
-        """Record the current membership, then every change, until cancelled."""
+        """Record the current membership, then every change, until canceled."""
         unsubscribe = self._driver.subscribe(self)
         self._note_change()
         try:

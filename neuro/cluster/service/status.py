@@ -1,7 +1,4 @@
-"""What the member of the store in this node says of itself: one document for page and metrics.
-
-Owns its shape, and when the member counts as ready. Reads, changes nothing.
-"""
+"""Status and readiness of the local Raft member, for the dashboard and metrics."""
 
 from __future__ import annotations
 
@@ -27,7 +24,7 @@ _MS_PER_S: Final = 1_000
 
 
 class StoreStatus:
-    """One running member, seen from outside."""
+    """Read-only view of a running Raft member and its KV store, for status reporting."""
 
     def __init__(
         self,
@@ -45,10 +42,10 @@ class StoreStatus:
         self._terms = TermLog(clock)
         driver.subscribe(self._terms)
         self.has_caught_up = False
-        """True once the state was as new as a linearizable read asks for, since the start."""
+        """Whether a linearizable read has succeeded since startup."""
 
     def find_faults(self) -> Sequence[str]:
-        """Why the node may not know what its group decides: one of the words below, or none."""
+        """Return status codes for why this node may be missing cluster updates, if any."""
         if self._driver.node.is_removed:
             return ["store_removed"]
         if self._driver.is_over:
@@ -58,7 +55,7 @@ class StoreStatus:
         return [] if self.has_caught_up else ["store_starting"]
 
     def find_unready_reasons(self) -> Sequence[str]:
-        """Why clients of the store should ask another member; stable words."""
+        """Return status codes for why KV clients should use another member; empty if ready."""
         driver, reasons = self._driver, []
         if driver.is_over:
             return ["store_ended"]
@@ -73,7 +70,7 @@ class StoreStatus:
         return reasons
 
     def describe(self) -> dict[str, Any]:
-        """The `store` part of the status document; durations in seconds, ids are numbers."""
+        """Return the `store` section of the status document, with durations in seconds."""
         status, machine, desk = self._driver.status(), self._machine, self._driver.desk
         snapshot = status.snapshot
         age_s = None
@@ -140,7 +137,7 @@ class StoreStatus:
         }
 
     def stats(self) -> dict[str, Any]:
-        """What the metrics are made from: the document, and the durations of syncs."""
+        """Return the status document plus the WAL sync histogram, as input for metrics."""
         disk = self._driver.status().disk
         return {
             **self.describe(),
@@ -149,7 +146,7 @@ class StoreStatus:
         }
 
     def _describe_members(self, status: ReplicaStatus) -> list[dict[str, Any]]:
-        """Every member; how far it is only its leader knows, and everybody of itself."""
+        """Return one row per member. Replication progress is known only on the leader."""
         node, configuration = self._driver.node, status.configuration
         positions = {position.node: position for position in status.peers}
         links = {link.node: link for link in self._transport.peers()}
@@ -186,26 +183,26 @@ def _kind_of(member: int, configuration: Any) -> str:
     return "voter" if configuration.is_voter(member) else "learner"
 
 
-# -- Who led the store when: the last changes, as this member saw them.
+# -- History of recent leader changes, as seen by this member.
 
 
 class TermLog:
-    """A `ReplicaListener` that notes changes of the leader; leader 0 is none."""
+    """A `ReplicaListener` that records recent leader changes. Leader 0 means none."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._changes: deque[tuple[float, int, int]] = deque(maxlen=CHANGES_MAX)
 
     def on_applied(self, index: LogIndex) -> None:
-        """Of no interest."""
+        """Ignore applied entries."""
 
     def on_restored(self, index: LogIndex) -> None:
-        """Of no interest."""
+        """Ignore snapshot restores."""
 
     def on_leadership(self, term: Term, leader: NodeId, is_leader: bool) -> None:  # noqa: ARG002
-        """Notes the moment."""
+        """Record a leader change with the current time."""
         self._changes.append((self._clock.wall_ms() / _MS_PER_S, term, leader))
 
     def describe(self) -> list[dict[str, Any]]:
-        """For JSON, the oldest first; times in seconds since 1970."""
+        """Return the recorded leader changes, oldest first, with Unix timestamps."""
         return [{"at": at, "term": term, "leader": leader} for at, term, leader in self._changes]

@@ -1,13 +1,13 @@
-"""Carries messages of the core between members, over TCP or QUIC.
+"""Peer transport for Raft messages and snapshots, over TCP or QUIC.
 
     transport = make_transport(TransportSettings(member, bind, tls=files))
     await transport.start(driver)
     transport.set_peers(configuration.addresses)
     transport.send(ready.messages)
 
-Owns the public names. `codec` and `frames` say what is sent, `outbound`, `inbound` and `snapshots`
-when, `tcp` and `quic` on what. A carrier is a pipe with a proven identity at its end: everything
-else exists once, and one suite of tests holds both carriers to it.
+`codec` and `frames` define the wire format. `transport` manages the `outbound` and `inbound`
+connections. `tcp` and `quic` only provide authenticated byte streams (`channel`), and both pass the
+same contract tests.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ __all__ = [
 
 
 def make_transport(settings: TransportSettings) -> MemberTransport:
-    """A transport over the carrier that the settings name; it does not listen yet.
+    """Create a TCP or QUIC peer transport according to `settings`, without starting it.
 
     Raises:
-        InsecureTransport: members would talk in clear where others can listen.
-        CertificateError: a certificate or key can not be used.
+        InsecureTransport: Traffic would be unencrypted on a non-loopback address.
+        CertificateError: A certificate or key cannot be loaded.
     """
     settings.check_secure()
     if settings.carrier is CarrierKind.QUIC and settings.tls is not None:

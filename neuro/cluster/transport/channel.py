@@ -1,7 +1,6 @@
-"""The seam between what members say and what carries it: a channel is an ordered byte stream.
+"""The channel interface, an ordered byte stream to a peer, and the transport's errors.
 
-Owns the protocols that TCP and QUIC fulfil. Never knows a frame. Everything about peers, queues,
-handshakes and transfers stands above it once, so that the two carriers can not differ in it.
+TCP and QUIC implement only this. Framing, queues and handshakes are built once on top of it.
 """
 
 from __future__ import annotations
@@ -14,20 +13,20 @@ from neuro.raft import NodeId
 from neuro.units import Address
 
 UNSENT_BYTES_MAX: Final = 1 << 20
-"""A channel with more than this unsent is full: what waits longer is better kept as messages."""
+"""Unsent bytes above which a channel is full. Further data waits in the message queue."""
 
 
 class ChannelOwner(Protocol):
-    """Told what happens on a channel, on the event loop; must not raise."""
+    """Callbacks for the events of one channel, run on the event loop. They must not raise."""
 
     def data_arrived(self, data: bytes) -> None:
-        """Bytes, in order."""
+        """Handle the next bytes received on the channel."""
 
     def room_returned(self) -> None:
-        """The channel was full and is not any more."""
+        """Resume writing, because the channel is no longer full."""
 
     def channel_closed(self, reason: str) -> None:
-        """It is over, for whatever reason, also after `abort`; called exactly once."""
+        """Handle the end of the channel. Called exactly once, even after `abort`."""
 
 
 class Channel(Protocol):
@@ -35,94 +34,90 @@ class Channel(Protocol):
 
     @property
     def peer(self) -> NodeId | None:
-        """Who the other side has proven to be; None where nothing is proven (plaintext)."""
+        """Node ID from the peer's certificate, or None on a plaintext connection."""
 
     @property
     def is_witness(self) -> bool:
-        """Whether its certificate is that of a member without data."""
+        """Whether the peer's certificate is that of a witness."""
 
     @property
     def is_full(self) -> bool:
-        """Whether the owner should hold back until `room_returned`."""
+        """Whether the send buffer is full, so that writes should wait for `on_writable`."""
 
     def write(self, data: bytes) -> None:
-        """Sends, or buffers; nothing happens on a channel that is closed."""
+        """Send or buffer bytes. Does nothing if the channel is closed."""
 
     def finish(self) -> None:
-        """Closes when everything written was sent."""
+        """Close the channel after all buffered data has been sent."""
 
     def abort(self) -> None:
-        """Closes now."""
+        """Close the channel immediately, discarding unsent data."""
 
 
 class Carrier(Protocol):
-    """Makes channels, both ways."""
+    """A network protocol (TCP or QUIC) that accepts and opens channels."""
 
     async def listen(self, accept: Callable[[Channel], ChannelOwner]) -> Address:
-        """Takes the address, and says which it is; nobody gets in before `admit_peers`.
+        """Bind the listen address and return it. Channels are accepted after `admit_peers`.
 
         Raises:
-            OSError: the address can not be used.
+            OSError: The address cannot be bound.
         """
 
     async def admit_peers(self) -> None:
-        """Begins to take channels.
+        """Start accepting channels from peers.
 
         Raises:
-            OSError: another program listens there by now.
+            OSError: Another process has started listening on the address.
         """
 
     async def open(self, address: Address, peer: NodeId, owner: ChannelOwner) -> Channel:
-        """A channel to that peer; the caller sets the deadline.
+        """Open a channel to node `peer` at `address`. The caller must apply a timeout.
 
         Raises:
-            OSError: nobody answers there.
-            PeerRefused: somebody else answers there, or refuses this node's certificate.
+            OSError: The address is unreachable.
+            PeerRejected: Another node responded, or it rejected this node's certificate.
         """
 
     def reload(self) -> None:
-        """New connections use what the certificate files hold now.
+        """Reload the certificate files for new connections.
 
         Raises:
-            CertificateError: a file can not be used; nothing has changed.
+            CertificateError: A file cannot be loaded. Nothing is changed.
         """
 
     def forget(self, peer: NodeId) -> None:
-        """Lets go of whatever is kept for channels to that peer."""
+        """Close any pooled connection to `peer`."""
 
     async def close(self) -> None:
-        """Ends every channel and stops listening."""
+        """Close all channels and stop listening."""
 
 
-# -- What can go wrong between two members, each with a stable code. None of them reaches a client:
-# messages are lost and reported, and the core tries again.
+# -- Transport errors. Clients never see them: messages are reported as lost, and Raft retries.
 #
 #     NeuroCacheError
 #     ├── TransportError              transport_error
 #     │   ├── MessageMalformed        message_malformed       reason
-#     │   └── PeerRefused             peer_refused            reason, peer
+#     │   └── PeerRejected            peer_refused            reason, peer
 #     └── StartError                  start_failed            hint
 #         └── InsecureTransport       transport_insecure
 
 
 class TransportError(NeuroCacheError):
-    """A connection to a peer failed or was ended on purpose."""
+    """A connection to a peer failed or was closed deliberately."""
 
     code = "transport_error"
 
 
 class MessageMalformed(TransportError):
-    """A frame is well formed but says nothing a member would say; `reason` is a stable word."""
+    """A peer sent a well-framed but invalid message. `reason` is a stable code."""
 
     code = "message_malformed"
     reason: str = ""
 
 
 class PeerRefused(TransportError):
-    """One side of a handshake turned the other away.
-
-    `reason` is a stable word, such as `cluster_id` or `certificate`.
-    """
+    """One side rejected the peer handshake. `reason` is a stable code, such as `cluster_id`."""
 
     code = "peer_refused"
     reason: str = ""
@@ -130,6 +125,6 @@ class PeerRefused(TransportError):
 
 
 class InsecureTransport(StartError):
-    """Members would talk in clear over an address that other machines can reach."""
+    """Raft traffic would be unencrypted on an address that other hosts can reach."""
 
     code = "transport_insecure"

@@ -1,11 +1,10 @@
-"""Messages of the core as plain values, and back.
+"""Converts Raft messages to and from plain lists for the wire.
 
-Owns the shape of each message on the wire: a list that begins with the kind's number, then sender,
-receiver, term and the kind's own fields in the order of the class. Never touches frames or sockets.
-What is read is believed only after every field was checked for its type and range, so that a
-damaged or hostile peer can not put a value into the core that the core would never make itself.
+A message is a list of its type number, sender, receiver, term and remaining fields in class order.
+Decoding checks the type and range of every field, so a faulty or hostile peer cannot inject invalid
+values into the Raft core.
 
-Numbers of kinds never change their meaning; a change of fields is a new kind or a new
+Type numbers are never reused. Changing fields requires a new type or a new
 `frames.PROTOCOL_VERSION`.
 """
 
@@ -22,11 +21,11 @@ from neuro.raft import Code, Configuration, Entry, EntryKind, Message, SnapshotM
 from neuro.raft import messages as kinds
 
 INTEGER_MAX: Final = 2**63 - 1
-"""Terms, indices and ids stay below it, so that every language's signed integers hold them."""
+"""Maximum term, index or ID, so that they fit in a signed 64-bit integer in any language."""
 CONFIGURATION_BYTES_MAX: Final = 1 << 20
-"""Ids of removed members pile up in a configuration; this is room for a hundred thousand."""
+"""Maximum encoded configuration size: enough for the IDs of 100,000 removed members."""
 MESSAGE_ITEMS: Final = 24
-"""No message has more values than this apart from its entries, payloads or requests."""
+"""Maximum values per message, excluding its entries, payloads or requests."""
 ENTRY_ITEMS: Final = 3
 _ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
 
@@ -34,7 +33,7 @@ Value = Any
 
 
 def encode_message(message: Message) -> list[Value]:
-    """The plain value of a message; `decode_message` gives back an equal one."""
+    """Convert a Raft message to a list of plain values; the inverse of `decode_message`."""
     number, _, take_fields, packers, _ = _BY_CLASS[type(message)]
     value: list[Value] = [number, *take_fields(message)]
     for position, pack in packers:
@@ -43,10 +42,10 @@ def encode_message(message: Message) -> list[Value]:
 
 
 def decode_message(value: Value) -> Message:
-    """The message that a plain value says.
+    """Validate a list of plain values and convert it to a Raft message.
 
     Raises:
-        MessageMalformed: `reason` names the first thing that is wrong.
+        MessageMalformed: A field is invalid; `reason` names the first one.
     """
     if type(value) is not list or not value or type(value[0]) is not int:
         _refuse("message_shape")
@@ -69,11 +68,11 @@ def decode_message(value: Value) -> Message:
 
 
 def weigh_message(message: Message) -> tuple[int, int]:
-    """Bytes and items that a message takes in a frame at most, without encoding it."""
+    """Return upper bounds on a message's encoded bytes and items, without encoding it."""
     size_bytes, items = 0, 0
     if isinstance(message, kinds.Append):
         items = ENTRY_ITEMS * len(message.entries)
-        # A loop, as below, is what a compiler makes most of.
+        # Explicit loops compile to faster code than `sum`.
         for entry in message.entries:
             size_bytes += len(entry.data)
     elif isinstance(message, kinds.Propose):
@@ -82,7 +81,7 @@ def weigh_message(message: Message) -> tuple[int, int]:
             size_bytes += len(payload)
     elif isinstance(message, (kinds.ReadRequest, kinds.ReadReply)):
         items = len(message.requests)
-    # An integer takes 9 bytes, a length 5.
+    # An integer takes at most 9 bytes, and a length 5.
     return size_bytes + 9 * (items + MESSAGE_ITEMS), items + MESSAGE_ITEMS
 
 
@@ -135,9 +134,9 @@ def _read_payloads(value: Value) -> tuple[bytes, ...]:
 
 
 def _pack_entries(entries: tuple[Entry, ...]) -> list[Value]:
-    """First index, then term, kind and data of each: indices have no gaps, so one is enough.
+    """Encode entries as the first index, then the term, kind and data of each.
 
-    The last ones are kept: a leader sends every peer the same.
+    The last result is cached, because a leader sends the same entries to every peer.
     """
     if entries is not _last_packed.entries:
         _last_packed.value = pack_entries(entries)
@@ -146,7 +145,7 @@ def _pack_entries(entries: tuple[Entry, ...]) -> list[Value]:
 
 
 class _Packed:
-    """Entries and how they travel; bounded like an append."""
+    """Cache of the last encoded entries, bounded by the size of one append."""
 
     def __init__(self) -> None:
         self.entries: tuple[Entry, ...] = ()
@@ -161,7 +160,7 @@ def _read_entries(value: Value) -> tuple[Entry, ...]:
         _refuse("entries")
     if not value:
         return ()
-    # One loop in native code for what is well formed and ordinary: nearly all there is.
+    # Native fast path for valid, ordinary entries.
     ordinary = read_entries(value)
     if ordinary is not None:
         return ordinary
@@ -217,7 +216,7 @@ _Read = Callable[[Value], Value]
 
 _INTEGER: Final[tuple[_Pack, _Read]] = (None, _read_integer)
 _FLAG: Final[tuple[_Pack, _Read]] = (None, _read_flag)
-# How a field travels that is no integer, by its name; None packs the value as it is.
+# Encoder and decoder of each non-integer field. An encoder of None leaves the value as it is.
 _FIELDS: Final[dict[str, tuple[_Pack, _Read]]] = {
     **dict.fromkeys(("granted", "rejected", "removed", "transfer", "witness"), _FLAG),
     "code": (int, _read_code),
@@ -251,7 +250,7 @@ _Kind = tuple[int, type[Message], _TakeFields, _Packers, list[_Read]]
 
 
 def _describe(kind: type[Message], number: int) -> _Kind:
-    """All fields in one call, then those that do not travel as they are, by their position."""
+    """Precompute the field getter, encoders and decoders of a message class."""
     names = [field.name for field in fields(kind)]
     ways = [_FIELDS.get(name, _INTEGER) for name in names]
     packers = [(at, pack) for at, (pack, _) in enumerate(ways, 1) if pack is not None]

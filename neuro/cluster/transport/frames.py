@@ -1,24 +1,22 @@
-"""The frames two members exchange: the handshake, batches of messages, snapshot transfers.
+"""Frames of the peer protocol: handshake, message batches and snapshot transfers.
 
-Owns what stands in each frame, and the reader that turns a byte stream into checked frames. Never
-opens a socket. The side that dialled speaks first and sends messages; the other only answers the
-handshake, so each direction between two members has its own connection.
+The connecting side sends messages and the accepting side only responds to the handshake, so each
+direction between two members has its own connection.
 
-    -> {"hello": [version, cluster, node, incarnation, to, lane, address, group]}
+    -> {"hello": [version, cluster, node, incarnation, to, channel type, address, bootstrap ID]}
     <- {"welcome": [version, cluster, node, incarnation]}   or   {"refuse": reason}
 
-    lane "messages"     -> {"c": cluster, "i": incarnation, "g": group, "v": version,
+    type "messages"     -> {"c": cluster, "i": incarnation, "g": bootstrap ID, "v": version,
                             "m": [message, ...]}  ...
-    lane "snapshot"     -> {"c", "i", "g", "offer": [message, size, digest]}
+    type "snapshot"     -> {"c", "i", "g", "offer": [message, size, digest]}
                         <- {"c", "i", "g", "at": offset}
                         -> {"c", "i", "g", "at": offset, "part": bytes}  ...
                         -> {"c", "i", "g", "end": true}
                         <- {"c", "i", "g", "done": true}    or   {"refuse": reason}
 
-Every frame names the cluster and the sender's incarnation: a member that was rebuilt under an old
-address, or a second process on a copied disk, is noticed at its first frame. It also names the
-group that the sender's log belongs to: two groups of the same name never mix. What a reader does
-not look for it passes over, so a frame can say more than older builds know.
+Every frame carries the cluster name and the sender's incarnation, which exposes a rebuilt member or
+a second process on a copied disk. The bootstrap ID keeps clusters with the same name apart. Unknown
+keys are ignored for forward compatibility.
 """
 
 from __future__ import annotations
@@ -38,7 +36,7 @@ from neuro.raft.messages import InstallSnapshot
 
 PROTOCOL_VERSION: Final = 2
 HELLO_BYTES_MAX: Final = 4_096
-"""A stranger's first frame; names and an address fit many times over."""
+"""Size limit of the first frame from an unverified peer, far above what a hello needs."""
 TEXT_CHARS_MAX: Final = 512
 DIGEST_BYTES_MAX: Final = 64
 MESSAGES_PER_FRAME_MAX: Final = 4_096
@@ -47,7 +45,7 @@ Frame = dict[str, Any]
 
 
 class Lane(StrEnum):
-    """What a connection is for."""
+    """Purpose of a peer connection: Raft messages or one snapshot transfer."""
 
     MESSAGES = "messages"
     SNAPSHOT = "snapshot"
@@ -55,7 +53,7 @@ class Lane(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """Who speaks: cluster, node, and how often that node's storage was opened."""
+    """Identity of a member process. `incarnation` increases each time its storage is opened."""
 
     cluster_id: str
     node: NodeId
@@ -64,10 +62,10 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """The dialling side's introduction.
+    """Handshake frame sent by the connecting member.
 
-    `address` is where it can be reached itself. `group` is what its log belongs to, empty when it
-    holds none yet.
+    It includes the sender's own `address` and its cluster's bootstrap ID, which is empty if the
+    sender has no log yet.
     """
 
     version: int
@@ -82,7 +80,7 @@ _encoder: Final = FrameEncoder()
 
 
 def encode_hello(hello: Hello) -> bytes:
-    """The first frame of a connection."""
+    """Encode the hello frame that starts a peer connection."""
     who = hello.member
     words: list[object] = [hello.version, who.cluster_id, who.node, who.incarnation]
     words += [hello.to, str(hello.lane), hello.address, hello.group]
@@ -90,17 +88,17 @@ def encode_hello(hello: Hello) -> bytes:
 
 
 def decode_hello(frame: Frame) -> Hello:
-    """The introduction in a first frame.
+    """Decode the hello frame that starts a peer connection.
 
     Raises:
-        MessageMalformed: it is none.
+        MessageMalformed: The frame is not a valid hello.
     """
     words = frame.get("hello")
     if len(frame) != 1 or type(words) is not list or not words:
         _refuse("hello")
     version = _integer(words[0])
     if version != PROTOCOL_VERSION:
-        # Another version may have other fields; all that is left to do is to say so.
+        # Other versions may have other fields. Only the version is needed to reject them.
         return Hello(version, Member("", 0, 0), 0, Lane.MESSAGES, "", "")
     if len(words) != 8:
         _refuse("hello")
@@ -113,16 +111,16 @@ def decode_hello(frame: Frame) -> Hello:
 
 
 def encode_welcome(member: Member) -> bytes:
-    """The answer to a hello that is accepted."""
+    """Encode the frame that accepts a peer's hello."""
     words = [PROTOCOL_VERSION, member.cluster_id, member.node, member.incarnation]
     return _encoder.encode({"welcome": words})
 
 
 def decode_welcome(frame: Frame) -> Member:
-    """Who answered.
+    """Decode a welcome frame and return the identity of the accepting member.
 
     Raises:
-        MessageMalformed: it is no welcome of this version.
+        MessageMalformed: The frame is not a valid welcome of this protocol version.
     """
     words = frame.get("welcome")
     if len(frame) != 1 or type(words) is not list or len(words) != 4:
@@ -133,27 +131,27 @@ def decode_welcome(frame: Frame) -> Member:
 
 
 def encode_refusal(reason: str) -> bytes:
-    """Ends a handshake or a transfer; the reason is a stable word."""
+    """Encode the frame that rejects a handshake or a transfer with a stable reason code."""
     return _encoder.encode({"refuse": reason[:TEXT_CHARS_MAX]})
 
 
 def decode_refusal(frame: Frame) -> str | None:
-    """The reason in a refusal; None for any other frame."""
+    """Return the reason code of a rejection frame, or None for any other frame."""
     return _text(frame["refuse"]) if "refuse" in frame else None
 
 
 class Sealer:
-    """Writes the frames that follow the handshake, each marked with its sender."""
+    """Encodes post-handshake frames, tagging each with the sender's identity."""
 
     def __init__(self, member: Member, version: int = VERSION) -> None:
-        """Its frames say what the member knows, unless that is what every build knows."""
+        """Create a writer. Frames include the feature version unless it is the first one."""
         self._mark: Frame = {"c": member.cluster_id, "i": member.incarnation, "g": ""}
         if version > FIRST_VERSION:
             self._mark["v"] = version
 
     @property
     def group(self) -> str:
-        """What this member's log belongs to; empty while it holds none."""
+        """Bootstrap ID of this member's cluster, or empty while it has no log."""
         return str(self._mark["g"])
 
     @group.setter
@@ -161,32 +159,32 @@ class Sealer:
         self._mark["g"] = group
 
     def messages(self, values: list[Any]) -> bytes:
-        """A batch of encoded messages.
+        """Encode a frame with a batch of messages from `encode_message`.
 
         Raises:
-            FrameTooLarge, FrameMalformed: the batch passes a limit of the codec.
+            FrameTooLarge, FrameMalformed: The batch exceeds a limit of the frame codec.
         """
         return _encoder.encode({**self._mark, "m": values})
 
     def offer(self, offer: SnapshotOffer) -> bytes:
-        """Opens a transfer."""
+        """Encode the frame that starts a snapshot transfer."""
         words = [encode_message(offer.message), offer.size_bytes, offer.digest]
         return _encoder.encode({**self._mark, "offer": words})
 
     def resume_at(self, offset: int) -> bytes:
-        """Tells the sender where to begin."""
+        """Encode the reply that gives the offset at which a snapshot transfer resumes."""
         return _encoder.encode({**self._mark, "at": offset})
 
     def part(self, offset: int, data: bytes) -> bytes:
-        """A piece of the file."""
+        """Encode one chunk of a snapshot file."""
         return _encoder.encode({**self._mark, "at": offset, "part": data})
 
     def end(self) -> bytes:
-        """All parts were sent."""
+        """Encode the frame that follows the last snapshot chunk."""
         return _encoder.encode({**self._mark, "end": True})
 
     def done(self) -> bytes:
-        """All parts are durable and right."""
+        """Encode the reply that confirms a snapshot is verified and durable."""
         return _encoder.encode({**self._mark, "done": True})
 
 
@@ -203,12 +201,12 @@ _REFUSAL_HINTS: Final = {
 
 
 def explain_refusal(reason: str) -> str:
-    """Return a refusal code from the wire, followed by its explanation if there is one."""
+    """Return a rejection code from the wire, followed by its explanation if there is one."""
     return f"{reason} ({_REFUSAL_HINTS[reason]})" if reason in _REFUSAL_HINTS else reason
 
 
 def check_group(theirs: object, mine: str) -> None:
-    """Raises PeerRefused when both logs belong to a group, and not to the same."""
+    """Raise `PeerRejected` if both bootstrap IDs are set and they differ."""
     if theirs != mine and theirs and mine:
         raise PeerRefused(
             "its Raft log belongs to another cluster with the same name; start the node that "
@@ -218,7 +216,7 @@ def check_group(theirs: object, mine: str) -> None:
 
 
 def check_mark(frame: Frame, member: Member) -> None:
-    """Raises MessageMalformed unless the frame is from that member in that incarnation."""
+    """Raise `MessageMalformed` unless a frame has the cluster and incarnation of `member`."""
     if frame.get("c") != member.cluster_id:
         _refuse("cluster_id")
     if frame.get("i") != member.incarnation or type(frame.get("i")) is not int:
@@ -226,15 +224,15 @@ def check_mark(frame: Frame, member: Member) -> None:
 
 
 def read_version(frame: Frame) -> int:
-    """What the sender of a frame says that it knows (`neuro.cluster.feature_versions`)."""
+    """Return the sender's feature version from a frame; see `neuro.cluster.feature_versions`."""
     return _integer(frame.get("v", FIRST_VERSION))
 
 
 def decode_messages(frame: Frame, member: Member, to: NodeId) -> list[Message]:
-    """The messages of a batch, each from that member and for this node.
+    """Decode a batch of Raft messages, all of which must be from `member` to node `to`.
 
     Raises:
-        MessageMalformed: one is not; none of them is to be used.
+        MessageMalformed: A message is invalid, so the entire batch must be dropped.
     """
     check_mark(frame, member)
     values = frame.get("m")
@@ -250,10 +248,10 @@ def decode_messages(frame: Frame, member: Member, to: NodeId) -> list[Message]:
 
 
 def decode_offer(frame: Frame, member: Member, to: NodeId) -> SnapshotOffer:
-    """The offer that opens a transfer.
+    """Decode the offer that starts a snapshot transfer from `member` to node `to`.
 
     Raises:
-        MessageMalformed: it is none, or not between these two.
+        MessageMalformed: The offer is invalid or has another sender or receiver.
     """
     check_mark(frame, member)
     words = frame.get("offer")
@@ -270,10 +268,10 @@ def decode_offer(frame: Frame, member: Member, to: NodeId) -> SnapshotOffer:
 
 
 def decode_part(frame: Frame, member: Member) -> tuple[int, bytes] | None:
-    """Offset and bytes of a part; None when the frame says that all were sent.
+    """Decode a snapshot chunk into offset and bytes, or return None for the end frame.
 
     Raises:
-        MessageMalformed: it is neither.
+        MessageMalformed: The frame is neither a chunk nor the end.
     """
     check_mark(frame, member)
     if frame.get("end") is True:
@@ -285,34 +283,34 @@ def decode_part(frame: Frame, member: Member) -> tuple[int, bytes] | None:
 
 
 def decode_offset(frame: Frame, member: Member) -> int:
-    """Where the receiver wants the transfer to begin.
+    """Decode the offset at which the receiver wants a snapshot transfer to resume.
 
     Raises:
-        MessageMalformed: the frame says something else.
+        MessageMalformed: The frame contains no valid offset.
     """
     check_mark(frame, member)
     return _integer(frame.get("at"))
 
 
 def decode_done(frame: Frame, member: Member) -> None:
-    """Raises MessageMalformed unless the receiver says that it has everything."""
+    """Raise `MessageMalformed` unless the frame confirms a completed snapshot transfer."""
     check_mark(frame, member)
     if frame.get("done") is not True:
         _refuse("done")
 
 
 class FrameReader:
-    """Bytes in, frames out; until the first frame is whole, only a small one is believed."""
+    """Incremental frame decoder that limits the first frame to `HELLO_BYTES_MAX`."""
 
     def __init__(self) -> None:
         self._first: bytearray | None = bytearray()
         self._decoder = FrameDecoder(frame_bytes_max=FRAME_BYTES_MAX)
 
     def read(self, data: bytes) -> Iterator[Frame]:
-        """The frames that these bytes complete.
+        """Consume received bytes and yield the frames that they complete.
 
         Raises:
-            FrameError: the bytes are no frames; the stream can not be used any more.
+            FrameError: The data is malformed, and the stream must be closed.
         """
         if self._first is not None:
             self._first += data

@@ -1,7 +1,6 @@
-"""A channel that a peer opened: its introduction, then messages or a snapshot.
+"""Accepting side of the peer protocol: the handshake, then messages or a snapshot.
 
-Owns the accepting side of the protocol. Never sends a message of the core. Whatever a peer says
-that a member would not say ends its channel, and nothing of that frame reaches the core.
+Any protocol violation closes the channel, and no part of the offending frame reaches the Raft core.
 """
 
 from __future__ import annotations
@@ -34,29 +33,29 @@ from neuro.errors import FrameError, NeuroCacheError
 from neuro.raft import messages as m
 
 _OF_A_WITNESS: Final = (m.PreVote, m.PreVoteReply, m.VoteReply, m.AppendReply, m.HeartbeatReply)
-"""All that is heard of one. Who may propose or lead can write itself an invitation, and get all."""
+"""Messages accepted from a witness. By proposing or leading, it could issue itself a join token."""
 _log = logging.getLogger("neuro.cluster.transport")
 
 
 class Host(Protocol):
-    """What an inbound channel needs from the transport it belongs to."""
+    """The transport interface that an inbound channel uses."""
 
     member: Member
     sealer: Sealer
 
     @property
     def receiver(self) -> MemberReceiver:
-        """Where messages go."""
+        """The receiver of incoming messages and snapshots."""
 
     def admit(self, hello: Hello) -> None:
-        """Raises PeerRefused unless this member, in this incarnation, may speak now."""
+        """Raise `PeerRejected` unless the member and incarnation in `hello` may connect."""
 
     def left(self, inbound: Inbound) -> None:
-        """The channel is over."""
+        """Unregister a closed inbound channel."""
 
 
 class Inbound:
-    """The owner of one accepted channel."""
+    """Protocol handler for one channel that a peer opened."""
 
     def __init__(self, host: Host, channel: Channel, hello_timeout_ms: int) -> None:
         self._host = host
@@ -72,16 +71,16 @@ class Inbound:
 
     @property
     def peer(self) -> int:
-        """The member at the other end; 0 until it has introduced itself."""
+        """Node ID of the peer, or 0 before the handshake."""
         return self.hello.member.node if self.hello is not None else 0
 
     def close(self) -> None:
-        """Ends the channel; what arrives afterwards is ignored."""
+        """Abort the channel and ignore any further data."""
         self._is_over = True
         self._channel.abort()
 
     def data_arrived(self, data: bytes) -> None:
-        """Bytes from the peer."""
+        """Process received frames, and reject the peer on a protocol error."""
         try:
             for frame in self._reader.read(data):
                 if self._is_over:
@@ -90,14 +89,14 @@ class Inbound:
         except (PeerRefused, FrameError, MessageMalformed) as error:
             self._refuse(error.reason, error)
         except NeuroCacheError as unwanted:
-            # The receiver does not want the snapshot, or knows more than this peer.
+            # The receiver declined the snapshot, or the peer's version is too old.
             self._refuse(unwanted.code, unwanted)
 
     def room_returned(self) -> None:
-        """Answers are a few bytes; nobody waits for room."""
+        """Do nothing, since replies are too small to need flow control."""
 
     def channel_closed(self, reason: str) -> None:
-        """It is over."""
+        """Cancel pending work and unregister the channel."""
         self._is_over = True
         self._hello_timer.cancel()
         if self._finishing is not None:
@@ -187,7 +186,7 @@ class Inbound:
         self._channel.finish()
 
     def _refuse(self, reason: str, error: TransportError | FrameError | NeuroCacheError) -> None:
-        """Says why, if anybody listens, and ends the channel."""
+        """Send the reason for a rejection and close the channel."""
         _log.warning("peer rejected", extra={"peer": self.peer, "reason": str(error)})
         self._is_over = True
         self._channel.write(encode_refusal(reason))

@@ -1,12 +1,11 @@
-"""Messages to one peer: connect when there is something to say, queue a little, drop the rest.
+"""Outbound link to one peer: connects on demand, with a bounded queue and backoff.
 
-Owns the queue, the connection's life and the back-off between attempts. Never repeats a message:
-the core does. The states:
+Messages are never resent here; the Raft core does that. States:
 
     IDLE -> CONNECTING -> OPEN -> WAITING -> (next message) CONNECTING ...
 
-WAITING is the time after a failure in which messages are dropped at once, because a queue that
-grows for a dead peer only delays what matters when it is back.
+WAITING is the backoff after a failure. Messages are dropped during it, because a backlog for a dead
+peer would only delay current messages when it returns.
 """
 
 from __future__ import annotations
@@ -28,14 +27,14 @@ from neuro.raft import Message, NodeId
 _log = logging.getLogger("neuro.cluster.transport")
 
 BATCH_BYTES_MAX: Final = 2 << 20
-"""Frames stay around this size, so that the receiver's loop is never busy for long with one."""
+"""Target frame size, so that one frame does not occupy the receiver's event loop for long."""
 BATCH_ITEMS_MAX: Final = ITEM_COUNT_MAX // 4
 FRAME_ROOM_BYTES: Final = 4_096
-"""Kept free in the largest frame for its marks."""
+"""Space reserved for sender tags in a frame of maximum size."""
 
 
 class DialState(StrEnum):
-    """Where the connection to a peer stands."""
+    """State of the outbound connection to a peer."""
 
     IDLE = "idle"
     CONNECTING = "connecting"
@@ -44,7 +43,7 @@ class DialState(StrEnum):
 
 
 class PeerLink:
-    """The outbound side towards one peer."""
+    """Message queue and outbound connection to one peer."""
 
     def __init__(self, hub: Hub, peer: NodeId, address: str) -> None:
         self._hub = hub
@@ -62,16 +61,16 @@ class PeerLink:
 
     @property
     def queue_count(self) -> int:
-        """Messages that wait here."""
+        """Number of queued messages."""
         return len(self._queue)
 
     @property
     def queue_bytes(self) -> int:
-        """Their weight."""
+        """Estimated encoded size of the queued messages."""
         return self._queue_bytes
 
     def send(self, messages: list[Message]) -> None:
-        """Queues, and sends what the channel takes."""
+        """Queue messages and send as many as possible. Dropped ones are reported as lost."""
         if self._is_closed or (self.state is DialState.WAITING and not self._may_retry()):
             self._hub.messages_lost(self._peer, len(messages))
             return
@@ -87,7 +86,7 @@ class PeerLink:
             self._connect()
 
     def close(self) -> None:
-        """Drops everything, without a report: the peer is not wanted any more."""
+        """Close the link and discard its queue without reporting a loss."""
         self._is_closed = True
         self._queue.clear()
         self._queue_bytes = 0
@@ -97,7 +96,7 @@ class PeerLink:
             self._dialog.abort()
 
     async def wait_closed(self) -> None:
-        """Returns when an attempt to connect that `close` interrupted is over."""
+        """Wait for a connection attempt canceled by `close` to end."""
         if self._task is not None:
             await asyncio.gather(self._task, return_exceptions=True)
 
@@ -142,7 +141,7 @@ class PeerLink:
         try:
             await dialog.open(self.address, Lane.MESSAGES)
         except (OSError, FrameError, TransportError, UnitError) as error:
-            # TimeoutError is an OSError.
+            # This includes `TimeoutError`, which is an `OSError`.
             dialog.abort()
             self._give_up(str(error) or "connection timed out")
             return
@@ -161,12 +160,12 @@ class PeerLink:
             self._flush()
 
     def _on_end(self, dialog: Dialog, error: Exception) -> None:
-        """What was written may be lost, so it is reported; an attempt's end is seen by `_dial`."""
+        """Report a broken open connection as message loss. `_dial` handles failed attempts."""
         if dialog is self._dialog and self.state is DialState.OPEN:
             self._give_up(str(error))
 
     def _give_up(self, reason: str) -> None:
-        """Drops the queue and waits a little longer each time, by chance, before the next try."""
+        """Drop the queue and back off exponentially, with jitter."""
         limits = self._hub.limits
         self._dialog = None
         self.state = DialState.WAITING
@@ -181,7 +180,7 @@ class PeerLink:
         if self._is_closed:
             return
         if reason != self._last_reason:
-            # Once for each reason: a peer that is down for a day is one line, not 86,400.
+            # Log once per reason, so a peer that is down for a day does not flood the log.
             _log.warning(
                 "peer unreachable",
                 extra={"peer": self._peer, "address": self.address, "reason": reason},

@@ -1,7 +1,7 @@
-"""The dialling side of one channel: introduction, answer, and whatever answers come later.
+"""Connecting side of the peer protocol: the handshake and any later replies.
 
-Owns one attempt. A link makes a new one for each connection, so that news of an old connection can
-never be taken for news of the present one.
+Each connection gets a new object, so events from an old connection are never confused with the
+current one.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from neuro.units import parse_address
 
 
 class Hub(Protocol):
-    """What the outbound side needs from the transport it belongs to."""
+    """The transport interface that outbound connections use."""
 
     carrier: Carrier
     limits: TransportLimits
@@ -48,14 +48,14 @@ class Hub(Protocol):
 
     @property
     def advertised(self) -> str:
-        """Where peers reach this member."""
+        """Address at which peers can reach this member."""
 
     def messages_lost(self, peer: NodeId, count: int) -> None:
-        """Counts and reports."""
+        """Count messages dropped for `peer` and report it as unreachable."""
 
 
 class Dialog:
-    """The owner of one channel that this member opened."""
+    """Protocol handler for one channel that this member opens to a peer."""
 
     def __init__(
         self,
@@ -77,11 +77,11 @@ class Dialog:
         self.end: Exception | None = None
 
     async def open(self, address: str, lane: Lane) -> Member:
-        """Connects and introduces this member; who answered.
+        """Connect, perform the handshake and return the peer's identity.
 
         Raises:
-            OSError: nobody answers there, or not in time.
-            PeerRefused, MessageMalformed, FrameError, UnitError: something else does.
+            OSError: The peer is unreachable or timed out.
+            PeerRejected, MessageMalformed, FrameError, UnitError: The handshake failed.
         """
         hub = self._hub
         try:
@@ -98,7 +98,7 @@ class Dialog:
                 self.channel.write(encode_hello(hello))
                 member = await self._welcome
         except TimeoutError:
-            # A kept connection may be dead without knowing it yet: the next attempt makes its own.
+            # A pooled connection may be silently dead, so make the next attempt open a new one.
             hub.carrier.forget(self._peer)
             raise
         if self.end is not None:
@@ -106,12 +106,12 @@ class Dialog:
         return member
 
     def abort(self) -> None:
-        """Ends the channel now."""
+        """Close the channel immediately."""
         if self.channel is not None:
             self.channel.abort()
 
     def data_arrived(self, data: bytes) -> None:
-        """The peer answers."""
+        """Process reply frames, and close the channel on a protocol error."""
         if self.end is not None:
             return
         try:
@@ -122,17 +122,17 @@ class Dialog:
             self.abort()
 
     def room_returned(self) -> None:
-        """The channel takes more."""
+        """Notify the sender that the channel accepts data again."""
         self._on_room()
 
     def channel_closed(self, reason: str) -> None:
-        """The channel is over."""
+        """Fail any pending handshake and notify the sender that the channel has closed."""
         self._finish(TransportError(f"connection closed: {reason}"))
 
     def _take(self, frame: Frame) -> None:
         if self._welcome.done():
             if self._on_frame is None:
-                # The only thing there is to say on this lane: why the connection ends.
+                # The only valid reply on a message channel is a rejection.
                 raise self._refusal(frame) or MessageMalformed("unasked", reason="unasked")
             self._on_frame(frame)
             return
@@ -163,6 +163,6 @@ class Dialog:
         self.end = error
         if not self._welcome.done():
             self._welcome.set_exception(error)
-            # Marks it as seen: whoever waited may have been cancelled.
+            # Mark the exception as retrieved, since the waiter may have been canceled.
             self._welcome.exception()
         self._on_end(self, error)

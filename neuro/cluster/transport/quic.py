@@ -1,7 +1,6 @@
-"""Channels over QUIC: one connection to each peer, one stream for each channel.
+"""Peer channels over QUIC: one connection per peer and one stream per channel.
 
-Owns UDP sockets and QUIC connections. Never knows a frame. A snapshot and the messages share the
-congestion window but do not wait for each other's lost packets.
+Snapshots and messages share the congestion window but have no head-of-line blocking between them.
 
 Source: RFC 9000 (streams, flow control), RFC 9001 (TLS), RFC 8446 section 4.3.2 (client
 certificates).
@@ -43,23 +42,23 @@ from neuro.units import Address
 
 ALPN: Final = "neurocache-raft/1"
 WINDOW_BYTES: Final = 4 << 20
-"""What a peer may send unacknowledged by the application, on a stream and in all."""
+"""Flow control window, per stream and per connection."""
 SOCKET_BUFFER_BYTES: Final = 4 << 20
-"""A burst that the kernel drops costs a round trip; the system may allow less."""
+"""Requested UDP socket buffer size. A burst that the kernel drops costs a round trip."""
 DATAGRAM_BYTES: Final = 1_200
-"""The size every path carries (RFC 9000 section 14)."""
+"""Datagram size that every path must support (RFC 9000 section 14)."""
 STREAM_ERROR_ABORTED: Final = 1
 _log = logging.getLogger("neuro.cluster.transport")
 
 
 class QuicCarrier:
-    """Listens on one UDP port, and keeps one connection to each peer it talks to."""
+    """Opens and accepts QUIC channels, with one UDP listener and one connection per peer."""
 
     def __init__(self, settings: TransportSettings, files: TlsFiles) -> None:
-        """Loads the certificates.
+        """Load the certificates.
 
         Raises:
-            CertificateError: a file can not be used.
+            CertificateError: A file cannot be loaded.
         """
         self._settings = settings
         self._files = files
@@ -72,10 +71,10 @@ class QuicCarrier:
         self.connections: set[MemberConnection] = set()
 
     async def listen(self, accept: Callable[[Channel], ChannelOwner]) -> Address:
-        """Begins to take connections; where.
+        """Start accepting QUIC connections and return the bound address.
 
         Raises:
-            OSError: the address can not be used.
+            OSError: The address cannot be bound.
         """
         self._accept = accept
         bind = self._settings.bind
@@ -91,14 +90,14 @@ class QuicCarrier:
         return Address(host, port)
 
     async def admit_peers(self) -> None:
-        """Nothing to do: it connects from the socket on which it listens, always with TLS."""
+        """Do nothing: the QUIC listener accepts peers from `listen` on, always with TLS."""
 
     async def open(self, address: Address, peer: NodeId, owner: ChannelOwner) -> Channel:
-        """A stream on the connection to that peer, which is made if there is none.
+        """Open a stream to `peer`, connecting first if there is no pooled connection.
 
         Raises:
-            OSError: nobody answers there.
-            PeerRefused: its certificate is another node's, or it refuses ours.
+            OSError: The address is unreachable.
+            PeerRejected: The certificate belongs to another node, or the peer rejected ours.
         """
         async with self._opening.setdefault(peer, asyncio.Lock()):
             kept = self._pool.get(peer)
@@ -111,10 +110,10 @@ class QuicCarrier:
         return kept[1].open_channel(owner)
 
     def reload(self) -> None:
-        """Connections use what the files hold now; those that it does not let in any more end.
+        """Reload the certificate files, and close connections that are no longer trusted.
 
         Raises:
-            CertificateError: a file can not be used; nothing has changed.
+            CertificateError: A file cannot be loaded. Nothing is changed.
         """
         self._ca = _read_all(self._files)
         self._trust.reload()
@@ -125,36 +124,36 @@ class QuicCarrier:
                 connection.identify()
 
     def forget(self, peer: NodeId) -> None:
-        """Closes the connection to that peer."""
+        """Close the pooled connection to `peer`, if any."""
         kept = self._pool.pop(peer, None)
         if kept is not None:
             kept[1].end("connection no longer needed")
 
     async def close(self) -> None:
-        """Ends every connection and stops listening."""
+        """Close all connections and stop listening."""
         for connection in tuple(self.connections):
             connection.end("closing")
-        # Closing packets leave at the end of this turn of the loop.
+        # Close packets are sent at the end of this event loop iteration.
         await asyncio.sleep(0)
         if self._server is not None:
             self._server.close()
 
     def accept(self, channel: QuicChannel) -> ChannelOwner:
-        """The owner of a stream that a peer opened."""
+        """Create the handler for a stream that a peer opened."""
         check(self._accept is not None, "streams come to a listener")
         return cast("Callable[[Channel], ChannelOwner]", self._accept)(channel)
 
     def drop(self, connection: MemberConnection) -> None:
-        """Forgets a connection that is over."""
+        """Remove a closed connection from the pool."""
         kept = self._pool.get(connection.peer)
         if kept is not None and kept[1] is connection:
             del self._pool[connection.peer]
 
     def read_peer(self, quic: QuicConnection) -> tuple[NodeId, bool]:
-        """The node that the other side has proven to be, and whether that is a witness.
+        """Verify the peer's certificate, and return its node ID and whether it is a witness.
 
         Raises:
-            PeerRefused: no certificate, a foreign one, or a client's.
+            PeerRejected: The certificate is missing, untrusted or not a node certificate.
         """
         certificate = quic.tls._peer_certificate
         if certificate is None:
@@ -184,7 +183,7 @@ class QuicCarrier:
         sock = socket.socket(family, socket.SOCK_DGRAM)
         try:
             sock.setblocking(False)
-            # A connected socket learns from ICMP that nobody listens.
+            # A connected socket receives ICMP errors if the port is closed.
             sock.connect(remote)
             endpoint, protocol = await loop.create_datagram_endpoint(
                 lambda: self._make_protocol(quic), sock=sock
@@ -233,7 +232,7 @@ class QuicCarrier:
 
 
 def _read_all(files: TlsFiles) -> bytes:
-    """Checks that the three files fit, with OpenSSL's own checks; the authority's bytes."""
+    """Validate the three TLS files with OpenSSL and return the contents of the CA file."""
     make_server_context(files)
     make_client_context(files)
     return files.ca.read_bytes()
@@ -245,30 +244,29 @@ def _widen(endpoint: asyncio.DatagramTransport) -> None:
         sock.setsockopt(socket.SOL_SOCKET, option, SOCKET_BUFFER_BYTES)
 
 
-# -- One QUIC connection between two members: who is at the other end, and the streams on it. All of
-# that is touched here and nowhere else; the contract suite's tests with a missing certificate, a
-# foreign one and a stalled peer guard it over upgrades.
+# -- Connections and streams. All use of aioquic's private state is confined to this module. The
+# contract tests for missing and foreign certificates and a stalled peer protect it across upgrades.
 #
 # Source: RFC 9000 section 2 (streams), RFC 8446 section 4.3.2 (client certificates).
 
 
 class Home(Protocol):
-    """What a connection needs from the carrier it belongs to."""
+    """The channel factory interface that a QUIC connection uses."""
 
     connections: set[MemberConnection]
 
     def read_peer(self, quic: QuicConnection) -> tuple[NodeId, bool]:
-        """Raises PeerRefused unless the other side has proven to be a member."""
+        """Return the peer's verified node ID and witness flag, or raise `PeerRejected`."""
 
     def accept(self, channel: QuicChannel) -> ChannelOwner:
-        """The owner of a stream that the peer opened."""
+        """Create the handler for a stream that the peer opened."""
 
     def drop(self, connection: MemberConnection) -> None:
-        """The connection is over."""
+        """Remove a closed connection from the pool."""
 
 
 class QuicChannel:
-    """One bidirectional stream."""
+    """`Channel` on one bidirectional QUIC stream."""
 
     def __init__(self, protocol: MemberConnection, stream_id: int, peer: NodeId) -> None:
         self._protocol = protocol
@@ -281,34 +279,34 @@ class QuicChannel:
 
     @property
     def peer(self) -> NodeId | None:
-        """The node in the other side's certificate."""
+        """Node ID from the peer's certificate."""
         return self._peer
 
     @property
     def is_full(self) -> bool:
-        """Whether too much is unacknowledged."""
+        """Whether the unacknowledged data exceeds `UNSENT_BYTES_MAX`."""
         self._is_full = self._protocol.unsent_bytes(self._stream_id) > UNSENT_BYTES_MAX
         return self._is_full
 
     def write(self, data: bytes) -> None:
-        """Sends, or buffers."""
+        """Send or buffer bytes, unless the stream is closed."""
         if not self._is_closed:
             self._protocol.write(self._stream_id, data, is_last=False)
 
     def finish(self) -> None:
-        """Closes when everything was sent."""
+        """Close the stream after all buffered data has been sent."""
         if not self._is_closed:
             self._protocol.write(self._stream_id, b"", is_last=True)
             self.end("closed")
 
     def abort(self) -> None:
-        """Closes now."""
+        """Reset the stream immediately."""
         if not self._is_closed:
             self._protocol.reset(self._stream_id)
             self.end("closed")
 
     def end(self, reason: str) -> None:
-        """The stream is over; its owner is told once, later, never from inside its own call."""
+        """Mark the stream closed, and notify its owner once, from a later callback."""
         if self._is_closed:
             return
         self._is_closed = True
@@ -317,18 +315,18 @@ class QuicChannel:
             asyncio.get_running_loop().call_soon(self.owner.channel_closed, reason)
 
     def take(self, data: bytes) -> None:
-        """Bytes from the other side."""
+        """Deliver received bytes to the channel's owner."""
         if self.owner is not None and not self._is_closed:
             self.owner.data_arrived(data)
 
     def check_room(self) -> None:
-        """Tells the owner when the stream was full and is not any more."""
+        """Notify the owner if the stream is no longer full."""
         if self._is_full and not self.is_full and self.owner is not None:
             self.owner.room_returned()
 
 
 class MemberConnection(QuicConnectionProtocol):
-    """One QUIC connection, with the identity at its other end and its channels."""
+    """A QUIC connection to an authenticated peer, and the channels on it."""
 
     def __init__(
         self,
@@ -353,13 +351,13 @@ class MemberConnection(QuicConnectionProtocol):
         carrier.connections.add(self)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The socket is there; a dialling one is connected, so packets carry no address."""
+        """Attach the socket. A client's socket is connected, so sends must omit the address."""
         if self._quic.configuration.is_client:
             transport = _ConnectedEndpoint(cast("asyncio.DatagramTransport", transport))
         super().connection_made(transport)
 
     def quic_event_received(self, event: events.QuicEvent) -> None:
-        """What happened on the connection."""
+        """Dispatch handshake, stream and termination events."""
         if isinstance(event, events.HandshakeCompleted):
             self.identify()
         elif isinstance(event, events.StreamDataReceived):
@@ -370,13 +368,13 @@ class MemberConnection(QuicConnectionProtocol):
             self._terminate(event.reason_phrase or "connection closed")
 
     def datagram_received(self, data: bytes | str, addr: Any) -> None:
-        """Packets may acknowledge data and so make room."""
+        """Process a datagram, then wake channels whose data it acknowledged."""
         super().datagram_received(data, addr)
         for channel in tuple(self.channels.values()):
             channel.check_room()
 
     def error_received(self, exc: Exception) -> None:
-        """Nobody listens there (ICMP): no need to wait for a timeout."""
+        """Fail the handshake immediately on an ICMP "port unreachable" error."""
         if isinstance(exc, ConnectionRefusedError) and not self._connected:
             self.refusal = self.refusal or "connection refused"
             self._quic.close(error_code=QuicErrorCode.INTERNAL_ERROR, reason_phrase=self.refusal)
@@ -387,7 +385,7 @@ class MemberConnection(QuicConnectionProtocol):
                 waiter.set_exception(ConnectionRefusedError(self.refusal))
 
     def open_channel(self, owner: ChannelOwner) -> QuicChannel:
-        """A new stream."""
+        """Open a new stream as a channel that delivers to `owner`."""
         stream_id = self._quic.get_next_available_stream_id()
         channel = QuicChannel(self, stream_id, self.peer)
         channel.owner = owner
@@ -395,19 +393,19 @@ class MemberConnection(QuicConnectionProtocol):
         return channel
 
     def write(self, stream_id: int, data: bytes, *, is_last: bool) -> None:
-        """Hands bytes to the connection; they leave at the end of this turn of the loop."""
+        """Queue bytes on a stream. They are sent at the end of this event loop iteration."""
         if self.is_over:
             return
-        # The peer may have stopped the stream in this very packet; its event ends the channel.
+        # The peer may have just stopped the stream; that event will close the channel.
         with contextlib.suppress(RuntimeError, AssertionError):
             self._quic.send_stream_data(stream_id, data, end_stream=is_last)
             self._transmit_soon()
 
     def reset(self, stream_id: int) -> None:
-        """Ends both directions of a stream."""
+        """Abort both directions of a stream."""
         if self.is_over:
             return
-        # A stream that has ended by itself can not be reset; that is what was wanted.
+        # A stream that has already ended cannot be reset, which is fine.
         with contextlib.suppress(ValueError, AssertionError, RuntimeError):
             self._quic.reset_stream(stream_id, STREAM_ERROR_ABORTED)
         with contextlib.suppress(ValueError, AssertionError, RuntimeError):
@@ -415,15 +413,15 @@ class MemberConnection(QuicConnectionProtocol):
         self._transmit_soon()
 
     def unsent_bytes(self, stream_id: int) -> int:
-        """Bytes of a stream that the other side has not acknowledged.
+        """Return the bytes of a stream that the peer has not acknowledged.
 
-        aioquic has no public count; the contract suite holds this one to its bound.
+        aioquic has no public API for this, so the contract tests check it.
         """
         stream = self._quic._streams.get(stream_id)
         return len(stream.sender._buffer) if stream is not None else 0
 
     def keep_alive(self, interval_s: float) -> None:
-        """A member that has nothing to say for long is not a dead one."""
+        """Send a ping every `interval_s` seconds, so that an idle connection does not time out."""
         if not self.is_over:
             self._quic.send_ping(0)
             self._transmit_soon()
@@ -431,15 +429,15 @@ class MemberConnection(QuicConnectionProtocol):
             self._ping_timer = loop.call_later(interval_s, self.keep_alive, interval_s)
 
     def end(self, reason: str) -> None:
-        """Closes the connection and everything on it."""
-        # Whoever waited for the handshake has given up, and would not see its failure.
+        """Close the connection and all its channels."""
+        # The handshake's waiter has given up and would never retrieve an exception.
         self._connected_waiter = None
         if not self.is_over:
             self.close(error_code=QuicErrorCode.NO_ERROR, reason_phrase=reason)
             self._terminate(reason)
 
     def identify(self) -> None:
-        """Believes a certificate only if the cluster's authority signed it and stands by it."""
+        """Authenticate the peer, and close the connection if its certificate is not trusted."""
         try:
             self.peer, self.is_witness = self._carrier.read_peer(self._quic)
         except PeerRefused as error:
@@ -457,7 +455,7 @@ class MemberConnection(QuicConnectionProtocol):
             return
         channel = self.channels.get(event.stream_id)
         if channel is None:
-            # The lowest two bits tell who opened a stream, and whether it has two directions.
+            # The two lowest bits give a stream's initiator and whether it is unidirectional.
             is_ours = (event.stream_id & 1 == 0) == self._quic.configuration.is_client
             if is_ours or event.stream_id & 2 or event.stream_id in self._seen:
                 return
@@ -471,7 +469,7 @@ class MemberConnection(QuicConnectionProtocol):
             self._end_channel(event.stream_id, "the peer closed the stream")
 
     def _end_channel(self, stream_id: int, reason: str) -> None:
-        """The peer said its last word: there is nobody left to talk to on that stream."""
+        """Close the local side of a stream that the peer has ended."""
         channel = self.channels.get(stream_id)
         if channel is not None:
             self.write(stream_id, b"", is_last=True)
@@ -486,14 +484,14 @@ class MemberConnection(QuicConnectionProtocol):
         self._carrier.connections.discard(self)
         self._carrier.drop(self)
         if self.endpoint is not None:
-            # The closing packet leaves first.
+            # Deferred, so that the close packet is sent first.
             asyncio.get_running_loop().call_soon(self.endpoint.close)
 
 
 class _ConnectedEndpoint(asyncio.DatagramTransport):
-    """A connected UDP socket for code that names the address with every packet.
+    """Wrapper of a connected UDP socket that ignores the address passed with each packet.
 
-    Event loops differ: some refuse an address there, some hand it to the kernel, which does.
+    Some event loops reject an address on a connected socket, and others let the kernel reject it.
     """
 
     def __init__(self, endpoint: asyncio.DatagramTransport) -> None:
@@ -501,7 +499,7 @@ class _ConnectedEndpoint(asyncio.DatagramTransport):
         self._endpoint = endpoint
 
     def sendto(self, data: Any, addr: Any = None) -> None:
-        """Sends to where the socket is connected; never after its end."""
+        """Send to the connected address, unless the socket is closing."""
         del addr
         if not self._endpoint.is_closing():
             self._endpoint.sendto(data)

@@ -1,7 +1,4 @@
-"""What a transport needs to know, and its bounds.
-
-Owns the values and the rule that plaintext stays on loopback. Never changes while it runs.
-"""
+"""Settings and limits of the peer transport. Plaintext is limited to loopback by default."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ from neuro.units import Address
 
 
 class CarrierKind(StrEnum):
-    """What the bytes travel on."""
+    """Network protocol of the peer transport."""
 
     TCP = "tcp"
     QUIC = "quic"
@@ -24,39 +21,41 @@ class CarrierKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class TransportLimits:
-    """Times in milliseconds, queues per peer."""
+    """Timeouts and per-peer queue limits of the peer transport."""
 
     connect_timeout_ms: int = 3_000
-    """Connection, TLS and handshake together; a healthy peer answers within two round trips."""
+    """Time for connecting, TLS and the handshake. A healthy peer needs two round trips."""
     backoff_ms_min: int = 50
     backoff_ms_max: int = 2_000
-    """A peer that comes back is found within about an election timeout."""
+    """Maximum reconnect backoff, so a returning peer is found within about an election timeout."""
     queue_count_max: int = 4_096
     queue_bytes_max: int = 32 << 20
-    """Two full windows of the core (`Options.inflight_bytes_max`): more is repeated anyway."""
+    """Two full Raft windows (`Options.inflight_bytes_max`). Anything beyond is resent anyway."""
     idle_timeout_ms: int = 8_000
-    """Silence, or bytes unacknowledged, after which a connection counts as dead."""
+    """Time without traffic or acknowledgments after which a connection is considered dead."""
     inbound_count_max: int = 256
-    """Four connections of each of the 64 members a group has at most."""
+    """Maximum inbound connections: 4 for each of at most 64 members."""
     snapshot_part_bytes: int = 256 << 10
-    """Short enough that heartbeats on the other connection are not kept waiting."""
+    """Snapshot chunk size, small enough not to delay heartbeats on the other connection."""
     snapshot_step_timeout_ms: int = 10_000
-    """One part or one answer during a transfer."""
+    """Timeout for one chunk or one reply during a snapshot transfer."""
     snapshot_finish_timeout_ms: int = 120_000
-    """The receiver checks the whole file before it answers."""
+    """Timeout for the final reply, before which the receiver verifies the entire file."""
     members_seen_max: int = 1_024
-    """Members, past ones too, whose incarnation is remembered."""
+    """Maximum number of current and former members whose incarnation is remembered."""
     incarnation_memory_ms: int = 600_000
-    """How long after its last connection. A directory's first one is taken from the wall clock: had
-    that been ahead, a member that lost its disk would be refused for ever."""
+    """How long a disconnected peer's incarnation is remembered. The first one comes from the wall
+    clock, so if that clock was ahead, a member that lost its disk would otherwise be rejected
+    forever.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class TransportSettings:
-    """One member's end of the network.
+    """Identity, addresses and TLS configuration of one member's peer transport.
 
-    `advertise` is where peers reach this member; empty means where it listens. `is_insecure`
-    allows plaintext on addresses that other machines can reach.
+    `advertise` is the address given to peers, and defaults to the bound address. `is_insecure`
+    allows plaintext on non-loopback addresses.
     """
 
     member: Member
@@ -66,13 +65,13 @@ class TransportSettings:
     is_insecure: bool = False
     carrier: CarrierKind = CarrierKind.TCP
     waits_for_peers: bool = False
-    """Takes no connection before there is a member to come from."""
+    """Whether to keep the port closed until the cluster has another member."""
     limits: TransportLimits = field(default_factory=TransportLimits)
     version: int = VERSION
-    """What this member tells its peers that it knows."""
+    """Feature version that this member reports to its peers."""
 
     def check_secure(self) -> None:
-        """Raises InsecureTransport when members would talk in clear where others can listen."""
+        """Raise `InsecureTransport` if TLS is missing for QUIC or for a non-loopback address."""
         if self.tls is not None:
             return
         if self.carrier is CarrierKind.QUIC:

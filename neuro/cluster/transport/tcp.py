@@ -1,7 +1,7 @@
-"""Channels over TCP, with mutual TLS where certificates are given.
+"""Peer channels over TCP, with mutual TLS if certificates are configured.
 
-Owns sockets and TLS. Never knows a frame. A connection whose bytes stay unacknowledged is ended by
-the kernel (TCP_USER_TIMEOUT): without it a cut cable would go unnoticed for a quarter of an hour.
+`TCP_USER_TIMEOUT` closes connections whose data stays unacknowledged. Without it, a broken link
+would go unnoticed for 15 minutes.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _log = logging.getLogger("neuro.cluster.transport")
 
 
 class TcpChannel(asyncio.Protocol):
-    """One connection, seen from either end."""
+    """`Channel` on one inbound or outbound TCP connection."""
 
     def __init__(
         self,
@@ -56,31 +56,31 @@ class TcpChannel(asyncio.Protocol):
 
     @property
     def peer(self) -> NodeId | None:
-        """The node in the other side's certificate; None in plaintext."""
+        """Node ID from the peer's certificate, or None on a plaintext connection."""
         return self._peer
 
     @property
     def is_full(self) -> bool:
-        """Whether too much is unsent."""
+        """Whether the send buffer exceeds `UNSENT_BYTES_MAX`."""
         return self._is_full
 
     def write(self, data: bytes) -> None:
-        """Sends, or buffers."""
+        """Send or buffer bytes, unless the connection is closing."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(data)
 
     def finish(self) -> None:
-        """Closes when everything was sent."""
+        """Close the connection after all buffered data has been sent."""
         if self._transport is not None:
             self._transport.close()
 
     def abort(self) -> None:
-        """Closes now."""
+        """Close the connection immediately, discarding unsent data."""
         if self._transport is not None:
             self._transport.abort()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The connection stands, TLS included; who is there is looked up before anything else."""
+        """Authenticate the peer of a new connection, then attach the channel's owner."""
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(high=UNSENT_BYTES_MAX)
         _tune(self._transport.get_extra_info("socket"), self._settings.limits.idle_timeout_ms)
@@ -100,22 +100,22 @@ class TcpChannel(asyncio.Protocol):
         self._owner = self._find_owner(self)
 
     def data_received(self, data: bytes) -> None:
-        """Bytes from the other side."""
+        """Deliver received bytes to the channel's owner."""
         if self._owner is not None and self._transport and not self._transport.is_closing():
             self._owner.data_arrived(data)
 
     def pause_writing(self) -> None:
-        """The buffer passed its mark."""
+        """Mark the channel as full."""
         self._is_full = True
 
     def resume_writing(self) -> None:
-        """The buffer has room."""
+        """Mark the channel as writable and notify its owner."""
         self._is_full = False
         if self._owner is not None:
             self._owner.room_returned()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """It is over."""
+        """Notify the owner that the connection has closed."""
         if self.on_closed is not None:
             self.on_closed(self)
         if self._owner is not None:
@@ -123,7 +123,7 @@ class TcpChannel(asyncio.Protocol):
 
 
 class TcpCarrier:
-    """Listens and connects; the contexts are loaded once, at the start."""
+    """Opens and accepts TCP channels, one connection each."""
 
     def __init__(self, settings: TransportSettings) -> None:
         self._settings = settings
@@ -132,11 +132,11 @@ class TcpCarrier:
         self._client_context = make_client_context(tls) if tls is not None else None
         self._trust = Trust(tls) if tls is not None else None
         self._door: Door | None = None
-        # Weak: a channel whose handshake fails never hears that it is over.
+        # Weak references, because a failed TLS handshake never calls `connection_lost`.
         self._channels: weakref.WeakSet[TcpChannel] = weakref.WeakSet()
 
     async def listen(self, accept: Callable[[Channel], ChannelOwner]) -> Address:
-        """Binds; see `Carrier`."""
+        """Bind the listen address and return it, without accepting connections yet."""
         bind = self._settings.bind
         handshake_s = self._settings.limits.connect_timeout_ms / 1_000
         self._door = Door(
@@ -149,16 +149,16 @@ class TcpCarrier:
         return Address(*self._door.address)
 
     async def admit_peers(self) -> None:
-        """Listens; see `Carrier`."""
+        """Start accepting connections from peers."""
         if self._door is not None:
             self._door.open()
 
     async def open(self, address: Address, peer: NodeId, owner: ChannelOwner) -> Channel:
-        """Connects, and makes sure that the peer is who it should be.
+        """Connect to `address` and verify that its certificate belongs to node `peer`.
 
         Raises:
-            OSError: nobody answers there, or TLS failed.
-            PeerRefused: its certificate is another node's.
+            OSError: The address is unreachable.
+            PeerRejected: TLS failed, or the certificate belongs to another node.
         """
         loop = asyncio.get_running_loop()
         try:
@@ -181,10 +181,10 @@ class TcpCarrier:
         return channel
 
     def reload(self) -> None:
-        """Connections use what the files hold now; those that it does not let in any more end.
+        """Reload the certificate files, and close connections that are no longer trusted.
 
         Raises:
-            CertificateError: a file can not be used; nothing has changed.
+            CertificateError: A file cannot be loaded. Nothing is changed.
         """
         for context in (self._server_context, self._client_context):
             if context is not None and self._settings.tls is not None:
@@ -193,10 +193,10 @@ class TcpCarrier:
             self._trust.reload()
 
     def forget(self, peer: NodeId) -> None:
-        """Nothing is kept: every channel is a connection of its own."""
+        """Do nothing, since TCP connections are not pooled."""
 
     async def close(self) -> None:
-        """Stops listening and ends every connection."""
+        """Stop listening and close all connections."""
         if self._door is not None:
             self._door.close()
         for channel in tuple(self._channels):
@@ -210,7 +210,7 @@ class TcpCarrier:
 
 
 def _tune(sock: socket.socket, idle_timeout_ms: int) -> None:
-    """Small frames leave at once, and a dead peer is noticed, also when nothing is being sent."""
+    """Disable Nagle's algorithm, and detect dead peers by keepalive and user timeout."""
     seconds = max(1, idle_timeout_ms // 2_000)
     for level, option, value in (
         (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
@@ -220,6 +220,6 @@ def _tune(sock: socket.socket, idle_timeout_ms: int) -> None:
         (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, seconds),
         (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, idle_timeout_ms),
     ):
-        # A socket that is closed already is reported by `connection_lost`.
+        # `connection_lost` reports a socket that is already closed.
         with contextlib.suppress(OSError):
             sock.setsockopt(level, option, value)

@@ -1,10 +1,10 @@
-"""The transport between members: links out, channels in, transfers, over either carrier.
+"""The peer transport: outbound links, inbound channels and snapshot transfers.
 
-Owns who may speak, addresses, and what is reported to the driver. Never opens a socket itself (the
-carrier does) and never waits: the core survives loss, so messages are dropped rather than kept.
+It decides which peers may connect and reports losses to the driver. It never blocks: Raft tolerates
+loss, so messages are dropped instead.
 
-A member that is joining knows no addresses yet, and a removed one must be told so; both are
-answered at the address in their introduction for as long as their own connection lasts.
+A joining member knows no addresses yet, and a removed one must learn of its removal. Replies
+therefore use the address in the sender's handshake while its connection lasts.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _log = logging.getLogger("neuro.cluster.transport")
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """The link to one peer."""
+    """State and queue size of the outbound link to one peer."""
 
     node: NodeId
     address: str
@@ -55,7 +55,7 @@ class PeerStatus:
 
 @dataclass(slots=True)
 class TransportStats:
-    """Counts since the start."""
+    """Message, channel and snapshot counters of the peer transport since startup."""
 
     messages_sent: int = 0
     messages_lost: int = 0
@@ -72,15 +72,15 @@ class _Transfer:
 
 
 class MemberTransport:
-    """A `MemberTransport` over any carrier; all methods belong to one event loop."""
+    """Delivers Raft messages and snapshots to peers over TCP or QUIC. Use from one event loop."""
 
     def __init__(
         self, settings: TransportSettings, carrier: Carrier, *, chance: random.Random | None = None
     ) -> None:
-        """Does not listen yet.
+        """Create the transport without listening.
 
         Raises:
-            InsecureTransport: members would talk in clear where others can listen.
+            InsecureTransport: Traffic would be unencrypted on a non-loopback address.
         """
         settings.check_secure()
         self.settings = settings
@@ -96,7 +96,7 @@ class MemberTransport:
         self._learned: dict[NodeId, str] = {}
         self._incarnations: dict[NodeId, int] = {}
         self._left_s: dict[NodeId, float] = {}
-        """When the last channel of a peer that has none ended."""
+        """When each disconnected peer's last channel closed."""
         self._links: dict[NodeId, PeerLink] = {}
         self._inbound: set[Inbound] = set()
         self._transfers: dict[NodeId, _Transfer] = {}
@@ -104,25 +104,25 @@ class MemberTransport:
         self._shut_out: Collection[NodeId] = ()
         self._is_closed = False
         self.company = asyncio.Event()
-        """Set with the first other member, or where one is expected from the start."""
+        """Set once the cluster has or expects another member."""
         self._opening: asyncio.Task[None] | None = None
 
     @property
     def advertised(self) -> str:
-        """Where peers reach this member."""
+        """Address at which peers can reach this member."""
         return self.settings.advertise or str(self.address)
 
     @property
     def receiver(self) -> MemberReceiver:
-        """Where messages go; there is one from `start` on."""
+        """The receiver of incoming messages. Available after `start`."""
         check(self._receiver is not None, "the transport was started")
         return cast("MemberReceiver", self._receiver)
 
     async def start(self, receiver: MemberReceiver) -> None:
-        """Begins to listen, at once or with the first peer; `address` says where.
+        """Bind `address`, and accept peers now or, with `waits_for_peers`, once one exists.
 
         Raises:
-            OSError: the address can not be used.
+            OSError: The address cannot be bound.
         """
         check(self._receiver is None, "a transport starts once")
         self._receiver = receiver
@@ -134,7 +134,7 @@ class MemberTransport:
             await self.carrier.admit_peers()
 
     async def _open_late(self) -> None:
-        """A member that is alone has nobody to listen to: its port is closed until then."""
+        """Keep the port closed until the cluster has a second member, then listen."""
         await self.company.wait()
         while True:
             try:
@@ -150,7 +150,7 @@ class MemberTransport:
                 return
 
     async def close(self) -> None:
-        """Stops listening, drops queues and connections."""
+        """Stop listening, close all connections and drop queued messages."""
         if self._is_closed:
             return
         self._is_closed = True
@@ -170,7 +170,7 @@ class MemberTransport:
         self._links.clear()
 
     def set_peers(self, addresses: Mapping[NodeId, str], group: str = "") -> None:
-        """See `MemberTransport`; peers that moved connect anew."""
+        """Replace the peer addresses and bootstrap ID, closing links whose address changed."""
         self.sealer.group = group
         raft = {
             node: split_member_address(text)[0]
@@ -189,7 +189,7 @@ class MemberTransport:
             self._transfers[node].task.cancel()
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Queues messages for their receivers; never waits."""
+        """Queue messages for their recipients without blocking."""
         by_peer: dict[NodeId, list[Message]] = {}
         for message in messages:
             by_peer.setdefault(message.to, []).append(message)
@@ -202,10 +202,10 @@ class MemberTransport:
             link.send(batch)
 
     def send_snapshot(self, source: SnapshotSource) -> None:
-        """Begins a transfer; a second one of the same bytes and term joins the first.
+        """Start sending a snapshot to a peer, unless the same file and term is being sent.
 
-        Any other takes the first one's place, whose end is not reported then: of an older term, its
-        receiver would throw it away.
+        Any other running transfer to that peer is canceled without a report, since the peer would
+        discard it.
         """
         peer = source.offer.message.to
         running = self._transfers.get(peer)
@@ -226,31 +226,34 @@ class MemberTransport:
         self._transfers[peer] = _Transfer(sender, task)
 
     def peers(self) -> tuple[PeerStatus, ...]:
-        """The links that exist now, sorted."""
+        """Return the status of all outbound links, sorted by node ID."""
         return tuple(
             PeerStatus(node, link.address, link.state, link.queue_count, link.queue_bytes)
             for node, link in sorted(self._links.items())
         )
 
     def messages_lost(self, peer: NodeId, count: int) -> None:
-        """Counts, and reports once for all that is lost in this turn of the loop."""
+        """Count dropped messages, and report the peer unreachable once per loop iteration."""
         self.stats.messages_lost += count
         if not self._unreachable:
             asyncio.get_running_loop().call_soon(self._report_unreachable)
         self._unreachable.add(peer)
 
     def shut_out(self, nodes: Collection[NodeId]) -> None:
-        """These have a certificate and will never be members: a core without a leader would listen
-        to them, as to any member whose joining it may have missed."""
+        """Block nodes that hold a certificate but will never become members.
+
+        A leaderless Raft core would otherwise accept their messages, since it may have missed their
+        joining.
+        """
         self._shut_out = nodes
         for inbound in [each for each in self._inbound if each.peer in nodes]:
             inbound.close()
 
     def admit(self, hello: Hello) -> None:
-        """Lets a peer in, and older channels of its lane out.
+        """Accept a peer's handshake and close its older channels of the same type.
 
         Raises:
-            PeerRefused: a later incarnation of it was here, or it is shut out.
+            PeerRejected: The peer is blocked, or a later incarnation of it has connected.
         """
         peer, incarnation = hello.member.node, hello.member.incarnation
         if peer in self._shut_out:
@@ -280,7 +283,7 @@ class MemberTransport:
             self.receiver.report_restarted(peer)
 
     def left(self, inbound: Inbound) -> None:
-        """A channel is over; an address learned from it is forgotten with the last one."""
+        """Unregister a closed channel. A peer's learned address is dropped with its last one."""
         self._inbound.discard(inbound)
         peer = inbound.peer
         if peer and all(other.peer != peer for other in self._inbound):
@@ -288,7 +291,7 @@ class MemberTransport:
             self._left_s[peer] = asyncio.get_running_loop().time()
 
     def _forget_silent(self) -> None:
-        """An incarnation counts as long as its process may live."""
+        """Forget the incarnations of peers that have been disconnected for a long time."""
         since_s = asyncio.get_running_loop().time() - self.limits.incarnation_memory_ms / 1_000
         connected = {inbound.peer for inbound in self._inbound}
         for peer, left_s in tuple(self._left_s.items()):
@@ -323,7 +326,7 @@ class MemberTransport:
     def _transfer_ended(
         self, peer: NodeId, sender: SnapshotSender, task: asyncio.Task[bool]
     ) -> None:
-        """Also called for a transfer that was cancelled before its first step."""
+        """Clean up and report a transfer, even one canceled before it started."""
         sender.close()
         running = self._transfers.get(peer)
         if running is not None and running.sender is sender:
@@ -346,12 +349,12 @@ class MemberTransport:
             self.receiver.report_unreachable(peer)
 
 
-# -- Sending a snapshot: its own channel, one per peer, resumed where the receiver stopped. It may
-# be slow for minutes while messages overtake it on the other channel.
+# -- Snapshot sending: a resumable transfer on a dedicated channel, so that it can take minutes
+# without delaying messages.
 
 
 class SnapshotSender:
-    """One transfer; `run` once, then `close`."""
+    """Sends one snapshot to one peer. Call `run` once, then `close`."""
 
     def __init__(self, hub: Hub, peer: NodeId, address: str, source: SnapshotSource) -> None:
         self._hub = hub
@@ -369,12 +372,12 @@ class SnapshotSender:
         )
 
     def is_same(self, offer: SnapshotOffer) -> bool:
-        """True when the receiver would make the same of it."""
+        """Whether `offer` has the same file and term as this transfer."""
         own = self._source.offer
         return (own.digest, own.message.term) == (offer.digest, offer.message.term)
 
     async def run(self) -> bool:
-        """Sends everything; whether the receiver has it and found it right."""
+        """Send the snapshot, and return whether the peer received and verified it."""
         try:
             await self._run()
         except (OSError, FrameError, TransportError, UnitError) as error:
@@ -388,7 +391,7 @@ class SnapshotSender:
         return True
 
     def close(self) -> None:
-        """Lets go of the file and the channel."""
+        """Close the snapshot file and the channel."""
         self._source.close()
         self._dialog.abort()
 
@@ -429,13 +432,13 @@ class SnapshotSender:
         return frame
 
     async def _wait_for_room(self, channel: Channel, timeout_s: float) -> None:
-        """Also lets the loop do other things between two parts when there is room."""
+        """Wait until the channel is writable, always yielding to the event loop once."""
         await asyncio.sleep(0)
         while channel.is_full and self._answers.empty():
             self._room.clear()
             async with asyncio.timeout(timeout_s):
                 await self._room.wait()
         if not self._answers.empty():
-            # Only a refusal, or the end of the channel, comes before all parts were sent.
+            # Before the last chunk, a reply can only be a rejection or the end of the channel.
             await self._answer(timeout_s)
             raise TransportError("unexpected response during the snapshot transfer")
