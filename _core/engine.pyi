@@ -1,4 +1,4 @@
-"""Types of neuro._core.engine: the native HTTP edge, driven from the event loop's thread."""
+"""Type stubs for the edge engine binding. Call it only from the event loop's thread."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Protocol, final
@@ -19,7 +19,7 @@ ACCESS_RECORD_BYTES: Final[int]
 
 @final
 class RequestEvent:
-    """A request that the engine does not answer by itself. Owns its bytes: nothing native is kept alive."""
+    """A request that the engine passes to Python. It holds copies of all native data."""
 
     request: int
     method: bytes
@@ -59,14 +59,14 @@ class WritableEvent:
 
 @final
 class ClosedEvent:
-    """The request is over: finished in full, or the client left or timed out."""
+    """A request's last event: the response completed, or the client disconnected or timed out."""
 
     request: int
     is_complete: bool
 
 @final
 class NewsEvent:
-    """What has become of a fetch, or what else a thread has to say: NC_NEWS_* in neurocache.h."""
+    """An origin fetch or fast-path event; see NC_FETCH_EVENT_* in neurocache.h."""
 
     news: int
     fetch: int
@@ -83,7 +83,7 @@ Event = RequestEvent | BodyEvent | WritableEvent | ClosedEvent | NewsEvent
 
 @final
 class Origin:
-    """One origin or other node; `options` are those of nc_origin_options."""
+    """The engine's connection pool for an origin or peer. `options` fill nc_origin_options."""
 
     def __init__(self, engine: Engine, **options: int) -> None: ...
     @property
@@ -97,7 +97,7 @@ class Origin:
 
 @final
 class Connection:
-    """Takes a connected socket over, until it is given to the engine or closed."""
+    """An origin connection that owns its socket until it is passed to the engine or closed."""
 
     def __init__(
         self, origin: Origin, descriptor: int, is_tls: bool, name: bytes | None
@@ -106,7 +106,7 @@ class Connection:
     def close(self) -> None: ...
 
 class _Certificate(Protocol):
-    """A certificate with its chain and key, both PEM, and the names it is for."""
+    """A certificate chain and private key in PEM, with the host names that they serve."""
 
     @property
     def names(self) -> tuple[str, ...]: ...
@@ -118,7 +118,7 @@ class _Certificate(Protocol):
     def kind(self) -> bytes: ...
 
 class _ClientCheck(Protocol):
-    """Whose certificates clients show, as PEM."""
+    """Client certificate (mTLS) settings: the trusted CAs, and whether one is required."""
 
     @property
     def authorities_pem(self) -> bytes: ...
@@ -127,36 +127,36 @@ class _ClientCheck(Protocol):
 
 @final
 class Engine:
-    """Listeners are bound by the constructor (OSError with errno on failure), threads run after start()."""
+    """The native HTTP server. The constructor binds the listeners, and `start` runs the threads."""
 
     def __init__(self, slab: Slab, listen: Any) -> None:
-        """`listen` has the fields of nc_engine_options: neuro.engine.settings.ListenSettings."""
+        """Create the engine from a `ListenSettings`. Raises OSError if binding fails."""
     @property
     def port(self) -> int: ...
     def listen(self, host: str, port: int) -> None:
-        """Serves one more address alike; before start()."""
+        """Listen on an additional address. Call before `start`."""
     @property
     def event_fd(self) -> int: ...
     def start(self) -> None: ...
     def poll(self, count: int = 256) -> list[Event]: ...
     def poll_access(self, count: int = 4096) -> bytes:
-        """Whole nc_access records, ACCESS_RECORD_BYTES each."""
+        """Pop up to `count` nc_access records of ACCESS_RECORD_BYTES each."""
     def poll_access_text(self, capacity: int = 1_048_576) -> bytes:
-        """Whole nc_access_text records with their texts."""
+        """Pop nc_access_text records with their texts, up to `capacity` bytes."""
     def set_sites(self, table: bytes) -> None:
-        """Puts a table of sites in force; the old one stays when this one is malformed."""
+        """Replace the site table. If `table` is malformed, the old one stays active."""
     def read_site_counts(self, count: int) -> bytes:
-        """So many nc_site_counts, from row 0 on."""
+        """Return the first `count` rows of per-site counters as packed nc_site_counts."""
     def are_sites_settled(self) -> bool: ...
     def set_certificates(
         self, certificates: Iterable[_Certificate], clients: _ClientCheck | None = None
     ) -> None:
-        """Answers TLS with these from now on; the first one where no name fits. None: no TLS."""
+        """Replace the TLS certificates. The first is the default; an empty list disables TLS."""
     def set_ticket_keys(self, keys: Iterable[bytes]) -> None:
-        """48 bytes each: the first one encrypts the tickets of TLS sessions, all decrypt them."""
+        """Replace the 48-byte TLS session ticket keys. The first encrypts, and all decrypt."""
     def set_challenges(self, challenges: Mapping[str, _Certificate]) -> None:
-        """Certificates by name for who asks for `acme-tls/1` (RFC 8737)."""
-    # Each of these gives False when the client has left already: not an error, stop working for it.
+        """Replace the `acme-tls/1` challenge certificates (RFC 8737), keyed by host name."""
+    # The request methods return False if the client has disconnected. That is not an error.
     def inform(self, request: int, status: int, fields: bytes) -> bool: ...
     def read(self, request: int, count: int) -> bool: ...
     def answer(
@@ -179,7 +179,8 @@ class Engine:
     def tunnel(
         self, request: int, descriptor: int, fields: bytes, rest: bytes, *, idle_ms: int
     ) -> bool:
-        """Answers 101 and joins the client to its origin's socket, which the engine then owns."""
+        """Respond with 101 and tunnel the client to an origin socket, which the engine then owns.
+        """
     def command(
         self,
         fetch: int,
@@ -201,23 +202,23 @@ class Engine:
 
 @final
 class AskedTable:
-    """How often each of up to 65,536 stored objects was asked for; 1 MiB, whatever the traffic."""
+    """Request counts for up to 65,536 stored objects, in a fixed 1 MiB table."""
 
     def count(self, records: bytes) -> None:
-        """Takes whole access records."""
+        """Count the requests in a batch of packed access records."""
     def take_totals(self) -> tuple[int, int, int]:
-        """Since the last call: requests for stored objects, bytes sent, requests to an origin."""
+        """Return and reset the totals: requests for stored objects, bytes sent, origin requests."""
     def take_new(self) -> list[int]:
-        """Handles of objects seen for the first time; each is then followed, or forgotten."""
+        """Return the handles first seen since the last call. Pass each to `track` or `forget`."""
     def follow(self, handle: int) -> bool:
-        """Keeps its count until `forget`; False: there is no room."""
+        """Protect an object's counter from eviction until `forget`. Returns False if full."""
     def take(self, handle: int) -> int:
-        """Requests for it since the last call."""
+        """Return and reset an object's request count."""
     def forget(self, handle: int) -> None:
-        """Its place may go to another; if it is asked for again later, it is new again."""
+        """Stop tracking an object. Once its counter is evicted, it can be reported as new again."""
 
 def count_visits(records: bytes, with_cookies: bool) -> dict[str, int]: ...
 def pick_visits(
     records: bytes, seed: int, share: int, client_count_max: int, with_cookies: bool
 ) -> bytes:
-    """Those access records that neuro.prefetch.sessionizer may look at, in their order."""
+    """Return the access records that the prefetcher may learn from, in their original order."""

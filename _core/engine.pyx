@@ -1,12 +1,11 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, binding=True
-"""The native HTTP edge in Python: events out, answers in.
+"""Python binding of the edge engine: polls its events and sends it responses.
 
-Owns: the engine's life and the translation of its events into Python objects that own their bytes.
-Never links the native library: the functions come as a table from neuro._core.slab. All methods are
-called from the event loop's thread; the engine's own threads never run Python.
+Events are copied into Python objects, so they keep no native memory alive. This module does not
+link the native library; it calls it through a function table from neuro._core.slab. Call all
+methods from the event loop's thread. Engine threads never run Python.
 
-Keys of requests: scheme + `://` + authority + target for sites (query rules applied), `cache:` + path below /cache/ (see
-zig/src/http/request.zig, the one place that builds them).
+zig/src/rules/sites.zig builds the cache key of each request.
 """
 
 cimport cython
@@ -49,13 +48,13 @@ ACCESS_RECORD_BYTES = 64
 
 cdef tuple OUTCOME_NAMES = ("hit", "miss", "revalidated", "stale", "collapsed", "bypass", "error",
                             "object_api", "prefetched")
-# Copying a chunk of this size costs more than giving the GIL away and taking it back.
+# Copying this many bytes costs more than releasing and reacquiring the GIL.
 cdef Py_ssize_t NOGIL_WRITE_BYTES = 32768
 cdef enum:
     POLL_COUNT_MAX = 256
 
 
-# -- What the engine needs for TLS as one string of bytes (layout: zig/src/tls/credentials.zig).
+# -- Serialization of TLS credentials (format: zig/src/tls/credentials.zig).
 
 cdef uint32_t CREDENTIALS_VERSION = 4
 
@@ -65,7 +64,7 @@ cdef bytes packed_text(bytes text):
 
 
 cdef bytes packed_list(parts):
-    """Parts that are packed already, behind their count."""
+    """Join already packed items, prefixed with their count."""
     cdef list items = list(parts)
     return len(items).to_bytes(4, "little") + b"".join(items)
 
@@ -77,18 +76,21 @@ cdef bytes packed_certificate(certificate, names):
 
 
 cdef bytes packed_clients(clients):
-    """0: nobody is asked for a certificate; 1: who has none is served, too; 2: nobody else is."""
+    """Pack the client certificate mode (0: off, 1: optional, 2: required) and the CAs."""
     if clients is None:
         return bytes(8)
     return (2 if clients.is_required else 1).to_bytes(4, "little") + packed_text(clients.authorities_pem)
 
 
 cdef class _Credentials:
-    """Certificates, ticket keys and challenges; each is replaced on its own.
+    """TLS certificates, ticket keys and ACME challenges, each of which is replaced separately.
 
-    What clients have to show comes with the certificates, so that no handshake falls between."""
+    Client certificate settings change together with the certificates, so that no handshake sees a
+    mix.
+    """
 
-    cdef bytes certificates  # packed: there may be thousands, and the others change more often
+    # Kept packed: there may be thousands, and the other members change more often.
+    cdef bytes certificates
     cdef list ticket_keys
     cdef dict challenges
     cdef object clients
@@ -114,7 +116,7 @@ include "parts/engine_access_records.pxi"
 
 
 cdef bint is_present(nc_status status, str operation) except -1:
-    """False where the client has left; every other failure raises."""
+    """Return False if the client has disconnected, and raise for any other failure."""
     if status == NC_OK:
         return True
     if status == NC_NOT_FOUND:
@@ -123,22 +125,22 @@ cdef bint is_present(nc_status status, str operation) except -1:
     return False
 
 
-@cython.no_gc_clear  # its end needs the slab
+@cython.no_gc_clear  # __dealloc__ needs the slab
 cdef class Engine:
-    """Listeners are bound by the constructor, threads run after `start()`.
+    """The native HTTP server. The constructor binds the listeners, and `start` runs the threads.
 
     Raises:
-        OSError: the address cannot be bound.
-        InvalidArgument: an option is outside its range.
+        OSError: The address cannot be bound.
+        InvalidArgument: An option is out of range.
     """
 
     cdef nc_engine *pointer
     cdef _Credentials credentials
-    # Keeps the arena mapped for as long as threads may read it.
+    # Keeps the arena mapped while engine threads may read it.
     cdef Slab slab
     cdef bint is_stopped
     cdef readonly uint32_t thread_count
-    # Runs a callback at the end of the event loop's turn; None: each command wakes its thread.
+    # Schedules a callback on the event loop. If None, each command wakes its thread at once.
     cdef object schedule
     cdef bint is_wake_due
 
@@ -187,15 +189,15 @@ cdef class Engine:
 
     @property
     def port(self):
-        """The port bound, also where 0 was asked for."""
+        """The bound port, which the kernel chooses if 0 was requested."""
         return api.port(self.pointer)
 
     def listen(self, str host, uint32_t port):
-        """Serves one more address alike; before start().
+        """Listen on an additional address. Call before `start`.
 
         Raises:
-            OSError: it cannot be bound.
-            InvalidArgument: it is not numeric, or there are 8 already.
+            OSError: The address cannot be bound.
+            InvalidArgument: `host` is not numeric, or 8 addresses were already added.
         """
         cdef int32_t error = 0
         cdef bytes text = host.encode("ascii")
@@ -206,16 +208,16 @@ cdef class Engine:
 
     @property
     def event_fd(self):
-        """Readable while events wait."""
+        """A descriptor that is readable while events are queued."""
         return api.event_fd(self.pointer)
 
     def start(self):
-        """Starts the threads; once."""
+        """Start the engine threads. Call once."""
         cdef int32_t error = 0
         check_status(api.start(self.pointer, &error), "starting the engine")
 
     def poll(self, int count=256):
-        """Up to `count` events in order of arrival."""
+        """Pop up to `count` events, oldest first."""
         cdef nc_event *events[POLL_COUNT_MAX]
         cdef uint32_t taken = 0
         cdef uint32_t i
@@ -230,24 +232,24 @@ cdef class Engine:
         return result
 
     def poll_access(self, uint32_t count=4096):
-        """Whole access records, ACCESS_RECORD_BYTES each (layout: nc_access in neurocache.h)."""
+        """Pop up to `count` nc_access records of ACCESS_RECORD_BYTES each."""
         cdef bytes records = PyBytes_FromStringAndSize(NULL, <Py_ssize_t>count * 64)
         cdef uint32_t taken = api.poll_access(
             self.pointer, <nc_access *>PyBytes_AS_STRING(records), count)
         return records if taken == count else records[:<Py_ssize_t>taken * 64]
 
     def poll_access_text(self, uint64_t capacity=1048576):
-        """Whole nc_access_text records with their texts, up to `capacity` bytes."""
+        """Pop nc_access_text records with their texts, up to `capacity` bytes."""
         cdef bytes records = PyBytes_FromStringAndSize(NULL, <Py_ssize_t>capacity)
         cdef uint64_t taken = api.poll_access_text(
             self.pointer, <uint8_t *>PyBytes_AS_STRING(records), capacity)
         return records if taken == capacity else records[:<Py_ssize_t>taken]
 
     def set_sites(self, bytes table not None):
-        """Puts a table of sites in force (layout: zig/src/rules/sites.zig).
+        """Replace the site table (format: zig/src/rules/sites.zig).
 
         Raises:
-            InvalidArgument: it is malformed; the old table stays.
+            InvalidArgument: The table is malformed. The old one stays active.
         """
         check_status(
             api.set_sites(self.pointer, <const uint8_t *>PyBytes_AS_STRING(table),
@@ -255,33 +257,34 @@ cdef class Engine:
             "setting the sites")
 
     def read_site_counts(self, uint32_t count):
-        """So many nc_site_counts, from row 0 on."""
+        """Return the first `count` rows of per-site counters as packed nc_site_counts."""
         cdef bytes rows = PyBytes_FromStringAndSize(NULL, <Py_ssize_t>(count * sizeof(nc_site_counts)))
         api.read_site_counts(self.pointer, <nc_site_counts *>PyBytes_AS_STRING(rows), count)
         return rows
 
     def are_sites_settled(self):
-        """Whether every thread works with the newest table."""
+        """Whether every engine thread uses the newest site table."""
         return api.sites_settled(self.pointer) == NC_OK
 
     def set_certificates(self, certificates, clients=None):
-        """Answers TLS with these from now on; the first one where no name fits. None: no TLS.
+        """Replace the TLS certificates. The first is the default; an empty list disables TLS.
 
-        `clients` says which certificates they have to show; None: none. Of those that have the
-        same `kind` only the first is tried now, and the others when a client asks for them.
+        `clients` configures client certificates, and None disables them. Only the first certificate
+        of each `kind` is validated now; the others are loaded on first use.
 
         Raises:
-            InvalidArgument: one is no PEM, too weak, or its key another's; the old ones stay.
+            InvalidArgument: A certificate is not PEM, or its key is too weak or does not match. The
+                old certificates stay active.
         """
         packed = packed_list([packed_certificate(one, one.names) for one in certificates])
         self.put_credentials("certificates", (packed, clients))
 
     def set_ticket_keys(self, keys):
-        """48 bytes each: the first one encrypts the tickets of TLS sessions, all decrypt them."""
+        """Replace the 48-byte TLS session ticket keys. The first encrypts, and all decrypt."""
         self.put_credentials("ticket_keys", list(keys))
 
     def set_challenges(self, challenges):
-        """Certificates by name for who asks for `acme-tls/1` (RFC 8737)."""
+        """Replace the `acme-tls/1` challenge certificates (RFC 8737), keyed by host name."""
         self.put_credentials("challenges", dict(challenges))
 
     cdef put_credentials(self, str name, value):
@@ -300,22 +303,23 @@ cdef class Engine:
         self.credentials = wanted
 
     def inform(self, uint64_t request, uint16_t status, bytes fields not None):
-        """Sends a 1xx response; False: the client has left."""
-        return self.tell(
+        """Send a 1xx response. Returns False if the client has disconnected."""
+        return self.check_command(
             api.inform(self.pointer, request, status, <const uint8_t *>PyBytes_AS_STRING(fields),
                        <uint32_t>PyBytes_GET_SIZE(fields)),
             "informing")
 
     def read(self, uint64_t request, uint64_t count):
-        """Grants `count` more body bytes; False: the client has left."""
-        return self.tell(api.read(self.pointer, request, count), "reading")
+        """Grant credit for `count` request body bytes. Returns False after a disconnect."""
+        return self.check_command(api.read(self.pointer, request, count), "reading")
 
     def answer(self, uint64_t request, uint16_t status, bytes fields not None, *, length,
                uint8_t outcome, uint64_t object_handle=0, uint64_t offset=0, bint close=False,
                bint more=False):
-        """Starts the answer; with an object it is also its end. False: the client has left.
+        """Start the response. Returns False if the client has disconnected.
 
-        With `more` a `write` follows at once, and the head waits for it.
+        With `object_handle`, the body is that object and the response needs no further calls. With
+        `more`, the headers are held back for a `write` that follows immediately.
         """
         cdef nc_response response
         response.headers = <const uint8_t *>PyBytes_AS_STRING(fields)
@@ -326,10 +330,10 @@ cdef class Engine:
         response.status = status
         response.outcome = outcome
         response.flags = (NC_RESPONSE_CLOSE if close else 0) | (NC_RESPONSE_MORE if more else 0)
-        return self.tell(api.respond(self.pointer, request, &response), "answering")
+        return self.check_command(api.respond(self.pointer, request, &response), "answering")
 
     def write(self, uint64_t request, data):
-        """Queues a copy of a part of the body; False: the client has left."""
+        """Queue a copy of body bytes. Returns False if the client has disconnected."""
         cdef Py_buffer view
         cdef nc_status status
         PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
@@ -343,33 +347,34 @@ cdef class Engine:
                     self.pointer, request, <const uint8_t *>view.buf, <uint64_t>view.len)
         finally:
             PyBuffer_Release(&view)
-        return self.tell(status, "writing")
+        return self.check_command(status, "writing")
 
     def write_object(self, uint64_t request, uint64_t object_handle, uint64_t offset,
                      uint64_t length):
-        """Queues stored bytes without a copy; False: the client has left."""
-        return self.tell(
+        """Queue a range of a stored object without copying. Returns False after a disconnect."""
+        return self.check_command(
             api.write_object(self.pointer, request, object_handle, offset, length), "writing")
 
     def finish(self, uint64_t request):
-        """Ends the body; False: the client has left."""
-        return self.tell(api.finish(self.pointer, request), "finishing")
+        """End the response body. Returns False if the client has disconnected."""
+        return self.check_command(api.finish(self.pointer, request), "finishing")
 
     def abort(self, uint64_t request):
-        """Cuts the connection so that the client sees a broken body; False: it has left already."""
-        return self.tell(api.abort(self.pointer, request), "aborting")
+        """Abort the response, so that the client sees an error. Returns False after a disconnect.
+        """
+        return self.check_command(api.abort(self.pointer, request), "aborting")
 
     def tunnel(self, uint64_t request, int descriptor, bytes fields not None, bytes rest not None, *,
                uint32_t idle_ms):
-        """Answers 101 and joins the client to its origin's socket, which the engine then owns.
+        """Respond with 101 and tunnel the client to an origin socket, which the engine then owns.
 
-        `rest` is what the origin has sent behind its head. False: the client has left, and the
-        socket is still the caller's.
+        `rest` is what the origin sent after its headers. Returns False if the client has
+        disconnected; the caller then still owns the socket.
         """
-        cdef bytes said = fields + b"\r\n" + rest
-        return self.tell(
+        cdef bytes buffer = fields + b"\r\n" + rest
+        return self.check_command(
             api.tunnel(self.pointer, request, descriptor, idle_ms,
-                       <const uint8_t *>PyBytes_AS_STRING(said), <uint64_t>PyBytes_GET_SIZE(said),
+                       <const uint8_t *>PyBytes_AS_STRING(buffer), <uint64_t>PyBytes_GET_SIZE(buffer),
                        <uint64_t>(PyBytes_GET_SIZE(fields) + 2)),
             "tunnelling")
 
@@ -386,7 +391,7 @@ cdef class Engine:
             <uint64_t>PyBytes_GET_SIZE(data))
         if status == NC_OK and isinstance(about, Connection):
             (<Connection>about).pointer = NULL
-        return self.tell(status, "fetching")
+        return self.check_command(status, "fetching")
 
     def say(self, uint32_t word, bytes key not None=b"", uint64_t number=0):
         """An NC_CONTROL_*, and what it gives."""
@@ -394,36 +399,36 @@ cdef class Engine:
                                <uint64_t>PyBytes_GET_SIZE(key))
 
     def notify_fill(self, uint64_t handle):
-        """Followers of the fill look again: after advance, publish, complete and abort."""
+        """Wake the readers of a fill. Call after advance, publish, complete and abort."""
         api.notify_fill(self.pointer, handle)
 
     def set_joinable(self, uint64_t handle, bint is_open):
-        """Whether plain GETs for the key of this fill are answered from it natively."""
+        """Enable or disable serving plain GETs natively from this fill (read-while-write)."""
         api.set_joinable(self.pointer, handle, is_open)
 
     def defer_wakes(self, schedule):
-        """From now on the engine's threads are woken once for all commands of a turn of the loop.
+        """Batch wake-ups, so that engine threads are woken once per event loop iteration.
 
-        `schedule` runs a callback soon, as `loop.call_soon` does. With None each command wakes its
-        thread at once, as in the beginning.
+        `schedule` runs a callback soon, like `loop.call_soon`. None restores the default, in which
+        each command wakes its thread immediately.
         """
         self.schedule = schedule
         api.defer_wakes(self.pointer, schedule is not None)
 
     def wake(self):
-        """Wakes the threads for which commands were queued."""
+        """Wake the engine threads that have queued commands."""
         self.is_wake_due = False
         api.wake(self.pointer)
 
-    cdef bint tell(self, nc_status status, str operation) except -1:
-        """What became of a command; the thread that carries it out is woken in time."""
+    cdef bint check_command(self, nc_status status, str operation) except -1:
+        """Schedule a deferred wake-up if necessary, and check a command's status."""
         if self.schedule is not None and not self.is_wake_due:
             self.is_wake_due = True
             self.schedule(self.wake)
         return is_present(status, operation)
 
     def stats(self):
-        """Counters since the start, by the names of nc_engine_stats."""
+        """Return the counters of nc_engine_stats, cumulative since the start."""
         cdef nc_engine_stats stats
         cdef int i
         api.read_stats(self.pointer, &stats)
@@ -464,11 +469,12 @@ cdef class Engine:
         }
 
     def drain(self):
-        """Stops accepting, closes idle connections, lets answers in flight end."""
+        """Stop accepting, close idle connections and let responses in progress finish."""
         api.drain(self.pointer)
 
     def stop(self):
-        """Ends the threads and closes every connection; idempotent. The slab may be closed then."""
+        """Stop the threads and close all connections, so that the slab can be closed. Idempotent.
+        """
         if self.is_stopped:
             return
         self.is_stopped = True

@@ -1,4 +1,4 @@
-"""Types of neuro._core.frame: the frame codec of the client and Raft protocols."""
+"""Type stubs for the frame codec of the client and Raft protocols."""
 
 from collections.abc import Mapping
 from typing import Final, Literal, final
@@ -16,7 +16,7 @@ ITEM_COUNT_MAX: Final[int]
 STRING_BYTES_MAX: Final[int]
 
 class _Limits:
-    """Bounds shared by both directions; counts, and sizes in bytes, each 1 or more."""
+    """Size and count limits shared by the encoder and the decoder. Each must be at least 1."""
 
     def __init__(
         self,
@@ -37,7 +37,7 @@ class _Limits:
 
 @final
 class FrameDecoder(_Limits):
-    """Bytes in, messages out: `feed()` what came, then iterate; the first fault poisons it."""
+    """Incremental frame decoder: call `feed`, then iterate. The first error is permanent."""
 
     @property
     def pending_bytes(self) -> int: ...
@@ -50,6 +50,6 @@ class FrameDecoder(_Limits):
 
 @final
 class FrameEncoder(_Limits):
-    """Messages in, frames out, under the bounds that the other side's decoder has."""
+    """Frame encoder that enforces the same limits as the peer's decoder."""
 
     def encode(self, message: Mapping[str, object], encoding: Encoding = "msgpack") -> bytes: ...

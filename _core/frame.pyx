@@ -1,13 +1,13 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, binding=True
-"""The frame codec: a 4-byte big-endian length, then one msgpack map or JSON object.
+"""Frame codec: a 4-byte big-endian length, then one msgpack map or JSON object.
 
-Owns the bytes of a frame on their way in and out, and every bound on them. Never does I/O, never
-knows what a message means. It exists because each Raft message and each client command passes
-here, and because what arrives is untrusted: a length is believed only after it was compared with
-what is allowed and with what is there.
+Every Raft message and client command passes through it. It does no I/O. Input is untrusted, so each
+length is checked against the limits and the available bytes before it is used.
 
-The twin `tests.wire.reference_frame` says the same in plain Python; tests hold them equal, faults
-included. Source: the msgpack specification (formats), RFC 8259 (JSON), RFC 3629 (UTF-8).
+`tests.wire.reference_frame` is the Python reference implementation. Differential tests compare the
+two, including their errors.
+
+Source: The msgpack specification, RFC 8259 (JSON) and RFC 3629 (UTF-8).
 """
 
 cimport cython
@@ -42,13 +42,13 @@ HEADER_BYTES = HEADER
 MSGPACK = "msgpack"
 JSON = "json"
 
-# A Raft append or a snapshot chunk stays far below 16 MiB; a bigger length is a stranger's.
+# Raft appends and snapshot chunks are far below 16 MiB, so a larger length is not from a peer.
 FRAME_BYTES_MAX = 16 * 1024 * 1024
-# Messages nest four or five levels; 32 keeps recursion far from the C stack's end.
+# Messages nest 4 or 5 levels deep. A limit of 32 keeps recursion well within the C stack.
 DEPTH_MAX = 32
-# Items of all containers of one frame together: bounds the memory that small items inflate to.
+# Total container items per frame. This bounds the memory that many small items expand to.
 ITEM_COUNT_MAX = 262_144
-# A string or a binary may fill a frame; deployments that know better pass less.
+# By default, one string or binary may fill a frame.
 STRING_BYTES_MAX = FRAME_BYTES_MAX
 
 cdef object _msgpack_name = MSGPACK
@@ -56,7 +56,7 @@ cdef object _json_name = JSON
 
 
 cdef class _Limits:
-    """Bounds shared by both directions; all counts, sizes in bytes, each 1 or more."""
+    """Size and count limits shared by the encoder and the decoder. Each must be at least 1."""
 
     cdef readonly Py_ssize_t frame_bytes_max
     cdef readonly Py_ssize_t depth_max
@@ -100,17 +100,17 @@ cdef object too_large(Py_ssize_t size_bytes, Py_ssize_t bytes_max, uint64_t offs
 
 include "parts/frame_msgpack.pxi"
 
-# -- JSON payloads. The standard library parses and prints; what it leaves open
-# (depth, counts, lone surrogates, duplicate keys, NaN, integer range) is refused here.
+# -- JSON payloads. The standard library parses and serializes them. This code rejects what it would
+# accept: excess depth or items, lone surrogates, duplicate keys, NaN and oversized integers.
 
 
 cdef object read_json(
     _Limits limits, const uint8_t *payload, Py_ssize_t length, uint64_t base
 ):
-    """One JSON object that fills the payload.
+    """Parse a payload that consists of exactly one JSON object.
 
-    A fault of syntax or of a bound has its exact offset; one of meaning (duplicate key, number
-    out of range) has the payload's, because the standard library does not say where it was.
+    Syntax and limit errors have an exact offset. Semantic errors (duplicate key, number out of
+    range) have the payload's offset, because the standard library does not report a position.
     """
     cdef str text
     try:
@@ -122,7 +122,7 @@ cdef object read_json(
         message, end = _json_decoder.raw_decode(text)
     except json.JSONDecodeError as fault:
         raise malformed("json_malformed", base + utf8_size(text[: fault.pos])) from None
-    except _Meaning as fault:
+    except _SemanticError as fault:
         raise malformed(fault.args[0], base) from None
     if end != len(text):
         raise malformed("trailing_bytes", base + utf8_size(text[:end]))
@@ -133,42 +133,42 @@ cdef uint64_t utf8_size(str text):
     return len(text.encode())
 
 
-class _Meaning(Exception):
-    """Well-formed JSON that the protocol refuses; carries the code."""
+class _SemanticError(Exception):
+    """Well-formed JSON that the protocol rejects. The argument is the reason code."""
 
 
 def _object_from_pairs(pairs):
     items = dict(pairs)
     if len(items) != len(pairs):
-        raise _Meaning("key_duplicate")
+        raise _SemanticError("key_duplicate")
     return items
 
 
 def _integer_from_digits(digits):
-    if len(digits) > 20:  # longer than -2**63 and 2**64-1: never pay for a huge conversion
-        raise _Meaning("integer_range")
+    if len(digits) > 20:  # longer than any 64-bit integer; avoids a costly conversion
+        raise _SemanticError("integer_range")
     number = int(digits)
     if not -0x8000000000000000 <= number <= 0xFFFFFFFFFFFFFFFF:
-        raise _Meaning("integer_range")
+        raise _SemanticError("integer_range")
     return number
 
 
 def _float_from_digits(digits):
     number = float(digits)
     if not isfinite(number):
-        raise _Meaning("number_not_finite")
+        raise _SemanticError("number_not_finite")
     return number
 
 
-def _refuse_constant(name):
-    raise _Meaning("number_not_finite")
+def _reject_constant(name):
+    raise _SemanticError("number_not_finite")
 
 
 _json_decoder = json.JSONDecoder(
     object_pairs_hook=_object_from_pairs,
     parse_int=_integer_from_digits,
     parse_float=_float_from_digits,
-    parse_constant=_refuse_constant,
+    parse_constant=_reject_constant,
 )
 _json_encoder = json.JSONEncoder(
     ensure_ascii=False, allow_nan=False, check_circular=False, separators=(",", ":")
@@ -178,9 +178,9 @@ _json_encoder = json.JSONEncoder(
 cdef int scan_json(
     _Limits limits, const uint8_t *payload, Py_ssize_t length, uint64_t base
 ) except -1:
-    """Hold the bounds before the parser allocates; items are commas plus containers.
+    """Enforce the limits before the parser allocates. Items are commas plus containers.
 
-    Knows only strings, brackets and commas; whether the rest is JSON is the parser's question.
+    This scan recognizes only strings, brackets and commas. The parser checks the syntax.
     """
     cdef Py_ssize_t at = 0, depth = 0, items = 0, end
     cdef uint8_t byte
@@ -208,9 +208,9 @@ cdef int scan_json(
 cdef Py_ssize_t skip_json_string(
     const uint8_t *payload, Py_ssize_t at, Py_ssize_t length, uint64_t base
 ) except -1:
-    """The index of the closing quote, or `length` where there is none.
+    """Return the index of a string's closing quote, or `length` if there is none.
 
-    Refuses half of a surrogate pair: such a str could not be sent on. RFC 8259 section 8.2.
+    Rejects lone surrogates, which could not be encoded again (RFC 8259 section 8.2).
     """
     cdef int unit
     while at < length and payload[at] != c'"':
@@ -228,7 +228,7 @@ cdef Py_ssize_t skip_json_string(
 
 
 cdef int utf16_unit(const uint8_t *payload, Py_ssize_t at, Py_ssize_t length) noexcept nogil:
-    r"""The number of the escape `\uXXXX` at `at`, or 0 when there is no such escape."""
+    r"""Return the value of the `\uXXXX` escape at `at`, or 0 if there is none."""
     cdef int number = 0, index
     cdef uint8_t digit
     if length - at < 6 or payload[at] != c"\\" or payload[at + 1] != c"u":
@@ -262,7 +262,7 @@ cdef object write_json(_Limits limits, object message):
 
 
 cdef int check_json(object value, Py_ssize_t depth, Py_ssize_t depth_max) except -1:
-    """Refuse what JSON cannot say and what the printer would quietly change."""
+    """Reject values that JSON cannot represent or that the encoder would silently change."""
     cdef str fault = None
     if value is None or value is True or value is False:
         return 0
@@ -303,24 +303,24 @@ cdef bint has_surrogate(object value) except -1:
 
 @cython.final
 cdef class FrameDecoder(_Limits):
-    """Bytes in, messages out: `feed()` what came, then iterate.
+    """Incremental frame decoder: call `feed`, then iterate.
 
-    Whole frames inside a chunk are read where they lie; only a frame cut by the end of a chunk
-    is copied, once. The first fault poisons the decoder: messages before it are delivered, then
-    each call raises that fault again, because the boundary of the next frame is lost.
+    Complete frames are decoded in place. A frame that spans chunks is copied once. The first error
+    is permanent, because the next frame boundary is lost: earlier messages are delivered, and then
+    every call raises that error.
     """
 
     cdef bytes _chunk
     cdef Py_ssize_t _at  # first unread byte of _chunk
-    cdef uint8_t *_partial  # a frame whose end has not come
+    cdef uint8_t *_partial  # buffer for an incomplete frame
     cdef Py_ssize_t _partial_size
-    cdef Py_ssize_t _partial_room
+    cdef Py_ssize_t _partial_capacity
     cdef uint64_t _base  # stream offset of the first byte of _partial, else of _chunk[_at]
     cdef object _fault
 
     def __cinit__(self):
         self._partial = NULL
-        self._partial_size = self._partial_room = 0
+        self._partial_size = self._partial_capacity = 0
         self._chunk = b""
         self._at = 0
         self._base = 0
@@ -331,37 +331,37 @@ cdef class FrameDecoder(_Limits):
 
     @property
     def pending_bytes(self):
-        """Bytes fed that no delivered message accounts for."""
+        """The number of bytes fed but not yet delivered as messages."""
         return self._partial_size + PyBytes_GET_SIZE(self._chunk) - self._at
 
     @property
     def fault(self):
-        """The fault that poisoned the decoder, or None."""
+        """The error that stopped the decoder, or None."""
         return self._fault
 
     def feed(self, data):
-        """Take bytes from the stream; `bytes` are kept by reference, other buffers are copied.
+        """Add bytes from the stream. `bytes` are kept by reference; other buffers are copied.
 
         Raises:
-            FrameError: the decoder is poisoned.
+            FrameError: The decoder has already failed.
         """
         if self._fault is not None:
-            raise self._again()
+            raise self._stored_error()
         cdef bytes chunk = data if type(data) is bytes else bytes(data)
         if self._at < PyBytes_GET_SIZE(self._chunk):
-            # The caller fed again before it iterated to the end: join, which is rare.
+            # Rare: the caller fed more data before consuming all messages.
             chunk = self._chunk[self._at:] + chunk
         self._chunk = chunk
         self._at = 0
 
     def finish(self):
-        """Say that the stream ended.
+        """Signal the end of the stream.
 
         Raises:
-            FrameError: `frame_truncated` when a frame was cut, or the fault of a poisoned decoder.
+            FrameError: The stream ended inside a frame, or the decoder has already failed.
         """
         if self._fault is not None:
-            raise self._again()
+            raise self._stored_error()
         if self.pending_bytes:
             raise self._poison(
                 FrameTruncated(
@@ -376,27 +376,27 @@ cdef class FrameDecoder(_Limits):
         return self
 
     def __next__(self):
-        """The next whole message and its encoding.
+        """Return the next message and its encoding.
 
         Raises:
-            StopIteration: the next frame is not complete yet; feed and iterate again.
-            FrameError: the stream is malformed from here on.
+            StopIteration: The next frame is incomplete; feed more data and iterate again.
+            FrameError: The stream is malformed.
         """
         if self._fault is not None:
-            raise self._again()
+            raise self._stored_error()
         try:
-            return self._take_partial() if self._partial_size else self._take_whole()
+            return self._read_partial() if self._partial_size else self._read_complete()
         except FrameError as fault:
             raise self._poison(fault) from None
 
-    cdef object _take_whole(self):
+    cdef object _read_complete(self):
         cdef const uint8_t *start = <const uint8_t *>PyBytes_AS_STRING(self._chunk) + self._at
-        cdef Py_ssize_t there = PyBytes_GET_SIZE(self._chunk) - self._at
+        cdef Py_ssize_t available = PyBytes_GET_SIZE(self._chunk) - self._at
         cdef Py_ssize_t length
         cdef object message
-        if there >= HEADER:
+        if available >= HEADER:
             length = self._check_length(start)
-            if there - HEADER >= length:
+            if available - HEADER >= length:
                 message = self._read(start, length)
                 self._at += HEADER + length
                 self._base += HEADER + length
@@ -404,12 +404,12 @@ cdef class FrameDecoder(_Limits):
                     self._chunk = b""
                     self._at = 0
                 return message
-        if there:
-            self._keep(there)
+        if available:
+            self._keep(available)
         raise StopIteration
 
-    cdef object _take_partial(self):
-        cdef Py_ssize_t missing, there, length
+    cdef object _read_partial(self):
+        cdef Py_ssize_t missing, available, length
         cdef object message
         while True:
             if self._partial_size < HEADER:
@@ -419,17 +419,17 @@ cdef class FrameDecoder(_Limits):
                 missing = HEADER + length - self._partial_size
                 if missing == 0:
                     break
-            there = PyBytes_GET_SIZE(self._chunk) - self._at
-            self._keep(missing if missing < there else there)
-            if there < missing:
+            available = PyBytes_GET_SIZE(self._chunk) - self._at
+            self._keep(missing if missing < available else available)
+            if available < missing:
                 raise StopIteration
         message = self._read(self._partial, length)
         self._base += HEADER + length
         self._partial_size = 0
-        if self._partial_room > 65536:  # do not let one big frame hold memory for ever
+        if self._partial_capacity > 65536:  # do not keep a large frame's buffer
             PyMem_Free(self._partial)
             self._partial = NULL
-            self._partial_room = 0
+            self._partial_capacity = 0
         return message
 
     cdef Py_ssize_t _check_length(self, const uint8_t *start) except -1:
@@ -441,21 +441,21 @@ cdef class FrameDecoder(_Limits):
         return length
 
     cdef int _keep(self, Py_ssize_t count) except -1:
-        """Move bytes from the chunk to the partial frame.
+        """Move `count` bytes from the chunk to the partial frame.
 
-        Room grows with what arrived, not with what the length promises: four bytes must not buy
-        a stranger 16 MiB of memory.
+        The buffer grows with the bytes received, not with the declared length, so that a 4-byte
+        header cannot allocate 16 MiB.
         """
         cdef Py_ssize_t size = self._partial_size + count
-        cdef Py_ssize_t room = self._partial_room
+        cdef Py_ssize_t capacity = self._partial_capacity
         cdef void *grown
-        if size > room:
-            room = max(size, min(2 * room, HEADER + self.frame_bytes_max), 64)
-            grown = PyMem_Realloc(self._partial, room)
+        if size > capacity:
+            capacity = max(size, min(2 * capacity, HEADER + self.frame_bytes_max), 64)
+            grown = PyMem_Realloc(self._partial, capacity)
             if grown == NULL:
                 raise MemoryError
             self._partial = <uint8_t *>grown
-            self._partial_room = room
+            self._partial_capacity = capacity
         memcpy(self._partial + self._partial_size, PyBytes_AS_STRING(self._chunk) + self._at, count)
         self._partial_size = size
         self._at += count
@@ -465,7 +465,7 @@ cdef class FrameDecoder(_Limits):
         return 0
 
     cdef object _read(self, const uint8_t *start, Py_ssize_t length):
-        """One payload of `length` bytes after the header at `start`."""
+        """Decode the payload of `length` bytes that follows the header at `start`."""
         cdef Cursor cursor
         cdef uint8_t first = start[HEADER]
         if first == c"{":
@@ -480,36 +480,36 @@ cdef class FrameDecoder(_Limits):
             raise malformed("not_a_map", cursor.base)
         message = read_value(&cursor, 1)
         if cursor.at != cursor.end:
-            raise refuse(&cursor, cursor.at, "trailing_bytes")
+            raise error_at(&cursor, cursor.at, "trailing_bytes")
         return (message, _msgpack_name)
 
     cdef object _poison(self, fault):
         self._fault = fault
         return fault
 
-    cdef object _again(self):
+    cdef object _stored_error(self):
         return self._fault.with_traceback(None)
 
     cdef Py_ssize_t _missing_bytes(self):
         cdef const uint8_t *start = self._partial
-        cdef Py_ssize_t there = self.pending_bytes
+        cdef Py_ssize_t available = self.pending_bytes
         if self._partial_size == 0:
             start = <const uint8_t *>PyBytes_AS_STRING(self._chunk) + self._at
-        if there < HEADER:
-            return HEADER - there
-        return HEADER + <Py_ssize_t>load_big_endian(start, 4) - there
+        if available < HEADER:
+            return HEADER - available
+        return HEADER + <Py_ssize_t>load_big_endian(start, 4) - available
 
 
 @cython.final
 cdef class FrameEncoder(_Limits):
-    """Messages in, frames out, under the bounds that the other side's decoder has."""
+    """Frame encoder that enforces the same limits as the peer's decoder."""
 
     def encode(self, message, encoding=MSGPACK):
-        """Header and payload in one `bytes`, ready for one write.
+        """Return a message as one frame, including its length header.
 
         Raises:
-            FrameError: the message cannot be said in this encoding or passes a bound; the offset
-                counts bytes of the frame for msgpack and for JSON bounds, else it is 4.
+            FrameError: The encoding cannot represent the message, or it exceeds a limit. The offset
+                is a position in the frame for msgpack and for JSON limits, and otherwise 4.
         """
         if not isinstance(message, dict):
             raise malformed("not_a_map", HEADER)

@@ -1,4 +1,4 @@
-"""Types of neuro._core.headers: field lines of HTTP messages."""
+"""Type stubs for the HTTP header list and its syntax helpers."""
 
 from collections.abc import Iterable, Iterator
 from typing import final

@@ -1,11 +1,11 @@
 # cython: language_level=3, binding=True
-"""Field lines of HTTP messages: the list that every rule of the cache looks at, many times a miss.
+"""Immutable HTTP header list, with the syntax of names, values and comma-separated lists.
 
-Owns the syntax of names, values and comma lists, and the lookups. Never interprets a field. The same
-rules stand in plain Python in tests/http/reference_headers.py, and a test holds one against the other.
+It is compiled because the caching rules look up headers many times per miss. It does not interpret
+any header. tests/http/reference_headers.py is the reference implementation for differential tests.
 
-Names are kept as they came and, beside that, in lower case. Lower-case names are shared between
-messages, so most comparisons end with their addresses.
+Names are stored both as received and in lowercase. Lowercase names are interned, so most
+comparisons only compare pointers.
 """
 
 cimport cython
@@ -16,14 +16,14 @@ from libc.string cimport memchr, memcmp, memcpy
 from neuro.errors import InvalidFieldError
 
 
-# -- The syntax of field lines: names, values, comma lists, blocks, and names in lower case.
+# -- Header syntax: names, values, lists, blocks and lowercasing.
 
 cdef enum:
     TOKEN = 1
     VALUE = 2
     BLANK = 4
     UPPER = 8
-    # Names remembered in lower case, and their length: what nobody repeats is not worth the room.
+    # Limits on the number and length of interned names. Rare names are not worth the memory.
     NAMES_MAX = 2048
     NAME_BYTES_MAX = 64
     SHOWN_BYTES_MAX = 64
@@ -66,21 +66,21 @@ cdef inline bint is_same(bytes one, bytes other) noexcept:
 
 
 cdef bytes lowered(bytes name):
-    """The name in lower case, the same object for equal names where they are common."""
+    """Return a name in lowercase, interned if it is short."""
     cdef object known = NAMES.get(name)
     if known is not None:
         return <bytes>known
     cdef bytes result = name.lower()
     if PyBytes_GET_SIZE(name) <= NAME_BYTES_MAX:
         if len(NAMES) >= NAMES_MAX:
-            NAMES.clear()  # Clients choose the names, so a full table must not stay full.
+            NAMES.clear()  # Clients choose the names, so a full table must be reset.
         result = NAMES.setdefault(result, result)
         NAMES[name] = result
     return result
 
 
 cdef inline bytes wanted(bytes name):
-    """A name to look for, which callers nearly always write in lower case."""
+    """Lowercase a name for a lookup. Callers almost always pass lowercase already."""
     cdef const char *data = PyBytes_AS_STRING(name)
     cdef Py_ssize_t i
     for i in range(PyBytes_GET_SIZE(name)):
@@ -90,7 +90,7 @@ cdef inline bytes wanted(bytes name):
 
 
 cdef bytes trimmed(const char *data, Py_ssize_t length):
-    """Without the blanks at both ends."""
+    """Return the bytes without leading and trailing spaces and tabs."""
     while length and KIND[<uint8_t>data[0]] & BLANK:
         data += 1
         length -= 1
@@ -114,20 +114,21 @@ cdef str shown(bytes culprit):
 
 
 def is_token(bytes value not None):
-    """Whether the bytes are one token. Source: RFC 9110 section 5.6.2."""
+    """Whether `value` is an HTTP token (RFC 9110 section 5.6.2)."""
     cdef Py_ssize_t length = PyBytes_GET_SIZE(value)
     return length > 0 and is_all(PyBytes_AS_STRING(value), length, TOKEN)
 
 
 def is_field_value(bytes value not None):
-    """Whether the bytes are a field value without outer blanks. Source: RFC 9110 section 5.5."""
+    """Whether `value` is a valid, trimmed header value (RFC 9110 section 5.5)."""
     return is_trimmed_value(value)
 
 
 cpdef list split_list(bytes value):
-    """The members of a comma list, trimmed, without empty ones; commas in quotes do not split.
+    """Split a comma-separated list into trimmed, non-empty members, respecting quotes.
 
-    A quote that never ends takes the rest of the value into its member.
+    An unterminated quote extends to the end of the value.
+
     Source: RFC 9110 sections 5.6.1 and 5.6.4.
     """
     cdef const char *data = PyBytes_AS_STRING(value)
@@ -151,7 +152,7 @@ cpdef list split_list(bytes value):
 
 
 cdef list read_lines(bytes block):
-    """The lines of a block, or None where one of them is malformed."""
+    """Parse a header block into (name, value) pairs, or return None if it is malformed."""
     cdef const char *data = PyBytes_AS_STRING(block)
     cdef const char *end = data + PyBytes_GET_SIZE(block)
     cdef const char *colon
@@ -174,8 +175,8 @@ cdef list read_lines(bytes block):
     return lines
 
 
-cdef int refuse(bytes block) except -1:
-    """Says what is wrong with a malformed block."""
+cdef int raise_malformed(bytes block) except -1:
+    """Raise an error that describes what is wrong with a malformed block."""
     cdef Py_ssize_t length = len(block)
     cdef list lines = []
     if not block.endswith(b"\r\n"):
@@ -201,7 +202,7 @@ cdef int check_line(bytes name, bytes value) except -1:
 
 
 cdef tuple as_line(object line):
-    """A line as a pair of bytes, whatever pair it came as."""
+    """Convert any (name, value) pair to a tuple of bytes."""
     if type(line) is tuple and len(<tuple>line) == 2:
         if type((<tuple>line)[0]) is bytes and type((<tuple>line)[1]) is bytes:
             return <tuple>line
@@ -212,17 +213,17 @@ cdef tuple as_line(object line):
 
 
 cdef Fields make(list lines, list names):
-    cdef Fields fields = Fields.__new__(Fields)
-    fields.lines = tuple(lines)
-    fields.lowered = tuple(names)
-    return fields
+    cdef Fields headers = Fields.__new__(Fields)
+    headers.lines = tuple(lines)
+    headers.lowered = tuple(names)
+    return headers
 
 
 @cython.final
-@cython.no_gc  # pairs of bytes lead nowhere
+@cython.no_gc  # pairs of bytes cannot form cycles
 @cython.freelist(64)
 cdef class Fields:
-    """An immutable list of field lines; names keep their spelling and compare without case."""
+    """An immutable list of HTTP headers. Names keep their case and match case-insensitively."""
 
     cdef tuple lines
     cdef tuple lowered
@@ -238,31 +239,31 @@ cdef class Fields:
 
     @staticmethod
     def checked(lines):
-        """Fields whose every name is a token and every value a field value.
+        """Create a header list, validating every name and value.
 
         Raises:
-            InvalidFieldError: a line breaks RFC 9110 section 5.
+            InvalidFieldError: A header violates RFC 9110 section 5.
         """
-        cdef Fields fields = Fields(lines)
+        cdef Fields headers = Fields(lines)
         cdef tuple line
-        for line in fields.lines:
+        for line in headers.lines:
             check_line(<bytes>line[0], <bytes>line[1])
-        return fields
+        return headers
 
     @staticmethod
     def from_bytes(bytes block not None):
-        """Parses "Name: value CRLF" lines, strictly: no folding, no bare LF, no blank before ":".
+        """Parse "Name: value CRLF" lines strictly: no folding, bare LF or space before the colon.
 
         Raises:
-            InvalidFieldError: the block is not made of such lines.
+            InvalidFieldError: The block is malformed.
         """
         cdef list lines = read_lines(block)
         if lines is None:
-            refuse(block)
+            raise_malformed(block)
         return make(lines, [lowered(<bytes>(<tuple>line)[0]) for line in lines])
 
     def to_bytes(self):
-        """The lines as "Name: value CRLF", ready for a message head."""
+        """Serialize the headers as "Name: value CRLF" lines."""
         cdef Py_ssize_t length = 0
         cdef tuple line
         cdef bytes part
@@ -301,7 +302,7 @@ cdef class Fields:
         return f"Fields({list(self.lines)!r})"
 
     cdef Py_ssize_t find(self, bytes name) noexcept:
-        """Where the first line of this lower-case name is, or -1."""
+        """Return the index of the first header with this lowercase name, or -1."""
         cdef Py_ssize_t i
         for i in range(len(self.lowered)):
             if is_same(<bytes>self.lowered[i], name):
@@ -312,12 +313,12 @@ cdef class Fields:
         return <bytes>(<tuple>self.lines[index])[1]
 
     def get(self, bytes name not None):
-        """The value of the first line of this name, or None."""
+        """Return the first value of a header, or None."""
         cdef Py_ssize_t index = self.find(wanted(name))
         return None if index < 0 else self.value_at(index)
 
     cpdef list get_all(self, bytes name):
-        """The values of all lines of this name, in order."""
+        """Return all values of a header, in order."""
         cdef list values = []
         cdef Py_ssize_t i
         name = wanted(name)
@@ -327,19 +328,19 @@ cdef class Fields:
         return values
 
     def get_single(self, bytes name not None):
-        """The value when exactly one line has this name; None for none and for several."""
+        """Return a header's value if it occurs exactly once, else None."""
         cdef list values = self.get_all(name)
         return values[0] if len(values) == 1 else None
 
     def combined(self, bytes name not None):
-        """All values of this name joined by ", ", or None. Source: RFC 9110 section 5.3."""
+        """Return a header's values joined by ", ", or None (RFC 9110 section 5.3)."""
         cdef list values = self.get_all(name)
         if len(values) < 2:
             return values[0] if values else None
         return b", ".join(values)
 
     def list_members(self, bytes name not None):
-        """The members of a list-valued field over all its lines. Source: RFC 9110 section 5.6.1."""
+        """Return the members of a list header across all its lines (RFC 9110 section 5.6.1)."""
         cdef list members = []
         cdef bytes value
         for value in self.get_all(name):
@@ -347,11 +348,11 @@ cdef class Fields:
         return members
 
     def names(self):
-        """The lower-case name of every line, in order."""
+        """Return the lowercase name of every header line, in order."""
         return self.lowered
 
     def without(self, *names):
-        """These lines less every line of the given names."""
+        """Return a copy without the named headers."""
         cdef tuple gone = tuple([wanted(name) for name in names])
         cdef list lines = [], kept = []
         cdef Py_ssize_t i
@@ -367,7 +368,7 @@ cdef class Fields:
         return self if len(kept) == len(self.lowered) else make(lines, kept)
 
     def without_set(self, lowered_names):
-        """Like `without`, for names that are lower case already."""
+        """Return a copy without the headers in a set of lowercase names."""
         cdef list lines = [], kept = []
         cdef Py_ssize_t i
         for i in range(len(self.lowered)):
@@ -377,7 +378,7 @@ cdef class Fields:
         return self if len(kept) == len(self.lowered) else make(lines, kept)
 
     def has_any(self, lowered_names):
-        """Whether a line has one of the names, which are lower case already."""
+        """Whether any header is in a set of lowercase names."""
         cdef Py_ssize_t i
         for i in range(len(self.lowered)):
             if self.lowered[i] in lowered_names:
@@ -385,7 +386,7 @@ cdef class Fields:
         return False
 
     def only(self, lowered_names):
-        """The lines of the given names, which are lower case already."""
+        """Return a copy with only the headers in a set of lowercase names."""
         cdef list lines = [], kept = []
         cdef Py_ssize_t i
         for i in range(len(self.lowered)):
@@ -395,7 +396,8 @@ cdef class Fields:
         return self if len(kept) == len(self.lowered) else make(lines, kept)
 
     def replace(self, bytes name not None, bytes value not None):
-        """These lines with exactly one of this name: at the place of the first, else at the end."""
+        """Return a copy with exactly one `name` header, in place of the first or else at the end.
+        """
         cdef bytes known = lowered(name)
         cdef list lines = [], kept = []
         cdef Py_ssize_t i
@@ -415,18 +417,18 @@ cdef class Fields:
         return make(lines, kept)
 
     def append(self, bytes name not None, bytes value not None):
-        """These lines and one more at the end."""
-        cdef Fields fields = Fields.__new__(Fields)
-        fields.lines = self.lines + ((name, value),)
-        fields.lowered = self.lowered + (lowered(name),)
-        return fields
+        """Return a copy with one header appended."""
+        cdef Fields headers = Fields.__new__(Fields)
+        headers.lines = self.lines + ((name, value),)
+        headers.lowered = self.lowered + (lowered(name),)
+        return headers
 
     def extend(self, lines):
-        """These lines and more at the end."""
+        """Return a copy with several headers appended."""
         cdef list more = [as_line(line) for line in lines]
         if not more:
             return self
-        cdef Fields fields = Fields.__new__(Fields)
-        fields.lines = self.lines + tuple(more)
-        fields.lowered = self.lowered + tuple([lowered(<bytes>(<tuple>line)[0]) for line in more])
-        return fields
+        cdef Fields headers = Fields.__new__(Fields)
+        headers.lines = self.lines + tuple(more)
+        headers.lowered = self.lowered + tuple([lowered(<bytes>(<tuple>line)[0]) for line in more])
+        return headers

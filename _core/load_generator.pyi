@@ -1,4 +1,4 @@
-"""Types of neuro._core.load_generator: a load generator of one native thread, and a server without a thought."""
+"""Type stubs for the native load generator and its trivial test server."""
 
 from collections.abc import Sequence
 from typing import Any, Final
@@ -8,7 +8,7 @@ HISTOGRAM_SUB_BITS: Final[int]
 FAILURE_NAMES: Final[tuple[str, ...]]
 
 class Load:
-    """Connections to some targets; `run` once, `progress` from another thread meanwhile."""
+    """A single-threaded load generator. Call `run` once; other threads may call `progress`."""
 
     def __init__(
         self,
@@ -28,7 +28,7 @@ class Load:
     def stop(self) -> None: ...
 
 class Blank:
-    """A server without a thought: every complete request gets the same answer."""
+    """A server that sends the same response to every request."""
 
     def __init__(self, listener: int, answer: bytes) -> None: ...
     def serve(self) -> None: ...

@@ -1,15 +1,14 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, binding=True
-"""A load on HTTP/1.1 or frame servers from one native thread: one epoll set, one request a connection.
+"""Native load generator for HTTP/1.1 and frame protocol servers.
 
-Owns sockets, pairing, the schedule and the histograms. Never knows what a request means: the caller
-gives the bytes of each, the order in which they go out, and what a right answer of a frame server
-contains. It exists because a generator that costs more than the server would measure itself.
+It uses one thread and one epoll set, with one outstanding request per connection. It is native
+because a generator that is slower than the server would measure itself. Requests are opaque bytes.
 
-The schedule is open when a rate is given: request k is due at `k / rate`, and its latency counts
-from then, also when no connection was free (no coordinated omission). Without a rate each
-connection asks again as soon as it has its answer, and latency counts from the write.
+With a rate, the load is open-loop: request k is due at `k / rate`, and its latency counts from then
+even if no connection was free (no coordinated omission). Without a rate, it is closed-loop, and
+latency counts from the write.
 
-`Blank` is the other end for finding out how fast this side can be: it answers everything alike.
+`FixedResponseServer` measures the generator's own limit.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
@@ -21,7 +20,7 @@ from libc.string cimport memcpy, memmove, memset
 from neuro.invariants import check
 
 
-# -- The calls of the system that a load is made of, as small C functions without the interpreter.
+# -- C wrappers for system calls, usable without the GIL.
 
 cdef extern from *:
     """
@@ -64,9 +63,9 @@ cdef extern from *:
         struct epoll_event event = {.events = events, .data.u64 = value};
         return epoll_ctl(set, is_new ? EPOLL_CTL_ADD : EPOLL_CTL_MOD, fd, &event);
     }
-    static int load_wait(int set, uint64_t *values, uint32_t *kinds, int room, int timeout_ms) {
+    static int load_wait(int set, uint64_t *values, uint32_t *kinds, int capacity, int timeout_ms) {
         struct epoll_event events[256];
-        int count = epoll_wait(set, events, room < 256 ? room : 256, timeout_ms);
+        int count = epoll_wait(set, events, capacity < 256 ? capacity : 256, timeout_ms);
         for (int i = 0; i < count; i++) {
             values[i] = events[i].data.u64;
             kinds[i] = events[i].events;
@@ -104,9 +103,9 @@ include "parts/load_responses.pxi"
 
 
 cdef class Load:
-    """Connections to some targets; `run` once, `progress` from another thread meanwhile."""
+    """A single-threaded load generator. Call `run` once; other threads may call `progress`."""
 
-    cdef _Figures figures
+    cdef _Stats stats
     cdef Connection *connections
     cdef Request *requests
     cdef uint32_t *order
@@ -137,20 +136,20 @@ cdef class Load:
 
     def __init__(self, targets, requests, order, *, int connections, bint is_looping=True,
                  bytes marker=b"", int timeout_ms=10_000):
-        """Prepares; connects in `run`.
+        """Prepare the load. Connections are opened by `run`.
 
         Args:
-            targets: IPv4 host as a number, and port; connections are dealt out in turn.
-            requests: the bytes of each request.
-            order: indices into `requests`, in the order in which they go out.
-            connections: how many, 1 or more; each has one request outstanding.
-            is_looping: begin the order anew at its end, else the run ends there.
-            marker: what a frame server's right answers contain; without it HTTP/1.1 is spoken.
-            timeout_ms: an answer that takes longer is an error.
+            targets: (IPv4 address as an integer, port) pairs. Connections are assigned round-robin.
+            requests: The bytes of each request.
+            order: Indices into `requests`, in sending order.
+            connections: Number of connections, at least 1.
+            is_looping: Whether to repeat `order` instead of stopping at its end.
+            marker: Bytes that every valid frame response contains. If empty, HTTP/1.1 is used.
+            timeout_ms: Time after which a request counts as failed.
         """
         check(len(targets) > 0 and len(requests) > 0 and len(order) > 0, "no targets or requests")
         check(connections > 0, "no connections")
-        self.figures = _Figures(len(targets))
+        self.stats = _Stats(len(targets))
         self.target_count = len(targets)
         self.connection_count = connections
         self.request_count = len(requests)
@@ -189,7 +188,7 @@ cdef class Load:
         return 0
 
     def __dealloc__(self):
-        self._hang_up()
+        self._close_all()
         PyMem_Free(self.connections)
         PyMem_Free(self.requests)
         PyMem_Free(self.order)
@@ -198,7 +197,7 @@ cdef class Load:
         PyMem_Free(self.hosts)
         PyMem_Free(self.ports)
 
-    cdef void _hang_up(self) noexcept nogil:
+    cdef void _close_all(self) noexcept nogil:
         cdef int i
         if self.connections is not NULL:
             for i in range(self.connection_count):
@@ -211,12 +210,12 @@ cdef class Load:
             self.set = self.timer = -1
 
     def run(self, *, int64_t duration_ns, double rate_per_s=0.0, int64_t warm_ns=0):
-        """Asks for so long, then waits for what is outstanding; the figures of each target.
+        """Send requests, wait for the outstanding responses and return the stats of each target.
 
         Args:
-            duration_ns: of the part that counts.
-            rate_per_s: requests due a second, or 0 for as many as are answered.
-            warm_ns: before that part, not counted.
+            duration_ns: Length of the measured period.
+            rate_per_s: Requests per second, or 0 for closed-loop load.
+            warm_ns: Length of the unmeasured warm-up before it.
         """
         check(self.set < 0, "a load generator can run only once")
         self.set = epoll_create1(0)
@@ -229,20 +228,20 @@ cdef class Load:
             self.started_ns = load_now_ns()
             self.begin_ns = self.started_ns + warm_ns
             self.end_ns = self.begin_ns + duration_ns
-            self._ask_until_end()
+            self._send_until_end()
             self._finish()
-            self._hang_up()
-        return self.figures.describe()
+            self._close_all()
+        return self.stats.describe()
 
     def progress(self):
-        """Answers and errors so far, the warm part left out."""
-        return self.figures.done(), self.figures.failed()
+        """Return the number of responses and of errors so far, excluding the warm-up."""
+        return self.stats.done(), self.stats.failed()
 
     def stop(self):
-        """Ends `run` early."""
+        """Make `run` return early."""
         self.is_stopped = 1
 
-    cdef void _ask_until_end(self) noexcept nogil:
+    cdef void _send_until_end(self) noexcept nogil:
         cdef int i
         cdef int64_t now
         for i in range(self.connection_count):
@@ -253,13 +252,13 @@ cdef class Load:
             now = load_now_ns()
             if now >= self.end_ns or (self._is_over() and self.busy_count == 0):
                 return
-            self._ask_what_is_due(now)
+            self._send_due(now)
             self._wait(now, self.end_ns)
 
     cdef bint _is_over(self) noexcept nogil:
         return not self.is_looping and self.next_request >= self.order_count
 
-    cdef void _ask_what_is_due(self, int64_t now) noexcept nogil:
+    cdef void _send_due(self, int64_t now) noexcept nogil:
         cdef int64_t due = now
         cdef uint32_t index
         cdef Connection *c
@@ -273,10 +272,10 @@ cdef class Load:
             self.idle_count -= 1
             c = &self.connections[index]
             if c.state != IDLE:
-                continue  # it broke while it stood here
-            self._ask(c, index, due)
+                continue  # it failed while idle
+            self._send(c, index, due)
 
-    cdef void _ask(self, Connection *c, uint32_t index, int64_t due) noexcept nogil:
+    cdef void _send(self, Connection *c, uint32_t index, int64_t due) noexcept nogil:
         cdef Request *request = &self.requests[self.order[self.next_request % self.order_count]]
         self.next_request += 1
         c.state = BUSY
@@ -306,7 +305,7 @@ cdef class Load:
                 return
 
     cdef void _wait(self, int64_t now, int64_t until) noexcept nogil:
-        """Waits for events, for the next request that is due, or for the end."""
+        """Wait for events, the next due request or `until`, and process the events."""
         cdef uint64_t values[EVENTS_MAX]
         cdef uint32_t kinds[EVENTS_MAX]
         cdef uint64_t expirations
@@ -339,7 +338,7 @@ cdef class Load:
         if c.state == CONNECTING:
             if not load_is_connected(c.fd):
                 self._drop(c, load_now_ns())
-                self.figures.note_refused(c.target)
+                self.stats.record_refused(c.target)
                 return
             load_watch(self.set, c.fd, EPOLLIN, index, 0)
             self._become_idle(c, index)
@@ -357,9 +356,9 @@ cdef class Load:
         if count < 0 and (errno == EAGAIN or errno == EINTR):
             return
         if c.state == IDLE:
-            # Closed while nothing was asked: no failure. Bytes that nobody asked for are one.
+            # An idle close is not a failure, but unsolicited bytes are.
             if count > 0:
-                self.figures.note_failure(c.target, FAILED_ANSWER)
+                self.stats.record_failure(c.target, FAILED_RESPONSE)
             self._drop(c, load_now_ns())
             self._open(c, index, load_now_ns())
             return
@@ -367,31 +366,31 @@ cdef class Load:
             self._fail(c, index, load_now_ns(), FAILED_BROKEN)
             return
         if self.is_frame:
-            outcome = take_frame(c, self.scratch, count, self.marker, self.marker_size)
+            outcome = parse_frame(c, self.scratch, count, self.marker, self.marker_size)
         else:
-            outcome = take_answer(c, self.scratch, count)
+            outcome = parse_response(c, self.scratch, count)
         if outcome == MORE:
             return
         if outcome == WRONG:
-            self._fail(c, index, load_now_ns(), FAILED_ANSWER)
+            self._fail(c, index, load_now_ns(), FAILED_RESPONSE)
             return
         self._succeed(c, index, load_now_ns())
 
     cdef void _succeed(self, Connection *c, uint32_t index, int64_t now) noexcept nogil:
         self.busy_count -= 1
         if c.due_ns >= self.begin_ns:
-            self.figures.record(c, now - c.due_ns)
+            self.stats.record(c, now - c.due_ns)
         if c.is_last:
             self._drop(c, now)
             self._open(c, index, now)
         else:
             self._become_idle(c, index)
 
-    cdef void _fail(self, Connection *c, uint32_t index, int64_t now, int why) noexcept nogil:
+    cdef void _fail(self, Connection *c, uint32_t index, int64_t now, int reason) noexcept nogil:
         if c.state == BUSY:
             self.busy_count -= 1
             if c.due_ns >= self.begin_ns:
-                self.figures.note_failure(c.target, why)
+                self.stats.record_failure(c.target, reason)
         self._drop(c, now)
         self._open(c, index, now)
 
@@ -401,12 +400,12 @@ cdef class Load:
         self.idle_count += 1
 
     cdef void _open(self, Connection *c, uint32_t index, int64_t now) noexcept nogil:
-        """Begins to connect; a refusal is tried again by `_sweep`."""
+        """Start connecting. `_sweep` retries a refused connection."""
         c.fd = load_connect(self.hosts[c.target], self.ports[c.target])
         c.sent_ns = now
         if c.fd < 0:
             c.state = CLOSED
-            self.figures.note_refused(c.target)
+            self.stats.record_refused(c.target)
             return
         c.state = CONNECTING
         load_watch(self.set, c.fd, EPOLLOUT, index, 1)
@@ -419,7 +418,7 @@ cdef class Load:
         c.sent_ns = now
 
     cdef void _forget_idle(self, uint32_t index) noexcept nogil:
-        """Takes a connection out of the queue of idle ones; rare, so it is searched for."""
+        """Remove a connection from the idle queue. This is rare, so a linear scan is fine."""
         cdef uint64_t i, kept = 0
         cdef uint32_t each
         for i in range(self.idle_count):
@@ -430,7 +429,7 @@ cdef class Load:
         self.idle_count = kept
 
     cdef void _sweep(self, int64_t now) noexcept nogil:
-        """Opens what was refused, and gives up on answers that do not come."""
+        """Reopen closed connections, and time out stalled ones."""
         cdef int i
         cdef Connection *c
         for i in range(self.connection_count):
@@ -444,71 +443,71 @@ cdef class Load:
                 self._fail(c, i, now, FAILED_TIMEOUT)
 
     cdef void _finish(self) noexcept nogil:
-        """Asks what was due and found no connection, waits for answers; what remains is unsent."""
+        """Send overdue requests and wait for their responses. Count the remainder as unsent."""
         cdef int64_t now = load_now_ns(), until = now + self.timeout_ns
         self.is_finishing = 1
         while now < until and not self.is_stopped:
             if self._has_due():
-                self._ask_what_is_due(self.end_ns - 1)
+                self._send_due(self.end_ns - 1)
             elif self.busy_count == 0:
                 return
             self._wait(now, until)
             now = load_now_ns()
         while self._has_due() and not self.is_stopped:
             if self.started_ns + <int64_t> (self.next_request * self.interval_ns) >= self.begin_ns:
-                self.figures.note_unsent()
+                self.stats.record_unsent()
             self.next_request += 1
 
     cdef bint _has_due(self) noexcept nogil:
-        """Whether a request was due before the end and has not gone out."""
+        """Whether a request that was due before the end has not been sent."""
         if self.interval_ns == 0 or self._is_over():
             return False
         return self.started_ns + <int64_t> (self.next_request * self.interval_ns) < self.end_ns
 
 
-# -- The other end of a measurement of the generator itself.
+# -- A trivial server for measuring the generator itself.
 
 cdef enum:
-    BLANK_FDS = 8192  # a descriptor of this number or above is refused
+    SERVER_FDS = 8192  # connections with a higher descriptor are closed
 
 
 cdef class Blank:
-    """A server without a thought: every complete request gets the same answer."""
+    """A server that sends the same response to every request."""
 
-    cdef bytes _answer
+    cdef bytes _response
     cdef int listener
     cdef int is_stopped
 
     def __init__(self, int listener, bytes answer):
-        """Args: a listening socket that does not block, and what to answer."""
-        self._answer = answer
+        """Create the server from a non-blocking listening socket and the response bytes."""
+        self._response = answer
         self.listener = listener
         self.is_stopped = 0
 
     def stop(self):
-        """Ends `serve` within a tenth of a second."""
+        """Make `serve` return within 100 ms."""
         self.is_stopped = 1
 
     def serve(self):
-        """Answers until it is stopped."""
-        cdef const uint8_t *answer = <const uint8_t *> PyBytes_AS_STRING(self._answer)
-        cdef size_t answer_size = PyBytes_GET_SIZE(self._answer)
+        """Serve requests until `stop` is called."""
+        cdef const uint8_t *answer = <const uint8_t *> PyBytes_AS_STRING(self._response)
+        cdef size_t response_size = PyBytes_GET_SIZE(self._response)
         cdef int set = epoll_create1(0)
         cdef uint8_t *scratch = <uint8_t *> PyMem_Malloc(SCRATCH_BYTES)
         if set < 0 or scratch is NULL:
             raise MemoryError
         try:
             with nogil:
-                self._serve(set, scratch, answer, answer_size)
+                self._serve(set, scratch, answer, response_size)
         finally:
             PyMem_Free(scratch)
             c_close(set)
 
     cdef void _serve(self, int set, uint8_t *scratch, const uint8_t *answer,
-                     size_t answer_size) noexcept nogil:
+                     size_t response_size) noexcept nogil:
         cdef uint64_t values[EVENTS_MAX]
         cdef uint32_t kinds[EVENTS_MAX]
-        cdef uint8_t is_open[BLANK_FDS]
+        cdef uint8_t is_open[SERVER_FDS]
         cdef int count, i, fd
         memset(is_open, 0, sizeof(is_open))
         load_watch(set, self.listener, EPOLLIN, TIMER, 1)
@@ -517,31 +516,31 @@ cdef class Blank:
             for i in range(count):
                 fd = <int> values[i]
                 if values[i] != TIMER:
-                    if not self._answer_one(fd, scratch, answer, answer_size):
+                    if not self._respond_once(fd, scratch, answer, response_size):
                         is_open[fd] = 0
                         c_close(fd)
                     continue
                 fd = c_accept(self.listener, NULL, NULL, SOCK_NONBLOCK)
-                if fd >= BLANK_FDS:
+                if fd >= SERVER_FDS:
                     c_close(fd)
                 elif fd >= 0:
                     is_open[fd] = 1
                     load_watch(set, fd, EPOLLIN, fd, 1)
-        for i in range(BLANK_FDS):
+        for i in range(SERVER_FDS):
             if is_open[i]:
                 c_close(i)
 
-    cdef bint _answer_one(self, int fd, uint8_t *scratch, const uint8_t *answer,
-                          size_t answer_size) noexcept nogil:
-        """False when the connection is over."""
-        # A generator has one small request outstanding, which comes in one piece.
+    cdef bint _respond_once(self, int fd, uint8_t *scratch, const uint8_t *answer,
+                          size_t response_size) noexcept nogil:
+        """Read one request and respond. Returns False if the connection has ended."""
+        # The generator has one small request outstanding, which arrives in one read.
         cdef ssize_t count = c_read(fd, scratch, SCRATCH_BYTES)
         cdef size_t at = 0
         cdef ssize_t sent
         if count <= 0:
             return count < 0 and (errno == EAGAIN or errno == EINTR)
-        while at < answer_size:
-            sent = c_send(fd, answer + at, answer_size - at, MSG_NOSIGNAL)
+        while at < response_size:
+            sent = c_send(fd, answer + at, response_size - at, MSG_NOSIGNAL)
             if sent > 0:
                 at += sent
             elif errno != EAGAIN and errno != EINTR:

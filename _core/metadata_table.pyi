@@ -1,4 +1,4 @@
-"""The table of which node holds which object."""
+"""Type stubs for the object directory, which records the nodes that hold each object."""
 
 from collections.abc import Iterator
 
@@ -8,14 +8,14 @@ ENTRY_BYTES: int
 SLOT_COUNT: int
 
 class FrozenTable(Iterator[bytes]):
-    """A picture of a table: one piece of bytes for each shard."""
+    """A copy-on-write snapshot of a table, which yields one serialized shard at a time."""
 
     def __init__(self, table: MetadataTable) -> None: ...
     def __iter__(self) -> FrozenTable: ...
     def __next__(self) -> bytes: ...
 
 class MetadataTable:
-    """Entries by key, packed; slots stand for nodes."""
+    """A packed hash table from key digests to the node slots that hold the object."""
 
     count: int
     count_max: int

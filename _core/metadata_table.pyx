@@ -1,19 +1,20 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, binding=True
-"""Which node holds which object: a table of packed entries, for the replicated state.
+"""Object directory of the replicated state: which nodes hold each object.
 
-Owns the memory: 80 bytes an entry and 4 to 8 of index, in 1,024 shards by the first bits of the
-key, so that neither growth nor a snapshot is ever one long step. Never knows nodes, only slots 0
-to 127, nor what a hash is of. Equal calls in equal order give equal bytes, also after a restore.
+An entry takes 80 bytes, plus 4 to 8 bytes of index. Entries are split into 1,024 shards by key
+prefix, so neither growth nor a snapshot causes a long pause. Nodes are identified by slots 0 to
+127. The same calls in the same order produce the same bytes, even after a restore.
 
-A frozen picture shares the shards with the table: whoever changes one first that the picture has
-not given out yet leaves it a copy.
+Snapshots are copy-on-write: a shard is copied if it changes before the snapshot has yielded it.
+
+Entry layout, with little-endian integers:
 
     key            16 bytes, uniformly distributed
     content hash   32 bytes
-    slots          16 bytes, a bit for each
+    slots          16 bytes, one bit per node
     size            8 bytes
     expires         4 bytes
-    access count    4 bytes                       all numbers little-endian, as the machine has them
+    access count    4 bytes
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -25,17 +26,17 @@ import weakref
 
 cdef extern from *:
     """
-    _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "entries are read as they lie");
+    _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "entries are stored little-endian");
     """
 
 cdef enum:
     KEY = 16
     HASH = 32
-    HOLDING = 60  # key, hash, size, expires
+    ANNOUNCEMENT = 60  # key, hash, size, expires
     COUNTED = 20  # key, count
     SHARDS = 1024
     INDEX_MIN = 8
-    HOLDING_PLACES = 4194304  # NC_DIRECTORY_COUNTER_COUNT
+    KEY_COUNTERS = 4194304  # NC_DIRECTORY_COUNTER_COUNT
 
 SHARD_COUNT = SHARDS
 SLOT_COUNT = 128
@@ -60,17 +61,17 @@ cdef struct Shard:
     uint32_t mask
 
 
-# How many entries of all tables of this process meet in each place: the engine's threads, which
-# cannot look into a table, learn from a 0 that nobody holds a key (zig/src/fastpath/eligibility.zig).
-cdef uint8_t holdings[HOLDING_PLACES]
-HOLDINGS_ADDRESS = <size_t> holdings
+# Counting filter over the keys of all tables in this process. Engine threads cannot read the
+# tables, so they rely on a 0 to mean that no node holds a key (zig/src/fastpath/eligibility.zig).
+cdef uint8_t key_counters[KEY_COUNTERS]
+HOLDINGS_ADDRESS = <size_t> key_counters
 
 
-cdef inline void count_holding(const uint8_t *key, int change) noexcept nogil:
-    cdef uint32_t place
-    memcpy(&place, key + 4, 4)
-    if holdings[place % HOLDING_PLACES] != 255:  # a count that was lost stays
-        holdings[place % HOLDING_PLACES] += change
+cdef inline void count_key(const uint8_t *key, int change) noexcept nogil:
+    cdef uint32_t counter
+    memcpy(&counter, key + 4, 4)
+    if key_counters[counter % KEY_COUNTERS] != 255:  # a saturated counter never changes
+        key_counters[counter % KEY_COUNTERS] += change
 
 
 cdef inline uint32_t shard_of(const uint8_t *key) noexcept nogil:
@@ -83,8 +84,8 @@ cdef inline uint64_t spread(const uint8_t *key) noexcept nogil:
     return value
 
 
-cdef uint32_t place_of(const Shard *shard, const uint8_t *key) noexcept nogil:
-    """Where in the index the key stands, or the empty word where it would; mask is not 0."""
+cdef uint32_t position_of(const Shard *shard, const uint8_t *key) noexcept nogil:
+    """Return the index position of a key, or of the empty slot for it. The index must exist."""
     cdef uint32_t at = <uint32_t> (spread(key) & shard.mask)
     while shard.index[at] != 0 and memcmp(shard.entries[shard.index[at] - 1].key, key, KEY) != 0:
         at = (at + 1) & shard.mask
@@ -95,12 +96,12 @@ cdef Entry *find_in(const Shard *shard, const uint8_t *key) noexcept nogil:
     cdef uint32_t at
     if shard.mask == 0:
         return NULL
-    at = shard.index[place_of(shard, key)]
+    at = shard.index[position_of(shard, key)]
     return &shard.entries[at - 1] if at != 0 else NULL
 
 
-cdef int make_room(Shard *shard) except -1:
-    """For one entry more, in the entries and in an index that is at most three quarters full."""
+cdef int reserve_entry(Shard *shard) except -1:
+    """Reserve space for one more entry, keeping the index at most 75% full."""
     cdef uint32_t capacity, mask, position
     cdef Entry *entries
     cdef uint32_t *index
@@ -118,37 +119,37 @@ cdef int make_room(Shard *shard) except -1:
         free(shard.index)
         shard.index, shard.mask = index, mask
         for position in range(shard.count):
-            index[place_of(shard, shard.entries[position].key)] = position + 1
+            index[position_of(shard, shard.entries[position].key)] = position + 1
     return 0
 
 
 cdef void remove_at(Shard *shard, uint32_t position) noexcept nogil:
-    """The last entry takes its place; words behind it in the index move up."""
+    """Remove an entry by swapping in the last one, with backward-shift deletion in the index."""
     cdef uint32_t mask = shard.mask
-    cdef uint32_t hole = place_of(shard, shard.entries[position].key)
+    cdef uint32_t hole = position_of(shard, shard.entries[position].key)
     cdef uint32_t at = hole
     cdef uint32_t home, last
-    count_holding(shard.entries[position].key, -1)
+    count_key(shard.entries[position].key, -1)
     while True:
         at = (at + 1) & mask
         if shard.index[at] == 0:
             break
         home = <uint32_t> (spread(shard.entries[shard.index[at] - 1].key) & mask)
-        # It may move to the hole unless that lies before its own place.
+        # Move it into the hole, unless the hole precedes its home position.
         if ((at - home) & mask) >= ((at - hole) & mask):
             shard.index[hole] = shard.index[at]
             hole = at
     shard.index[hole] = 0
     last = shard.count - 1
     if position != last:
-        at = place_of(shard, shard.entries[last].key)
+        at = position_of(shard, shard.entries[last].key)
         shard.entries[position] = shard.entries[last]
         shard.index[at] = position + 1
     shard.count = last
 
 
 cdef bytes bytes_of_shard(const Shard *shard):
-    """The count in 4 bytes, then the entries."""
+    """Serialize a shard as a 4-byte count followed by the entries."""
     cdef Py_ssize_t size = shard.count * sizeof(Entry)
     cdef bytes made = PyBytes_FromStringAndSize(NULL, 4 + size)
     cdef char *to = PyBytes_AS_STRING(made)
@@ -159,7 +160,7 @@ cdef bytes bytes_of_shard(const Shard *shard):
 
 
 cdef class FrozenTable:
-    """The table as it was: an iterator over one piece of bytes for each shard."""
+    """A copy-on-write snapshot of a table, which yields one serialized shard at a time."""
 
     cdef object __weakref__
     cdef MetadataTable table
@@ -189,7 +190,7 @@ cdef class FrozenTable:
 
 
 cdef class MetadataTable:
-    """Entries by key. All calls belong to threads that hold the interpreter's lock."""
+    """A packed hash table from key digests to node slots. All calls require the GIL."""
 
     cdef Shard *shards
     cdef uint64_t live[2]
@@ -213,7 +214,7 @@ cdef class MetadataTable:
             return
         for number in range(SHARDS):
             for position in range(self.shards[number].count):
-                count_holding(self.shards[number].entries[position].key, -1)
+                count_key(self.shards[number].entries[position].key, -1)
             free(self.shards[number].entries)
             free(self.shards[number].index)
         free(self.shards)
@@ -223,7 +224,7 @@ cdef class MetadataTable:
 
     @property
     def memory_bytes(self):
-        """What the table has asked the system for."""
+        """The memory allocated by the table, in bytes."""
         cdef Py_ssize_t number
         cdef uint64_t total = SHARDS * sizeof(Shard)
         for number in range(SHARDS):
@@ -233,29 +234,29 @@ cdef class MetadataTable:
         return total
 
     def set_live(self, mask):
-        """Slots whose holdings count from now on; the others' are as if they were not there."""
+        """Set the bitmask of live node slots. Lookups ignore all other slots."""
         self.live[0] = <uint64_t> (mask & 0xFFFFFFFFFFFFFFFF)
         self.live[1] = <uint64_t> (mask >> 64)
 
     cdef touch(self, uint32_t number):
-        """Before a shard changes: pictures that need it as it is get their copy."""
+        """Copy a shard that is about to change into the snapshots that still need it."""
         cdef list kept = []
         for reference in self.frozen:
-            picture = reference()
-            if picture is not None and (<FrozenTable> picture).following < SHARDS:
-                (<FrozenTable> picture).keep(number)
+            snapshot = reference()
+            if snapshot is not None and (<FrozenTable> snapshot).following < SHARDS:
+                (<FrozenTable> snapshot).keep(number)
                 kept.append(reference)
         self.frozen = kept
 
     def announce(self, int slot, bytes holdings not None):
-        """Takes records of key, content hash, size and expiry; how many found no room.
+        """Record that a node holds objects, and return how many did not fit in the table.
 
-        Other content takes the place of what was known of a key: who holds the old one is
-        forgotten, and the count begins anew.
+        Each packed record is a key, content hash, size and expiry. A new content hash replaces the
+        key's entry, dropping its other holders and resetting its access count.
         """
         cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(holdings)
-        cdef Py_ssize_t total = PyBytes_GET_SIZE(holdings) // HOLDING
-        cdef Py_ssize_t refused = 0
+        cdef Py_ssize_t total = PyBytes_GET_SIZE(holdings) // ANNOUNCEMENT
+        cdef Py_ssize_t rejected = 0
         cdef Py_ssize_t i
         cdef Shard *shard
         cdef Entry *entry
@@ -268,15 +269,15 @@ cdef class MetadataTable:
             entry = find_in(shard, at)
             if entry is NULL:
                 if self.count >= self.count_max:
-                    refused += 1
-                    at += HOLDING
+                    rejected += 1
+                    at += ANNOUNCEMENT
                     continue
-                make_room(shard)
+                reserve_entry(shard)
                 entry = &shard.entries[shard.count]
                 memset(entry, 0, sizeof(Entry))
                 memcpy(entry.key, at, KEY + HASH)
-                count_holding(at, 1)
-                shard.index[place_of(shard, at)] = shard.count + 1
+                count_key(at, 1)
+                shard.index[position_of(shard, at)] = shard.count + 1
                 shard.count += 1
                 self.count += 1
             elif memcmp(entry.content, at + KEY, HASH) != 0:
@@ -286,11 +287,11 @@ cdef class MetadataTable:
             memcpy(&entry.size_bytes, at + KEY + HASH, 8)
             memcpy(&entry.expires, at + KEY + HASH + 8, 4)
             entry.slots[slot >> 6] |= <uint64_t> 1 << (slot & 63)
-            at += HOLDING
-        return refused
+            at += ANNOUNCEMENT
+        return rejected
 
     def withdraw(self, int slot, bytes keys not None):
-        """The slot holds none of these keys any more."""
+        """Record that a node no longer holds the given packed keys."""
         cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(keys)
         cdef Py_ssize_t i
         cdef Shard *shard
@@ -310,7 +311,7 @@ cdef class MetadataTable:
             at += KEY
 
     def count_accesses(self, bytes counted not None):
-        """Adds to what is known of each key; records of key and count."""
+        """Add packed (key, count) records to the access counts of known keys."""
         cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(counted)
         cdef Py_ssize_t i
         cdef uint32_t more
@@ -325,7 +326,7 @@ cdef class MetadataTable:
             at += COUNTED
 
     def find(self, bytes key not None):
-        """Content hash, size, expiry, access count and live slots, rising; None without a holder."""
+        """Return (content hash, size, expiry, access count, sorted live slots), or None."""
         cdef Entry *entry
         cdef uint64_t word
         cdef int half, bit
@@ -346,10 +347,9 @@ cdef class MetadataTable:
         return content, entry.size_bytes, entry.expires, entry.count, slots
 
     def sweep(self, uint32_t first, Py_ssize_t entry_count, mask):
-        """Takes the slots of the mask out of shards, until so many entries were looked at.
+        """Clear the slots in `mask` from shard `first` on, until `entry_count` entries are visited.
 
-        Entries that nobody holds go. Gives the number of shards; at least one, and at most to the
-        last.
+        Entries without a holder are removed. Returns the number of shards processed, at least one.
         """
         cdef uint64_t low = <uint64_t> (mask & 0xFFFFFFFFFFFFFFFF)
         cdef uint64_t high = <uint64_t> (mask >> 64)
@@ -376,16 +376,16 @@ cdef class MetadataTable:
         return at - first
 
     def freeze(self):
-        """A picture of now, to be drained on any thread; SHARD_COUNT pieces."""
-        picture = FrozenTable(self)
-        self.frozen.append(weakref.ref(picture))
-        return picture
+        """Return a snapshot of SHARD_COUNT pieces, which any thread may consume."""
+        snapshot = FrozenTable(self)
+        self.frozen.append(weakref.ref(snapshot))
+        return snapshot
 
     def load_shard(self, uint32_t number, bytes piece not None):
-        """Fills an empty shard with a piece that a picture gave.
+        """Load an empty shard from one piece of a snapshot.
 
         Raises:
-            ValueError: it is none.
+            ValueError: The piece is malformed.
         """
         cdef uint32_t total = 0
         cdef uint32_t i
@@ -401,9 +401,9 @@ cdef class MetadataTable:
         for i in range(total):
             if shard_of(given[i].key) != number or find_in(shard, given[i].key) is not NULL:
                 raise ValueError("duplicate key, or key from a different shard")
-            make_room(shard)
+            reserve_entry(shard)
             shard.entries[shard.count] = given[i]
-            count_holding(given[i].key, 1)
-            shard.index[place_of(shard, given[i].key)] = shard.count + 1
+            count_key(given[i].key, 1)
+            shard.index[position_of(shard, given[i].key)] = shard.count + 1
             shard.count += 1
             self.count += 1

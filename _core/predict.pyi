@@ -1,4 +1,4 @@
-"""What clients ask for next, and what anybody will: counts, and two small networks on top."""
+"""Type stubs for the prefetch model, which predicts the URLs that clients request next."""
 
 from array import array
 from typing import Final, final
@@ -9,7 +9,7 @@ WEIGHT_COUNT: Final[int]
 
 @final
 class VisitModel:
-    """Counts of what follows what. One thread owns it; `learn` lets others run meanwhile."""
+    """An online model of request sequences. Not thread-safe; `learn` releases the GIL."""
 
     def __init__(
         self,
@@ -24,27 +24,34 @@ class VisitModel:
         self, client: int, url: str, now_s: float, size_bytes: int, is_page: bool
     ) -> None: ...
     def predict(self, client: int, now_s: float) -> int:
-        """How many candidates there are for the client; `candidates` gives them until the next call."""
+        """Predict a client's next requests, and return the number of candidates.
+
+        `candidates` returns them until the next call.
+        """
 
     def candidates(self, chance_min: float) -> list[tuple[str, float, int, int]]:
-        """(url, chance that anybody asks for it within the horizon, bytes, place in EXPERTS)."""
+        """Return (url, probability, bytes, index in EXPERTS) for the last prediction, best first.
+
+        The probability is that of a request by any client within the horizon.
+        """
 
     def next_chances(self) -> list[tuple[str, float]]:
-        """(url, chance that this client asks for it next), of the latest prediction."""
+        """Return (url, probability that this client requests it next) for the last prediction."""
 
     def set_horizon(self, horizon_s: float) -> None:
-        """Chances are about this time from now on."""
+        """Set the time span, in seconds, that candidate probabilities refer to."""
     def learn(self, lessons_max: int) -> int:
-        """Up to so many steps of the networks, 1 to 10 ms each; how many there were."""
+        """Run up to `steps_max` training steps of 1 to 10 ms each, and return how many ran."""
 
     def followers(self, url: str) -> list[tuple[str, float, float]]:
-        """(url, sessions that went there next, share of all that went on)."""
+        """Return (url, sessions, share) for each URL that was requested right after `url`."""
 
     def forget_client(self, client: int) -> bool: ...
     def forget_url(self, url: str) -> bool: ...
     def urls(self) -> list[str]: ...
     def report(self) -> dict[str, dict[str, float]]:
-        """Of each expert: requests that came after a prediction, and how it had ranked them."""
+        """Return each expert's accuracy: predictions evaluated, top-k hits and reciprocal rank sum.
+        """
 
 def run_weights(weights: array[float], inputs: array[float]) -> tuple[float, array[float]]:
-    """The network's output for one row, and how it grows with each weight."""
+    """Return the network's output for one input row, and its gradient for each weight."""

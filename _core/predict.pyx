@@ -1,12 +1,13 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, binding=True
-"""What clients ask for next, and what anybody will: counts, and two small networks on top.
+"""Prefetch model: predicts the URLs that clients request next.
 
-Owns the memory of it all, which has bounds whatever comes: `VisitModel` is told of requests, names
-candidates, and learns. Never does input or output, never fetches, and keeps no clock.
+Count-based experts (Markov, PPM, skip-grams, URL templates, popularity) propose candidates. One
+small network ranks them, and another estimates whether any client requests each in time. Memory is
+bounded for any input. The model does no I/O and has no clock.
 
-The parts, in reading order: `predict_tables.pxi` (URLs, what follows them, what a request teaches),
-`predict_candidates.pxi` (candidates, the hand rule, the inputs), `predict_network.pxi` (with the
-predictions that wait for the truth).
+Read the parts in this order: `predict_tables.pxi` (count tables and their updates),
+`predict_candidates.pxi` (candidates, the heuristic ranking and features), and `predict_network.pxi`
+(the networks and their training).
 """
 
 from array import array
@@ -15,9 +16,7 @@ include "parts/predict_tables.pxi"
 include "parts/predict_candidates.pxi"
 include "parts/predict_network.pxi"
 
-# -- The URLs themselves: their text, their slot, their neighbours by name.
-#
-# Owns: which URLs are known, and who leaves when they are too many. Never: counts.
+# -- URL table: text, slot, sorted neighbors and eviction.
 
 import re
 from bisect import bisect_left
@@ -57,10 +56,10 @@ cdef class _Names:
         return self.urls[stamp & ((1 << SLOT_BITS) - 1)]
 
     cdef uint32_t find_or_make(self, Tables *t, str url) except 0:
-        """The slot of a URL. When all are taken, one that few want leaves."""
+        """Return a URL's slot, inserting it and evicting an unpopular URL if necessary."""
         cdef object known = self.slots.get(url)
         cdef uint32_t slot, stamp
-        cdef Card *card
+        cdef UrlEntry *entry
         if known is not None:
             return known
         if self.free_slots:
@@ -73,17 +72,17 @@ cdef class _Names:
             slot = self.choose_victim(t)
             self.forget(t, slot)
             self.urls[slot] = url
-        card = &t.cards[slot]
-        # What the slot was called before must not be its name again soon.
-        stamp = (t.trails[slot].tenants << SLOT_BITS) | slot
-        memset(card, 0, sizeof(Card))
-        card.stamp = stamp
+        entry = &t.entries[slot]
+        # Include the slot's generation, so that a reused slot gets a different stamp.
+        stamp = (t.successor_tables[slot].generation << SLOT_BITS) | slot
+        memset(entry, 0, sizeof(UrlEntry))
+        entry.stamp = stamp
         self.slots[url] = slot
-        self.describe(t, card, url)
+        self.describe(t, entry, url)
         return slot
 
     cdef bint remove(self, Tables *t, str url):
-        """Forgets a URL that the operator wants gone."""
+        """Remove a URL, and return whether it was known."""
         cdef object slot = self.slots.get(url)
         if slot is None:
             return False
@@ -92,64 +91,64 @@ cdef class _Names:
         return True
 
     cdef uint32_t choose_victim(self, Tables *t):
-        """The least wanted of the next few: near enough to the least wanted of all."""
+        """Return the least popular of the next few slots, which approximates LFU."""
         cdef uint32_t found = 0
         cdef int tries
         for tries in range(EVICTION_CHOICE):
             self.hand = self.hand % self.count_max + 1
-            if found == 0 or t.cards[self.hand].recent < t.cards[found].recent:
+            if found == 0 or t.entries[self.hand].recent < t.entries[found].recent:
                 found = self.hand
         return found
 
     cdef void forget(self, Tables *t, uint32_t slot):
         cdef str url = self.urls[slot]
-        cdef Card *card = &t.cards[slot]
-        cdef uint32_t tenants = t.trails[slot].tenants + 1
-        cdef Py_ssize_t place = bisect_left(self.by_name, name_of(url))
-        if place > 0:
-            t.cards[self.slot_in(self.by_name, place - 1)].by_name = card.by_name
-        del self.by_name[place]
-        place = bisect_left(self.by_path, path_of(url))
-        if place > 0:
-            t.cards[self.slot_in(self.by_path, place - 1)].by_path = card.by_path
-        del self.by_path[place]
+        cdef UrlEntry *entry = &t.entries[slot]
+        cdef uint32_t generation = t.successor_tables[slot].generation + 1
+        cdef Py_ssize_t position = bisect_left(self.by_name, name_of(url))
+        if position > 0:
+            t.entries[self.slot_in(self.by_name, position - 1)].by_name = entry.by_name
+        del self.by_name[position]
+        position = bisect_left(self.by_path, path_of(url))
+        if position > 0:
+            t.entries[self.slot_in(self.by_path, position - 1)].by_path = entry.by_path
+        del self.by_path[position]
         del self.slots[url]
-        self.template_users[card.template] -= 1
-        if self.template_users[card.template] == 0:
-            del self.templates[self.template_texts[card.template]]
-            memset(&t.templates[card.template], 0, sizeof(Template))
-            self.free_templates.append(card.template)
-        t.recent_total -= card.recent
-        t.visits_total -= card.visits
-        memset(&t.trails[slot], 0, sizeof(Trail))
-        t.trails[slot].tenants = tenants & ((1 << (32 - SLOT_BITS)) - 1)
-        card.stamp = 0
+        self.template_users[entry.template] -= 1
+        if self.template_users[entry.template] == 0:
+            del self.templates[self.template_texts[entry.template]]
+            memset(&t.templates[entry.template], 0, sizeof(Template))
+            self.free_templates.append(entry.template)
+        t.recent_total -= entry.recent
+        t.visits_total -= entry.visits
+        memset(&t.successor_tables[slot], 0, sizeof(SuccessorTable))
+        t.successor_tables[slot].generation = generation & ((1 << (32 - SLOT_BITS)) - 1)
+        entry.stamp = 0
         self.urls[slot] = ""
 
-    cdef uint32_t slot_in(self, list order, Py_ssize_t place):
-        cdef str name = order[place]
+    cdef uint32_t slot_in(self, list order, Py_ssize_t position):
+        cdef str name = order[position]
         return self.slots[name.partition("\0")[2]]
 
-    cdef void describe(self, Tables *t, Card *card, str url):
-        """Its directory, its template, and its place among the names."""
+    cdef void describe(self, Tables *t, UrlEntry *entry, str url):
+        """Compute a URL's directory and template, and insert it into the sorted lists."""
         cdef str directory, template
         cdef str name = name_of(url)
-        cdef Py_ssize_t place = bisect_left(self.by_name, name)
+        cdef Py_ssize_t position = bisect_left(self.by_name, name)
         cdef uint32_t slot = self.slots[url]
-        card.by_name = self.slot_in(self.by_name, place) if place < len(self.by_name) else 0
-        if place > 0:
-            t.cards[self.slot_in(self.by_name, place - 1)].by_name = slot
-        self.by_name.insert(place, name)
+        entry.by_name = self.slot_in(self.by_name, position) if position < len(self.by_name) else 0
+        if position > 0:
+            t.entries[self.slot_in(self.by_name, position - 1)].by_name = slot
+        self.by_name.insert(position, name)
         name = path_of(url)
-        place = bisect_left(self.by_path, name)
-        card.by_path = self.slot_in(self.by_path, place) if place < len(self.by_path) else 0
-        if place > 0:
-            t.cards[self.slot_in(self.by_path, place - 1)].by_path = slot
-        self.by_path.insert(place, name)
+        position = bisect_left(self.by_path, name)
+        entry.by_path = self.slot_in(self.by_path, position) if position < len(self.by_path) else 0
+        if position > 0:
+            t.entries[self.slot_in(self.by_path, position - 1)].by_path = slot
+        self.by_path.insert(position, name)
         directory, _, template = url.partition("?")[0].rstrip("/").rpartition("/")
-        card.directory = <uint32_t> (hash(directory) & 0xFFFFFFFF)
+        entry.directory = <uint32_t> (hash(directory) & 0xFFFFFFFF)
         template = site_of(url) + _DIGITS.sub("#", template)
-        card.template = self.template_slot(template)
+        entry.template = self.template_slot(template)
 
     cdef uint32_t template_slot(self, str text):
         cdef object known = self.templates.get(text)
@@ -178,16 +177,16 @@ cdef str path_of(str url):
 
 
 cdef str site_of(str url):
-    """Scheme and authority, if the URL has them: a template belongs to a site."""
+    """Return a URL's scheme and authority, if any. Templates are scoped to a site."""
     cdef list parts = url.split("/", 3)
     return "/".join(parts[:3]) + "/" if len(parts) > 3 and parts[0].endswith(":") else ""
 
 
 cdef double SESSION_GAP_S = 30 * 60
-cdef double PACE_WINDOW_S = 60
+cdef double RATE_WINDOW_S = 60
 cdef enum:
-    PACE_MAX = 600  # as neuro.prefetch.sessionizer: more a minute is no person
-    HALF_LIFE = 1500  # requests after which a visit counts half
+    RATE_MAX = 600  # requests per minute above which a client is a bot, as in the sessionizer
+    HALF_LIFE = 1500  # half-life of the popularity count, in requests
     URL_LENGTH_MAX = 2048
 
 INPUT_COUNT = INPUTS
@@ -197,15 +196,15 @@ EXPERTS = ("markov", "ppm", "near", "template", "popular", "rule", "network", "m
 
 cdef class VisitModel:
     cdef Tables t
-    cdef Desk *desk
-    cdef School *school
+    cdef Scratch *scratch
+    cdef Trainer *trainer
     cdef Client *clients
     cdef _Names names
     cdef dict client_slots
     cdef list free_clients
     cdef uint32_t client_count_max, client_count
     cdef Record records[EXPERT_COUNT]
-    cdef uint64_t asked
+    cdef uint64_t seen_count
     cdef int latest_count
     cdef Sample *latest
 
@@ -223,144 +222,145 @@ cdef class VisitModel:
         t.mark_mask = power_of_two(16 * urls_max // MARK_WAYS) - 1
         t.unit = 1
         t.growth = exp(log(2.0) / HALF_LIFE)
-        # Zeroed pages cost nothing before they are used: a small site takes little memory.
-        t.cards = <Card *> calloc(urls_max + 1, sizeof(Card))
-        t.trails = <Trail *> calloc(urls_max + 1, sizeof(Trail))
+        # Zero pages use no memory until written, so a small site stays small.
+        t.entries = <UrlEntry *> calloc(urls_max + 1, sizeof(UrlEntry))
+        t.successor_tables = <SuccessorTable *> calloc(urls_max + 1, sizeof(SuccessorTable))
         t.templates = <Template *> calloc(urls_max + 1, sizeof(Template))
         t.contexts = <Context *> calloc((t.context_mask + 1) * CONTEXT_WAYS, sizeof(Context))
         t.marks = <Mark *> calloc((t.mark_mask + 1) * MARK_WAYS, sizeof(Mark))
         self.clients = <Client *> calloc(clients_max + 1, sizeof(Client))
-        self.desk = <Desk *> calloc(1, sizeof(Desk))
-        self.school = <School *> calloc(1, sizeof(School))
-        if self.school is not NULL:
-            self.school.samples = <Sample *> calloc(samples_max + 1, sizeof(Sample))
-        if (t.cards is NULL or t.trails is NULL or t.templates is NULL or t.contexts is NULL
-                or t.marks is NULL or self.clients is NULL or self.desk is NULL
-                or self.school is NULL or self.school.samples is NULL):
+        self.scratch = <Scratch *> calloc(1, sizeof(Scratch))
+        self.trainer = <Trainer *> calloc(1, sizeof(Trainer))
+        if self.trainer is not NULL:
+            self.trainer.samples = <Sample *> calloc(samples_max + 1, sizeof(Sample))
+        if (t.entries is NULL or t.successor_tables is NULL or t.templates is NULL or t.contexts is NULL
+                or t.marks is NULL or self.clients is NULL or self.scratch is NULL
+                or self.trainer is NULL or self.trainer.samples is NULL):
             raise MemoryError("predictor")
-        self.school.sample_count = samples_max // 2
-        self.school.horizon_s = horizon_s
-        self.school.random = 0x9E3779B97F4A7C15
-        begin_network(&self.school.next, &self.school.random)
-        begin_network(&self.school.use, &self.school.random)
+        self.trainer.sample_count = samples_max // 2
+        self.trainer.horizon_s = horizon_s
+        self.trainer.random = 0x9E3779B97F4A7C15
+        begin_network(&self.trainer.next, &self.trainer.random)
+        begin_network(&self.trainer.use, &self.trainer.random)
 
     def __dealloc__(self):
-        free(self.t.cards)
-        free(self.t.trails)
+        free(self.t.entries)
+        free(self.t.successor_tables)
         free(self.t.templates)
         free(self.t.contexts)
         free(self.t.marks)
         free(self.clients)
-        free(self.desk)
-        if self.school is not NULL:
-            free(self.school.samples)
-        free(self.school)
+        free(self.scratch)
+        if self.trainer is not NULL:
+            free(self.trainer.samples)
+        free(self.trainer)
 
     def observe(self, uint64_t client, str url not None, double now_s, uint64_t size_bytes, bint is_page):
-        cdef Client *who
-        cdef Card *card
+        cdef Client *session
+        cdef UrlEntry *entry
         if len(url) > URL_LENGTH_MAX:
             return
-        settle(self.school, &self.t, now_s)
-        card = &self.t.cards[self.names.find_or_make(&self.t, url)]
+        settle(self.trainer, &self.t, now_s)
+        entry = &self.t.entries[self.names.find_or_make(&self.t, url)]
         self.t.number += 1
         age(&self.t)
-        card.size_bytes = max(card.size_bytes, size_bytes)
-        card.is_page = is_page
+        entry.size_bytes = max(entry.size_bytes, size_bytes)
+        entry.is_page = is_page
         if client == 0:
-            card.last = self.t.number
+            entry.last = self.t.number
             return
-        who = self.find_client(client, now_s)
-        keep_pace(who, now_s)
-        self.answer(who, card.stamp)
-        learn_request(&self.t, who, card, now_s)
+        session = self.find_client(client, now_s)
+        check_rate(session, now_s)
+        self.label_next(session, entry.stamp)
+        learn_request(&self.t, session, entry, now_s)
 
     def predict(self, uint64_t client, double now_s):
-        """How many candidates there are; `candidates` has them until the next call."""
+        """Predict a client's next requests, and return the number of candidates."""
         cdef object slot = self.client_slots.get(client)
-        cdef Client *who
-        cdef School *s = self.school
+        cdef Client *session
+        cdef Trainer *s = self.trainer
         cdef Sample *one
-        cdef uint32_t place
+        cdef uint32_t position
         self.latest = NULL
         if slot is None:
             return 0
-        who = &self.clients[<uint32_t> slot]
-        if who.count == 0 or now_s - who.last_s > SESSION_GAP_S:
+        session = &self.clients[<uint32_t> slot]
+        if session.count == 0 or now_s - session.last_s > SESSION_GAP_S:
             return 0
-        if (s.head + 1) % s.sample_count == s.settled or not has_voice(s, who):
-            # Not learned from. The ring is full when the horizon is over for none of its samples.
-            place = 2 * s.sample_count
+        if (s.head + 1) % s.sample_count == s.settled or not should_train_on(s, session):
+            # Use the scratch sample, which is not trained on. The ring is full if no sample's
+            # horizon has passed.
+            position = 2 * s.sample_count
         else:
-            place = s.head
-            keep(s, &s.samples[place])
-            s.head = (place + 1) % s.sample_count
-        one = &s.samples[place]
-        one.count = make_drafts(&self.t, self.desk, who)
+            position = s.head
+            keep(s, &s.samples[position])
+            s.head = (position + 1) % s.sample_count
+        one = &s.samples[position]
+        one.count = generate_candidates(&self.t, self.scratch, session)
         one.number = self.t.number
         one.at_s = now_s
         one.next_row = UNKNOWN
         one.is_settled = False
-        fill_sample(&self.t, self.desk, who, one, s.samples[s.settled].number)
+        fill_sample(&self.t, self.scratch, session, one, s.samples[s.settled].number)
         score_next(s, one)
-        who.sample = place
-        who.sample_number = one.number
+        session.sample = position
+        session.sample_number = one.number
         self.latest = one
         return one.count
 
     def candidates(self, float chance_min):
-        """(url, chance that anybody asks for it within the horizon, bytes, index of the expert)."""
+        """Return (url, probability of a request within the horizon, bytes, expert index)."""
         cdef list found = []
-        cdef Card *card
+        cdef UrlEntry *entry
         cdef float p
         cdef int at
         if self.latest is NULL:
             return found
         for at in range(self.latest.count):
-            card = card_of(&self.t, self.latest.urls[at])
-            if card is NULL:
+            entry = entry_of(&self.t, self.latest.urls[at])
+            if entry is NULL:
                 continue
-            p = use_chance(self.school, self.latest.inputs[at])
+            p = use_probability(self.trainer, self.latest.inputs[at])
             if p >= chance_min:
-                found.append((self.names.url_of(card.stamp), p, card.size_bytes,
+                found.append((self.names.url_of(entry.stamp), p, entry.size_bytes,
                               main_expert(self.latest.inputs[at])))
         found.sort(key=_second, reverse=True)
         return found
 
     def next_chances(self):
-        """(url, chance that this client asks for it next), of the latest prediction."""
+        """Return (url, probability that this client requests it next) for the last prediction."""
         cdef list found = []
-        cdef Card *card
+        cdef UrlEntry *entry
         cdef double total = 0
         cdef int row
         cdef bint is_ruled = self.records[EXPERT_RULE].merit >= self.records[EXPERT_NETWORK].merit
         cdef double[ROWS] weights
         if self.latest is NULL:
             return found
-        for row in range(self.latest.count + 1):  # the last row: none of them
+        for row in range(self.latest.count + 1):  # the last row is "none of them"
             weights[row] = exp(self.latest.inputs[row][IN_RULE] if is_ruled
                                else self.latest.next_scores[row])
             total += weights[row]
         for row in range(self.latest.count):
-            card = card_of(&self.t, self.latest.urls[row])
-            if card is not NULL:
-                found.append((self.names.url_of(card.stamp), weights[row] / total))
+            entry = entry_of(&self.t, self.latest.urls[row])
+            if entry is not NULL:
+                found.append((self.names.url_of(entry.stamp), weights[row] / total))
         return found
 
     def set_horizon(self, double horizon_s):
-        """For what is settled from now on."""
-        self.school.horizon_s = horizon_s
+        """Set the horizon for samples that are labeled from now on."""
+        self.trainer.horizon_s = horizon_s
 
     def learn(self, int lessons_max):
-        """Up to so many steps of the networks; gives how many there were."""
-        cdef School *s = self.school
+        """Run up to `steps_max` training steps, and return how many ran."""
+        cdef Trainer *s = self.trainer
         cdef int given = 0
         with nogil:
             while given < lessons_max:
-                if has_lesson(&s.next_answers):
-                    give_lesson(s, False)
-                elif has_lesson(&s.use_answers):
-                    give_lesson(s, True)
+                if has_batch(&s.next_labeled):
+                    train_batch(s, False)
+                elif has_batch(&s.use_labeled):
+                    train_batch(s, True)
                 else:
                     break
                 given += 1
@@ -368,14 +368,14 @@ cdef class VisitModel:
 
     def followers(self, str url not None):
         cdef object slot = self.names.slots.get(url)
-        cdef Followers *next
+        cdef Successors *next
         cdef list found = []
         cdef int at
         if slot is None:
             return found
-        next = &self.t.trails[<uint32_t> slot].next
-        for at in range(FOLLOWERS):
-            if card_of(&self.t, next.items[at].url) is not NULL:
+        next = &self.t.successor_tables[<uint32_t> slot].next
+        for at in range(SUCCESSORS):
+            if entry_of(&self.t, next.items[at].url) is not NULL:
                 found.append((self.names.url_of(next.items[at].url), next.items[at].weight,
                               next.items[at].weight / next.total))
         found.sort(key=_second, reverse=True)
@@ -385,7 +385,7 @@ cdef class VisitModel:
         cdef object slot = self.client_slots.pop(client, None)
         if slot is None:
             return False
-        # The place is the next to be taken, and says nothing of who had it.
+        # Zero the slot, so that it keeps no trace of the client.
         unlink_client(self.clients, slot)
         memset(&self.clients[<uint32_t> slot], 0, sizeof(Client))
         self.free_clients.append(slot)
@@ -398,11 +398,12 @@ cdef class VisitModel:
         return list(self.names.slots)
 
     def report(self):
-        """Of each expert: requests that came next, and how they were ranked."""
+        """Return each expert's accuracy: predictions evaluated, top-k hits and reciprocal rank sum.
+        """
         cdef int at
         return {
             name: {
-                "asked": self.asked,
+                "asked": self.seen_count,
                 "first": self.records[at].first,
                 "five": self.records[at].five,
                 "ten": self.records[at].ten,
@@ -412,10 +413,10 @@ cdef class VisitModel:
         }
 
     cdef Client *find_client(self, uint64_t key, double now_s):
-        """In a session that lasts, or in one that begins now. The longest silent makes room."""
+        """Return a client's current session or start one, evicting the least recently active."""
         cdef object known = self.client_slots.get(key)
         cdef uint32_t slot
-        cdef Client *who
+        cdef Client *session
         if known is not None:
             slot = known
             unlink_client(self.clients, slot)
@@ -428,31 +429,32 @@ cdef class VisitModel:
             slot = self.clients[0].newer
             unlink_client(self.clients, slot)
             del self.client_slots[self.clients[slot].key]
-        who = &self.clients[slot]
-        if known is None or now_s - who.last_s > SESSION_GAP_S:
-            memset(who, 0, sizeof(Client))
-            who.key = key
-            who.began = self.t.number
-            who.last_s = who.window_s = now_s
+        session = &self.clients[slot]
+        if known is None or now_s - session.last_s > SESSION_GAP_S:
+            memset(session, 0, sizeof(Client))
+            session.key = key
+            session.began = self.t.number
+            session.last_s = session.window_s = now_s
             self.client_slots[key] = slot
         link_client(self.clients, slot)
-        return who
+        return session
 
-    cdef void answer(self, Client *who, uint32_t url):
-        """Tells the prediction that waits for this client what came, and judges the experts."""
-        cdef School *s = self.school
-        cdef Sample *one = &s.samples[who.sample]
+    cdef void label_next(self, Client *session, uint32_t url):
+        """Label the client's pending prediction with the URL it requested, and score the experts.
+        """
+        cdef Trainer *s = self.trainer
+        cdef Sample *one = &s.samples[session.sample]
         cdef int row = 0
-        if who.sample_number == 0 or one.number != who.sample_number or one.next_row != UNKNOWN:
+        if session.sample_number == 0 or one.number != session.sample_number or one.next_row != UNKNOWN:
             return
-        who.sample_number = 0
+        session.sample_number = 0
         while row < one.count and one.urls[row] != url:
             row += 1
         one.next_row = row
-        self.asked += 1
-        judge_experts(self.records, one)
-        if who.sample != 2 * s.sample_count:
-            await_lesson(&s.next_answers, who.sample)
+        self.seen_count += 1
+        score_experts(self.records, one)
+        if session.sample != 2 * s.sample_count:
+            queue_sample(&s.next_labeled, session.sample)
 
 
 def run_weights(weights, inputs):
@@ -468,7 +470,7 @@ def run_weights(weights, inputs):
             (&net.weights.first[0][0])[at] = weights[at]
         for at in range(INPUTS):
             row[at] = inputs[at]
-        turn_weights(net)
+        transpose_weights(net)
         output = run_network(&net.weights, row, &kept)
         add_gradient(net, &kept, 1)
         return output, array("f", [(&net.gradient.first[0][0])[at] for at in range(WEIGHTS)])
@@ -487,13 +489,14 @@ cdef uint64_t power_of_two(uint64_t least):
     return found
 
 
-cdef void keep_pace(Client *who, double now_s) noexcept:
-    """Whoever asks faster than people do teaches nothing until the session is over."""
-    if now_s - who.window_s >= PACE_WINDOW_S:
-        who.window_s, who.window_count = now_s, 0
-    who.window_count += 1
-    if who.window_count > PACE_MAX:
-        who.is_robot = True
+cdef void check_rate(Client *session, double now_s) noexcept:
+    """Mark a client that exceeds the rate limit as a bot, which excludes its session from training.
+    """
+    if now_s - session.window_s >= RATE_WINDOW_S:
+        session.window_s, session.window_count = now_s, 0
+    session.window_count += 1
+    if session.window_count > RATE_MAX:
+        session.is_bot = True
 
 
 cdef void unlink_client(Client *clients, uint32_t slot) noexcept:
@@ -502,7 +505,7 @@ cdef void unlink_client(Client *clients, uint32_t slot) noexcept:
 
 
 cdef void link_client(Client *clients, uint32_t slot) noexcept:
-    """As the newest; slot 0 stands between the newest and the oldest."""
+    """Insert a client as the newest in the circular LRU list, whose sentinel is slot 0."""
     clients[slot].older = clients[0].older
     clients[slot].newer = 0
     clients[clients[0].older].newer = slot

@@ -1,4 +1,4 @@
-"""Types of neuro._core.raft_entries: log entries on their way to peers and to the disk."""
+"""Type stubs for the Raft log entry codecs used for peers and the WAL."""
 
 from typing import Any
 

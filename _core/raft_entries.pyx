@@ -1,9 +1,8 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, binding=True
-"""Log entries on their way: from and to the plain values of a message, and to the log on disk.
+"""Fast codecs for Raft log entries, in peer messages and in the WAL.
 
-Owns the three loops over entries that every member runs for every write. Never decides what is
-well formed: what is out of the ordinary is left to `transport.codec` and `wal_format`, which say
-the same in Python and give reasons. Tests hold the two equal.
+Every member runs these three loops for every write. Unusual input falls back to the Python codecs
+(`transport.codec` and `wal_format`), which report errors. Differential tests compare the two.
 """
 
 from cpython.bytes cimport (
@@ -30,9 +29,9 @@ cdef int64_t INDEX_MAX = (<uint64_t> 1 << 63) - 1
 
 
 def read_entries(list value):
-    """The entries in `[first index, term, kind, data, term, kind, data, ...]`.
+    """Decode entries from `[first index, term, kind, data, term, kind, data, ...]`.
 
-    None where anything is out of the ordinary, configurations included.
+    Returns None for anything unusual, including configuration entries.
     """
     cdef Py_ssize_t count = (PyList_GET_SIZE(value) - 1) // 3
     cdef Py_ssize_t at
@@ -49,24 +48,24 @@ def read_entries(list value):
         return None
     found = []
     for at in range(count):
-        given, said, data = value[3 * at + 1], value[3 * at + 2], value[3 * at + 3]
-        if type(given) is not int or type(said) is not int or not PyBytes_CheckExact(data):
+        raw_term, raw_kind, data = value[3 * at + 1], value[3 * at + 2], value[3 * at + 3]
+        if type(raw_term) is not int or type(raw_kind) is not int or not PyBytes_CheckExact(data):
             return None
         try:
-            term, kind = given, said
+            term, kind = raw_term, raw_kind
         except OverflowError:
             return None
         if term < 0 or not 0 <= kind < len(_kinds) or kind == CONFIGURATION:
             return None
         entry = Entry(first + at, term, _kinds[kind], data)
-        # It holds numbers and bytes: the collector need not walk a log again and again.
+        # Entries hold only numbers and bytes, so the garbage collector need not scan the log.
         PyObject_GC_UnTrack(<void *> entry)
         found.append(entry)
     return tuple(found)
 
 
 def pack_entries(tuple entries):
-    """Reverse of `read_entries`, for any entries without gaps."""
+    """Flatten consecutive entries into the list that `read_entries` decodes."""
     cdef list flat = []
     cdef int64_t expected
     if not entries:
@@ -81,21 +80,21 @@ def pack_entries(tuple entries):
 
 
 cdef inline void _store(uint8_t *to, uint64_t value, Py_ssize_t size) noexcept nogil:
-    """A little-endian whole number."""
+    """Write a little-endian integer of `size` bytes."""
     cdef Py_ssize_t i
     for i in range(size):
         to[i] = <uint8_t> (value >> (8 * i))
 
 
 cdef Py_ssize_t RECORD_HEAD = 22
-"""Length, kind of record, index, term, kind of entry."""
+"""Size of a WAL record header: length, record kind, index, term and entry kind."""
 
 
 def encode_entries(list records, Py_ssize_t start):
-    """The log's records of the entries in `records` from `start` on, up to what is no entry.
+    """Encode WAL records for `records[start:]`, stopping at the first that is not an entry.
 
     Returns:
-        Their bytes, and how many they are.
+        The encoded bytes and the number of entries.
     """
     cdef Py_ssize_t stop = start
     cdef Py_ssize_t size_bytes = 0

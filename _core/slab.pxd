@@ -161,14 +161,14 @@ cdef extern from "neurocache.h" nogil:
 
 cdef class Slab:
     cdef nc_slab *pointer
-    # Calls that run without the GIL: close waits for none of them, it refuses.
+    # Calls in progress without the GIL. While there are any, `close` raises instead of waiting.
     cdef int calls
     cdef readonly uint64_t object_bytes_max
     cdef nc_slab *open_pointer(self) except NULL
 
 
-# Raises the exception of a status that is not NC_OK; `operation` goes into its text.
+# Raise the exception for a status other than NC_OK, with `operation` in its message.
 cdef int check_status(nc_status status, str operation) except -1
 
-# The table of the engine's functions in the linked library.
+# Return the table of engine functions from the linked library.
 cdef const nc_engine_api *engine_api() noexcept

@@ -1,4 +1,4 @@
-"""Types of neuro._core.slab: the slab, the one extension that links the native library."""
+"""Type stubs for the slab binding. zig/include/neurocache.h documents the underlying calls."""
 
 from array import array
 from collections.abc import Iterable, Mapping
@@ -19,13 +19,14 @@ ANY_COOKIE: Final[int]
 POLICIES: Final[tuple[str, ...]]
 
 def crc32c(data: bytes | bytearray | memoryview, value: int = 0) -> int:
-    """The CRC-32C of `data`, going on from `value`, the CRC-32C of what came before it."""
+    """Return the CRC-32C of `data`, continuing from the checksum `value`."""
 
 @final
 class Slab:
-    """One arena. `close()` is idempotent and raises SlabBusy while objects are held.
+    """The native object store, backed by one memory-mapped arena.
 
-    With `may_wait=False` a call raises BlockingIOError where it would wait for the disk or for readers.
+    `close` is idempotent, and raises SlabBusy while objects are pinned. With `may_wait=False`, a
+    call raises BlockingIOError instead of waiting for the disk or for readers.
     """
 
     def __init__(
@@ -42,7 +43,7 @@ class Slab:
     ) -> None: ...
     def acquire(self, key: bytes, touch: bool = True) -> Object | None: ...
     def pin(self, handle: int) -> Object | None:
-        """The object of a handle, LIVE or FILLING, that may be gone by now: None."""
+        """Pin a LIVE or FILLING object by handle. Returns None if it no longer exists."""
 
     def begin_fill(
         self,
@@ -65,28 +66,28 @@ class Slab:
     ) -> Fill: ...
     def delete(self, key: bytes) -> bool: ...
     def flush(self) -> None:
-        """Blocks until every removal so far is durable; other threads run meanwhile.
+        """Block until all removals so far are durable. Releases the GIL.
 
         Raises:
-            OSError: the disk refused; nothing may be acknowledged.
+            OSError: The write failed, so the removals must not be acknowledged.
         """
     def attachment(self) -> dict[str, object]: ...
     def scan(self, cursor: int) -> tuple[Object | None, int]: ...
     def hash(self, key: bytes) -> tuple[int, int]: ...
     def sync(self) -> None:
-        """Blocks until the whole arena is on the disk; other threads run meanwhile.
+        """Block until the whole arena is on disk. Releases the GIL.
 
         Raises:
-            OSError: the disk refused.
+            OSError: The write failed.
         """
     def generation(self) -> int:
-        """Of the newest fill: a purge of what is there now reaches up to it."""
+        """Return the generation of the newest fill. A purge issued now applies up to it."""
     def set_policy(self, settings: Mapping[str, int | str]) -> None:
-        """Another eviction policy, or other knobs; what is stored stays."""
+        """Change the eviction policy or its parameters, keeping the stored objects."""
     def policy(self) -> dict[str, int | str]:
-        """The settings in force."""
+        """Return the active eviction policy and its parameters."""
     def tick(self, wall_s: int) -> None:
-        """Tells the wall clock, by which expired objects are found; an engine does it by itself."""
+        """Set the wall clock used to find expired objects. A running engine does this itself."""
     def reclaim(self) -> int: ...
     def stats(self) -> dict[str, object]: ...
     def pages(self, first: int, count: int) -> list[tuple[int | None, int, bool]]: ...
@@ -98,7 +99,7 @@ class Slab:
 
 @final
 class Object:
-    """A pinned object; `release()` (idempotent, also at garbage collection) drops the pin."""
+    """A pinned stored object. `release` (idempotent) or garbage collection unpins it."""
 
     @property
     def handle(self) -> int: ...
@@ -133,21 +134,24 @@ class Object:
     @property
     def stale_if_error_s(self) -> int: ...
     def chunk(self, offset: int) -> memoryview:
-        """Zero-copy, read-only; empty at the end. The object stays pinned while the view lives."""
+        """Return a read-only, zero-copy view of the body at `offset`; empty at the end.
+
+        The object stays pinned while the view exists.
+        """
     def load(self, offset: int, length: int, *, may_wait: bool = True) -> None:
-        """Afterwards these bytes of the body are in memory, and it is not in doubt.
+        """Bring a range of the body into memory and verify it.
 
         Raises:
-            ObjectCorrupt: it is not what was written, or the disk cannot read it.
+            ObjectCorrupt: The checksum does not match, or the disk read failed.
         """
     def read(self) -> bytes: ...
     def refresh(
         self, born: int, expires: int, stale_while_revalidate_s: int, stale_if_error_s: int
     ) -> None: ...
     def set_prefetched(self) -> None:
-        """Its next hit counts as the first of an object that was fetched ahead."""
+        """Mark the object as prefetched, so that its next hit counts as a prefetch hit."""
     def confirm(self) -> None:
-        """After the next flush no older object of this key comes back."""
+        """Ensure that no older object with this key survives a crash after the next flush."""
     def release(self) -> None: ...
 
 @final
@@ -156,7 +160,10 @@ class View:
 
 @final
 class Fill:
-    """An object being written. Ends by publish, complete_unindexed or abort (also at garbage collection)."""
+    """An object being written. End it with `publish`, `complete_unindexed` or `abort`.
+
+    Garbage collection aborts an open fill.
+    """
 
     @property
     def handle(self) -> int: ...
@@ -164,11 +171,11 @@ class Fill:
     def filled(self) -> int: ...
     @property
     def reader_count(self) -> int:
-        """Who holds it beside its writer: clients that follow it, and whoever pinned it."""
+        """The number of pins other than the writer's, such as clients that read while it fills."""
     def write(self, data: bytes | bytearray | memoryview, *, may_wait: bool = True) -> None:
-        """Where it fails, `filled` says how far it came."""
+        """Append bytes to the body. After an error, `filled` shows how much was written."""
     def compact(self, *, may_wait: bool = True) -> None:
-        """A body of unknown length has ended: it is copied to slots that fit, at `publish` otherwise."""
+        """Copy a finished body of unknown length into right-sized slots ahead of `publish`."""
     def publish(self) -> Object: ...
     def complete_unindexed(self) -> Object: ...
     def abort(self) -> None: ...
@@ -178,23 +185,25 @@ CHANGE_REMOVED: int
 CHANGE_REFRESHED: int
 
 def watch_changes(slab: Slab, count: int) -> None:
-    """Changes from now on are kept until they are polled, up to `count`; 0: no more.
+    """Start the change feed with a buffer of `count` entries, or stop it with 0.
 
     Raises:
-        InvalidArgument: more than 2**20.
-        MemoryError: there is none.
+        InvalidArgument: `count` exceeds 2**20.
+        MemoryError: The buffer cannot be allocated.
     """
 
 def poll_changes(slab: Slab) -> tuple[list[tuple[int, bytes, int]], int]:
-    """The oldest ones, up to 1,024: kind, key as `neuro.cluster.metadata.directory_api.hash_key` has it, handle.
+    """Pop up to 1,024 index changes, oldest first.
 
-    And how many found no room since the last call.
+    Returns:
+        A list of (kind, key digest, handle), and the number of changes dropped since the last call.
+        The digest is that of `neuro.cluster.metadata.directory_api.hash_key`.
     """
 
 def purge_enforce(
     slab: Slab, text: bytes, rules: bytes, counts: tuple[int, int, int], wall_s: int
 ) -> None:
-    """These rules (see nc_purge_rules) are in force from now on, and no others."""
+    """Replace the active purge rules (format: nc_purge_rules), hiding the objects they match."""
 
 def purge_sweep(
     slab: Slab,
@@ -205,25 +214,26 @@ def purge_sweep(
     is_dry_run: bool,
     sample_count: int,
 ) -> tuple[int, int, int, list[bytes]]:
-    """Objects struck, bytes of their bodies, objects seen, and primary keys of some that were struck.
+    """Apply purge rules to all objects, or only count matches in a dry run. Releases the GIL.
 
-    Other threads run meanwhile.
+    Returns:
+        Objects matched, their body bytes, objects examined, and a sample of matched primary keys.
     """
 
 def policy_defaults(policy: str) -> dict[str, int | str]:
-    """Settings of one of POLICIES: its name as `policy`, and the fields of nc_policy."""
+    """Return an eviction policy's default settings: `policy` and the members of nc_policy."""
 
 @final
 class Simulator:
-    """Simulated caches that get the same requests; `lanes`: pairs of settings and capacity in bytes."""
+    """Replays a request trace against `caches`, a list of (policy settings, capacity in bytes)."""
 
     def __init__(
         self, lanes: Iterable[tuple[Mapping[str, int | str], int]], *, object_count: int
     ) -> None: ...
     def change(self, lane: int, settings: Mapping[str, int | str]) -> None:
-        """Other settings for one lane from here on."""
+        """Change the policy of one simulated cache, keeping its objects."""
     def holds(self, lane: int, hash: int, now: int) -> bool:  # noqa: A002
-        """Whether a request at that second would be a hit; changes nothing."""
+        """Whether a request at `now` (seconds) would be a hit. Has no side effects."""
     def run(
         self,
         hashes: array[int] | memoryview,
@@ -233,4 +243,4 @@ class Simulator:
         ttls: array[int] | memoryview | None = None,
         window: int = 0,
     ) -> list[list[dict[str, int]]]:
-        """Figures of each lane since it was created, after each window of requests; all are uint64."""
+        """Replay uint64 arrays of requests; return each cache's cumulative stats per window."""

@@ -1,9 +1,8 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, binding=True
-"""The slab in Python: objects, fills and zero-copy views of their bytes.
+"""Python binding of the slab: stored objects, fills and zero-copy views of their bytes.
 
-Owns: pins on behalf of Python objects, and this package's only link to the native library. Never
-interprets fields, keys or meta. Every view holds a pin of its own, so the bytes behind it stay the
-same object's for as long as the view lives, whatever happens to the cache meanwhile.
+This is the only module that links the native library. Keys, headers and metadata are opaque here.
+Every view holds its own pin, so its bytes stay valid even if the object is evicted or replaced.
 """
 
 cimport cython
@@ -20,7 +19,7 @@ from libc.string cimport memcpy, memset
 import os
 
 cdef enum:
-    CRC_UNLOCKED_BYTES_MIN = 65536  # from here on, letting other threads run is worth its price
+    CRC_UNLOCKED_BYTES_MIN = 65536  # from this size on, releasing the GIL is worth its cost
 
 cdef extern from "neurocache.h" nogil:
     uint32_t nc_abi_version() noexcept
@@ -76,7 +75,7 @@ cdef extern from "neurocache.h" nogil:
     const nc_engine_api *nc_engine_get_api() noexcept
 
 
-# -- The one place where statuses of the native library become exceptions, and codes become words.
+# -- Conversion of native status codes to exceptions, and of enum values to names.
 
 from neuro.errors import (
     EngineFull,
@@ -131,7 +130,7 @@ cdef tuple PREVIOUS = (
 )
 
 
-cdef dict attachment_dict(const nc_recovery *attachment):
+cdef dict recovery_dict(const nc_recovery *attachment):
     cdef dict result = attachment[0]
     result["previous"] = PREVIOUS[attachment.previous]
     result["is_scanning"] = attachment.is_scanning != 0
@@ -152,7 +151,7 @@ SOFT_PURGED = NC_OBJECT_SOFT_PURGED
 ANY_COOKIE = NC_OBJECT_ANY_COOKIE
 
 cdef tuple STATES = ("free", "filling", "live", "dead")
-# Copies from here on run without the GIL: below, taking it back costs more than the copy.
+# Copies of at least this size release the GIL. For smaller ones, that costs more than the copy.
 cdef Py_ssize_t NOGIL_COPY_BYTES = 65536
 cdef const uint8_t EMPTY = 0
 
@@ -200,7 +199,7 @@ cdef class Slab:
 
     def __dealloc__(self):
         if self.pointer != NULL:
-            # A registered reader or a forgotten pin: the mapping stays, for it is still being read.
+            # If a reader or a pin remains, this fails and leaves the arena mapped for it.
             nc_slab_close(self.pointer)
 
     cdef nc_slab *open_pointer(self) except NULL:
@@ -275,7 +274,7 @@ cdef class Slab:
         return True
 
     def flush(self):
-        """Blocks until every removal so far is durable; other threads run meanwhile."""
+        """Block until all removals so far are durable. Releases the GIL."""
         cdef nc_slab *slab = self.open_pointer()
         cdef nc_status status
         self.calls += 1
@@ -289,7 +288,7 @@ cdef class Slab:
     def attachment(self):
         cdef nc_recovery attachment
         nc_slab_read_recovery(self.open_pointer(), &attachment)
-        return attachment_dict(&attachment)
+        return recovery_dict(&attachment)
 
     def scan(self, uint64_t cursor):
         cdef nc_object handle = 0
@@ -306,7 +305,7 @@ cdef class Slab:
         return value[0], value[1]
 
     def sync(self):
-        """Blocks until the whole arena is on the disk; other threads run meanwhile."""
+        """Block until the whole arena is on disk. Releases the GIL."""
         cdef nc_slab *slab = self.open_pointer()
         cdef nc_status status
         self.calls += 1
@@ -368,9 +367,7 @@ cdef class Slab:
 include "parts/slab_objects.pxi"
 include "parts/slab_policy.pxi"
 
-# -- Purges in Python: rules as packed bytes, in force or carried out.
-#
-# Owns: the structures for the calls. Never: what a rule means (see neuro.cache.purge_rule).
+# -- Purges. neuro.cache.purge_rule defines and packs the rules.
 
 cdef enum:
     PURGE_RULE_BYTES = 20  # sizeof(nc_purge_rule)
@@ -394,7 +391,7 @@ cdef int read_rules(
 
 def purge_enforce(Slab slab not None, bytes text not None, bytes rules not None, counts,
                   uint32_t wall_s):
-    """These rules are in force from now on, and no others."""
+    """Replace the active purge rules."""
     cdef nc_purge_rules given
     cdef nc_slab *pointer = slab.open_pointer()
     read_rules(text, rules, counts, wall_s, &given)
@@ -403,16 +400,16 @@ def purge_enforce(Slab slab not None, bytes text not None, bytes rules not None,
 
 def purge_sweep(Slab slab not None, bytes text not None, bytes rules not None, counts,
                 uint32_t wall_s, bint is_dry_run, int sample_count):
-    """Objects struck, bytes of their bodies, objects seen, and primary keys of some that were struck."""
+    """Apply purge rules to all objects; return (matched, body bytes, examined, sample keys)."""
     cdef nc_purge_rules given
     cdef nc_purge_report report
     cdef nc_status status
     cdef nc_slab *pointer = slab.open_pointer()
-    cdef bytearray room = bytearray(SAMPLE_BYTES if sample_count > 0 else 0)
+    cdef bytearray buffer = bytearray(SAMPLE_BYTES if sample_count > 0 else 0)
     read_rules(text, rules, counts, wall_s, &given)
     memset(&report, 0, sizeof(report))
     if sample_count > 0:
-        report.sample = <uint8_t *>room
+        report.sample = <uint8_t *>buffer
         report.sample_length = SAMPLE_BYTES
     slab.calls += 1
     with nogil:
@@ -422,22 +419,20 @@ def purge_sweep(Slab slab not None, bytes text not None, bytes rules not None, c
     cdef list sample = []
     at = 0
     while at < <Py_ssize_t>report.sample_length and len(sample) < sample_count:
-        length = room[at] | room[at + 1] << 8
-        sample.append(bytes(room[at + 2 : at + 2 + length]))
+        length = buffer[at] | buffer[at + 1] << 8
+        sample.append(bytes(buffer[at + 2 : at + 2 + length]))
         at += 2 + length
     return report.objects, report.bytes, report.seen, sample
 
 
-# -- Changes of what is findable, for whoever tells other nodes.
-#
-# Owns: the copy out of the library's ring. Never: what a change means.
+# -- Change feed, used to announce stored objects to other nodes.
 
 CHANGE_STORED = NC_CHANGE_STORED
 CHANGE_REMOVED = NC_CHANGE_REMOVED
 CHANGE_REFRESHED = NC_CHANGE_REFRESHED
 
 cdef enum:
-    CHANGES_MAX = 1024  # polled at once: 32 KiB on the stack
+    CHANGES_MAX = 1024  # per poll: 32 KiB on the stack
 
 
 def watch_changes(Slab slab not None, uint32_t count):
@@ -457,7 +452,7 @@ def poll_changes(Slab slab not None):
     return taken, dropped
 
 
-# -- Figures that leave the slab: counters, the map of pages, checksums.
+# -- Statistics, the page map and checksums.
 
 
 cdef dict stats_dict(const nc_slab_stats *stats):
@@ -468,7 +463,7 @@ cdef dict stats_dict(const nc_slab_stats *stats):
 
 
 cdef list pages_list(nc_slab *slab, uint32_t first, uint32_t count):
-    """(size class or None, slots taken, is draining) of each page, in order."""
+    """Return (size class or None, slots taken, is draining) for each slab page."""
     cdef nc_page_info pages[256]
     cdef uint32_t found = 256, at
     cdef list result = []
@@ -485,10 +480,10 @@ cdef list pages_list(nc_slab *slab, uint32_t first, uint32_t count):
 
 
 def crc32c(data, uint32_t value=0):
-    """The CRC-32C of `data`, going on from `value`, the CRC-32C of what came before it."""
+    """Return the CRC-32C of `data`, continuing from the checksum `value`."""
     cdef uint32_t result = value
     cdef Py_buffer view
-    # Not a typed memoryview: making one costs ten times what the sum of a short record does.
+    # Avoid a typed memoryview: creating one costs 10 times as much as a short record's checksum.
     PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
     try:
         if view.len >= CRC_UNLOCKED_BYTES_MIN:

@@ -1,4 +1,4 @@
-"""Types of neuro._core.sync_thread: a thread that writes and syncs without the interpreter."""
+"""Type stubs for the native thread that writes and syncs the Raft log without the GIL."""
 
 class SyncThread:
     def fileno(self) -> int: ...

@@ -1,10 +1,8 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, binding=True
-"""A thread that writes and syncs without the interpreter.
+"""Native thread that runs pwrite and fdatasync for the Raft log without the GIL.
 
-Owns one native thread, one piece of work at a time, and the descriptor that says it is done. Never
-opens a file, never chooses an offset, never tries again. A thread of Python's that does the same
-asks for the interpreter's lock four times a commit, and waits for it each time while the event loop
-is busy: that was longer than the disk took.
+It runs one write at a time, signals completion on an eventfd and never retries. A Python thread
+would acquire the GIL four times per commit, and under load those waits took longer than the disk.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
@@ -110,7 +108,7 @@ cdef extern from *:
 
 
 cdef class SyncThread:
-    """One thread; its methods belong to the event loop."""
+    """A background writer thread. Call its methods only from the event loop."""
 
     cdef nc_sync state
     cdef bytes data
@@ -128,11 +126,11 @@ cdef class SyncThread:
         self.close()
 
     def fileno(self):
-        """Readable when a write has ended; -1 once closed."""
+        """Return the descriptor that becomes readable when a write completes, or -1 if closed."""
         return self.state.event_fd if self.is_running else -1
 
     def start(self, int fd, int64_t offset, bytes data not None):
-        """Writes all of the data there, then syncs the file; `finish` has the end of it."""
+        """Start writing `data` at `offset` and syncing the file. `finish` returns the result."""
         check(self.is_running and self.data is None, "the log writer must be running and idle")
         self.data = data
         self.state.fd = fd
@@ -140,13 +138,13 @@ cdef class SyncThread:
         self.state.data = PyBytes_AS_STRING(data)
         self.state.size = PyBytes_GET_SIZE(data)
         sem_post(&self.state.wanted)
-        # Where no processor is free, the disk is to begin before the loop goes on.
+        # If no CPU is idle, let the disk write start before the event loop continues.
         sched_yield()
 
     def finish(self):
-        """The error number of the write that ended, 0 for none, and microseconds of its sync.
+        """Return the completed write's errno (0 on success) and sync time in microseconds.
 
-        None when none has ended since the last call.
+        Returns None if no write has completed since the last call.
         """
         cdef uint64_t count = 0
         if not self.is_running or eventfd_read(self.state.event_fd, &count):
@@ -155,7 +153,7 @@ cdef class SyncThread:
         return self.state.error, self.state.sync_ns // 1000
 
     def close(self):
-        """Waits for the write under way and ends the thread; may be called twice."""
+        """Wait for the write in progress and stop the thread. Idempotent."""
         if self.is_running:
             self.is_running = False
             with nogil:

@@ -1,5 +1,5 @@
-# C names of the engine's ABI (zig/include/neurocache.h).
-# Nothing is linked: the functions come as a table.
+# Declarations of the engine's C ABI (zig/include/neurocache.h). Nothing is linked: the functions
+# are called through a table.
 
 cdef extern from "neurocache.h" nogil:
     enum:

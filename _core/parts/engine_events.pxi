@@ -1,4 +1,4 @@
-# Events of the engine as Python objects. Each owns its bytes: the native event is freed at once.
+# Engine events as Python objects. Each copies its bytes, so the native event can be freed at once.
 
 cdef bytes slice_of(const uint8_t *data, uint32_t offset, uint32_t length):
     return PyBytes_FromStringAndSize(<const char *>data + offset, length)
@@ -11,7 +11,7 @@ cdef str address_text(int family, const uint8_t *address):
 
 
 cdef class RequestEvent:
-    """A request that the engine does not answer by itself; owns its bytes."""
+    """A request that the engine passes to Python."""
 
     cdef readonly uint64_t request
     cdef readonly bytes method
@@ -41,12 +41,12 @@ cdef class RequestEvent:
 
     @property
     def client_address(self):
-        """Numeric IPv4 or IPv6 address of whoever asks; see zig/src/proxy/client_identity.zig."""
+        """The client's numeric IPv4 or IPv6 address; see zig/src/proxy/client_identity.zig."""
         return address_text(self.families[1], self.client)
 
     @property
     def client_networks(self):
-        """What one client may have for himself, and what counts as one: of IPv6 a /48 and a /64."""
+        """The client's network and host prefixes: /48 and /64 for IPv6, the address for IPv4."""
         cdef const char *address = <const char *>self.client
         if self.families[1] == 4:
             return address[:4], address[:4]
@@ -54,7 +54,7 @@ cdef class RequestEvent:
 
     @property
     def peer_address(self):
-        """The other end of the connection: the client, or the last proxy before us."""
+        """The address of the connection's peer: the client, or the nearest proxy."""
         return address_text(self.families[0], self.peer)
 
     def __repr__(self):
@@ -62,7 +62,7 @@ cdef class RequestEvent:
 
 
 cdef class BodyEvent:
-    """Body bytes that `Engine.read` asked for."""
+    """Request body bytes granted by `Engine.read`."""
 
     cdef readonly uint64_t request
     cdef readonly bytes data
@@ -70,13 +70,13 @@ cdef class BodyEvent:
 
 
 cdef class WritableEvent:
-    """The queue of `Engine.write` has fallen low."""
+    """The queue of `Engine.write` has drained to the low-water mark."""
 
     cdef readonly uint64_t request
 
 
 cdef class ClosedEvent:
-    """The request is over: finished in full, or the client left or timed out."""
+    """A request's last event: the response completed, or the client disconnected or timed out."""
 
     cdef readonly uint64_t request
     cdef readonly bint is_complete
@@ -97,7 +97,7 @@ cdef class NewsEvent:
     cdef readonly bint has_extra_bytes
 
 
-cdef NewsEvent news_event(const nc_event *event):
+cdef NewsEvent fetch_event(const nc_event *event):
     cdef NewsEvent self = NewsEvent.__new__(NewsEvent)
     self.news = event.status
     self.fetch = event.fetch
@@ -115,7 +115,7 @@ cdef NewsEvent news_event(const nc_event *event):
 cdef RequestEvent request_event(const nc_event *event):
     cdef RequestEvent self = RequestEvent.__new__(RequestEvent)
     cdef const uint8_t *data = event.data
-    cdef const nc_header *field
+    cdef const nc_header *header
     cdef uint32_t i
     self.request = event.request
     self.method = slice_of(data, event.method_offset, event.method_length)
@@ -124,10 +124,10 @@ cdef RequestEvent request_event(const nc_event *event):
     self.key = slice_of(data, event.key_offset, event.key_length)
     self.fields = []
     for i in range(event.header_count):
-        field = &event.headers[i]
+        header = &event.headers[i]
         self.fields.append((
-            slice_of(data, field.name_offset, field.name_length),
-            slice_of(data, field.value_offset, field.value_length),
+            slice_of(data, header.name_offset, header.name_length),
+            slice_of(data, header.value_offset, header.value_length),
         ))
     self.minor_version = event.minor_version
     if event.content_length == NC_LENGTH_UNKNOWN:
@@ -162,7 +162,7 @@ cdef object event_object(const nc_event *event):
     if event.kind == NC_EVENT_REQUEST or event.kind == NC_EVENT_REPORT:
         return request_event(event)
     if event.kind == NC_EVENT_FETCH:
-        return news_event(event)
+        return fetch_event(event)
     if event.kind == NC_EVENT_BODY:
         body = BodyEvent.__new__(BodyEvent)
         body.request = event.request

@@ -1,7 +1,7 @@
-# Origins as the engine knows them, and connections on their way to it.
+# The engine's origins, and new connections that Python sets up for them.
 
 cdef enum:
-    SHAKE_BYTES_MAX = 16384
+    HANDSHAKE_BYTES_MAX = 16384
 
 
 cdef const char *text_or_null(bytes text):
@@ -10,7 +10,7 @@ cdef const char *text_or_null(bytes text):
 
 @cython.no_gc_clear
 cdef class Origin:
-    """One origin or other node; `options` are those of nc_origin_options."""
+    """The engine's connection pool for an origin or peer. `options` fill nc_origin_options."""
 
     cdef Engine engine
     cdef nc_origin *pointer
@@ -24,32 +24,32 @@ cdef class Origin:
 
     @property
     def number(self):
-        """By which events and answers name it."""
+        """The ID that identifies this origin in events and templates."""
         return <size_t>self.pointer
 
     def secure(self, bytes authorities, bytes certificate, bytes key):
-        """Paths of PEM files for handshakes from now on; False: one of them cannot be used."""
+        """Set the paths of the PEM files for new handshakes. Returns False if one is unusable."""
         return NC_OK == api.origin_secure(
             self.pointer, text_or_null(authorities), text_or_null(certificate), text_or_null(key))
 
     def allow(self, uint32_t count, bint is_scarce):
-        """The engine may have so many fetches by itself; gives how many it has."""
+        """Limit concurrent fast-path fetches to `count`, and return the number in progress."""
         return api.origin_allow(self.pointer, count, is_scarce)
 
     def close(self):
-        """Closes idle connections, and keeps none from now on."""
+        """Close idle connections and stop pooling."""
         api.origin_close(self.engine.pointer, self.pointer)
 
     def stats(self):
-        """Counters since the start, by the names of nc_origin_stats."""
+        """Return the counters of nc_origin_stats, cumulative since the start."""
         cdef nc_origin_stats stats
         api.origin_read_stats(self.pointer, &stats)
         return stats
 
 
-@cython.no_gc_clear  # its end needs the engine
+@cython.no_gc_clear  # __dealloc__ needs the engine
 cdef class Connection:
-    """Takes a connected socket over, until it is given to the engine or closed."""
+    """An origin connection that owns its socket until it is passed to the engine or closed."""
 
     cdef Origin origin
     cdef nc_connection *pointer
@@ -67,15 +67,15 @@ cdef class Connection:
 
     def shake(self):
         """A step of TLS: an NC_HANDSHAKE_*, and the other end's certificate or why it has failed."""
-        cdef uint8_t said[SHAKE_BYTES_MAX]
-        cdef uint32_t length = SHAKE_BYTES_MAX
+        cdef uint8_t buffer[HANDSHAKE_BYTES_MAX]
+        cdef uint32_t length = HANDSHAKE_BYTES_MAX
         if self.pointer == NULL:
             raise ValueError("the connection is closed")
-        cdef int32_t shaken = api.connection_handshake(self.pointer, said, &length)
-        return shaken, slice_of(said, 0, length)
+        cdef int32_t result = api.connection_handshake(self.pointer, buffer, &length)
+        return result, slice_of(buffer, 0, length)
 
     def close(self):
-        """Idempotent."""
+        """Close the socket unless the engine owns it. Idempotent."""
         if self.pointer != NULL:
             api.connection_destroy(self.origin.engine.pointer, self.pointer)
             self.pointer = NULL

@@ -1,7 +1,8 @@
-# Reading msgpack: part of frame.pyx. Recursive descent over one payload that is there as a whole.
+# msgpack decoder for frame.pyx: recursive descent over one complete payload.
 #
-# Order of checks for every value, kept by the twin as well: tag known, header there, depth,
-# content there, bounds, content valid. Each fault points at the tag of the value it is about.
+# Each value is checked in the same order as in the reference implementation: known tag, complete
+# header, depth, complete content, limits, valid content. An error's offset is that of the value's
+# tag.
 
 
 cdef struct Cursor:
@@ -18,12 +19,12 @@ cdef enum:
     KEY_SLOTS = 256
     KEY_BYTES_MAX = 24
 
-# The same few field names come in every message: a direct-mapped table of str objects saves an
-# allocation and a hash for each. A slot is overwritten on collision, so it is bounded.
+# The same few keys occur in every message. This direct-mapped cache of str objects saves an
+# allocation and a hash for each. A collision overwrites the slot, so its size is bounded.
 cdef PyObject *key_slots[KEY_SLOTS]
 
 
-cdef inline object refuse(Cursor *cursor, const uint8_t *where, str code):
+cdef inline object error_at(Cursor *cursor, const uint8_t *where, str code):
     return malformed(code, cursor.base + <uint64_t>(where - cursor.start))
 
 
@@ -36,10 +37,10 @@ cdef inline uint64_t load_big_endian(const uint8_t *bytes_, int width) noexcept 
 
 
 cdef inline Py_ssize_t read_length(Cursor *cursor, int width) except -1:
-    """The length field after the tag; moves the cursor to the content."""
+    """Read the length that follows the tag, and advance the cursor to the content."""
     cdef Py_ssize_t length
     if cursor.end - cursor.at < 1 + width:
-        raise refuse(cursor, cursor.at, "value_truncated")
+        raise error_at(cursor, cursor.at, "value_truncated")
     length = <Py_ssize_t>load_big_endian(cursor.at + 1, width)
     cursor.at += 1 + width
     return length
@@ -48,7 +49,7 @@ cdef inline Py_ssize_t read_length(Cursor *cursor, int width) except -1:
 cdef object read_value(Cursor *cursor, Py_ssize_t depth):
     cdef uint8_t tag
     if cursor.at >= cursor.end:
-        raise refuse(cursor, cursor.at, "value_truncated")
+        raise error_at(cursor, cursor.at, "value_truncated")
     tag = cursor.at[0]
     if tag < 0x80:
         cursor.at += 1
@@ -81,15 +82,15 @@ cdef object read_tagged(Cursor *cursor, uint8_t tag, Py_ssize_t depth):
         return read_map(cursor, 0, 2 << (tag - 0xDE), depth)
     if tag == 0xCA or tag == 0xCB:
         return read_float(cursor, tag)
-    # 0xC1 is reserved; the rest are extension types, of which the protocol has none.
-    raise refuse(cursor, cursor.at, "type_unsupported")
+    # 0xC1 is reserved. The rest are extension types, which the protocol does not use.
+    raise error_at(cursor, cursor.at, "type_unsupported")
 
 
 cdef object read_integer(Cursor *cursor, uint8_t tag):
     cdef int width = 1 << (tag - 0xCC if tag < 0xD0 else tag - 0xD0)
     cdef uint64_t number
     if cursor.end - cursor.at < 1 + width:
-        raise refuse(cursor, cursor.at, "value_truncated")
+        raise error_at(cursor, cursor.at, "value_truncated")
     number = load_big_endian(cursor.at + 1, width)
     cursor.at += 1 + width
     if tag < 0xD0:
@@ -104,7 +105,7 @@ cdef object read_float(Cursor *cursor, uint8_t tag):
     cdef float number_32
     cdef double number
     if cursor.end - cursor.at < 1 + width:
-        raise refuse(cursor, cursor.at, "value_truncated")
+        raise error_at(cursor, cursor.at, "value_truncated")
     bits = load_big_endian(cursor.at + 1, width)
     if width == 4:
         bits_32 = <uint32_t>bits
@@ -113,16 +114,16 @@ cdef object read_float(Cursor *cursor, uint8_t tag):
     else:
         memcpy(&number, &bits, 8)
     if not isfinite(number):
-        raise refuse(cursor, cursor.at, "number_not_finite")
+        raise error_at(cursor, cursor.at, "number_not_finite")
     cursor.at += 1 + width
     return number
 
 
 cdef inline int check_string(Cursor *cursor, const uint8_t *tag_at, Py_ssize_t length) except -1:
     if cursor.end - cursor.at < length:
-        raise refuse(cursor, tag_at, "value_truncated")
+        raise error_at(cursor, tag_at, "value_truncated")
     if length > cursor.string_bytes_max:
-        raise refuse(cursor, tag_at, "string_too_long")
+        raise error_at(cursor, tag_at, "string_too_long")
     return 0
 
 
@@ -136,7 +137,7 @@ cdef object read_text(Cursor *cursor, Py_ssize_t length, int width):
     try:
         text = PyUnicode_DecodeUTF8(<const char *>cursor.at, length, NULL)
     except UnicodeDecodeError as fault:
-        raise refuse(cursor, cursor.at + <Py_ssize_t>fault.start, "utf8_invalid") from None
+        raise error_at(cursor, cursor.at + <Py_ssize_t>fault.start, "utf8_invalid") from None
     cursor.at += length
     return text
 
@@ -153,13 +154,13 @@ cdef object read_binary(Cursor *cursor, int width):
 cdef int enter(
     Cursor *cursor, const uint8_t *tag_at, Py_ssize_t count, int bytes_each, Py_ssize_t depth
 ) except -1:
-    """Refuse a container before anything is allocated for it; an item takes at least one byte."""
+    """Check a container's limits before allocating it. Each item takes at least one byte."""
     if depth > cursor.depth_max:
-        raise refuse(cursor, tag_at, "depth_exceeded")
+        raise error_at(cursor, tag_at, "depth_exceeded")
     if count > (cursor.end - cursor.at) // bytes_each:
-        raise refuse(cursor, tag_at, "value_truncated")
+        raise error_at(cursor, tag_at, "value_truncated")
     if count > cursor.items_left:
-        raise refuse(cursor, tag_at, "too_many_items")
+        raise error_at(cursor, tag_at, "too_many_items")
     cursor.items_left -= count
     return 0
 
@@ -176,7 +177,7 @@ cdef object read_array(Cursor *cursor, Py_ssize_t count, int width, Py_ssize_t d
     items = PyList_New(count)
     for index in range(count):
         item = read_value(cursor, depth + 1)
-        Py_INCREF(item)  # PyList_SET_ITEM steals one
+        Py_INCREF(item)  # PyList_SET_ITEM steals a reference
         PyList_SET_ITEM(items, index, item)
     return items
 
@@ -196,7 +197,7 @@ cdef object read_map(Cursor *cursor, Py_ssize_t count, int width, Py_ssize_t dep
         key = read_key(cursor)
         PyDict_SetItem(items, key, read_value(cursor, depth + 1))
         if PyDict_Size(items) != index + 1:
-            raise refuse(cursor, key_at, "key_duplicate")
+            raise error_at(cursor, key_at, "key_duplicate")
     return items
 
 
@@ -207,11 +208,11 @@ cdef object read_key(Cursor *cursor):
     cdef const uint8_t *text_at
     cdef object key
     if cursor.at >= cursor.end:
-        raise refuse(cursor, cursor.at, "value_truncated")
+        raise error_at(cursor, cursor.at, "value_truncated")
     tag = cursor.at[0]
     if tag >> 5 != 5:
         if tag < 0xD9 or tag > 0xDB:
-            raise refuse(cursor, cursor.at, "key_not_string")
+            raise error_at(cursor, cursor.at, "key_not_string")
         return read_text(cursor, 0, 1 << (tag - 0xD9))
     length = tag & 0x1F
     if length == 0 or length > KEY_BYTES_MAX or cursor.end - cursor.at <= length:
@@ -235,34 +236,34 @@ cdef object read_key(Cursor *cursor):
     return key
 
 
-# -- Writing msgpack: part of frame.pyx. One pass into one bytes object that grows, then shrinks to fit.
+# -- msgpack encoder for frame.pyx: one pass into a growing bytes object, trimmed at the end.
 
 
 cdef struct Writer:
-    PyObject *buffer  # a bytes object that only the writer knows; NULL after a failed resize
+    PyObject *buffer  # a bytes object private to the writer; NULL after a failed resize
     uint8_t *start
     Py_ssize_t size
-    Py_ssize_t room
-    Py_ssize_t bytes_max  # of the frame with its header
+    Py_ssize_t capacity
+    Py_ssize_t bytes_max  # frame size limit, including the header
     Py_ssize_t items_left
     Py_ssize_t depth_max
     Py_ssize_t string_bytes_max
 
 
 cdef enum:
-    ROOM_FIRST = 512  # most messages are shorter, so most frames are one allocation
+    INITIAL_CAPACITY = 512  # most messages are shorter, so most frames are one allocation
 
 
 cdef object write_msgpack(_Limits limits, object message):
     cdef Writer writer
-    cdef object frame = PyBytes_FromStringAndSize(NULL, ROOM_FIRST)
+    cdef object frame = PyBytes_FromStringAndSize(NULL, INITIAL_CAPACITY)
     Py_INCREF(frame)
     writer.buffer = <PyObject *>frame
     frame = None  # _PyBytes_Resize needs the only reference
     writer.start = <uint8_t *>PyBytes_AS_STRING(<object>writer.buffer)
     writer.size = HEADER
     writer.bytes_max = HEADER + limits.frame_bytes_max
-    writer.room = min(<Py_ssize_t>ROOM_FIRST, writer.bytes_max)
+    writer.capacity = min(<Py_ssize_t>INITIAL_CAPACITY, writer.bytes_max)
     writer.items_left = limits.item_count_max
     writer.depth_max = limits.depth_max
     writer.string_bytes_max = limits.string_bytes_max
@@ -281,10 +282,10 @@ cdef inline void store_big_endian(uint8_t *to, uint64_t number, int width) noexc
         to[index] = <uint8_t>(number >> (8 * (width - 1 - index)))
 
 
-cdef inline uint8_t *take(Writer *writer, Py_ssize_t count) except NULL:
-    """Room for `count` more bytes, counted as written."""
+cdef inline uint8_t *reserve(Writer *writer, Py_ssize_t count) except NULL:
+    """Reserve `count` bytes and return a pointer to them."""
     cdef Py_ssize_t size = writer.size + count
-    if size > writer.room:
+    if size > writer.capacity:
         grow(writer, size)
     writer.size = size
     return writer.start + size - count
@@ -293,8 +294,8 @@ cdef inline uint8_t *take(Writer *writer, Py_ssize_t count) except NULL:
 cdef int grow(Writer *writer, Py_ssize_t size) except -1:
     if size > writer.bytes_max:
         raise too_large(size - HEADER, writer.bytes_max - HEADER, 0)
-    writer.room = min(max(size, 2 * writer.room), writer.bytes_max)
-    _PyBytes_Resize(&writer.buffer, writer.room)
+    writer.capacity = min(max(size, 2 * writer.capacity), writer.bytes_max)
+    _PyBytes_Resize(&writer.buffer, writer.capacity)
     writer.start = <uint8_t *>PyBytes_AS_STRING(<object>writer.buffer)
     return 0
 
@@ -302,15 +303,15 @@ cdef int grow(Writer *writer, Py_ssize_t size) except -1:
 cdef int write_header(
     Writer *writer, uint8_t fix, Py_ssize_t fix_max, uint8_t tag, int width, Py_ssize_t count
 ) except -1:
-    """The shortest header for `count`: in the tag itself, or `tag` and wider ones after it."""
+    """Write the shortest header for `count`: the fix form, or `tag` or one of its wider forms."""
     cdef uint8_t *to
     if count <= fix_max:
-        take(writer, 1)[0] = <uint8_t>(fix | count)
+        reserve(writer, 1)[0] = <uint8_t>(fix | count)
         return 0
     while width < 4 and count >> (8 * width):
         width *= 2
         tag += 1
-    to = take(writer, 1 + width)
+    to = reserve(writer, 1 + width)
     to[0] = tag
     store_big_endian(to + 1, count, width)
     return 0
@@ -318,11 +319,11 @@ cdef int write_header(
 
 cdef int write_value(Writer *writer, object value, Py_ssize_t depth) except -1:
     if value is None:
-        take(writer, 1)[0] = 0xC0
+        reserve(writer, 1)[0] = 0xC0
     elif value is True:
-        take(writer, 1)[0] = 0xC3
+        reserve(writer, 1)[0] = 0xC3
     elif value is False:
-        take(writer, 1)[0] = 0xC2
+        reserve(writer, 1)[0] = 0xC2
     elif isinstance(value, str):
         write_text(writer, value)
     elif isinstance(value, int):
@@ -350,7 +351,7 @@ cdef int write_text(Writer *writer, object value) except -1:
     if length > writer.string_bytes_max:
         raise malformed("string_too_long", writer.size)
     write_header(writer, 0xA0, 31, 0xD9, 1, length)
-    memcpy(take(writer, length), text, length)
+    memcpy(reserve(writer, length), text, length)
     return 0
 
 
@@ -364,7 +365,7 @@ cdef int write_binary(Writer *writer, object value) except -1:
         if view.len > writer.string_bytes_max:
             raise malformed("string_too_long", writer.size)
         write_header(writer, 0, -1, 0xC4, 1, view.len)
-        memcpy(take(writer, view.len), view.buf, view.len)
+        memcpy(reserve(writer, view.len), view.buf, view.len)
     finally:
         PyBuffer_Release(&view)
     return 0
@@ -378,7 +379,7 @@ cdef int write_integer(Writer *writer, object value) except -1:
     cdef int width = 1
     cdef uint8_t tag
     if -32 <= number < 128 and not overflow:
-        take(writer, 1)[0] = <uint8_t>number
+        reserve(writer, 1)[0] = <uint8_t>number
         return 0
     if overflow < 0:
         raise malformed("integer_range", writer.size)
@@ -397,7 +398,7 @@ cdef int write_integer(Writer *writer, object value) except -1:
         while width < 8 and number < -(<int64_t>1 << (8 * width - 1)):
             width *= 2
             tag += 1
-    to = take(writer, 1 + width)
+    to = reserve(writer, 1 + width)
     to[0] = tag
     store_big_endian(to + 1, magnitude, width)
     return 0
@@ -409,13 +410,13 @@ cdef int write_float(Writer *writer, double number) except -1:
     if not isfinite(number):
         raise malformed("number_not_finite", writer.size)
     memcpy(&bits, &number, 8)
-    to = take(writer, 9)
+    to = reserve(writer, 9)
     to[0] = 0xCB
     store_big_endian(to + 1, bits, 8)
     return 0
 
 
-cdef int leave_room(Writer *writer, Py_ssize_t count, Py_ssize_t depth) except -1:
+cdef int check_container(Writer *writer, Py_ssize_t count, Py_ssize_t depth) except -1:
     if depth > writer.depth_max:
         raise malformed("depth_exceeded", writer.size)
     if count > writer.items_left:
@@ -426,7 +427,7 @@ cdef int leave_room(Writer *writer, Py_ssize_t count, Py_ssize_t depth) except -
 
 cdef int write_array(Writer *writer, object value, Py_ssize_t depth) except -1:
     cdef list items = value if type(value) is list else list(value)
-    leave_room(writer, PyList_GET_SIZE(items), depth)
+    check_container(writer, PyList_GET_SIZE(items), depth)
     write_header(writer, 0x90, 15, 0xDC, 2, PyList_GET_SIZE(items))
     for item in items:
         write_value(writer, item, depth + 1)
@@ -437,7 +438,7 @@ cdef int write_map(Writer *writer, object value, Py_ssize_t depth) except -1:
     cdef PyObject *key
     cdef PyObject *item
     cdef Py_ssize_t position = 0
-    leave_room(writer, PyDict_Size(value), depth)
+    check_container(writer, PyDict_Size(value), depth)
     write_header(writer, 0x80, 15, 0xDE, 2, PyDict_Size(value))
     while PyDict_Next(value, &position, &key, &item):
         if not isinstance(<object>key, str):

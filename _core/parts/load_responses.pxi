@@ -1,16 +1,17 @@
-# What a run counts: for each target a log-linear histogram of nanoseconds, and failures by kind.
+# Statistics of a run: for each target, a log-linear latency histogram and failures by kind.
 #
-# Bucket of a value v: below 2^SUB_BITS the value itself; above, its leading SUB_BITS + 1 bits and how
-# far they were shifted. `neuro.testbed.load.generator` reads the same form; a test holds both equal.
+# A value below 2^SUB_BITS nanoseconds is its own bucket. Larger values are bucketed by their
+# leading SUB_BITS + 1 bits and the shift. `neuro.testbed.load.generator` uses the same layout,
+# which a test verifies.
 
 cdef enum:
     SUB_BITS = 7
-    BUCKETS = 38 * 128  # up to 2^44 ns, some five hours; one part in 128 exact
-    HEAD_BYTES_MAX = 16384  # of an answer's head, or of a whole frame
+    BUCKETS = 38 * 128  # up to 2^44 ns (about 5 hours), with a precision of 1/128
+    HEAD_BYTES_MAX = 16384  # limit on a response head or a complete frame
     SCRATCH_BYTES = 262144
     EVENTS_MAX = 256
-    RECONNECT_NS = 100000000  # a refused connection is tried again so much later
-    SWEEP_NS = 250000000  # how often deadlines of connections are looked at
+    RECONNECT_NS = 100000000  # delay before retrying a refused connection
+    SWEEP_NS = 250000000  # interval between timeout checks
 
 cdef enum:
     CLOSED, CONNECTING, IDLE, BUSY
@@ -22,7 +23,7 @@ HISTOGRAM_BUCKETS = BUCKETS
 HISTOGRAM_SUB_BITS = SUB_BITS
 
 cdef enum:
-    FAILED_STATUS, FAILED_ANSWER, FAILED_BROKEN, FAILED_TIMEOUT, FAILURES
+    FAILED_STATUS, FAILED_RESPONSE, FAILED_BROKEN, FAILED_TIMEOUT, FAILURES
 
 FAILURE_NAMES = ("status", "answer", "broken", "timeout")
 
@@ -61,16 +62,16 @@ cdef inline uint32_t find_bucket(int64_t signed_ns) noexcept nogil:
 
 
 def bucket_of(int64_t ns):
-    """The bucket that a latency falls into."""
+    """Return the histogram bucket of a latency."""
     return find_bucket(ns)
 
 
-cdef class _Figures:
-    """Counters of all targets, written by the thread that runs the load."""
+cdef class _Stats:
+    """Counters for all targets, written by the load generator's thread."""
 
     cdef int target_count
     cdef uint64_t *counts
-    cdef uint64_t *answered
+    cdef uint64_t *responses
     cdef uint64_t *hits
     cdef uint64_t *bytes
     cdef uint64_t *refused
@@ -82,7 +83,7 @@ cdef class _Figures:
     def __cinit__(self, int target_count):
         self.target_count = target_count
         self.counts = <uint64_t *> PyMem_Calloc(target_count * BUCKETS, sizeof(uint64_t))
-        self.answered = <uint64_t *> PyMem_Calloc(target_count, sizeof(uint64_t))
+        self.responses = <uint64_t *> PyMem_Calloc(target_count, sizeof(uint64_t))
         self.hits = <uint64_t *> PyMem_Calloc(target_count, sizeof(uint64_t))
         self.bytes = <uint64_t *> PyMem_Calloc(target_count, sizeof(uint64_t))
         self.refused = <uint64_t *> PyMem_Calloc(target_count, sizeof(uint64_t))
@@ -90,14 +91,14 @@ cdef class _Figures:
         self.longest_ns = <int64_t *> PyMem_Calloc(target_count, sizeof(int64_t))
         self.sum_ns = <uint64_t *> PyMem_Calloc(target_count, sizeof(uint64_t))
         self.unsent = 0
-        if (self.counts is NULL or self.answered is NULL or self.hits is NULL
+        if (self.counts is NULL or self.responses is NULL or self.hits is NULL
                 or self.bytes is NULL or self.refused is NULL or self.failed_by is NULL
                 or self.longest_ns is NULL or self.sum_ns is NULL):
             raise MemoryError
 
     def __dealloc__(self):
         PyMem_Free(self.counts)
-        PyMem_Free(self.answered)
+        PyMem_Free(self.responses)
         PyMem_Free(self.hits)
         PyMem_Free(self.bytes)
         PyMem_Free(self.refused)
@@ -106,33 +107,33 @@ cdef class _Figures:
         PyMem_Free(self.sum_ns)
 
     cdef void record(self, Connection *c, int64_t latency_ns) noexcept nogil:
-        """A whole answer; a status that says failure counts as one, not as a latency."""
+        """Record a complete response. An error status counts as a failure, without a latency."""
         cdef int target = c.target
         if c.status >= 400 or c.status < 200:
             self.failed_by[target * FAILURES + FAILED_STATUS] += 1
             return
         self.counts[target * BUCKETS + find_bucket(latency_ns)] += 1
-        self.answered[target] += 1
+        self.responses[target] += 1
         self.hits[target] += c.is_hit
         self.bytes[target] += c.body_bytes
         self.sum_ns[target] += <uint64_t> latency_ns if latency_ns > 0 else 0
         if latency_ns > self.longest_ns[target]:
             self.longest_ns[target] = latency_ns
 
-    cdef void note_failure(self, int target, int why) noexcept nogil:
-        self.failed_by[target * FAILURES + why] += 1
+    cdef void record_failure(self, int target, int reason) noexcept nogil:
+        self.failed_by[target * FAILURES + reason] += 1
 
-    cdef void note_refused(self, int target) noexcept nogil:
+    cdef void record_refused(self, int target) noexcept nogil:
         self.refused[target] += 1
 
-    cdef void note_unsent(self) noexcept nogil:
+    cdef void record_unsent(self) noexcept nogil:
         self.unsent += 1
 
     cdef uint64_t done(self) noexcept nogil:
         cdef uint64_t total = 0
         cdef int i
         for i in range(self.target_count):
-            total += self.answered[i]
+            total += self.responses[i]
         return total
 
     cdef uint64_t failed(self) noexcept nogil:
@@ -143,7 +144,7 @@ cdef class _Figures:
         return total
 
     def describe(self):
-        """Everything, as plain values; buckets that are empty are left out."""
+        """Return all counters as plain Python values, omitting empty buckets."""
         targets = []
         for i in range(self.target_count):
             counts = {
@@ -152,7 +153,7 @@ cdef class _Figures:
                 if self.counts[i * BUCKETS + b]
             }
             targets.append({
-                "answered": self.answered[i],
+                "answered": self.responses[i],
                 "hits": self.hits[i],
                 "bytes": self.bytes[i],
                 "refused": self.refused[i],
@@ -167,15 +168,15 @@ cdef class _Figures:
         return {"targets": targets, "unsent": self.unsent}
 
 
-# -- Where an answer ends: HTTP/1.1 by its length or chunks, frames by their prefix.
+# -- Response framing: Content-Length or chunks for HTTP/1.1, the length prefix for frames.
 #
-# One answer is outstanding on a connection, so whatever comes after its end is wrong.
+# A connection has one outstanding request, so any bytes after the response are an error.
 
 cdef enum:
-    MORE, WHOLE, WRONG
+    MORE, COMPLETE, WRONG
 
 
-cdef int take_frame(Connection *c, const uint8_t *data, size_t size, const uint8_t *marker,
+cdef int parse_frame(Connection *c, const uint8_t *data, size_t size, const uint8_t *marker,
                     size_t marker_size) noexcept nogil:
     cdef size_t needed
     if c.filled + size > HEAD_BYTES_MAX:
@@ -194,21 +195,21 @@ cdef int take_frame(Connection *c, const uint8_t *data, size_t size, const uint8
     c.is_hit = 0
     c.is_last = 0
     c.body_bytes = needed
-    return WHOLE
+    return COMPLETE
 
 
-cdef int take_answer(Connection *c, const uint8_t *data, size_t size) noexcept nogil:
-    """Takes what has come of an HTTP answer."""
+cdef int parse_response(Connection *c, const uint8_t *data, size_t size) noexcept nogil:
+    """Parse the next bytes of an HTTP response."""
     cdef const uint8_t *end
-    cdef size_t head_size, before, room
+    cdef size_t head_size, before, capacity
     if c.phase != HEAD:
-        return take_body(c, data, size)
+        return parse_body(c, data, size)
     before = c.filled
-    room = HEAD_BYTES_MAX - c.filled
-    if room > size:
-        room = size
-    memcpy(c.head + c.filled, data, room)
-    c.filled += room
+    capacity = HEAD_BYTES_MAX - c.filled
+    if capacity > size:
+        capacity = size
+    memcpy(c.head + c.filled, data, capacity)
+    c.filled += capacity
     end = <const uint8_t *> memmem(c.head, c.filled, b"\r\n\r\n", 4)
     if end is NULL:
         return MORE if c.filled < HEAD_BYTES_MAX else WRONG
@@ -216,26 +217,26 @@ cdef int take_answer(Connection *c, const uint8_t *data, size_t size) noexcept n
     if not read_head(c, head_size):
         return WRONG
     if c.status < 200:
-        # An interim answer: the real one follows.
+        # Skip an interim response; the final one follows.
         memmove(c.head, c.head + head_size, c.filled - head_size)
         c.filled -= head_size
         return MORE if c.filled == 0 else WRONG
     if head_size < before:
         return WRONG
-    return take_body(c, data + (head_size - before), size - (head_size - before))
+    return parse_body(c, data + (head_size - before), size - (head_size - before))
 
 
-cdef int take_body(Connection *c, const uint8_t *data, size_t size) noexcept nogil:
+cdef int parse_body(Connection *c, const uint8_t *data, size_t size) noexcept nogil:
     if c.phase == BODY:
         if size > c.left:
             return WRONG
         c.left -= size
-        return WHOLE if c.left == 0 else MORE
-    return take_chunks(c, data, size)
+        return COMPLETE if c.left == 0 else MORE
+    return parse_chunks(c, data, size)
 
 
-cdef int take_chunks(Connection *c, const uint8_t *data, size_t size) noexcept nogil:
-    """Chunked coding, a byte at a time outside of the data; `left` is the size of the chunk."""
+cdef int parse_chunks(Connection *c, const uint8_t *data, size_t size) noexcept nogil:
+    """Parse chunked encoding. `left` is the remaining size of the current chunk."""
     cdef size_t i = 0, count
     cdef uint8_t b
     cdef int digit
@@ -257,15 +258,15 @@ cdef int take_chunks(Connection *c, const uint8_t *data, size_t size) noexcept n
                 continue
             c.phase = CHUNK_EXTENSION
         if c.phase == CHUNK_EXTENSION:
-            if b == 10:  # the line ends
+            if b == 10:  # end of line
                 c.filled = 0
                 c.phase = CHUNK_DATA if c.left else TRAILER
         elif c.phase == CHUNK_END:
             if b == 10:
                 c.phase = CHUNK_SIZE
-        elif b == 10:  # a trailer's line; an empty one is the end
+        elif b == 10:  # end of a trailer line; an empty one ends the body
             if c.filled == 0:
-                return WHOLE if i == size else WRONG
+                return COMPLETE if i == size else WRONG
             c.filled = 0
         elif b != 13:
             c.filled = 1
@@ -282,7 +283,7 @@ cdef inline int hex_digit(uint8_t b) noexcept nogil:
 
 
 cdef bint read_head(Connection *c, size_t size) noexcept nogil:
-    """Status and framing; False for what no answer to a GET or PUT looks like."""
+    """Parse the status and framing. Returns False if the response is invalid for a GET or PUT."""
     cdef size_t at, end
     cdef const uint8_t *line
     cdef const uint8_t *found

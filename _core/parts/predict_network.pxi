@@ -1,10 +1,8 @@
-# The small network: 40 inputs, 32 and 32 hidden units (ReLU), one output. 2,500 weights.
+# A small MLP trained with Adam: 40 inputs, two ReLU layers of 32 units, one output, 2,500 weights.
 #
-# Owns: its score, its gradient, and Adam. Never: knows what the inputs mean or what the output is for.
-#
-# It only corrects: the caller adds the output to what a simpler rule says, and a new network says 0.
-# Nearly all of its time goes into two sums over 32 floats. They are written in C, with vectors, because
-# compilers keep the loops' accumulators in memory otherwise: four times slower.
+# It is a residual: the caller adds its output to a heuristic score, and an untrained network
+# outputs 0. Nearly all time goes into two sums over 32 floats. They use C vector extensions,
+# because compilers otherwise keep the accumulators in memory, which is 4 times slower.
 
 cdef enum:
     HIDDEN = 32
@@ -74,7 +72,7 @@ cdef extern from *:
     }
 
     /* to[i] = (what[i] - means[i]) / spreads[i] */
-    CLONED static void standardise(
+    CLONED static void standardize(
         float *to, const float *what, const float *means, const float *spreads, int count) {
         for (int i = 0; i < count / 8; i++)
             ((lanes *)to)[i] = (((const lanes *)what)[i] - ((const lanes *)means)[i])
@@ -86,7 +84,7 @@ cdef extern from *:
     void add_to_rows(float *rows, const float *by, const float *what, int count) noexcept nogil
     void add_scaled(float *to, float by, const float *what, int count) noexcept nogil
     void keep_where_positive(float *to, const float *what, const float *test, int count) noexcept nogil
-    void standardise(float *to, const float *what, const float *means, const float *spreads, int count) noexcept nogil
+    void standardize(float *to, const float *what, const float *means, const float *spreads, int count) noexcept nogil
 
 cdef extern from "math.h" nogil:
     float sqrtf(float)
@@ -104,13 +102,13 @@ cdef float[INPUTS] SPREADS = [
     0.25, 0.2, 0.3, 0.2, 1.5, 1.7, 0.45, 1,
     1.7, 0.5, 1.2, 1.8, 2, 1.9, 1.7, 1.6, 2,
 ]
-# Mean and standard deviation of the inputs, rounded: they hardly differ from site to site.
+# Rounded mean and standard deviation of each input. They vary little between sites.
 
 
 cdef float AVERAGE_SHARE = 0.02
 
 
-cdef struct Weights:  # floats alone: `step_network` walks over them
+cdef struct Weights:  # floats only, so that `step_network` can treat it as an array
     float first[INPUTS][HIDDEN]
     float second[HIDDEN][HIDDEN]
     float first_bias[HIDDEN]
@@ -128,7 +126,7 @@ cdef enum:
 
 cdef struct Network:
     Weights weights
-    Weights average  # over the last steps: what answers are made with, for single steps are noisy
+    Weights average  # moving average, used for inference because single steps are noisy
     Weights gradient
     Weights momentum
     Weights variance
@@ -136,14 +134,14 @@ cdef struct Network:
     uint32_t steps
 
 
-cdef struct Pass:  # what the way back needs of one row
+cdef struct Pass:  # activations of one row, saved for backpropagation
     float inputs[INPUTS]
     float first[HIDDEN]
     float second[HIDDEN]
 
 
 cdef uint64_t next_random(uint64_t *state) noexcept nogil:
-    """xorshift64*: only weights and replay are drawn with it."""
+    """Return the next xorshift64* value. Used only for initialization and sampling."""
     state[0] ^= state[0] >> 12
     state[0] ^= state[0] << 25
     state[0] ^= state[0] >> 27
@@ -151,7 +149,7 @@ cdef uint64_t next_random(uint64_t *state) noexcept nogil:
 
 
 cdef void begin_network(Network *net, uint64_t *random) noexcept nogil:
-    """Hidden weights at random, in He's range; the output is 0 until it has learned."""
+    """Initialize the hidden layers (He uniform). The output is 0 until the network is trained."""
     cdef float *each = &net.weights.first[0][0]
     cdef float width = sqrtf(6.0 / INPUTS)
     cdef int at
@@ -161,10 +159,10 @@ cdef void begin_network(Network *net, uint64_t *random) noexcept nogil:
     each = &net.weights.second[0][0]
     for at in range(HIDDEN * HIDDEN):
         each[at] = width * (<float> ((next_random(random) >> 40) / 8388608.0) - 1)
-    turn_weights(net)
+    transpose_weights(net)
 
 
-cdef void turn_weights(Network *net) noexcept nogil:
+cdef void transpose_weights(Network *net) noexcept nogil:
     cdef int row, column
     for row in range(HIDDEN):
         for column in range(HIDDEN):
@@ -172,8 +170,8 @@ cdef void turn_weights(Network *net) noexcept nogil:
 
 
 cdef float run_network(const Weights *w, const float *inputs, Pass *kept) noexcept nogil:
-    """The output for one row."""
-    standardise(kept.inputs, inputs, MEANS, SPREADS, INPUTS)
+    """Run the forward pass for one row, saving the activations."""
+    standardize(kept.inputs, inputs, MEANS, SPREADS, INPUTS)
     memcpy(kept.first, w.first_bias, sizeof(kept.first))
     add_rows(kept.first, kept.inputs, &w.first[0][0], INPUTS)
     keep_where_positive(kept.first, kept.first, kept.first, HIDDEN)
@@ -184,16 +182,16 @@ cdef float run_network(const Weights *w, const float *inputs, Pass *kept) noexce
 
 
 cdef inline float score_none(const Weights *w, const Pass *best) noexcept nogil:
-    """For "none of them", by what speaks for the best candidate.
+    """Score "none of them" from the features of the best candidate.
 
-    A part of its own: where a crawler asks for what nobody has seen, this answer is right nearly every
-    time, and the network that ranks the others must not be bent by it.
+    This is a separate linear head. For a crawler that requests unseen URLs it is almost always
+    correct, and that must not distort the network that ranks the candidates.
     """
     return w.none_bias + sum_products(best.inputs, w.none, INPUTS)
 
 
 cdef void add_gradient(Network *net, const Pass *kept, float slope) noexcept nogil:
-    """`slope`: how the loss grows with this row's output."""
+    """Backpropagate one row. `slope` is the derivative of the loss with respect to its output."""
     cdef const Weights *w = &net.weights
     cdef Weights *g = &net.gradient
     cdef float[HIDDEN] first
@@ -219,10 +217,10 @@ cdef void add_none_gradient(Network *net, const Pass *best, float slope) noexcep
 
 
 cdef void step_network(Network *net, float rate) noexcept nogil:
-    """Adam with decoupled weight decay; leaves the gradient at 0.
+    """Apply one AdamW step, update the weight average and zero the gradient.
 
-    Source: Kingma and Ba, "Adam", ICLR 2015; Loshchilov and Hutter, ICLR 2019. The average: Polyak and
-    Juditsky, "Acceleration of stochastic approximation by averaging", SIAM J. Control Optim. 30 (1992).
+    Source: Kingma and Ba, "Adam", ICLR 2015; Loshchilov and Hutter, ICLR 2019; Polyak and Juditsky,
+    "Acceleration of stochastic approximation by averaging", SIAM J. Control Optim. 30 (1992).
     """
     cdef float *weight = &net.weights.first[0][0]
     cdef float *average = &net.average.first[0][0]
@@ -244,26 +242,25 @@ cdef void step_network(Network *net, float rate) noexcept nogil:
         )
         average[at] += newest * (weight[at] - average[at])
         slope[at] = 0
-    turn_weights(net)
+    transpose_weights(net)
 
 
-# -- Predictions that wait for the truth, and what is learned from them.
+# -- Online training: the ring of predictions awaiting labels, and the training steps.
 #
-# Owns: the ring of samples, their two answers, both networks' lessons. Never: counts of URLs.
-#
-# Each prediction has two answers. `next`: which candidate this client asked for next. `used`: which
-# ones anybody asked for within the horizon; only that one is worth a fetch.
+# Each prediction gets two labels. `next` is the candidate that the same client requested next.
+# `used` marks the candidates that any client requested within the horizon, which is what makes a
+# prefetch pay.
 
 cdef enum:
-    NEW_IN_LESSON = 32
-    OLD_IN_LESSON = 96  # replayed, so that the network does not forget
-    VOICE = 2048  # samples of a session that all count; of more, fewer and fewer
-    JUDGED_OF = 4  # one in so many samples compares table and network: it costs as much as a prediction
-    TAUGHT = 65536  # samples after which a network knows a site: then every second one will do, and so on
+    NEW_PER_BATCH = 32
+    REPLAYED_PER_BATCH = 96  # replayed samples, which prevent forgetting
+    SESSION_SAMPLES = 2048  # sessions with more requests are increasingly subsampled
+    EVALUATE_EVERY = 4  # one in this many samples compares table and network, which costs a prediction
+    WARMUP_SAMPLES = 65536  # after n times this many samples, only one in n is trained on
     SHARE_MAX = 8
-    KEPT_OF = 4  # one in so many samples is kept longer
+    REPLAY_EVERY = 4  # one in this many samples enters the replay buffer
     WAITING = 1024
-    GATHERED = 512  # drawn from at random: those of one client in a row would teach nothing else
+    SHUFFLE_SIZE = 512  # shuffle buffer size, which decorrelates one client's consecutive samples
     RULE_BINS = 24
     RECENT_BINS = 12
     BIN_COUNT_MAX = 8192
@@ -272,49 +269,49 @@ cdef enum:
 
 cdef float LEARNING_RATE = 0.003
 cdef float SLOPE_MIN = 0.0003
-"""Rows that are right to within so much teach nothing that is worth the time."""
+"""Rows with a smaller error are not worth backpropagating."""
 cdef double LOSS_MEMORY = 1.0 / 500
 
 
 cdef struct Sample:
     double at_s
-    uint32_t number  # of the last request before it; 0: none was made here
+    uint32_t number  # number of the last request before it; 0: unused
     int count
     int next_row  # `count`: none of the candidates
     uint8_t is_settled
-    uint64_t absent  # bit for each candidate: nobody had asked for it within the horizon before
+    uint64_t absent  # bit per candidate: not requested within the preceding horizon
     uint64_t used
     uint32_t urls[CANDIDATES]
     float next_scores[ROWS]
     float inputs[ROWS][INPUTS]
 
 
-cdef struct Rates:  # how often candidates were used, by what is known of them
-    float asked[RULE_BINS][RECENT_BINS]
+cdef struct Rates:  # observed use rates of candidates, binned by features
+    float seen_count[RULE_BINS][RECENT_BINS]
     float used[RULE_BINS][RECENT_BINS]
-    float asked_by_rule[RULE_BINS]
+    float seen_by_rule[RULE_BINS]
     float used_by_rule[RULE_BINS]
 
 
-cdef struct Waiting:  # answered samples that no lesson had yet
-    uint32_t places[WAITING]
+cdef struct Waiting:  # labeled samples not yet trained on
+    uint32_t indices[WAITING]
     int count
-    bint is_school_day  # from GATHERED samples on, until they are used up
+    bint is_training  # set at SHUFFLE_SIZE samples, until they are used up
 
 
-cdef struct School:
+cdef struct Trainer:
     Sample *samples
-    uint32_t sample_count  # of the ring; as many behind it are kept longer, see `keep`
-    uint32_t head  # where the next prediction goes
-    uint32_t settled  # the oldest whose horizon is not over
-    Waiting next_answers
-    Waiting use_answers
+    uint32_t sample_count  # ring size; a replay buffer of the same size follows, see `keep`
+    uint32_t head  # index for the next prediction
+    uint32_t settled  # the oldest sample whose horizon has not passed
+    Waiting next_labeled
+    Waiting use_labeled
     uint32_t kept
-    uint64_t taken  # samples since the start
+    uint64_t taken  # samples accepted since the start
     Network next
     Network use
     Rates rates
-    double loss_of_rates  # lately, a candidate
+    double loss_of_rates  # moving average of the loss per candidate
     double loss_of_use
     uint64_t random
     double horizon_s
@@ -325,25 +322,25 @@ cdef inline int bin_of(float value, float width, int count) noexcept nogil:
 
 
 cdef float rate_of(const Rates *rates, const float *inputs) noexcept nogil:
-    """Observed rate of use for the rule's score and the popularity, or for the score alone."""
+    """Return the observed use rate for a score and popularity, smoothed toward the score's rate."""
     cdef int rule = bin_of(inputs[IN_RULE], 0.5, RULE_BINS)
     cdef int recent = bin_of(inputs[IN_RECENT], 0.8, RECENT_BINS)
-    cdef float known = (rates.used_by_rule[rule] + <float> 0.1) / (rates.asked_by_rule[rule] + 2)
-    return (rates.used[rule][recent] + 2 * known) / (rates.asked[rule][recent] + 2)
+    cdef float known = (rates.used_by_rule[rule] + <float> 0.1) / (rates.seen_by_rule[rule] + 2)
+    return (rates.used[rule][recent] + 2 * known) / (rates.seen_count[rule][recent] + 2)
 
 
 cdef void count_rate(Rates *rates, const float *inputs, bint is_used) noexcept nogil:
     cdef int rule = bin_of(inputs[IN_RULE], 0.5, RULE_BINS)
     cdef int recent = bin_of(inputs[IN_RECENT], 0.8, RECENT_BINS)
-    rates.asked[rule][recent] += 1
+    rates.seen_count[rule][recent] += 1
     rates.used[rule][recent] += is_used
-    rates.asked_by_rule[rule] += 1
+    rates.seen_by_rule[rule] += 1
     rates.used_by_rule[rule] += is_used
-    if rates.asked[rule][recent] > BIN_COUNT_MAX:
-        rates.asked[rule][recent] /= 2
+    if rates.seen_count[rule][recent] > BIN_COUNT_MAX:
+        rates.seen_count[rule][recent] /= 2
         rates.used[rule][recent] /= 2
-    if rates.asked_by_rule[rule] > BIN_COUNT_MAX:
-        rates.asked_by_rule[rule] /= 2
+    if rates.seen_by_rule[rule] > BIN_COUNT_MAX:
+        rates.seen_by_rule[rule] /= 2
         rates.used_by_rule[rule] /= 2
 
 
@@ -351,33 +348,36 @@ cdef inline float logit(float p) noexcept nogil:
     return <float> log(p / (1 - min(p, 0.999)) + 1e-6)
 
 
-cdef inline float chance(float score) noexcept nogil:
+cdef inline float sigmoid(float score) noexcept nogil:
     return <float> (1 / (1 + exp(-score)))
 
 
-cdef inline double surprise(float p, bint is_true) noexcept nogil:
+cdef inline double log_loss(float p, bint is_true) noexcept nogil:
     return -log(max(p if is_true else 1 - p, 1e-4))
 
 
-cdef float use_chance(School *s, const float *inputs) noexcept nogil:
-    """That anybody asks for the candidate: by the table, and corrected by the network if that pays."""
+cdef float use_probability(Trainer *s, const float *inputs) noexcept nogil:
+    """Return the probability that any client requests a candidate.
+
+    It comes from the rate table, corrected by the network if that has had the lower loss.
+    """
     cdef float known = rate_of(&s.rates, inputs)
     cdef Pass kept
     if s.use.steps == 0 or s.loss_of_use > s.loss_of_rates:
         return known
-    return chance(logit(known) + run_network(&s.use.average, inputs, &kept))
+    return sigmoid(logit(known) + run_network(&s.use.average, inputs, &kept))
 
 
-cdef void await_lesson(Waiting *waiting, uint32_t place) noexcept nogil:
+cdef void queue_sample(Waiting *waiting, uint32_t position) noexcept nogil:
     if waiting.count < WAITING:
-        waiting.places[waiting.count] = place
+        waiting.indices[waiting.count] = position
         waiting.count += 1
 
 
-cdef void settle(School *s, Tables *t, double now_s) noexcept nogil:
-    """Answers `used` for predictions whose horizon is over; to be called before a request counts."""
+cdef void settle(Trainer *s, Tables *t, double now_s) noexcept nogil:
+    """Set the `used` label of samples whose horizon has passed. Call before counting a request."""
     cdef Sample *one
-    cdef Card *card
+    cdef UrlEntry *entry
     cdef int at
     while s.settled != s.head:
         one = &s.samples[s.settled]
@@ -385,17 +385,17 @@ cdef void settle(School *s, Tables *t, double now_s) noexcept nogil:
             return
         one.used = 0
         for at in range(one.count):
-            card = card_of(t, one.urls[at])
-            if card is not NULL and card.last > one.number:
+            entry = entry_of(t, one.urls[at])
+            if entry is not NULL and entry.last > one.number:
                 one.used |= <uint64_t> 1 << at
         one.is_settled = True
-        judge_use(s, one)
-        await_lesson(&s.use_answers, s.settled)
+        evaluate_use(s, one)
+        queue_sample(&s.use_labeled, s.settled)
         s.settled = (s.settled + 1) % s.sample_count
 
 
-cdef void judge_use(School *s, Sample *one) noexcept nogil:
-    """Compares table and network on what neither has learned yet; then the table learns it."""
+cdef void evaluate_use(Trainer *s, Sample *one) noexcept nogil:
+    """Compare the table and the network on an unseen sample, then add it to the table."""
     cdef Pass kept
     cdef float known, corrected
     cdef bint is_used
@@ -405,15 +405,15 @@ cdef void judge_use(School *s, Sample *one) noexcept nogil:
             continue
         is_used = (one.used >> at) & 1
         known = rate_of(&s.rates, one.inputs[at])
-        if s.use.steps and one.number % JUDGED_OF == 0:
-            corrected = chance(logit(known) + run_network(&s.use.average, one.inputs[at], &kept))
-            s.loss_of_use += LOSS_MEMORY / 2 * (surprise(corrected, is_used) - s.loss_of_use)
-            s.loss_of_rates += LOSS_MEMORY / 2 * (surprise(known, is_used) - s.loss_of_rates)
+        if s.use.steps and one.number % EVALUATE_EVERY == 0:
+            corrected = sigmoid(logit(known) + run_network(&s.use.average, one.inputs[at], &kept))
+            s.loss_of_use += LOSS_MEMORY / 2 * (log_loss(corrected, is_used) - s.loss_of_use)
+            s.loss_of_rates += LOSS_MEMORY / 2 * (log_loss(known, is_used) - s.loss_of_rates)
         count_rate(&s.rates, one.inputs[at], is_used)
 
 
-cdef void study_next(School *s, const Sample *one, float share) noexcept nogil:
-    """Softmax over the candidates and "none of them"."""
+cdef void backprop_next(Trainer *s, const Sample *one, float share) noexcept nogil:
+    """Accumulate the softmax cross-entropy gradient over the candidates and "none of them"."""
     cdef Pass kept[CANDIDATES]
     cdef float scores[ROWS]
     cdef float highest, total = 0, slope
@@ -435,95 +435,95 @@ cdef void study_next(School *s, const Sample *one, float share) noexcept nogil:
     add_none_gradient(&s.next, &kept[0], (scores[one.count] / total - (one.next_row == one.count)) * share)
 
 
-cdef void study_use(School *s, const Sample *one, float share) noexcept nogil:
-    """Each candidate by itself: used or not."""
+cdef void backprop_use(Trainer *s, const Sample *one, float share) noexcept nogil:
+    """Accumulate the binary cross-entropy gradient for each candidate."""
     cdef Pass kept
     cdef float slope
     cdef int row
     for row in range(one.count):
         if not (one.absent >> row) & 1:
             continue
-        slope = chance(logit(rate_of(&s.rates, one.inputs[row])) + run_network(&s.use.weights, one.inputs[row], &kept))
+        slope = sigmoid(logit(rate_of(&s.rates, one.inputs[row])) + run_network(&s.use.weights, one.inputs[row], &kept))
         slope -= (one.used >> row) & 1
         if slope > SLOPE_MIN or slope < -SLOPE_MIN:
             add_gradient(&s.use, &kept, slope * share / 8)
 
 
-cdef inline bint has_answer(const Sample *one, bint is_use) noexcept nogil:
+cdef inline bint has_label(const Sample *one, bint is_use) noexcept nogil:
     if is_use:
         return one.is_settled
     return one.next_row != UNKNOWN
 
 
-cdef Sample *draw_old(School *s, bint is_use) noexcept nogil:
-    """A sample with an answer, at random; NULL after some vain tries."""
+cdef Sample *sample_replay(Trainer *s, bint is_use) noexcept nogil:
+    """Return a random labeled sample, or NULL if 16 attempts find none."""
     cdef Sample *one
     cdef int tries
     for tries in range(16):
         one = &s.samples[next_random(&s.random) % (s.sample_count + s.kept)]
-        if one.number and has_answer(one, is_use):
+        if one.number and has_label(one, is_use):
             return one
     return NULL
 
 
-cdef void keep(School *s, const Sample *one) noexcept nogil:
-    """Before its place in the ring is taken: some stay, so that replay reaches back further."""
-    cdef uint32_t place = s.kept
+cdef void keep(Trainer *s, const Sample *one) noexcept nogil:
+    """Copy some samples to the replay buffer before the ring overwrites them."""
+    cdef uint32_t position = s.kept
     if one.number == 0:
         return
     if s.kept < s.sample_count:
         s.kept += 1
-    elif next_random(&s.random) % KEPT_OF == 0:
-        place = next_random(&s.random) % s.sample_count
+    elif next_random(&s.random) % REPLAY_EVERY == 0:
+        position = next_random(&s.random) % s.sample_count
     else:
         return
-    s.samples[s.sample_count + place] = one[0]
+    s.samples[s.sample_count + position] = one[0]
 
 
-cdef bint has_voice(School *s, const Client *who) noexcept nogil:
-    """Whether networks learn from it.
+cdef bint should_train_on(Trainer *s, const Client *session) noexcept nogil:
+    """Decide whether to train on a client's next sample.
 
-    Else who asks most would teach them its habits alone, and an old site would cost as much as a
-    new one, which has everything to learn.
+    Subsampling keeps heavy clients from dominating, and makes a well-learned site cheaper than a
+    new one.
     """
-    cdef uint64_t share = max(s.taken // TAUGHT, <uint64_t>1)
-    if who.is_robot or next_random(&s.random) % min(share, <uint64_t>SHARE_MAX) != 0:
+    cdef uint64_t share = max(s.taken // WARMUP_SAMPLES, <uint64_t>1)
+    if session.is_bot or next_random(&s.random) % min(share, <uint64_t>SHARE_MAX) != 0:
         return False
-    if who.count > VOICE and next_random(&s.random) % who.count >= VOICE:
+    if session.count > SESSION_SAMPLES and next_random(&s.random) % session.count >= SESSION_SAMPLES:
         return False
     s.taken += 1
     return True
 
 
-cdef bint has_lesson(Waiting *waiting) noexcept nogil:
-    if waiting.count >= GATHERED:
-        waiting.is_school_day = True
-    elif waiting.count < NEW_IN_LESSON:
-        waiting.is_school_day = False
-    return waiting.is_school_day
+cdef bint has_batch(Waiting *waiting) noexcept nogil:
+    if waiting.count >= SHUFFLE_SIZE:
+        waiting.is_training = True
+    elif waiting.count < NEW_PER_BATCH:
+        waiting.is_training = False
+    return waiting.is_training
 
 
-cdef void give_lesson(School *s, bint is_use) noexcept nogil:
-    """One step of one network: new samples, and old ones with them."""
+cdef void train_batch(Trainer *s, bint is_use) noexcept nogil:
+    """Run one training step of one network on new and replayed samples."""
     cdef Network *net = &s.use if is_use else &s.next
-    cdef Waiting *waiting = &s.use_answers if is_use else &s.next_answers
-    cdef float share = <float> 1.0 / (NEW_IN_LESSON + OLD_IN_LESSON)
+    cdef Waiting *waiting = &s.use_labeled if is_use else &s.next_labeled
+    cdef float share = <float> 1.0 / (NEW_PER_BATCH + REPLAYED_PER_BATCH)
     cdef Sample *one
-    cdef int at, place
-    for at in range(NEW_IN_LESSON + OLD_IN_LESSON):
-        if at < NEW_IN_LESSON:
-            place = <int> (next_random(&s.random) % waiting.count)
-            one = &s.samples[waiting.places[place]]
+    cdef int at, position
+    for at in range(NEW_PER_BATCH + REPLAYED_PER_BATCH):
+        if at < NEW_PER_BATCH:
+            position = <int> (next_random(&s.random) % waiting.count)
+            one = &s.samples[waiting.indices[position]]
             waiting.count -= 1
-            waiting.places[place] = waiting.places[waiting.count]
-            if not has_answer(one, is_use):
-                continue  # overwritten since
+            waiting.indices[position] = waiting.indices[waiting.count]
+            if not has_label(one, is_use):
+                continue  # the ring has overwritten it
         else:
-            one = draw_old(s, is_use)
+            one = sample_replay(s, is_use)
         if one is NULL:
             continue
         if is_use:
-            study_use(s, one, share)
+            backprop_use(s, one, share)
         else:
-            study_next(s, one, share)
+            backprop_next(s, one, share)
     step_network(net, LEARNING_RATE)

@@ -1,9 +1,7 @@
-# The tables behind the predictor: URLs, what follows them, and the clients at work.
+# Bounded count tables of the predictor: URLs, their successors and active clients.
 #
-# Owns: their layout, their bounds, and who may vote. Never: what a count is good for.
-#
-# A URL is named by a stamp: its slot, and how often that slot has changed hands. So a count that
-# names a URL long gone is recognised when it is met, and no table has to be searched for it.
+# A URL is identified by a stamp, which combines its slot with the slot's generation. References to
+# an evicted URL are detected when they are used, so eviction does not have to search the tables.
 
 from libc.math cimport exp, log, logf
 from libc.stdint cimport int8_t, int32_t, uint8_t, uint16_t, uint32_t, uint64_t
@@ -11,14 +9,14 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memmove, memset
 
 cdef enum:
-    FOLLOWERS = 32  # of one URL; more change no figure on any trace
-    DEEP_FOLLOWERS = 10  # of two or three URLs in a row
-    HISTORY = 8  # last requests of a session that count
+    SUCCESSORS = 32  # per URL; more did not improve results on any trace
+    CONTEXT_SUCCESSORS = 10  # per sequence of two or three URLs
+    HISTORY = 8  # recent requests kept per session
     POPULAR = 24
-    NAMESAKES = 8  # newest URLs of a template
-    BALLOT_WORDS = 128
-    BALLOT_BITS = 8192  # of a session: who has voted so often has lost most of its voice
-    OWN_FOLLOWERS = 2
+    TEMPLATE_URLS = 8  # newest URLs kept per template
+    FILTER_WORDS = 128
+    FILTER_BITS = 8192  # per session; once it fills up, most of the session's votes are dropped
+    CLIENT_SUCCESSORS = 2
     MARK_WAYS = 4  # 64 bytes: one cache line
     CONTEXT_WAYS = 4
     SLOT_BITS = 20
@@ -33,58 +31,58 @@ cdef enum:
     VOTE_ANOTHER = 8
 
 
-cdef struct Follower:
+cdef struct Successor:
     uint32_t url
     float weight
 
 
-cdef struct Followers:
+cdef struct Successors:
     float total
-    Follower items[FOLLOWERS]
+    Successor items[SUCCESSORS]
 
 
-cdef struct Context:  # two or three URLs in a row
+cdef struct Context:  # a sequence of two or three URLs
     uint64_t key
-    uint32_t used  # number of the request that needed it last
+    uint32_t used  # number of the last request that used it
     float total
-    Follower items[DEEP_FOLLOWERS]
+    Successor items[CONTEXT_SUCCESSORS]
 
 
-cdef struct Card:  # what every candidate is asked for: one cache line
-    uint32_t stamp  # 0: no URL lives here
+cdef struct UrlEntry:  # per-URL data read for every candidate; one cache line
+    uint32_t stamp  # 0: the slot is free
     uint32_t template
     uint32_t directory
-    uint32_t latest_follower
-    float visits  # sessions that asked for it
-    float returns  # sessions that asked for it again
-    double recent  # visits with a half-life, in units that grow: see `Tables.unit`
+    uint32_t latest_successor
+    float visits  # sessions that requested it
+    float returns  # sessions that requested it again
+    double recent  # exponentially decayed visits, scaled by `Tables.unit`
     uint64_t size_bytes
     uint32_t last  # number of the last request
     uint32_t by_name  # slot of the next URL by file name
-    uint32_t by_path  # the same by its whole path
-    uint32_t drafted  # number of the draft that holds it
-    uint16_t draft
+    uint32_t by_path  # slot of the next URL by full path
+    uint32_t prediction_number  # number of the last prediction that had it as a candidate
+    uint16_t pool_index
     uint8_t is_page
 
 
-cdef struct Trail:  # what comes after a URL
-    Followers next
-    Followers near  # within HISTORY requests, the closer the heavier
-    Followers parts  # while it is the page in view
-    float chances[FOLLOWERS]  # views by clients that did not have the part yet
-    uint32_t tenants  # URLs that have lived here before
+cdef struct SuccessorTable:  # successors of one URL
+    Successors next
+    Successors near  # within HISTORY requests, weighted by proximity
+    Successors parts  # requested while it is the current page
+    float opportunities[SUCCESSORS]  # page views by clients that did not have the subresource yet
+    uint32_t generation  # number of URLs that used this slot before
 
 
-cdef struct Namesake:
+cdef struct TemplateUrl:
     uint32_t url
     uint32_t directory
 
 
 cdef struct Template:
-    Followers near
-    float visits  # sessions that asked for one of its URLs
-    float others  # sessions that asked for a second one
-    Namesake newest[NAMESAKES]
+    Successors near
+    float visits  # sessions that requested one of its URLs
+    float others  # sessions that requested a second one
+    TemplateUrl newest[TEMPLATE_URLS]
 
 
 cdef struct Client:
@@ -94,34 +92,34 @@ cdef struct Client:
     uint32_t window_count
     uint32_t began  # number of the session's first request
     uint32_t count  # requests in this session
-    uint32_t page  # in view
+    uint32_t page  # the current page
     uint32_t since_page
-    uint32_t older, newer  # by last request
-    uint32_t sample, sample_number  # the prediction that waits for this client's next request
+    uint32_t older, newer  # LRU list links
+    uint32_t sample, sample_number  # the prediction awaiting this client's next request
     float gap_s
-    uint8_t is_robot
+    uint8_t is_bot
     uint32_t history[HISTORY]  # newest first
-    uint8_t is_first  # for the URL that is being learned, in this session
-    uint64_t seen[BALLOT_WORDS]  # URLs
-    uint64_t ballot[BALLOT_WORDS]  # votes
+    uint8_t is_first  # whether the current URL is new to this session
+    uint64_t seen[FILTER_WORDS]  # Bloom filter of URLs
+    uint64_t votes[FILTER_WORDS]  # Bloom filter of votes
 
 
-cdef struct Mark:  # "this client has that URL"
+cdef struct Mark:  # records that a client has requested a URL
     uint32_t tag
     uint32_t last
-    uint32_t[OWN_FOLLOWERS] followers  # what it went on to, newest first
+    uint32_t[CLIENT_SUCCESSORS] next_urls  # the client's next requests, newest first
 
 
 cdef struct Tables:
-    Card *cards
-    Trail *trails
+    UrlEntry *entries
+    SuccessorTable *successor_tables
     Template *templates
     Context *contexts
     Mark *marks
     uint32_t url_count_max
-    uint64_t context_mask, mark_mask  # of groups
-    uint32_t number  # of requests so far
-    double unit  # of `recent`: doubles every half-life, so that the past fades without being touched
+    uint64_t context_mask, mark_mask  # masks for the set index
+    uint32_t number  # requests so far
+    double unit  # scale of `recent`; doubling it every half-life decays all counts lazily
     double growth
     double recent_total
     double visits_total
@@ -135,20 +133,20 @@ cdef inline uint64_t mix(uint64_t one, uint64_t other) noexcept nogil:
     return value ^ (value >> 29)
 
 
-cdef inline Card *card_of(Tables *t, uint32_t stamp) noexcept nogil:
-    """NULL when the URL has left."""
-    cdef Card *card = &t.cards[stamp & ((1 << SLOT_BITS) - 1)]
-    return card if card.stamp == stamp and stamp != 0 else NULL
+cdef inline UrlEntry *entry_of(Tables *t, uint32_t stamp) noexcept nogil:
+    """Return the entry for a stamp, or NULL if the URL was evicted."""
+    cdef UrlEntry *entry = &t.entries[stamp & ((1 << SLOT_BITS) - 1)]
+    return entry if entry.stamp == stamp and stamp != 0 else NULL
 
 
-cdef inline Trail *trail_of(Tables *t, uint32_t stamp) noexcept nogil:
-    return &t.trails[stamp & ((1 << SLOT_BITS) - 1)]
+cdef inline SuccessorTable *successors_of(Tables *t, uint32_t stamp) noexcept nogil:
+    return &t.successor_tables[stamp & ((1 << SLOT_BITS) - 1)]
 
 
-cdef int add_follower(Follower *items, int room, uint32_t url, float weight) noexcept nogil:
-    """Where it stands now. The lightest leaves when there is no room."""
+cdef int add_successor(Successor *items, int capacity, uint32_t url, float weight) noexcept nogil:
+    """Add weight to a successor and return its index. If full, replace the lightest."""
     cdef int at, lightest = 0
-    for at in range(room):
+    for at in range(capacity):
         if items[at].url == url:
             items[at].weight += weight
             return at
@@ -162,34 +160,35 @@ cdef int add_follower(Follower *items, int room, uint32_t url, float weight) noe
     return lightest
 
 
-cdef bint note_bit(uint64_t *filter, uint64_t key) noexcept nogil:
-    """Sets it; False: it was set. A Bloom filter of one hash."""
-    cdef uint64_t place = key % BALLOT_BITS
-    cdef uint64_t bit = <uint64_t> 1 << (place & 63)
-    cdef bint is_new = (filter[place >> 6] & bit) == 0
-    filter[place >> 6] |= bit
+cdef bint add_to_filter(uint64_t *filter, uint64_t key) noexcept nogil:
+    """Add a key to a one-hash Bloom filter, and return whether it was new."""
+    cdef uint64_t position = key % FILTER_BITS
+    cdef uint64_t bit = <uint64_t> 1 << (position & 63)
+    cdef bint is_new = (filter[position >> 6] & bit) == 0
+    filter[position >> 6] |= bit
     return is_new
 
 
 cdef bint may_vote(Client *client, uint64_t first, uint64_t second, uint64_t kind) noexcept nogil:
-    """Once a session for each pair and kind: whoever repeats a sequence teaches it once.
+    """Allow one vote per session for each pair and kind, so that repetition adds no weight.
 
-    What a session asks for the first time it cannot have voted for. Else the ballot knows, whose
-    errors cost a vote and never give a second one.
+    A URL that is new to the session cannot have been voted for. Otherwise the Bloom filter decides:
+    a false positive loses a vote, but never allows a second one.
     """
-    return note_bit(client.ballot, mix(mix(first, second), kind)) or client.is_first
+    return add_to_filter(client.votes, mix(mix(first, second), kind)) or client.is_first
 
 
 cdef Context *context_of(Tables *t, uint64_t key, bint is_made) noexcept nogil:
-    """Of a group of CONTEXT_WAYS, the longest unused leaves. NULL: unknown, and not to be made."""
-    cdef Context *group = &t.contexts[(key & t.context_mask) * CONTEXT_WAYS]
-    cdef Context *oldest = group
+    """Look up a context, or return NULL. With `is_made`, insert it by evicting its set's LRU entry.
+    """
+    cdef Context *ways = &t.contexts[(key & t.context_mask) * CONTEXT_WAYS]
+    cdef Context *oldest = ways
     cdef int at
     for at in range(CONTEXT_WAYS):
-        if group[at].key == key:
-            return &group[at]
-        if group[at].used < oldest.used:
-            oldest = &group[at]
+        if ways[at].key == key:
+            return &ways[at]
+        if ways[at].used < oldest.used:
+            oldest = &ways[at]
     if not is_made:
         return NULL
     memset(oldest, 0, sizeof(Context))
@@ -197,64 +196,62 @@ cdef Context *context_of(Tables *t, uint64_t key, bint is_made) noexcept nogil:
     return oldest
 
 
-cdef inline Mark *mark_group(Tables *t, uint64_t key) noexcept nogil:
+cdef inline Mark *mark_set(Tables *t, uint64_t key) noexcept nogil:
     return &t.marks[(key & t.mark_mask) * MARK_WAYS]
 
 
 cdef inline uint64_t kind_key(uint64_t client) noexcept nogil:
-    """For marks of templates instead of URLs."""
+    """Return the key for a client's marks of templates instead of URLs."""
     return mix(client, VOTE_KIND)
 
 
-cdef inline uint64_t way_key(Client *client) noexcept nogil:
-    """For marks of a URL after the one before it."""
+cdef inline uint64_t sequence_key(Client *client) noexcept nogil:
+    """Return the key for a client's marks of a URL in the context of the previous one."""
     return mix(client.key, client.history[1])
 
 
 cdef uint32_t last_had(Tables *t, uint64_t client, uint32_t url) noexcept nogil:
-    """Number of the client's last request for the URL; 0: none that is remembered."""
+    """Return the number of the client's last request for a URL, or 0 if unknown."""
     cdef Mark *found = find_mark(t, client, url)
     return 0 if found is NULL else found.last
 
 
 cdef Mark *find_mark(Tables *t, uint64_t client, uint32_t url) noexcept nogil:
-    """NULL: the client is not known to have it."""
+    """Return the mark of a client's request for a URL, or NULL."""
     cdef uint64_t key = mix(client, url)
-    cdef Mark *group = mark_group(t, key)
+    cdef Mark *ways = mark_set(t, key)
     cdef uint32_t tag = <uint32_t> (key >> 32) | 1
     cdef int at
     for at in range(MARK_WAYS):
-        if group[at].tag == tag:
-            return &group[at]
+        if ways[at].tag == tag:
+            return &ways[at]
     return NULL
 
 
 cdef void mark(Tables *t, uint64_t client, uint32_t url) noexcept nogil:
     cdef uint64_t key = mix(client, url)
-    cdef Mark *group = mark_group(t, key)
+    cdef Mark *ways = mark_set(t, key)
     cdef uint32_t tag = <uint32_t> (key >> 32) | 1
     cdef int at, oldest = 0
     for at in range(MARK_WAYS):
-        if group[at].tag == tag:
+        if ways[at].tag == tag:
             oldest = at
             break
-        if group[at].last < group[oldest].last:
+        if ways[at].last < ways[oldest].last:
             oldest = at
-    if group[oldest].tag != tag:
-        memset(&group[oldest], 0, sizeof(Mark))
-        group[oldest].tag = tag
-    group[oldest].last = t.number
+    if ways[oldest].tag != tag:
+        memset(&ways[oldest], 0, sizeof(Mark))
+        ways[oldest].tag = tag
+    ways[oldest].last = t.number
 
 
-# -- What a request teaches.
-#
-# Owns: which counts it moves, and that each pair counts once a session. Never: candidates.
+# -- Count updates for one request. Each pair counts once per session.
 
 cdef enum:
     TEMPLATE_REACH = 6
 
 cdef double BURST_S = 4.0
-"""Who pauses longer starts something new, where nothing says what a page is."""
+"""A longer pause starts a new page view if the current request is not known to be a page."""
 
 
 cdef inline uint64_t pair_key(uint32_t before, uint32_t last) noexcept nogil:
@@ -265,158 +262,158 @@ cdef inline uint64_t triple_key(uint32_t first, uint32_t before, uint32_t last) 
     return mix(mix(first, before), last) | 1
 
 
-cdef void teach_sequence(Tables *t, Client *client, uint32_t url) noexcept nogil:
-    """Orders 1 to 3: this URL comes after the last one, two and three."""
+cdef void count_sequence(Tables *t, Client *client, uint32_t url) noexcept nogil:
+    """Count a URL as the successor of the last one, two and three requests."""
     cdef uint32_t *past = client.history
-    cdef Trail *trail = trail_of(t, past[0])
+    cdef SuccessorTable *table = successors_of(t, past[0])
     cdef Context *context
     cdef int length
-    if card_of(t, past[0]) is NULL or not may_vote(client, past[0], url, VOTE_NEXT):
+    if entry_of(t, past[0]) is NULL or not may_vote(client, past[0], url, VOTE_NEXT):
         return
-    trail.next.total += 1
-    add_follower(trail.next.items, FOLLOWERS, url, 1)
-    t.cards[past[0] & ((1 << SLOT_BITS) - 1)].latest_follower = url
+    table.next.total += 1
+    add_successor(table.next.items, SUCCESSORS, url, 1)
+    t.entries[past[0] & ((1 << SLOT_BITS) - 1)].latest_successor = url
     for length in range(2, min(<int>client.count, 3) + 1):
         context = context_of(
             t, pair_key(past[1], past[0]) if length == 2 else triple_key(past[2], past[1], past[0]), True
         )
         context.used = t.number
         context.total += 1
-        add_follower(context.items, DEEP_FOLLOWERS, url, 1)
+        add_successor(context.items, CONTEXT_SUCCESSORS, url, 1)
 
 
-cdef void teach_neighbourhood(Tables *t, Client *client, uint32_t url, uint32_t template) noexcept nogil:
-    """Skip-grams: it comes some requests after each of the last ones, and so does its template."""
-    cdef Card *card
-    cdef Trail *trail
+cdef void count_skip_grams(Tables *t, Client *client, uint32_t url, uint32_t template) noexcept nogil:
+    """Count skip-grams from each recent request to a URL, and between their templates."""
+    cdef UrlEntry *entry
+    cdef SuccessorTable *table
     cdef Template *old
     cdef float weight
     cdef int distance
     for distance in range(1, min(<int>client.count, HISTORY) + 1):
-        card = card_of(t, client.history[distance - 1])
-        if card is NULL or card.stamp == url:
+        entry = entry_of(t, client.history[distance - 1])
+        if entry is NULL or entry.stamp == url:
             continue
         weight = <float> 1.0 / distance
-        if may_vote(client, card.stamp, url, VOTE_NEAR):
-            trail = trail_of(t, card.stamp)
-            trail.near.total += weight
-            add_follower(trail.near.items, FOLLOWERS, url, weight)
-        if (distance <= TEMPLATE_REACH and card.template != template
-                and may_vote(client, card.template, template, VOTE_TEMPLATE)):
-            old = &t.templates[card.template]
+        if may_vote(client, entry.stamp, url, VOTE_NEAR):
+            table = successors_of(t, entry.stamp)
+            table.near.total += weight
+            add_successor(table.near.items, SUCCESSORS, url, weight)
+        if (distance <= TEMPLATE_REACH and entry.template != template
+                and may_vote(client, entry.template, template, VOTE_TEMPLATE)):
+            old = &t.templates[entry.template]
             old.near.total += weight
-            add_follower(old.near.items, FOLLOWERS, template, weight)
+            add_successor(old.near.items, SUCCESSORS, template, weight)
 
 
-cdef void teach_page(Tables *t, Client *client, uint32_t url) noexcept nogil:
-    """It was asked for while the client looked at a page."""
-    cdef Trail *trail = trail_of(t, client.page)
+cdef void count_subresource(Tables *t, Client *client, uint32_t url) noexcept nogil:
+    """Count a URL as a subresource of the client's current page."""
+    cdef SuccessorTable *table = successors_of(t, client.page)
     cdef int at
-    if card_of(t, client.page) is NULL or not may_vote(client, client.page, url, VOTE_PART):
+    if entry_of(t, client.page) is NULL or not may_vote(client, client.page, url, VOTE_PART):
         return
-    trail.parts.total += 1
-    at = add_follower(trail.parts.items, FOLLOWERS, url, 1)
-    if trail.parts.items[at].weight == 1:
-        trail.chances[at] = 1
+    table.parts.total += 1
+    at = add_successor(table.parts.items, SUCCESSORS, url, 1)
+    if table.parts.items[at].weight == 1:
+        table.opportunities[at] = 1
 
 
 cdef void open_page(Tables *t, Client *client, uint32_t url) noexcept nogil:
-    """Counts a chance for each part that the client does not have yet."""
-    cdef Trail *trail = trail_of(t, url)
+    """Start a page view, counting an opportunity for each subresource that the client lacks."""
+    cdef SuccessorTable *table = successors_of(t, url)
     cdef int at
     client.page = url
     client.since_page = 0
-    for at in range(FOLLOWERS):
-        if trail.parts.items[at].url == 0:
+    for at in range(SUCCESSORS):
+        if table.parts.items[at].url == 0:
             return
-        if last_had(t, client.key, trail.parts.items[at].url) == 0:
-            trail.chances[at] += 1
+        if last_had(t, client.key, table.parts.items[at].url) == 0:
+            table.opportunities[at] += 1
 
 
-cdef void count_visit(Tables *t, Card *card) noexcept nogil:
-    """One session more wants it. Keeps the most popular ones, exactly: only this one has risen."""
+cdef void count_visit(Tables *t, UrlEntry *entry) noexcept nogil:
+    """Count one more session for a URL, and update the exact set of the most popular URLs."""
     cdef int at, least = 0
-    cdef Card *other
+    cdef UrlEntry *other
     cdef double lowest = 1e300
-    card.visits += 1
-    card.recent += t.unit
+    entry.visits += 1
+    entry.recent += t.unit
     t.visits_total += 1
     t.recent_total += t.unit
     for at in range(POPULAR):
-        if t.popular[at] == card.stamp:
+        if t.popular[at] == entry.stamp:
             return
-        other = card_of(t, t.popular[at])
+        other = entry_of(t, t.popular[at])
         if other is NULL or other.recent < lowest:
             lowest = 0 if other is NULL else other.recent
             least = at
-    if card.recent > lowest:
-        t.popular[least] = card.stamp
+    if entry.recent > lowest:
+        t.popular[least] = entry.stamp
 
 
-cdef void note_newest(Template *template, Card *card) noexcept nogil:
-    """The URL goes to the front of those of its template."""
+cdef void record_newest(Template *template, UrlEntry *entry) noexcept nogil:
+    """Move a URL to the front of its template's newest URLs."""
     cdef int at = 0
-    while at < NAMESAKES - 1 and template.newest[at].url != card.stamp and template.newest[at].url != 0:
+    while at < TEMPLATE_URLS - 1 and template.newest[at].url != entry.stamp and template.newest[at].url != 0:
         at += 1
-    memmove(&template.newest[1], &template.newest[0], at * sizeof(Namesake))
-    template.newest[0].url = card.stamp
-    template.newest[0].directory = card.directory
+    memmove(&template.newest[1], &template.newest[0], at * sizeof(TemplateUrl))
+    template.newest[0].url = entry.stamp
+    template.newest[0].directory = entry.directory
 
 
 cdef void age(Tables *t) noexcept nogil:
-    """Makes the unit of `recent` grow, and starts anew long before it would overflow."""
+    """Decay popularity by growing its unit, and rescale long before it would overflow."""
     cdef uint32_t slot
     t.unit *= t.growth
     if t.unit < 1e100:
         return
     for slot in range(t.url_count_max + 1):
-        t.cards[slot].recent /= t.unit
+        t.entries[slot].recent /= t.unit
     t.recent_total /= t.unit
     t.unit = 1
 
 
-cdef void note_own_follower(Tables *t, uint64_t key, uint32_t before, uint32_t url) noexcept nogil:
-    """What this client itself went on to: as often as it likes, since it teaches nobody else."""
+cdef void record_client_successor(Tables *t, uint64_t key, uint32_t before, uint32_t url) noexcept nogil:
+    """Record a client's own successor. It affects only that client, so votes are not limited."""
     cdef Mark *found = find_mark(t, key, before)
-    if found is not NULL and found.followers[0] != url:
-        found.followers[1] = found.followers[0]
-        found.followers[0] = url
+    if found is not NULL and found.next_urls[0] != url:
+        found.next_urls[1] = found.next_urls[0]
+        found.next_urls[0] = url
 
 
-cdef void note_visit(Tables *t, Client *client, Card *card) noexcept nogil:
-    """How many want the URL, and want it again; and another one of its template."""
-    cdef Template *template = &t.templates[card.template]
-    cdef uint32_t had = last_had(t, client.key, card.stamp)
-    if may_vote(client, card.stamp, 0, VOTE_VISIT):
-        count_visit(t, card)
-    elif had >= client.began and may_vote(client, card.stamp, 0, VOTE_RETURN):
-        card.returns += 1
+cdef void record_visit(Tables *t, Client *client, UrlEntry *entry) noexcept nogil:
+    """Count first and repeated requests for a URL and for its template."""
+    cdef Template *template = &t.templates[entry.template]
+    cdef uint32_t had = last_had(t, client.key, entry.stamp)
+    if may_vote(client, entry.stamp, 0, VOTE_VISIT):
+        count_visit(t, entry)
+    elif had >= client.began and may_vote(client, entry.stamp, 0, VOTE_RETURN):
+        entry.returns += 1
     if had >= client.began:
         return
-    if note_bit(client.ballot, mix(card.template, VOTE_KIND)):
+    if add_to_filter(client.votes, mix(entry.template, VOTE_KIND)):
         template.visits += 1
-    elif note_bit(client.ballot, mix(card.template, VOTE_ANOTHER)):
+    elif add_to_filter(client.votes, mix(entry.template, VOTE_ANOTHER)):
         template.others += 1
 
 
-cdef void learn_request(Tables *t, Client *client, Card *card, double now_s) noexcept nogil:
-    """All counts that one request moves; `client` is in a session that may just begin."""
-    cdef uint32_t url = card.stamp
+cdef void learn_request(Tables *t, Client *client, UrlEntry *entry, double now_s) noexcept nogil:
+    """Update all counts for one request. The client's session may have just started."""
+    cdef uint32_t url = entry.stamp
     cdef bint is_new_view = (
-        card.is_page or client.count == 0
+        entry.is_page or client.count == 0
         or (now_s - client.last_s > BURST_S and not is_page(t, client.page))
     )
-    client.is_first = note_bit(client.seen, mix(url, 0))
-    if not client.is_robot:
+    client.is_first = add_to_filter(client.seen, mix(url, 0))
+    if not client.is_bot:
         if client.count:
-            teach_sequence(t, client, url)
-            teach_neighbourhood(t, client, url, card.template)
+            count_sequence(t, client, url)
+            count_skip_grams(t, client, url, entry.template)
             if client.page and client.page != url:
-                teach_page(t, client, url)
-        note_visit(t, client, card)
+                count_subresource(t, client, url)
+        record_visit(t, client, entry)
     if client.count:
-        note_own_follower(t, client.key, client.history[0], url)
-        note_own_follower(t, way_key(client), client.history[0], url)
+        record_client_successor(t, client.key, client.history[0], url)
+        record_client_successor(t, sequence_key(client), client.history[0], url)
     if is_new_view:
         open_page(t, client, url)
     else:
@@ -426,13 +423,13 @@ cdef void learn_request(Tables *t, Client *client, Card *card, double now_s) noe
     client.history[0] = url
     client.count += 1
     client.last_s = now_s
-    card.last = t.number
-    note_newest(&t.templates[card.template], card)
+    entry.last = t.number
+    record_newest(&t.templates[entry.template], entry)
     mark(t, client.key, url)
-    mark(t, way_key(client), url)
-    mark(t, kind_key(client.key), card.template)
+    mark(t, sequence_key(client), url)
+    mark(t, kind_key(client.key), entry.template)
 
 
 cdef inline bint is_page(Tables *t, uint32_t url) noexcept nogil:
-    cdef Card *card = card_of(t, url)
-    return card is not NULL and card.is_page
+    cdef UrlEntry *entry = entry_of(t, url)
+    return entry is not NULL and entry.is_page

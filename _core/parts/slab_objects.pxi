@@ -1,8 +1,8 @@
-# Stored objects as Python sees them: each holds a pin until it is released.
+# Python wrappers of stored objects. Each holds a pin until it is released.
 
 
 cdef Object wrap_object(Slab slab, nc_object handle):
-    """Takes over the caller's pin."""
+    """Wrap an object handle, taking over the caller's pin."""
     cdef Object wrapped = Object.__new__(Object)
     wrapped.slab = slab
     wrapped.object_handle = handle
@@ -11,7 +11,7 @@ cdef Object wrap_object(Slab slab, nc_object handle):
 
 
 cdef int begin_call(Slab slab, nc_object handle) except -1:
-    """Before the GIL is given up: another thread may release the object then, or abort the fill."""
+    """Pin an object before releasing the GIL, since another thread may then release or abort it."""
     check_status(nc_object_pin(slab.pointer, handle), "pin")
     slab.calls += 1
     return 0
@@ -22,7 +22,7 @@ cdef void end_call(Slab slab, nc_object handle) noexcept:
     nc_object_unpin(slab.pointer, handle)
 
 
-@cython.no_gc_clear  # its end needs the slab
+@cython.no_gc_clear  # __dealloc__ needs the slab
 cdef class Object:
     cdef Slab slab
     cdef nc_object object_handle
@@ -118,7 +118,7 @@ cdef class Object:
         return self.describe().stale_if_error_s
 
     def chunk(self, uint64_t offset):
-        """Zero-copy, read-only; empty at the end. The object stays pinned while the view lives."""
+        """Return a read-only, zero-copy view of the body at `offset`; empty at the end."""
         cdef const uint8_t *data = NULL
         cdef uint64_t length = 0
         self.describe()
@@ -139,7 +139,7 @@ cdef class Object:
         check_status(status, "load")
 
     def read(self):
-        """The whole of what is filled, copied."""
+        """Return a copy of the body bytes written so far."""
         cdef const uint8_t *data = NULL
         cdef uint64_t length = 0, offset = 0
         cdef uint64_t filled = self.describe().filled
@@ -162,12 +162,12 @@ cdef class Object:
                               stale_while_revalidate_s, stale_if_error_s), "refresh")
 
     def set_prefetched(self):
-        """Its next hit counts as the first of an object that was fetched ahead."""
+        """Mark the object as prefetched, so that its next hit counts as a prefetch hit."""
         self.describe()
         check_status(nc_object_set_prefetched(self.slab.pointer, self.object_handle), "mark")
 
     def confirm(self):
-        """After the next flush no older object of this key comes back."""
+        """Ensure that no older object with this key survives a crash after the next flush."""
         self.describe()
         check_status(nc_object_confirm(self.slab.pointer, self.object_handle), "confirm")
 
@@ -175,7 +175,7 @@ cdef class Object:
         self.drop()
 
 
-# -- Fills and the exporter behind every view of the arena.
+# -- Fills, and the buffer exporter for views of the arena.
 
 
 cdef View make_view(Slab slab, nc_object handle, const uint8_t *data, uint64_t length):
@@ -188,9 +188,9 @@ cdef View make_view(Slab slab, nc_object handle, const uint8_t *data, uint64_t l
     return view
 
 
-@cython.no_gc_clear  # its end needs the slab
+@cython.no_gc_clear  # __dealloc__ needs the slab
 cdef class View:
-    """Exports a run of an object's bytes; its pin lasts until the last memoryview is gone."""
+    """Buffer exporter for a range of an object. It holds a pin until the last view is gone."""
 
     cdef Slab slab
     cdef nc_object object_handle
@@ -208,23 +208,23 @@ cdef class View:
         PyBuffer_FillInfo(buffer, self, <void *>self.data, self.length, True, flags)
 
 
-@cython.no_gc_clear  # its end needs the slab
+@cython.no_gc_clear  # __dealloc__ needs the slab
 cdef class Fill:
     cdef Slab slab
     cdef nc_object object_handle
     cdef uint64_t written
     cdef bint is_open
     cdef bint is_compacted
-    # What is published in its place; 0: itself.
+    # The compacted copy to publish instead of this fill, or 0.
     cdef nc_object copy
 
     def __init__(self):
         raise TypeError("use Slab.begin_fill to create a fill")
 
     def __dealloc__(self):
-        self.give_up()
+        self.abort_fill()
 
-    cdef void give_up(self) noexcept:
+    cdef void abort_fill(self) noexcept:
         if self.is_open:
             self.is_open = False
             nc_fill_abort(self.slab.pointer, self.object_handle)
@@ -242,7 +242,7 @@ cdef class Fill:
 
     @property
     def handle(self):
-        """Names the filling object, also after publish: followers are notified by it."""
+        """The handle of the filling object. Readers are notified with it even after `publish`."""
         return self.object_handle
 
     @property
@@ -251,14 +251,14 @@ cdef class Fill:
 
     @property
     def reader_count(self):
-        """Who holds it beside its writer: clients that follow it, and whoever pinned it."""
+        """The number of pins other than the writer's, such as clients that read while it fills."""
         cdef nc_object_info info
         self.check_open("count the readers")
         check_status(nc_object_pin(self.slab.pointer, self.object_handle), "pin")
         status = nc_object_describe(self.slab.pointer, self.object_handle, &info)
         nc_object_unpin(self.slab.pointer, self.object_handle)
         check_status(status, "describe")
-        return info.pins - 2  # the writer's and this one
+        return info.pins - 2  # exclude the writer's pin and this method's
 
     def write(self, data, *, bint may_wait=True):
         cdef nc_slab *slab = self.slab.pointer
@@ -294,7 +294,7 @@ cdef class Fill:
         end_call(self.slab, self.object_handle)
         check_status(status, "compact")
         self.copy, self.is_compacted = copy, True
-        if not self.is_open:  # aborted meanwhile
+        if not self.is_open:  # another thread aborted the fill
             self.drop_copy()
 
     def publish(self):
@@ -315,5 +315,5 @@ cdef class Fill:
         return wrap_object(self.slab, self.object_handle)
 
     def abort(self):
-        """Idempotent, and nothing after publish."""
-        self.give_up()
+        """Discard the fill. Idempotent, and does nothing after `publish`."""
+        self.abort_fill()

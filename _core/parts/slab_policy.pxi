@@ -1,6 +1,4 @@
-# Eviction policies in Python: their settings, and the trace simulator.
-#
-# Owns: the translation of settings between dicts and the native structure. Never: a policy's rules.
+# Conversion of eviction policy settings between dicts and nc_policy, and the trace simulator.
 
 from libc.stdlib cimport calloc, free
 
@@ -10,7 +8,8 @@ POLICIES = tuple(POLICY_IDS)
 
 
 cdef int read_policy(object settings, nc_policy *out) except -1:
-    """`settings`: "policy", and any other field of nc_policy; the rest as the policy has it."""
+    """Fill `out` from a dict with "policy" and any nc_policy members, using defaults for the rest.
+    """
     cdef dict given = dict(settings)
     name = given.pop("policy", POLICIES[0])
     if name not in POLICIES:
@@ -40,7 +39,7 @@ def policy_defaults(str policy not None):
 
 cdef class Simulator:
     cdef nc_simulator *pointer
-    cdef uint32_t lane_count
+    cdef uint32_t cache_count
     cdef bint is_running
 
     def __cinit__(self):
@@ -54,7 +53,7 @@ cdef class Simulator:
         cdef nc_status status
         if self.pointer != NULL or not 0 < len(given) <= NC_SIMULATOR_CACHES_MAX:
             raise InvalidArgument(f"initialize once, with 1 to {NC_SIMULATOR_CACHES_MAX} caches")
-        self.lane_count = len(given)
+        self.cache_count = len(given)
         policies = <nc_policy *>calloc(len(given), sizeof(nc_policy))
         capacities = <uint64_t *>calloc(len(given), sizeof(uint64_t))
         try:
@@ -64,7 +63,7 @@ cdef class Simulator:
                 read_policy(given[i][0], &policies[i])
                 capacities[i] = given[i][1]
             status = nc_simulator_create(
-                policies, capacities, self.lane_count, object_count, &self.pointer)
+                policies, capacities, self.cache_count, object_count, &self.pointer)
             check_status(status, "create simulator")
         finally:
             free(policies)
@@ -96,7 +95,7 @@ cdef class Simulator:
             const uint64_t[::1] times=None, const uint64_t[::1] ttls=None, uint64_t window=0):
         cdef uint64_t count = hashes.shape[0]
         cdef uint64_t windows = 1 if window == 0 else (count + window - 1) // window
-        cdef uint64_t out_count = windows * self.lane_count
+        cdef uint64_t out_count = windows * self.cache_count
         cdef nc_simulator_stats *out
         cdef nc_status status
         if (<uint64_t>sizes.shape[0] != count
@@ -116,7 +115,7 @@ cdef class Simulator:
                 status = nc_simulator_run(self.pointer, &hashes[0], &sizes[0], time_data, ttl_data,
                                           count, window, out, out_count)
             check_status(status, "simulate")
-            return [[out[at * self.lane_count + lane] for lane in range(self.lane_count)]
+            return [[out[at * self.cache_count + lane] for lane in range(self.cache_count)]
                     for at in range(windows)]
         finally:
             free(out)

@@ -379,9 +379,8 @@ class Exchange:
                 self._say(FetchCommand.WRITE, 0, b"0\r\n\r\n")
             self._say(FetchCommand.END)
         except BodyWithheld:
-            self._say(
-                FetchCommand.END, 1
-            )  # the answer goes on without it, and has its own time limits
+            # The response continues without the body, under its own timeouts.
+            self._say(FetchCommand.END, 1)
         except NeuroCacheError as error:  # the client left: it waits for nothing any more
             self._fail(UploadBroken(f"request body failed: {error}", origin=self.origin))
             self.close()

@@ -9,8 +9,8 @@
 //! `bodyLength`. The length of a LIVE body is `filled`. A FILLING object is in no queue, so its
 //! links hold the declared length.
 //!
-//! The field names of `Object` are hashed into the superblock. Renaming one invalidates existing
-//! cache files.
+//! The order and offsets of the fields of `Object` are part of the cache file format (see
+//! superblock.zig).
 
 const std = @import("std");
 const monotonic_clock = @import("../monotonic_clock.zig");
