@@ -179,8 +179,7 @@ class Engine:
     def tunnel(
         self, request: int, descriptor: int, fields: bytes, rest: bytes, *, idle_ms: int
     ) -> bool:
-        """Respond with 101 and tunnel the client to an origin socket, which the engine then owns.
-        """
+        """Respond with 101 and tunnel the client to an origin socket, which the engine then owns."""
     def command(
         self,
         fetch: int,

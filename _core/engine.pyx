@@ -330,7 +330,7 @@ cdef class Engine:
         response.status = status
         response.outcome = outcome
         response.flags = (NC_RESPONSE_CLOSE if close else 0) | (NC_RESPONSE_MORE if more else 0)
-        return self.check_command(api.respond(self.pointer, request, &response), "answering")
+        return self.check_command(api.respond(self.pointer, request, &response), "responding")
 
     def write(self, uint64_t request, data):
         """Queue a copy of body bytes. Returns False if the client has disconnected."""
@@ -380,7 +380,10 @@ cdef class Engine:
 
     def command(self, uint64_t fetch, uint32_t verb, uint64_t number=0, bytes data not None=b"",
                 about=None):
-        """An NC_FETCH_COMMAND_* for a fetch, `about` an Origin or a Connection; False: nothing runs."""
+        """Send an NC_FETCH_COMMAND_* to a fetch. Returns False if the engine is not running.
+
+        `subject` is the Origin or Connection that the command needs, if any.
+        """
         cdef void *pointer = NULL
         if isinstance(about, Origin):
             pointer = (<Origin>about).pointer
@@ -394,7 +397,7 @@ cdef class Engine:
         return self.check_command(status, "fetching")
 
     def say(self, uint32_t word, bytes key not None=b"", uint64_t number=0):
-        """An NC_CONTROL_*, and what it gives."""
+        """Run an NC_CONTROL_* operation and return its result."""
         return api.control(self.pointer, word, number, <const uint8_t *>PyBytes_AS_STRING(key),
                                <uint64_t>PyBytes_GET_SIZE(key))
 

@@ -50,8 +50,7 @@ class VisitModel:
     def forget_url(self, url: str) -> bool: ...
     def urls(self) -> list[str]: ...
     def report(self) -> dict[str, dict[str, float]]:
-        """Return each expert's accuracy: predictions evaluated, top-k hits and reciprocal rank sum.
-        """
+        """Return each expert's accuracy: predictions evaluated, top-k hits and reciprocal rank sum."""
 
 def run_weights(weights: array[float], inputs: array[float]) -> tuple[float, array[float]]:
     """Return the network's output for one input row, and its gradient for each weight."""

@@ -156,7 +156,7 @@ class Object:
 
 @final
 class View:
-    """What the memoryviews of `Object.chunk` stand on; holds a pin while they live."""
+    """Buffer exporter behind `Object.chunk`. It holds a pin while any view of it exists."""
 
 @final
 class Fill:

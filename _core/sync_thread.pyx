@@ -48,7 +48,7 @@ cdef extern from *:
             s->offset += n;
         }
         int64_t started = nc_sync_now();
-        /* A sync that was interrupted has not told whether it failed: it is not asked again. */
+        /* The result of an interrupted sync is unknown, so it is not retried. */
         int error = fdatasync(s->fd) ? errno : 0;
         s->sync_ns = nc_sync_now() - started;
         return error;

@@ -83,7 +83,7 @@ cdef class ClosedEvent:
 
 
 cdef class NewsEvent:
-    """What has become of a fetch, or what else a thread has to say: NC_FETCH_EVENT_* in neurocache.h."""
+    """An origin fetch or fast-path event; see NC_FETCH_EVENT_* in neurocache.h."""
 
     cdef readonly int news
     cdef readonly uint64_t fetch

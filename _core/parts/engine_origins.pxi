@@ -66,7 +66,7 @@ cdef class Connection:
             api.connection_destroy(self.origin.engine.pointer, self.pointer)
 
     def shake(self):
-        """A step of TLS: an NC_HANDSHAKE_*, and the other end's certificate or why it has failed."""
+        """Advance the TLS handshake. Returns an NC_HANDSHAKE_* and the certificate or error."""
         cdef uint8_t buffer[HANDSHAKE_BYTES_MAX]
         cdef uint32_t length = HANDSHAKE_BYTES_MAX
         if self.pointer == NULL:

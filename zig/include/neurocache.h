@@ -36,17 +36,17 @@ uint32_t nc_crc32c(uint32_t value, const uint8_t *bytes, uint64_t length);
 typedef int32_t nc_status;
 enum {
     NC_OK = 0,
-    NC_NOT_FOUND = -1,    /* no such object, or the request's client has disconnected */
-    NC_NO_SPACE = -2,     /* nothing could be evicted: every byte is pinned or filling */
-    NC_TOO_LARGE = -3,    /* exceeds object_bytes_max or the length given to nc_fill_begin */
-    NC_INVALID = -4,      /* an argument is outside its documented range */
-    NC_BUSY = -5,         /* still pinned or in use; try again later */
-    NC_WRONG_STATE = -6,  /* for example, a second response to one request */
-    NC_SYSTEM = -7,       /* a system call failed: see the errno out-parameter */
-    NC_NO_MEMORY = -8,    /* malloc or mmap failed */
-    NC_INCOMPLETE = -9,   /* fill published with fewer body bytes than declared */
-    NC_FULL = -10,        /* a bounded queue is full */
-    NC_CORRUPT = -11,     /* checksum mismatch; the object is not served again */
+    NC_NOT_FOUND = -1,   /* no such object, or the request's client has disconnected */
+    NC_NO_SPACE = -2,    /* nothing could be evicted: every byte is pinned or filling */
+    NC_TOO_LARGE = -3,   /* exceeds object_bytes_max or the length given to nc_fill_begin */
+    NC_INVALID = -4,     /* an argument is outside its documented range */
+    NC_BUSY = -5,        /* still pinned or in use; try again later */
+    NC_WRONG_STATE = -6, /* for example, a second response to one request */
+    NC_SYSTEM = -7,      /* a system call failed: see the errno out-parameter */
+    NC_NO_MEMORY = -8,   /* malloc or mmap failed */
+    NC_INCOMPLETE = -9,  /* fill published with fewer body bytes than declared */
+    NC_FULL = -10,       /* a bounded queue is full */
+    NC_CORRUPT = -11,    /* checksum mismatch; the object is not served again */
     /*
      * The call would block on the disk or on readers, and may_wait was 0. Retry on a thread that
      * may block.
@@ -73,12 +73,12 @@ typedef uint64_t nc_object;
 #define NC_TIME_NEVER UINT32_MAX
 
 typedef struct nc_slab_options {
-    const char *path;          /* arena file, created if missing; NULL: anonymous memory */
-    uint64_t arena_bytes;      /* rounded down to whole pages; at least 8 pages */
-    uint64_t object_bytes_max; /* largest body; 0: a quarter of the arena */
-    uint64_t hash_key[2];      /* SipHash-128 key for a new arena; an existing one keeps its key */
-    uint32_t reader_count_max; /* epoch slots; 0: 64 */
-    uint32_t fail_allocation;  /* for tests: fail the n-th internal allocation; 0: never */
+    const char *path;           /* arena file, created if missing; NULL: anonymous memory */
+    uint64_t arena_bytes;       /* rounded down to whole pages; at least 8 pages */
+    uint64_t object_bytes_max;  /* largest body; 0: a quarter of the arena */
+    uint64_t hash_key[2];       /* SipHash-128 key for a new arena; an existing one keeps its key */
+    uint32_t reader_count_max;  /* epoch slots; 0: 64 */
+    uint32_t fail_allocation;   /* for tests: fail the n-th internal allocation; 0: never */
     uint64_t scrub_bytes_per_s; /* rate of background checksum verification; 0: disabled */
     /*
      * Limit on the resident part of a file-backed arena, at least 8 pages; 0: no limit. Object
@@ -114,12 +114,12 @@ enum {
 };
 
 typedef struct nc_recovery {
-    uint64_t objects;       /* objects recovered so far */
-    uint64_t bytes;         /* total size of their bodies */
-    uint64_t torn;          /* object headers that were only partly written */
-    uint64_t superseded;    /* intact objects that had been removed or replaced */
-    uint64_t duration_us;   /* time spent scanning so far */
-    uint32_t previous;      /* NC_RECOVERY_* */
+    uint64_t objects;     /* objects recovered so far */
+    uint64_t bytes;       /* total size of their bodies */
+    uint64_t torn;        /* object headers that were only partly written */
+    uint64_t superseded;  /* intact objects that had been removed or replaced */
+    uint64_t duration_us; /* time spent scanning so far */
+    uint32_t previous;    /* NC_RECOVERY_* */
     uint32_t is_scanning;
 } nc_recovery;
 
@@ -127,16 +127,16 @@ void nc_slab_read_recovery(nc_slab *slab, nc_recovery *out);
 
 /* Object flags. They control what the edge engine may do with an object without Python. */
 enum {
-    NC_OBJECT_NEEDS_PYTHON = 1u << 0,    /* never served natively, such as a Vary marker */
+    NC_OBJECT_NEEDS_PYTHON = 1u << 0, /* never served natively, such as a Vary marker */
     /* May be served to requests with Authorization (RFC 9111 section 3.5). */
     NC_OBJECT_AUTHORIZED_OK = 1u << 1,
-    NC_OBJECT_BODILESS = 1u << 2,        /* the status has no body (204, 304) */
-    NC_OBJECT_PREFETCHED = 1u << 3,      /* prefetched and unused; the first hit clears this */
+    NC_OBJECT_BODILESS = 1u << 2,     /* the status has no body (204, 304) */
+    NC_OBJECT_PREFETCHED = 1u << 3,   /* prefetched and unused; the first hit clears this */
     /* Vary marker. Its body is "1 ", a nonce, a space and the comma-separated header names. */
     NC_OBJECT_VARIANTS = 1u << 4,
-    NC_OBJECT_TAGGED = 1u << 6,          /* meta ends with purge tags; see nc_purge_rule */
-    NC_OBJECT_SOFT_PURGED = 1u << 5,     /* soft-purged and not revalidated since */
-    NC_OBJECT_ANY_COOKIE = 1u << 7,      /* may be served to requests with a session cookie */
+    NC_OBJECT_TAGGED = 1u << 6,       /* meta ends with purge tags; see nc_purge_rule */
+    NC_OBJECT_SOFT_PURGED = 1u << 5,  /* soft-purged and not revalidated since */
+    NC_OBJECT_ANY_COOKIE = 1u << 7,   /* may be served to requests with a session cookie */
 };
 
 typedef struct nc_fill_spec {
@@ -146,7 +146,7 @@ typedef struct nc_fill_spec {
      * Connection.
      */
     const uint8_t *headers;
-    const uint8_t *headers_304;  /* the subset sent with 304 (RFC 9110 section 15.4.5) */
+    const uint8_t *headers_304; /* the subset sent with 304 (RFC 9110 section 15.4.5) */
     const uint8_t *meta;        /* opaque to the library; msgpack written by Python */
     uint64_t body_length;       /* bytes, or NC_LENGTH_UNKNOWN */
     uint32_t key_length;
@@ -209,8 +209,8 @@ typedef struct nc_object_info {
     const uint8_t *headers;
     const uint8_t *headers_304;
     const uint8_t *meta;
-    uint64_t body_length;       /* NC_LENGTH_UNKNOWN while filling without a declared length */
-    uint64_t filled;            /* body bytes readable now */
+    uint64_t body_length; /* NC_LENGTH_UNKNOWN while filling without a declared length */
+    uint64_t filled;      /* body bytes readable now */
     uint32_t key_length;
     uint32_t headers_length;
     uint32_t headers_304_length;
@@ -223,7 +223,7 @@ typedef struct nc_object_info {
     uint32_t stale_while_revalidate_s;
     uint32_t stale_if_error_s;
     uint32_t flags;
-    uint32_t state;             /* NC_STATE_* */
+    uint32_t state;       /* NC_STATE_* */
     uint32_t pins;
     uint16_t status;
 } nc_object_info;
@@ -309,13 +309,13 @@ typedef struct nc_purge_rules {
     uint32_t key_count;
     uint32_t prefix_count;
     uint32_t tag_count;
-    uint32_t wall_s;            /* expiry time given to soft-purged objects, in Unix seconds */
+    uint32_t wall_s; /* expiry time given to soft-purged objects, in Unix seconds */
 } nc_purge_rules;
 
 typedef struct nc_purge_report {
-    uint64_t objects; /* objects matched, not counting Vary markers */
-    uint64_t bytes;   /* total size of their bodies */
-    uint64_t seen;    /* objects examined */
+    uint64_t objects;       /* objects matched, not counting Vary markers */
+    uint64_t bytes;         /* total size of their bodies */
+    uint64_t seen;          /* objects examined */
     /* Optional buffer for primary keys of matched objects, each preceded by a uint16 length. */
     uint8_t *sample;
     uint64_t sample_length; /* in: capacity of sample; out: bytes used */
@@ -340,10 +340,10 @@ nc_status nc_purge_sweep(nc_slab *slab, const nc_purge_rules *rules, int32_t is_
 /* Change feed: index updates in order. For each key, the latest change wins. */
 enum { NC_CHANGE_STORED = 1, NC_CHANGE_REMOVED = 2, NC_CHANGE_REFRESHED = 3 };
 typedef struct nc_change {
-    nc_object object;  /* may be stale by now, in which case nc_object_pin fails */
+    nc_object object; /* may be stale by now, in which case nc_object_pin fails */
     /* BLAKE2b-128 of the key, personalized with "nc-cache-key"; the same on all nodes. */
     uint8_t key[16];
-    uint32_t kind;     /* NC_CHANGE_* */
+    uint32_t kind;    /* NC_CHANGE_* */
     uint32_t reserved;
 } nc_change;
 /* Start the change feed with a buffer of `count` entries (at most 2^20), or stop it with 0. */
@@ -365,7 +365,7 @@ typedef struct nc_size_class_stats {
     uint64_t page_count;
     uint64_t slots_total;
     uint64_t slots_live;
-    uint64_t bytes_requested;    /* bytes used in live slots; the rest is internal fragmentation */
+    uint64_t bytes_requested; /* bytes used in live slots; the rest is internal fragmentation */
     uint64_t evictions;
 } nc_size_class_stats;
 
@@ -375,9 +375,9 @@ typedef struct nc_slab_stats {
     uint64_t pages_free;
     uint64_t objects_live;
     uint64_t objects_filling;
-    uint64_t objects_retired;    /* removed, but still held by a reader or a pin */
+    uint64_t objects_retired;     /* removed, but still held by a reader or a pin */
     uint64_t body_bytes_live;
-    uint64_t lookups;            /* by nc_object_acquire; the engine counts its own */
+    uint64_t lookups;             /* by nc_object_acquire; the engine counts its own */
     uint64_t lookup_hits;
     uint64_t fills;
     uint64_t fills_aborted;
@@ -417,9 +417,9 @@ void nc_slab_read_stats(nc_slab *slab, nc_slab_stats *out);
 #define NC_SIZE_CLASS_NONE 0xffffu
 
 typedef struct nc_page_info {
-    uint32_t slots_taken;   /* live, filling or retired; a page has slots_total / page_count */
-    uint16_t size_class;    /* index into nc_slab_stats.size_class; NC_SIZE_CLASS_NONE: free, or page 0 */
-    uint16_t is_draining;   /* being emptied for another size class */
+    uint32_t slots_taken; /* live, filling or retired; a page has slots_total / page_count */
+    uint16_t size_class; /* index into nc_slab_stats.size_class; NC_SIZE_CLASS_NONE: free, or page 0 */
+    uint16_t is_draining; /* being emptied for another size class */
 } nc_page_info;
 
 /*
@@ -437,8 +437,8 @@ enum {
      */
     NC_POLICY_ADAPTIVE = 0,
     NC_POLICY_S3_FIFO = 2,
-    NC_POLICY_GDSF = 3,      /* greedy dual size frequency */
-    NC_POLICY_LRU = 4,       /* second chance in the slab, where a hit only sets a bit */
+    NC_POLICY_GDSF = 3, /* greedy dual size frequency */
+    NC_POLICY_LRU = 4,  /* second chance in the slab, where a hit only sets a bit */
 };
 enum { /* nc_policy.flags; simulator only */
     NC_POLICY_EAGER = 1u << 0, /* process each hit in order, as in the textbook algorithms */
@@ -490,7 +490,7 @@ typedef struct nc_simulator_stats {
     uint64_t evictions;
     uint64_t evicted_bytes;
     uint64_t expirations;            /* requests that found a stale object */
-    uint64_t rejections;               /* objects not admitted */
+    uint64_t rejections;             /* objects not admitted */
     uint64_t ghost_hits;             /* objects found in the ghost history when stored */
     uint64_t objects;                /* stored now */
     uint64_t used_bytes;
@@ -523,28 +523,28 @@ typedef struct nc_engine nc_engine;
 typedef uint64_t nc_request;
 
 typedef struct nc_engine_options {
-    const char *host;                  /* numeric IPv4 or IPv6 address to bind */
-    uint32_t port;                     /* 0: the kernel chooses; see nc_engine_port */
-    uint32_t thread_count;             /* 1..64 */
-    uint32_t connections_max;          /* total for all threads; excess ones get 503 */
+    const char *host;                /* numeric IPv4 or IPv6 address to bind */
+    uint32_t port;                   /* 0: the kernel chooses; see nc_engine_port */
+    uint32_t thread_count;           /* 1..64 */
+    uint32_t connections_max;        /* total for all threads; excess ones get 503 */
     /*
      * Limit on requests whose response has not started, at most 16384. Excess requests get 503, as
      * do those of a client over its quota (shared/request_quota.zig).
      */
     uint32_t requests_in_flight_max;
-    uint32_t request_line_bytes_max;   /* 8192; beyond: 414 */
-    uint32_t header_bytes_max;         /* 32768; beyond: 431 */
-    uint32_t field_count_max;          /* 100; beyond: 431 */
-    uint32_t header_timeout_ms;        /* from first byte to end of headers; beyond: 408 */
-    uint32_t idle_timeout_ms;          /* between requests */
-    uint32_t body_timeout_ms;          /* longest wait for request body bytes */
-    uint32_t send_timeout_ms;          /* longest wait for the client to accept bytes */
-    uint32_t access_ring_count;        /* access ring size, a power of two; 0: disabled */
-    uint32_t access_text_bytes;        /* access log text buffer for all threads; 0: disabled */
-    uint32_t client_bytes_per_s_min;   /* minimum data rate over each timeout period; 0: none */
-    uint32_t proxy_protocol;           /* 1: trusted proxies send a PROXY protocol header */
-    uint32_t alt_svc_port;             /* HTTP/3 port advertised in Alt-Svc; 0: the bound port */
-    uint64_t buffer_bytes_max;         /* for all connection buffers (engine/buffer_census.zig) */
+    uint32_t request_line_bytes_max; /* 8192; beyond: 414 */
+    uint32_t header_bytes_max;       /* 32768; beyond: 431 */
+    uint32_t field_count_max;        /* 100; beyond: 431 */
+    uint32_t header_timeout_ms;      /* from first byte to end of headers; beyond: 408 */
+    uint32_t idle_timeout_ms;        /* between requests */
+    uint32_t body_timeout_ms;        /* longest wait for request body bytes */
+    uint32_t send_timeout_ms;        /* longest wait for the client to accept bytes */
+    uint32_t access_ring_count;      /* access ring size, a power of two; 0: disabled */
+    uint32_t access_text_bytes;      /* access log text buffer for all threads; 0: disabled */
+    uint32_t client_bytes_per_s_min; /* minimum data rate over each timeout period; 0: none */
+    uint32_t proxy_protocol;         /* 1: trusted proxies send a PROXY protocol header */
+    uint32_t alt_svc_port;           /* HTTP/3 port advertised in Alt-Svc; 0: the bound port */
+    uint64_t buffer_bytes_max;       /* for all connection buffers (engine/buffer_census.zig) */
 } nc_engine_options;
 
 /*
@@ -565,11 +565,11 @@ nc_status nc_engine_stop(nc_engine *engine);
 void nc_engine_destroy(nc_engine *engine); /* after stop */
 
 enum { /* nc_event.kind */
-    NC_EVENT_REQUEST = 1,   /* a request for Python to handle */
-    NC_EVENT_BODY = 2,      /* request body bytes granted by nc_request_read */
-    NC_EVENT_WRITABLE = 3,  /* the write queue has drained to NC_WRITE_LOW_BYTES */
-    NC_EVENT_CLOSED = 4,    /* request ended: status 0 finished, -1 disconnected or timed out */
-    NC_EVENT_FETCH = 5,      /* origin-side event; status is an NC_FETCH_EVENT_* */
+    NC_EVENT_REQUEST = 1,  /* a request for Python to handle */
+    NC_EVENT_BODY = 2,     /* request body bytes granted by nc_request_read */
+    NC_EVENT_WRITABLE = 3, /* the write queue has drained to NC_WRITE_LOW_BYTES */
+    NC_EVENT_CLOSED = 4,   /* request ended: status 0 finished, -1 disconnected or timed out */
+    NC_EVENT_FETCH = 5,    /* origin-side event; status is an NC_FETCH_EVENT_* */
     /*
      * Like REQUEST, but reports a miss that the fast path has already served
      * (fastpath/miss_report.zig).
@@ -598,13 +598,13 @@ typedef struct nc_header {   /* offsets into nc_event.data */
 
 typedef struct nc_event {
     nc_request request;
-    const uint8_t *data;         /* REQUEST: raw message head, then the key; BODY: the bytes */
-    const nc_header *headers;      /* REQUEST: in order, names as sent, values trimmed */
+    const uint8_t *data;      /* REQUEST: raw message head, then the key; BODY: the bytes */
+    const nc_header *headers; /* REQUEST: in order, names as sent, values trimmed */
     uint64_t data_length;
-    uint64_t content_length;     /* REQUEST: NC_LENGTH_UNKNOWN when chunked */
-    uint64_t received_ms;        /* wall clock */
-    uint64_t serial;             /* REQUEST: see nc_access */
-    uint64_t hash[2];            /* hash of the cache key */
+    uint64_t content_length;  /* REQUEST: NC_LENGTH_UNKNOWN when chunked */
+    uint64_t received_ms;     /* wall clock */
+    uint64_t serial;          /* REQUEST: see nc_access */
+    uint64_t hash[2];         /* hash of the cache key */
     uint32_t header_count;
     uint32_t method_offset, method_length;
     /* The target is in origin-form (absolute-form is converted), or "*" for OPTIONS *. */
@@ -613,12 +613,12 @@ typedef struct nc_event {
     uint32_t key_offset, key_length;
     uint16_t kind;
     uint16_t flags;
-    int16_t status;              /* CLOSED */
-    uint8_t minor_version;       /* 0 or 1 */
-    uint8_t peer_family;         /* 4 or 6 */
+    int16_t status;           /* CLOSED */
+    uint8_t minor_version;    /* 0 or 1 */
+    uint8_t peer_family;      /* 4 or 6 */
     uint8_t peer_address[16];
     uint16_t peer_port;
-    uint8_t scheme;              /* NC_SCHEME_* that the client used */
+    uint8_t scheme;           /* NC_SCHEME_* that the client used */
     /*
      * The client is the peer, or the address forwarded by a trusted proxy
      * (proxy/client_identity.zig).
@@ -655,15 +655,15 @@ enum {
 };
 
 typedef struct nc_response {
-    const uint8_t *headers;   /* header lines with Age and Cache-Status; no framing or Connection */
-    nc_object object;        /* if not 0, the body is [offset, offset + length) of this object */
+    const uint8_t *headers; /* header lines with Age and Cache-Status; no framing or Connection */
+    nc_object object;       /* if not 0, the body is [offset, offset + length) of this object */
     uint64_t offset;
     /* Body length. NC_LENGTH_UNKNOWN selects chunked encoding, or close-delimited for HTTP/1.0. */
     uint64_t length;
     uint32_t headers_length;
-    uint16_t status;         /* 200..599 */
-    uint8_t outcome;         /* NC_OUTCOME_* */
-    uint8_t flags;           /* NC_RESPONSE_* */
+    uint16_t status;        /* 200..599 */
+    uint8_t outcome;        /* NC_OUTCOME_* */
+    uint8_t flags;          /* NC_RESPONSE_* */
 } nc_response;
 
 /*
@@ -725,19 +725,19 @@ enum {
     NC_ACCESS_HEAD = 1, NC_ACCESS_NOT_MODIFIED = 2, NC_ACCESS_PARTIAL = 4, /* status 304, 206 */
     NC_ACCESS_OPEN = 8,    /* site GET without Authorization or signature, not from a bot */
     NC_ACCESS_COOKIE = 16, /* the request has a session cookie */
-    NC_ACCESS_BOT = 32,  /* User-Agent is missing or identifies a bot */
+    NC_ACCESS_BOT = 32,    /* User-Agent is missing or identifies a bot */
 };
 
 typedef struct nc_access {   /* access record: 64 bytes per finished response */
-    uint64_t time_us;        /* wall clock at the end of the response */
-    uint64_t hash[2];        /* hash of the cache key */
-    uint64_t client_hash;    /* keyed SipHash-64 of the client address (IPv6: /64) */
-    uint64_t body_bytes;     /* sent */
-    nc_object object;        /* 0: none */
-    uint32_t duration_us;    /* from end of request headers to last byte passed to the kernel */
+    uint64_t time_us;     /* wall clock at the end of the response */
+    uint64_t hash[2];     /* hash of the cache key */
+    uint64_t client_hash; /* keyed SipHash-64 of the client address (IPv6: /64) */
+    uint64_t body_bytes;  /* sent */
+    nc_object object;     /* 0: none */
+    uint32_t duration_us; /* from end of request headers to last byte passed to the kernel */
     uint16_t status;
     uint8_t outcome;
-    uint8_t flags;           /* NC_ACCESS_* */
+    uint8_t flags;        /* NC_ACCESS_* */
     /*
      * Serial of the matching nc_access_text. 0: the request was rejected before it was parsed.
      * NC_SERIAL_UNLOGGED: there is no text record.
@@ -761,8 +761,8 @@ uint32_t nc_engine_poll_access(nc_engine *engine, nc_access *out, uint32_t count
  */
 typedef struct nc_access_text {
     uint64_t serial;
-    uint64_t received_us;    /* wall clock */
-    uint32_t length;         /* record size including texts; records are not padded */
+    uint64_t received_us; /* wall clock */
+    uint32_t length;      /* record size including texts; records are not padded */
     uint16_t target_length, authority_length, referer_length, agent_length;
     /* minor_version is 0 or 1 for HTTP/1.x, 2 for HTTP/2 and 3 for HTTP/3. */
     uint8_t method_length, minor_version, client_family, reserved;
@@ -791,25 +791,25 @@ nc_status nc_engine_set_credentials(nc_engine *engine, const uint8_t *table, uin
 
 typedef struct nc_engine_stats {
     uint64_t connections_accepted, connections_open, connections_refused;
-    uint64_t requests;                /* valid requests */
-    uint64_t hits_native;             /* served without Python, including 206 and 304 */
+    uint64_t requests;        /* valid requests */
+    uint64_t hits_native;     /* served without Python, including 206 and 304 */
     uint64_t hits_not_modified, hits_partial;
-    uint64_t slow_path;             /* passed to Python (the slow path) */
-    uint64_t shed;                    /* rejected with 503 because a limit was reached */
+    uint64_t slow_path;       /* passed to Python (the slow path) */
+    uint64_t shed;            /* rejected with 503 because a limit was reached */
     uint64_t bytes_received, bytes_sent;
     uint64_t rejected_400, rejected_408, rejected_414, rejected_431, rejected_501, rejected_505;
     uint64_t timeouts_idle, timeouts_send, timeouts_body;
     uint64_t access_recorded, access_dropped, text_dropped;
     uint64_t requests_in_flight;
     uint64_t outcomes[NC_OUTCOME_COUNT];
-    uint64_t status_class[6];         /* [1] 1xx ... [5] 5xx */
-    uint64_t hit_duration[NC_DURATION_BUCKETS];   /* native hits */
+    uint64_t status_class[6]; /* [1] 1xx ... [5] 5xx */
+    uint64_t hit_duration[NC_DURATION_BUCKETS]; /* native hits */
     uint64_t hit_duration_sum_us;
     uint64_t other_duration[NC_DURATION_BUCKETS]; /* all other responses */
     uint64_t other_duration_sum_us;
-    uint64_t buffer_bytes;            /* part of buffer_bytes_max in use, as last measured */
-    uint64_t buffer_pressure;         /* 1 while windows and read-ahead are reduced */
-    uint64_t buffer_drops;            /* connections closed to stay within buffer_bytes_max */
+    uint64_t buffer_bytes;    /* part of buffer_bytes_max in use, as last measured */
+    uint64_t buffer_pressure; /* 1 while windows and read-ahead are reduced */
+    uint64_t buffer_drops;    /* connections closed to stay within buffer_bytes_max */
 } nc_engine_stats;
 
 void nc_engine_read_stats(nc_engine *engine, nc_engine_stats *out);
@@ -820,9 +820,9 @@ void nc_engine_read_stats(nc_engine *engine, nc_engine_stats *out);
  */
 typedef struct nc_site_counts {
     uint64_t requests, body_bytes, hits, lookups;
-    uint64_t status_class[4];         /* [0] 2xx ... [3] 5xx */
+    uint64_t status_class[4]; /* [0] 2xx ... [3] 5xx */
     uint64_t duration_sum_us;
-    uint64_t duration[7];             /* bucket i: below 4^i ms; the last bucket: all others */
+    uint64_t duration[7];     /* bucket i: below 4^i ms; the last bucket: all others */
 } nc_site_counts;
 
 /* Read the first `count` rows, each summed over all threads. */
@@ -848,7 +848,7 @@ typedef struct nc_origin_options {
 
 typedef struct nc_origin_stats {
     uint64_t connections_open, connections_idle, connects, reused, retries;
-    uint64_t unsolicited;        /* idle connections on which the origin sent data */
+    uint64_t unsolicited;         /* idle connections on which the origin sent data */
     uint64_t connections_preempted; /* connections preempted from slow clients while others waited */
     uint64_t bytes_sent, bytes_received;
     uint64_t fast_path_responses; /* responses handled entirely on the fast path */
@@ -884,38 +884,38 @@ int32_t nc_connection_handshake(nc_connection *connection, uint8_t *out, uint32_
 void nc_connection_destroy(nc_engine *engine, nc_connection *connection);
 
 enum { /* commands for nc_fetch_command; a finished fetch ignores them */
-    NC_FETCH_COMMAND_BEGIN,      /* pointer: the origin; data: the request; number: flags */
+    NC_FETCH_COMMAND_BEGIN,            /* pointer: the origin; data: the request; number: flags */
     /* pointer: the connection requested by DIAL. On NC_OK the engine owns it. */
     NC_FETCH_COMMAND_CONNECTED,
-    NC_FETCH_COMMAND_CONNECT_FAILED,  /* no connection could be made */
-    NC_FETCH_COMMAND_WRITE,      /* data: more request bytes; number 1: request a SENT event */
-    NC_FETCH_COMMAND_END,        /* end of the request; number 1: it is truncated */
-    NC_FETCH_COMMAND_READ,       /* number: body bytes consumed, at least 64 per event */
+    NC_FETCH_COMMAND_CONNECT_FAILED,   /* no connection could be made */
+    NC_FETCH_COMMAND_WRITE, /* data: more request bytes; number 1: request a SENT event */
+    NC_FETCH_COMMAND_END,              /* end of the request; number 1: it is truncated */
+    NC_FETCH_COMMAND_READ,             /* number: body bytes consumed, at least 64 per event */
     NC_FETCH_COMMAND_SET_BODY_TIMEOUT, /* number: timeout between body bytes, in ms */
     NC_FETCH_COMMAND_CLOSE,
-    NC_FETCH_COMMAND_INSTALL_TEMPLATE,      /* data: an upcall of `number` bytes, followed by the template for it. */
+    NC_FETCH_COMMAND_INSTALL_TEMPLATE, /* data: an upcall of `number` bytes, then its template */
 };
 enum {
-    NC_FETCH_FLAG_HEAD = 1,            /* the method is HEAD */
-    NC_FETCH_FLAG_RETRYABLE = 2,       /* the request may be sent twice */
-    NC_FETCH_FLAG_UPGRADE = 4,         /* a 101 response is allowed */
+    NC_FETCH_FLAG_HEAD = 1,       /* the method is HEAD */
+    NC_FETCH_FLAG_RETRYABLE = 2,  /* the request may be sent twice */
+    NC_FETCH_FLAG_UPGRADE = 4,    /* a 101 response is allowed */
     NC_FETCH_FLAG_CONNECTION_AUTH = 8, /* it authenticates the connection, which must not be shared */
-    NC_FETCH_FLAG_BODY = 16,           /* it has a body */
-    NC_FETCH_FLAG_CONTENT = 32,        /* origins read the body of this method */
-    NC_FETCH_FLAG_STREAMING = 64,      /* more of the request follows in WRITE commands */
+    NC_FETCH_FLAG_BODY = 16,      /* it has a body */
+    NC_FETCH_FLAG_CONTENT = 32,   /* origins read the body of this method */
+    NC_FETCH_FLAG_STREAMING = 64, /* more of the request follows in WRITE commands */
 };
 nc_status nc_fetch_command(nc_engine *engine, nc_fetch fetch, uint32_t command, uint64_t number, void *pointer, const uint8_t *data, uint64_t length);
 
 enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
-    NC_FETCH_EVENT_DIAL,     /* number: the origin that needs a new connection */
-    NC_FETCH_EVENT_INTERIM,  /* number: the 1xx status; payload: the header lines */
+    NC_FETCH_EVENT_DIAL,       /* number: the origin that needs a new connection */
+    NC_FETCH_EVENT_INTERIM,    /* number: the 1xx status; payload: the header lines */
     /*
      * Like INTERIM, plus minor_version, content_length and the members of BODY. After a plaintext
      * 101, NC_EVENT_UPGRADE is set and content_length is the socket, which the consumer now owns.
      */
     NC_FETCH_EVENT_HEAD,
-    NC_FETCH_EVENT_BODY,     /* data: body bytes; NC_EVENT_LAST ends the fetch */
-    NC_FETCH_EVENT_SENT,     /* all request bytes written so far have been sent */
+    NC_FETCH_EVENT_BODY,       /* data: body bytes; NC_EVENT_LAST ends the fetch */
+    NC_FETCH_EVENT_SENT,       /* all request bytes written so far have been sent */
     /*
      * Ends the fetch. number: NC_FAILURE_*; payload: the parse error; content_length: bytes
      * received.
@@ -931,7 +931,7 @@ enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
      * lookup, 1: each waiter fetches for itself.
      */
     NC_FETCH_EVENT_LOCK_RELEASED,
-    NC_FETCH_EVENT_SLOT_FREED,    /* number: a scarce origin whose fast-path fetch ended */
+    NC_FETCH_EVENT_SLOT_FREED, /* number: a scarce origin whose fast-path fetch ended */
 };
 enum {
     NC_FAILURE_CONNECT_FAILED, NC_FAILURE_CLOSED, NC_FAILURE_PROTOCOL, NC_FAILURE_SEND_TIMEOUT,
@@ -947,12 +947,12 @@ enum {
     /* Enable the fast path and shadow-check one in `number` misses; 0 disables it. */
     NC_CONTROL_SET_FAST_PATH,
     NC_CONTROL_INVALIDATE_TEMPLATES, /* invalidate all templates; returns the new generation */
-    NC_CONTROL_SET_PURGE_SEQUENCE,      /* number: sequence number of the newest purge */
+    NC_CONTROL_SET_PURGE_SEQUENCE,   /* number: sequence number of the newest purge */
     /* number 1: a purge has its sequence number but is not enforced in the slab yet. */
     NC_CONTROL_SET_PURGING,
     /*
-     * number: address of the object directory's NC_DIRECTORY_COUNTER_COUNT byte counters, which must outlive
-     * the engine (shared/shared_state.zig).
+     * number: address of the object directory's NC_DIRECTORY_COUNTER_COUNT byte counters, which
+     * must outlive the engine (shared/shared_state.zig).
      */
     NC_CONTROL_SET_DIRECTORY,
     /* The following operations take a request collapsing key. */
@@ -967,7 +967,7 @@ enum {
      */
     NC_CONTROL_SUBSCRIBE,
     NC_CONTROL_TAKE_OVER,            /* take over the lock that came with a REQUEST */
-    NC_CONTROL_IS_FETCHING,            /* returns 1 if a thread may be fetching the URL */
+    NC_CONTROL_IS_FETCHING,          /* returns 1 if a thread may be fetching the URL */
     /* Set, clear or query hit-for-miss. The query returns the remaining milliseconds. */
     NC_CONTROL_REMEMBER_UNCACHEABLE, NC_CONTROL_FORGET_UNCACHEABLE, NC_CONTROL_UNCACHEABLE_FOR,
     /* The following operation takes no key. */

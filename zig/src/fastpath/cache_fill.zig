@@ -34,7 +34,7 @@ const buffer_timeout_ms = 20;
 const buffered_bytes_max = 262144;
 /// Larger bodies are not copied when a 304 changes only their dates. Mirrored in
 /// neuro/cache/date_rebase.py.
-const kept_body_bytes = 65536;
+const copied_body_bytes_max = 65536;
 
 /// A response's template, with the freshness and the decision computed from it.
 pub const EvaluatedResponse = struct {
@@ -97,16 +97,16 @@ pub fn store(miss: *FastMiss, request: *const Request, evaluated: *const Evaluat
     const body = miss.fetch.?.reading.body.items;
     var headers = Text{ .out = &miss.fast_path.stored[0] };
     var headers_304 = Text{ .out = &miss.fast_path.stored[1] };
-    var shown = Text{ .out = &miss.fast_path.shown };
+    var outgoing = Text{ .out = &miss.fast_path.outgoing };
     try template.putLines(&headers, head.lines, .{ .is_stored = true }, loop.dateText());
     try template.putLines(&headers_304, head.lines, .{ .is_stored = true, .is_in_304 = true }, loop.dateText());
     var placement = Placement{};
     try placement.find(miss, request, evaluated);
     const spec = evaluated.specOf(placement.key, head.status, headers.written(), headers_304.written(), placement.meta, body.len);
     const is_not_modified = evaluated.isNotModifiedFor(request, &spec);
-    try template.putLines(&shown, head.lines, .{ .is_shown = true, .is_in_304 = is_not_modified }, loop.dateText());
+    try template.putLines(&outgoing, head.lines, .{ .is_served = true, .is_in_304 = is_not_modified }, loop.dateText());
     const age_s = evaluated.timestamps.response_time_s - evaluated.times.born_s;
-    const command = try response_head.makeStored(miss, &shown, if (is_not_modified) 304 else head.status, .MISS, age_s);
+    const command = try response_head.makeStored(miss, &outgoing, if (is_not_modified) 304 else head.status, .MISS, age_s);
     errdefer command.destroy();
     const marker = if (placement.marker) |*one| try write(loop.slab, one, placement.recipe) else null;
     errdefer if (marker) |one| fill.abort(loop.slab, one) catch unreachable;
@@ -193,28 +193,28 @@ pub fn readStale(stale: *const Object, scratch: []u8) Fallback!response_parser.H
     return .{ .status = stale.status(), .lines = lines.written() };
 }
 
-/// Update the stale response from a 304 and serve it (RFC 9111 sections 3.2 and 4.3.4). `known`
+/// Update the stale response from a 304 and serve it (RFC 9111 sections 3.2 and 4.3.4). `previous_headers`
 /// holds its stored headers.
-pub fn revalidate(miss: *FastMiss, request: *const Request, evaluated: *const EvaluatedResponse, known: []u8) Fallback!void {
+pub fn revalidate(miss: *FastMiss, request: *const Request, evaluated: *const EvaluatedResponse, previous_headers: []u8) Fallback!void {
     const slab = miss.loop().slab;
     const stale = miss.stale.?;
     var headers = Text{ .out = &miss.fast_path.stored[0] };
     var headers_304 = Text{ .out = &miss.fast_path.stored[1] };
-    var shown = Text{ .out = &miss.fast_path.shown };
-    const actions = try merge(&headers, known, miss.fetch.?.reading.head.lines, evaluated.template.actions);
+    var outgoing = Text{ .out = &miss.fast_path.outgoing };
+    const actions = try merge(&headers, previous_headers, miss.fetch.?.reading.head.lines, evaluated.template.actions);
     try response_template.putChosen(&headers_304, headers.written(), actions, .{ .is_in_304 = true });
     var meta = Text{ .out = &miss.fast_path.key };
     try evaluated.template.meta.putBegin(&meta, evaluated.timestamps.request_time_s, evaluated.timestamps.response_time_s);
     try meta.put((try entry_meta.Stored.read(stale.meta())).rest);
     const spec = evaluated.specOf(stale.key(), stale.status(), headers.written(), headers_304.written(), meta.written(), stale.bodyLength());
     const is_not_modified = evaluated.isNotModifiedFor(request, &spec);
-    try shown.put(if (is_not_modified) spec.headers_304 else spec.headers);
+    try outgoing.put(if (is_not_modified) spec.headers_304 else spec.headers);
     const age_s = evaluated.timestamps.response_time_s - evaluated.times.born_s;
-    const command = try response_head.makeStored(miss, &shown, if (is_not_modified) 304 else spec.status, .REVALIDATED, age_s);
+    const command = try response_head.makeStored(miss, &outgoing, if (is_not_modified) 304 else spec.status, .REVALIDATED, age_s);
     errdefer command.destroy();
     const transient_flags = object_of.flag_soft_purged | object_of.flag_prefetched;
     var object = stale;
-    if (spec.flags == stale.flags() & ~transient_flags and areOnlyLater(known, &spec, evaluated.timestamps)) {
+    if (spec.flags == stale.flags() & ~transient_flags and areOnlyLater(previous_headers, &spec, evaluated.timestamps)) {
         if (!catalog.refreshUnless(slab, stale, guardOf(miss), spec.born, spec.expires, spec.stale_while_revalidate, spec.stale_if_error)) return error.Unsupported;
         slab.pin(stale);
     } else {
@@ -226,7 +226,7 @@ pub fn revalidate(miss: *FastMiss, request: *const Request, evaluated: *const Ev
 
 /// Write the stored headers, replacing those that the 304 updates. Returns the actions for the
 /// stored headers.
-fn merge(out: *Text, known: []const u8, received: []const u8, actions: []const u8) Fallback![]const u8 {
+fn merge(out: *Text, previous_headers: []const u8, received: []const u8, actions: []const u8) Fallback![]const u8 {
     var updates: [16]response_parser.Line = undefined;
     var update_count: usize = 0;
     var count: usize = 0;
@@ -234,7 +234,7 @@ fn merge(out: *Text, known: []const u8, received: []const u8, actions: []const u
     while (lines.next()) |line| : (count += 1) {
         // A different validator means that the 304 may describe another representation.
         if (line.is("etag") or line.is("last-modified")) {
-            const own = Lines.find(known, if (line.is("etag")) "etag" else "last-modified") orelse return error.Unsupported;
+            const own = Lines.find(previous_headers, if (line.is("etag")) "etag" else "last-modified") orelse return error.Unsupported;
             if (!std.mem.eql(u8, own.value, line.value)) return error.Unsupported;
         }
         if (count == actions.len or update_count == updates.len) return error.Unsupported;
@@ -242,7 +242,7 @@ fn merge(out: *Text, known: []const u8, received: []const u8, actions: []const u
         updates[update_count] = line;
         update_count += 1;
     }
-    lines = .{ .rest = known };
+    lines = .{ .rest = previous_headers };
     while (lines.next()) |line| try out.put(for (updates[0..update_count]) |update| {
         if (std.ascii.eqlIgnoreCase(update.name, line.name)) break update.whole;
     } else line.whole);
@@ -250,13 +250,13 @@ fn merge(out: *Text, known: []const u8, received: []const u8, actions: []const u
 }
 
 /// Whether the stored headers can stay: they are unchanged, or date rebasing reproduces the new
-/// ones. Overwrites `known`.
-fn areOnlyLater(known: []u8, spec: *const fill.Spec, timestamps: *const response_template.Timestamps) bool {
+/// ones. Overwrites `previous_headers`.
+fn areOnlyLater(previous_headers: []u8, spec: *const fill.Spec, timestamps: *const response_template.Timestamps) bool {
     const date_s = timestamps.date_s orelse return false;
-    if (std.mem.eql(u8, known, spec.headers)) return true;
-    if (spec.body_length <= kept_body_bytes or spec.born > date_s) return false;
-    date_rebase.move(known, date_s, date_s);
-    return std.mem.eql(u8, known, spec.headers);
+    if (std.mem.eql(u8, previous_headers, spec.headers)) return true;
+    if (spec.body_length <= copied_body_bytes_max or spec.born > date_s) return false;
+    date_rebase.move(previous_headers, date_s, date_s);
+    return std.mem.eql(u8, previous_headers, spec.headers);
 }
 
 fn copy(slab: *Slab, spec: *const fill.Spec, source: *Object) Fallback!*Object {

@@ -37,7 +37,7 @@ pub fn start(miss: *FastMiss, request: *const Request, template: *const RequestT
         try plan(miss, request, template)
     else
         .{ .target = request.target, .keeps_conditions = true };
-    var head = Text{ .out = &miss.fast_path.shown };
+    var head = Text{ .out = &miss.fast_path.outgoing };
     try request_template.writeHead(miss, request, template, origin_request, &head);
     try report.chooseForCheck(miss);
     const fetch = miss.fetch.?;

@@ -54,9 +54,9 @@ pub const FastPath = struct {
     key: [types.key_bytes_max]u8 = undefined,
     /// Scratch buffers for headers: those being sent, those to store and their 304 subset, and
     /// those stored before.
-    shown: [head_bytes_max]u8 = undefined,
+    outgoing: [head_bytes_max]u8 = undefined,
     stored: [2][head_bytes_max]u8 = undefined,
-    known: [head_bytes_max]u8 = undefined,
+    previous_headers: [head_bytes_max]u8 = undefined,
     /// Scratch buffers for the response's metadata, its marker's metadata and the marker's body.
     metas: [3][meta_bytes_max]u8 = undefined,
 

@@ -128,7 +128,7 @@ fn evaluate(miss: *FastMiss) Fallback!void {
     var timestamps = response_template.Timestamps{ .request_time_s = loop.wall_s - elapsed_s, .response_time_s = loop.wall_s };
     if (!try inform(miss, request, timestamps) or !fetch.hasHead()) return;
     const head = &fetch.reading.head;
-    const scratch = &miss.fast_path.known;
+    const scratch = &miss.fast_path.previous_headers;
     const revalidated = if (head.status == 304 and miss.stale != null) try cache_fill.readStale(miss.stale.?, scratch) else null;
     const template = try response_template.find(miss, request, head, revalidated, &timestamps) orelse return;
     // Oversized responses are subject to rules that the template does not cover.
@@ -140,7 +140,7 @@ fn evaluate(miss: *FastMiss) Fallback!void {
         .pass, .pass_uncacheable, .pass_invalidating => try passthrough.begin(miss, request, &template, evaluated.case, &timestamps),
         .store => {
             if (!miss.is_leader) return error.Unsupported;
-            if (revalidated) |known| return cache_fill.revalidate(miss, request, &evaluated, scratch[0..known.lines.len]);
+            if (revalidated) |previous_headers| return cache_fill.revalidate(miss, request, &evaluated, scratch[0..previous_headers.lines.len]);
             if (try cache_fill.hasBody(miss, template.object_bytes_max)) try cache_fill.store(miss, request, &evaluated);
         },
     }
@@ -155,7 +155,7 @@ fn inform(miss: *FastMiss, request: *const Request, now: response_template.Times
         if (head.status == 100) continue;
         var timestamps = now;
         const template = try response_template.find(miss, request, head, null, &timestamps) orelse return false;
-        var lines = Text{ .out = &miss.fast_path.shown };
+        var lines = Text{ .out = &miss.fast_path.outgoing };
         try response_template.putChosen(&lines, head.lines, template.actions, .{ .is_passed = true });
         const command = try miss.command(.inform, lines.written());
         command.status = head.status;

@@ -34,7 +34,7 @@ pub fn begin(miss: *FastMiss, request: *const Request, template: *const response
     if (miss.is_leader and request.has(.if_none_match)) return error.Unsupported;
     if (case.kind == .pass_invalidating and !try isUnknown(miss)) return error.Unsupported;
     if (fetch.phase != .done) try miss.countAsLong();
-    var lines = Text{ .out = &miss.fast_path.shown };
+    var lines = Text{ .out = &miss.fast_path.outgoing };
     try template.putLines(&lines, head.lines, .{ .is_passed = true }, loop.dateText());
     const command = if (miss.forward == .method)
         try response_head.makeResponse(miss, &lines, head.status, .BYPASS, &.{})
@@ -113,7 +113,7 @@ fn isUnknown(miss: *const FastMiss) Fallback!bool {
     const own = miss.primaryKey();
     const rest = own[std.mem.indexOf(u8, own, "://").?..];
     const cache_locks = &loop.shared.cache_locks;
-    var scratch = Text{ .out = &miss.fast_path.shown };
+    var scratch = Text{ .out = &miss.fast_path.outgoing };
     var keys: [4][]const u8 = undefined;
     var hashes: [4]Hash = undefined;
     for (&keys, &hashes, 0..) |*key, *hash, number| {

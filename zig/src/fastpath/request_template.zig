@@ -21,10 +21,10 @@ const Request = @import("../http/request.zig").Request;
 const Text = @import("../proxy/head_writer.zig").Text;
 
 /// Browsers send about 20 headers. The cost of an upcall grows with their number.
-const field_count_max = 48;
+const header_count_max = 48;
 
 /// Cookies with this prefix are never forwarded to an origin.
-const own_cookies = "neurocache_";
+const internal_cookie_prefix = "neurocache_";
 
 /// What to do with one request header.
 const Action = enum(u8) {
@@ -67,7 +67,7 @@ pub const RequestTemplate = struct {
 
 /// Return the template for a request, or null if the miss has to wait for Python.
 pub fn find(miss: *FastMiss, request: *const Request) Fallback!?RequestTemplate {
-    if (request.head.headers.len > field_count_max) return error.Unsupported;
+    if (request.head.headers.len > header_count_max) return error.Unsupported;
     // The century of an obsolete date format depends on the clock, which Python reads more
     // precisely.
     if (request.has(.if_modified_since) and request.value(.if_modified_since).len != date.imf_length) return error.Unsupported;
@@ -81,10 +81,10 @@ pub fn find(miss: *FastMiss, request: *const Request) Fallback!?RequestTemplate 
     };
     for (traits) |is_so| try upcall.put(if (is_so) "1" else "0");
     try upcall.putAll(&.{ request.head.method, " ", request.authority.slice(), "\n" });
-    for (request.head.headers) |field| {
-        const name = field.name(request.head.bytes);
+    for (request.head.headers) |header| {
+        const name = header.name(request.head.bytes);
         // Connection lists other headers, so its value is part of the signature.
-        const value = if (scan.equalsIgnoringCase(name, "connection")) field.value(request.head.bytes) else "";
+        const value = if (scan.equalsIgnoringCase(name, "connection")) header.value(request.head.bytes) else "";
         try upcall.putAll(&.{ name, ":", value, "\n" });
     }
     const template = try RequestTemplate.read(try miss.lookUpTemplate(upcall.written()) orelse return null);
@@ -109,14 +109,14 @@ pub fn writeHead(miss: *const FastMiss, request: *const Request, template: *cons
     const codings = origin_request.codings orelse try variant.normalValue(request, miss.site.codings, "accept-encoding", &scratch);
     try out.putAll(&.{ request.head.method, " ", origin_request.target, " HTTP/1.1\r\n" });
     try out.putLine("Host", if (template.host.len > 0) template.host else authority);
-    for (request.head.headers, template.actions) |field, action| {
-        const name = field.name(request.head.bytes);
-        const value = field.value(request.head.bytes);
+    for (request.head.headers, template.actions) |header, action| {
+        const name = header.name(request.head.bytes);
+        const value = header.value(request.head.bytes);
         switch (std.enums.fromInt(Action, action) orelse return error.Invalid) {
             .drop => {},
             .keep => try out.putLine(name, value),
             .condition => if (origin_request.keeps_conditions) try out.putLine(name, value),
-            .cookie => if (std.mem.indexOf(u8, value, own_cookies) == null) try out.putLine(name, value) else return error.Unsupported,
+            .cookie => if (std.mem.indexOf(u8, value, internal_cookie_prefix) == null) try out.putLine(name, value) else return error.Unsupported,
             .codings => if (!compresses) try out.putLine("Accept-Encoding", if (codings.?.len > 0) codings.? else "identity"),
             .reader => try putAccept(request, name, value, out),
         }

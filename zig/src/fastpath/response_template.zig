@@ -29,7 +29,7 @@ const invalid = "0";
 pub const Action = packed struct(u8) {
     /// Sent to the client if the response is passed through, and if it is stored, respectively.
     is_passed: bool = false,
-    is_shown: bool = false,
+    is_served: bool = false,
     is_stored: bool = false,
     is_in_304: bool = false,
     /// In a 304: replaces the stored header of the same name.
@@ -205,7 +205,7 @@ fn readValue(request: *const Request, line: response_parser.Line, timestamps: *T
         },
         .age => timestamps.age_s = @min(scan.parseDecimal(value) orelse return error.Unsupported, seconds_max),
         .etag => timestamps.etag = if (isEntityTag(value)) value else return invalid,
-        .location => if (!isOwn(request, value)) return error.Unsupported,
+        .location => if (!isSameAuthority(request, value)) return error.Unsupported,
         .origin => if (!std.mem.eql(u8, value, "*")) return invalid,
     }
     return valid;
@@ -225,7 +225,7 @@ fn isEntityTag(value: []const u8) bool {
 }
 
 /// Whether a URI reference points to the client's own authority, so that it needs no rewriting.
-fn isOwn(request: *const Request, reference: []const u8) bool {
+fn isSameAuthority(request: *const Request, reference: []const u8) bool {
     if (std.mem.startsWith(u8, reference, "/")) return !std.mem.startsWith(u8, reference, "//");
     var rest = reference;
     for ([_][]const u8{ @tagName(request.scheme), "://", request.authority.slice(), "/" }) |part| {

@@ -96,9 +96,9 @@ fn writeSelecting(request: *const Request, out: []u8) []const u8 {
     @memcpy(out[0..credentials.len], credentials);
     var at = credentials.len;
     const bytes = request.head.bytes;
-    for (request.head.headers) |field| for (selecting_names) |name| {
-        if (!scan.equalsIgnoringCase(field.name(bytes), name)) continue;
-        const value = field.value(bytes);
+    for (request.head.headers) |header| for (selecting_names) |name| {
+        if (!scan.equalsIgnoringCase(header.name(bytes), name)) continue;
+        const value = header.value(bytes);
         if (out.len - at < name.len + value.len + 2) continue;
         for ([_][]const u8{ name, ":", value, "\n" }) |part| {
             @memcpy(out[at..][0..part.len], part);

@@ -81,7 +81,7 @@ pub const Source = struct {
     awaited: Span = .{ .page = 0, .mask = 0 },
     /// Direct I/O buffer that supplies the rest of the body. It is tried once per response.
     direct_buffer: ?*DirectBuffer = null,
-    has_tried_passage: bool = false,
+    has_tried_direct_io: bool = false,
 
     pub fn frameRest(self: *const Source) []const u8 {
         return self.frame[self.frame_at..self.frame_end];
@@ -140,7 +140,7 @@ pub const Source = struct {
                 vectors.add(direct_buffer.buffer[first - direct_buffer.first .. wanted - direct_buffer.first]);
                 return .more;
             },
-            .failed, .abandoned => self.leavePassage(slab),
+            .failed, .abandoned => self.releaseDirectBuffer(slab),
         };
         const ready = bodies.findAbsent(slab, object, first, wanted) orelse wanted;
         // Send what is available before reading from disk: the client may not even accept that.
@@ -167,8 +167,8 @@ pub const Source = struct {
             object.markDamaged();
             return .failed;
         }
-        if (self.mayTakePassage(object) and residency.isCold(granule)) {
-            self.has_tried_passage = true;
+        if (self.mayUseDirectIo(object) and residency.isCold(granule)) {
+            self.has_tried_direct_io = true;
             self.direct_buffer = bodies.requestDirect(slab, object, at, @min(self.end, object.filled()));
             if (self.direct_buffer) |direct_buffer| {
                 self.awaited.page = residency.jobOf(direct_buffer);
@@ -182,12 +182,12 @@ pub const Source = struct {
         return .starved;
     }
 
-    fn mayTakePassage(self: *const Source, object: *const Object) bool {
-        if (self.kind != .object or self.has_tried_passage or self.read_ahead.isOpen()) return false;
+    fn mayUseDirectIo(self: *const Source, object: *const Object) bool {
+        if (self.kind != .object or self.has_tried_direct_io or self.read_ahead.isOpen()) return false;
         return object.state() == .live and !object.isUnverified();
     }
 
-    fn leavePassage(self: *Source, slab: *Slab) void {
+    fn releaseDirectBuffer(self: *Source, slab: *Slab) void {
         if (self.direct_buffer) |direct_buffer| slab.arena.residency.direct_buffers.leave(direct_buffer);
         self.direct_buffer = null;
     }
@@ -408,7 +408,7 @@ pub const Source = struct {
     }
 
     pub fn release(self: *Source, slab: *Slab) void {
-        self.leavePassage(slab);
+        self.releaseDirectBuffer(slab);
         if (self.is_pinned) slab.unpin(self.object.?);
         while (self.first) |command| {
             self.first = command.following;

@@ -116,8 +116,8 @@ const List = struct {
         while (self.rest == null) {
             if (self.lines_left == 0) return null;
             self.lines_left -= 1;
-            const field = head.headers[self.lines_left];
-            if (scan.equalsIgnoringCase(field.name(head.bytes), self.name)) self.rest = field.value(head.bytes);
+            const header = head.headers[self.lines_left];
+            if (scan.equalsIgnoringCase(header.name(head.bytes), self.name)) self.rest = header.value(head.bytes);
         }
         const text = self.rest.?;
         const comma = std.mem.lastIndexOfScalar(u8, text, ',');

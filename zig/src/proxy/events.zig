@@ -75,7 +75,7 @@ pub fn pushRequest(
     is_known: bool,
 ) bool {
     const head = request.head;
-    const fields_bytes = head.headers.len * @sizeOf(Field);
+    const header_table_bytes = head.headers.len * @sizeOf(Field);
     const authority = request.authority.slice();
     // The target lies inside the head, unless it had dot segments or was absolute-form without a
     // path.
@@ -86,13 +86,13 @@ pub fn pushRequest(
     const generation = if (exchange.generation == std.math.maxInt(u32)) 1 else exchange.generation + 1;
     const name = @as(u64, loop.number) << 56 | @as(u64, exchange.index) << 32 | generation;
     const parsed_bytes: usize = if (exchange.is_fast_path) @sizeOf(Request) else 0;
-    const blob = Blob.create(types.EventKind.request, exchange, parsed_bytes + fields_bytes + data_bytes) orelse return false;
+    const blob = Blob.create(types.EventKind.request, exchange, parsed_bytes + header_table_bytes + data_bytes) orelse return false;
     exchange.generation = generation;
     exchange.request = name;
     const event = &blob.event;
-    const tail = blob.tail(parsed_bytes + fields_bytes + data_bytes)[parsed_bytes..];
-    @memcpy(tail[0..fields_bytes], std.mem.sliceAsBytes(head.headers));
-    const data = tail[fields_bytes..];
+    const tail = blob.tail(parsed_bytes + header_table_bytes + data_bytes)[parsed_bytes..];
+    @memcpy(tail[0..header_table_bytes], std.mem.sliceAsBytes(head.headers));
+    const data = tail[header_table_bytes..];
     const key_at = head.bytes.len;
     const authority_at = key_at + key.len;
     const outside_at = authority_at + authority.len;

@@ -210,10 +210,10 @@ pub fn joinValues(request: *const Request, name: []const u8, out: []u8) Unsuppor
     const bytes = request.head.bytes;
     var text = Text{ .out = out };
     var is_present = false;
-    for (request.head.headers) |field| {
-        if (!scan.equalsIgnoringCase(field.name(bytes), name)) continue;
+    for (request.head.headers) |header| {
+        if (!scan.equalsIgnoringCase(header.name(bytes), name)) continue;
         is_present = true;
-        const value = field.value(bytes);
+        const value = header.value(bytes);
         // A quote may hide a comma.
         if (std.mem.indexOfScalar(u8, value, '"') != null) return error.Unsupported;
         var parts = std.mem.splitScalar(u8, value, ',');
