@@ -90,10 +90,15 @@ class Option:
     def check_range(self, value: Any) -> str | None:
         """Return an error message if `value` is outside the allowed range, otherwise None."""
         low, high = self.minimum, self.maximum
-        if (low is not None and value < low) or (high is not None and value > high):
-            expected = f"expected {self.kind.format(low)} to {self.kind.format(high)}"
-            return f"`{self.format(value)}` is out of range: {expected}"
-        return None
+        if (low is None or value >= low) and (high is None or value <= high):
+            return None
+        if high is None:
+            expected = f"at least {self.kind.format(low)}"
+        elif low is None:
+            expected = f"at most {self.kind.format(high)}"
+        else:
+            expected = f"{self.kind.format(low)} to {self.kind.format(high)}"
+        return f"`{self.format(value)}` is out of range: expected {expected}"
 
 
 def option(

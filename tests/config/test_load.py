@@ -155,6 +155,10 @@ def test_a_key_in_the_wrong_section_is_led_home(tmp_path: Path) -> None:
         ("[log]\nlevel = 'loud'\n", "neurocache.toml:2: log.level: expected one of `trace`"),
         ("edge = {\n threads = 0 }\n", "neurocache.toml"),
         ("edge.threads = 0\n", "neurocache.toml:1: edge.threads: `0` is out of range"),
+        (
+            "[[site]]\nhosts = ['a']\norigins = ['http://a']\ncache.object_bytes_max = 0\n",
+            "neurocache.toml:4: site[1].cache.object_bytes_max: `0B` is out of range: expected at least 1B",
+        ),
     ],
 )
 def test_a_fault_names_line_and_reason(tmp_path: Path, text: str, fault: str) -> None:
