@@ -6,7 +6,7 @@ gets new times, and its dates follow from those whenever it is read. The twin of
 zig/src/proxy/date_rebase.zig. Never moves a date back, or one of another form than servers send.
 
 Source: RFC 9111 sections 3.2 and 4.3.4; RFC 9110 sections 5.6.7 and 6.6.1;
-docs/development/decisions/0349-a-date-makes-nothing-old.md.
+docs/development/decisions/0349-clock-skew.md.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Owns the thresholds, and the choice of a node's popular keys. Never announces. Each entry costs
 every node memory and time, so the log lists only what all gain from knowing; the rest is found at
-its key's owner (selection.py). See docs/development/decisions/0150-one-log-two-keepers.md.
+its key's owner (selection.py). See docs/development/decisions/0150-control-plane-backends.md.
 """
 
 from __future__ import annotations

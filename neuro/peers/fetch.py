@@ -4,7 +4,7 @@ Owns the way from a peer's entry to the result of a fetch. Never asks (client.py
 answers clients. A copy keeps times, fields and tags of the original, so that it is as
 old, goes stale at the same moment and falls to the same purges. A client is not sent to the other
 node instead, however large the object: the key has the host in it, and a redirect cannot carry one
-(docs/development/decisions/0110-content-between-nodes.md).
+(docs/development/decisions/0110-peer-protocol.md).
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ each object. What no rate foresees, a deploy or an edit, shows in a change that 
 a purge: older copies of its kind are then validated first, until some have been confirmed.
 
 Never: which responses may be stale at all, or what a change is (neuro.stale.serve_stale).
-Source: RFC 9111 section 4.2.4; docs/development/decisions/0291-lifetimes-by-requests.md.
+Source: RFC 9111 section 4.2.4; docs/development/decisions/0291-adaptive-ttl.md.
 """
 
 from __future__ import annotations
