@@ -1,7 +1,4 @@
-"""The access log as it goes by: server-sent events, a JSON object each.
-
-Owns the form on the wire and status codes. Never: what a line says.
-"""
+"""Admin endpoint that streams the access log as server-sent events, one JSON object each."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ if TYPE_CHECKING:
     from neuro.telemetry.access_log_tail import AccessTap, LineFilter
 
 SILENCE_S: Final = 10.0
-"""After so long a comment is sent, so that whoever has left is noticed."""
+"""Idle time after which an SSE comment is sent, so that a disconnected client is detected."""
 _FILTERS: Final = (
     ("site", "Site name"),
     ("host", "Request host"),
@@ -32,19 +29,19 @@ _FILTERS: Final = (
 
 
 class LogView(Protocol):
-    """What the route asks of a node."""
+    """The node interface that the access log endpoint needs."""
 
     def find_access_tap(self) -> AccessTap | None:
-        """Where the access log goes by; None where it is off."""
+        """Return the source of live access log entries, or None if it is not available."""
         ...
 
     def is_host_of(self, site: str, authority: str) -> bool:
-        """Whether that site answers for it; any thread may ask."""
+        """Whether the site named `site` serves the host `authority`. Thread-safe."""
         ...
 
 
 def list_log_operations(view: LogView) -> Iterator[Operation]:
-    """The stream of lines."""
+    """Yield the admin API operation that streams the access log."""
 
     async def follow(call: Call) -> Response:
         tap = view.find_access_tap()
@@ -53,7 +50,8 @@ def list_log_operations(view: LogView) -> Iterator[Operation]:
             return fault(409, "access_log_off", text)
         try:
             body = _follow(tap, parse_filter(dict(call.request.query_params), view.is_host_of))
-            # Up to its first event, so that whoever asks is told of a refusal in the status.
+            # Run the generator up to its first yield, so that an error can still set the HTTP
+            # status.
             await anext(body)
         except TapInvalid as error:
             return fault(400, error.code, error.message)

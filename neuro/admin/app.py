@@ -1,9 +1,7 @@
-"""The routes of the admin port, over whatever shows itself as a NodeView.
+"""The ASGI application of the admin port: routes, security headers and host checks.
 
-Owns paths, methods, status codes and security headers. Never binds a socket and never keeps state.
-
-What changes something is a POST from this machine with a field that no web page may send unasked:
-a browser that is led here must not reload a node.
+Requests that change state need a token or a custom header that a cross-origin page cannot send, so
+a malicious page cannot make a browser reload a node (CSRF). The socket is managed by `server`.
 """
 
 from __future__ import annotations
@@ -53,7 +51,9 @@ _FOREIGN_NAME = (
     "name with `--admin-names NAME`"
 )
 _PROBES = ("/healthz", "/readyz", "/readyz/store")
-"""Balancers ask by whatever name they know, and the answer tells nobody anything."""
+"""Paths exempt from the host check: load balancers use any host name, and the responses reveal
+nothing sensitive.
+"""
 _NOT_KEPT = (b"cache-control", b"no-store")
 
 
@@ -70,21 +70,21 @@ class NodeView(
     MembersView,
     Protocol,
 ):
-    """What the admin port may ask of a node. Every answer is made from memory, at once."""
+    """The complete node interface that the admin API uses. It responds from in-memory state."""
 
     @property
     def models(self) -> ModelsView | None:
-        """Trained models; None where nothing is predicted."""
+        """The interface to trained prediction models, or None if prediction is disabled."""
         ...
 
     @property
     def revisions(self) -> RevisionsView | None:
-        """The configuration for all nodes; None where this one has its own."""
+        """The interface to the cluster configuration, or None if the node uses a local one."""
         ...
 
 
 def list_operations(view: NodeView, tokens: Tokens) -> list[Operation]:
-    """Everything that the port does for programs."""
+    """Return all operations of the admin API, including the OpenAPI endpoint."""
     operations = [
         *list_health_operations(view),
         *list_node_operations(view),
@@ -108,14 +108,14 @@ def list_operations(view: NodeView, tokens: Tokens) -> list[Operation]:
 def make_app(
     view: NodeView, *, is_loopback: bool, tokens: Tokens, find_names: Callable[[], Container[str]]
 ) -> ASGIApp:
-    """The ASGI application.
+    """Build the ASGI application that serves the dashboard and the admin API.
 
     Args:
         view: The node.
-        is_loopback: Whether the port is bound to loopback.
-        tokens: What whoever purges, or asks from another machine, must give one of.
-        find_names: Gives the lower-case names by which requests may ask for the port, beside
-            those that `is_name_of` knows: a web page must not read it through a name of its own.
+        is_loopback: Whether the admin port is bound to a loopback address.
+        tokens: The bearer tokens that authorize changes and non-local requests.
+        get_allowed_hosts: Returns the lowercase host names that requests may use, in addition to
+            the built-in ones. Other names are rejected to prevent DNS rebinding.
     """
 
     operations = list_operations(view, tokens)
@@ -125,7 +125,7 @@ def make_app(
 
 
 class _Guard:
-    """Adds the security fields; refuses foreign host names, and pages from elsewhere."""
+    """ASGI middleware that adds security headers and checks `Origin` and `Host`."""
 
     def __init__(
         self, app: ASGIApp, find_names: Callable[[], Container[str]], *, is_loopback: bool

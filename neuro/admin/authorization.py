@@ -1,8 +1,8 @@
-"""Who may ask the admin port for what is not a bare figure: URLs, clients, what the cache holds.
+"""Access control for admin endpoints that change state or expose URLs, clients or settings.
 
-Owns the rule. From this machine with a field that no web page may send unasked; from elsewhere with
-a token, or a session made from one. Who asks from this machine is told where the node's own token
-lies: whether he may read it is up to the file's permissions.
+A local request must carry a custom header that cross-origin pages cannot send. A remote request
+needs a bearer token, or a dashboard session that was created with one. A local caller without a
+token is given the path of the node's token file, whose permissions decide who can read it.
 """
 
 from __future__ import annotations
@@ -22,17 +22,20 @@ if TYPE_CHECKING:
     from neuro.http.bearer import Tokens
 
 ACTION_FIELD = "x-neurocache-action"
-"""A field that makes a cross-origin request ask first, and the answer to that is no."""
+"""CSRF protection header. It forces a CORS preflight on cross-origin requests, which is denied."""
 
 
 def refuse_token(
     request: Request, tokens: Tokens, what: str, *, is_operator: bool = False
 ) -> Response | None:
-    """The refusal of a request without a token or a session that stands for one; None: it may.
+    """Check that a request has a valid bearer token or an equivalent dashboard session.
 
     Args:
-        what: The subject of "... need a token".
-        is_operator: Whether a token for purges alone is not enough.
+        subject: Plural noun for these requests in the error message, such as "purges".
+        is_operator: Whether the admin token is required; otherwise the purge token is enough.
+
+    Returns:
+        A 401 or 403 response, or None if the request is authorized.
     """
     session = find_session(request)
     if session is not None and (session.may_operate if is_operator else session.may_change):
@@ -54,8 +57,11 @@ def refuse_token(
 
 
 def find_session(request: Request) -> Session | None:
-    """The session of a browser. Its cookie alone is not enough: any page can make a browser send
-    that, and what answers at another port of this host is sent it, but not the field beside it."""
+    """Return the dashboard session of a request, or None if it has no valid one.
+
+    Both the cookie and the proof header are required. Any page can make a browser send the cookie,
+    and servers on other ports of this host receive it, but neither has the proof.
+    """
     sessions = request.app.state.sessions
     cookie = request.cookies.get(sessions.cookie_name, "")
     proof = request.headers.get(ACTION_FIELD, "")
@@ -64,9 +70,9 @@ def find_session(request: Request) -> Session | None:
 
 
 def is_from_here(request: Request) -> bool:
-    """Whether a person or a program on this machine asks, and not a page in a browser.
+    """Whether a request comes from a client on this host, and not from a third-party web page.
 
-    A page may have a name that leads here, and then sends any field: see `is_direct`.
+    The `Host` header is checked too, because a page can send any header after DNS rebinding.
     """
     peer = request.client.host if request.client is not None else ""
     has_named_us = is_direct(request.headers.get("host", ""))
@@ -74,7 +80,7 @@ def is_from_here(request: Request) -> bool:
 
 
 def refuse_stranger(request: Request, what: str) -> Response | None:
-    """The refusal of whoever does not ask from this machine; None: he may."""
+    """Return a 403 response unless the request comes from this host; None if it does."""
     if is_from_here(request):
         return None
     text = (
@@ -85,12 +91,16 @@ def refuse_stranger(request: Request, what: str) -> Response | None:
 
 
 def refuse_look(request: Request, tokens: Tokens) -> Response | None:
-    """The refusal of whoever may not see URLs and clients; None: he may."""
+    """Check that a request may read URLs and client addresses.
+
+    Returns:
+        None for a local request or one with a session or token; otherwise an error response.
+    """
     if is_from_here(request) or find_session(request) is not None:
         return None
     return refuse_token(request, tokens, "non-local requests")
 
 
 def fault(status: int, code: str, text: str) -> Response:
-    """An error in the form that all of the JSON API has."""
+    """Build a JSON error response of the admin API, with a stable code and a message."""
     return JSONResponse({"code": code, "error": text}, status_code=status)

@@ -1,7 +1,6 @@
-"""The configuration for all nodes of a group: its revisions, and orders to change it.
+"""Admin endpoints for the cluster configuration: history, diff, push and rollback.
 
-Owns paths, who may, and status codes. A revision's text is for operators alone: it may hold what
-origins are sent as credentials. Never: whether a revision is good.
+Only operators may read the text of a revision, because it can contain origin credentials.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
 
 BODY_BYTES_MAX: Final = 32 << 20
-"""The longest text, and its files in Base64."""
+"""Size limit of a push: the largest configuration text plus its files in Base64."""
 NOTE_LENGTH_MAX: Final = 200
 TASTE_S_MAX: Final = 3_600
 _NUMBER_MAX: Final = 999_999_999
@@ -34,35 +33,43 @@ _REFUSALS: Final = {
 
 
 class RevisionsView(Protocol):
-    """What is asked of a node; each may raise RevisionRefused, or ConfigError for a text."""
+    """The node interface for revisions of the cluster configuration.
+
+    Any method can raise `RevisionRejected`, or `ConfigError` for an invalid configuration.
+    """
 
     def describe(self) -> dict[str, Any]:
-        """The history, and where each node is."""
+        """Return the revision history and the revision that each node runs."""
         ...
 
     async def show(self, number: int) -> dict[str, Any]:
-        """One revision; 0: the one in force."""
+        """Return the text of configuration revision `number`; 0 means the active revision."""
         ...
 
     async def compare(self, old: int, new: int) -> dict[str, Any]:
-        """How two differ; 0: the one before `new`, and the one in force."""
+        """Return the differences between two configuration revisions.
+
+        Args:
+            old: Revision number; 0 for the revision before `new`.
+            new: Revision number; 0 for the active revision.
+        """
         ...
 
     async def push(self, order: Mapping[str, Any], *, by: str) -> dict[str, Any]:
-        """Sets a revision on its way; the order as `PushRequest`, with its files as bytes."""
+        """Start rolling out a new revision, given a `PushRequest` with decoded files."""
         ...
 
     async def go_back(self, number: int, *, keeps_cache: bool, by: str) -> dict[str, Any]:
-        """Sets an earlier revision on its way again; 0: the one before."""
+        """Roll back to configuration revision `number`; 0 means the previous revision."""
         ...
 
     async def stop(self, number: int, *, by: str) -> dict[str, Any]:
-        """Gives up a revision that is still on its way."""
+        """Abort the rollout of configuration revision `number` if it is still in progress."""
         ...
 
 
 def list_revision_operations(find_view: Callable[[], RevisionsView | None]) -> Iterator[Operation]:
-    """Those that look, and those that change."""
+    """Yield the admin API operations that read and change the cluster configuration."""
 
     def serve(
         work: Callable[[RevisionsView, Call], Awaitable[dict[str, Any]]],

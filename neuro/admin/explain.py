@@ -1,7 +1,4 @@
-"""What is known about one URL, for whoever may see it.
-
-Owns the status codes. Never: the answer.
-"""
+"""Admin endpoints that explain how a URL is cached and what the access log's reasons mean."""
 
 from __future__ import annotations
 
@@ -20,15 +17,15 @@ if TYPE_CHECKING:
 
 
 class ExplainView(Protocol):
-    """What is asked of a node."""
+    """The node interface that the explain endpoint needs."""
 
     def explain(self, document: Any) -> dict[str, Any]:
-        """What is known about a URL; the body of the answer."""
+        """Report the cache state of the URL in an `ExplainRequest`, as an `ExplainResponse`."""
         ...
 
 
 def list_explain_operations(view: ExplainView) -> Iterator[Operation]:
-    """The question, and the words that answers to it and the access log have."""
+    """Yield the admin API operations that explain a URL and list the cache decision reasons."""
 
     async def explain(call: Call) -> Response:
         try:

@@ -1,7 +1,4 @@
-"""What is shown of URLs, objects and settings, to whoever may see them.
-
-Owns the bounds of a search and of the slab's map. Never: what is found.
-"""
+"""Read-only admin endpoints for traffic analytics, sites, settings, objects and slab pages."""
 
 from __future__ import annotations
 
@@ -21,45 +18,50 @@ if TYPE_CHECKING:
 
 TOP_COUNT: Final = 20
 TOP_KEPT_S: Final = 1.0
-"""However many dashboards are open, the minutes that it tells of are added up once a second."""
+"""How long the top URLs response is cached, so that many open dashboards share one computation."""
 SEARCH_LENGTH_MAX: Final = 1_024
 SLAB_PAGES_DEFAULT: Final = 4_096
 SLAB_PAGES_MAX: Final = 16_384
-"""Pages in one answer: about 300 kB of JSON, made in some milliseconds."""
+"""Maximum slab pages per response: about 300 kB of JSON, generated in a few milliseconds."""
 _PAGE_MAX: Final = 999_999_999
 _SITE: Final = Parameter("site", "Site name; empty for all sites", "", maximum=SEARCH_LENGTH_MAX)
 
 
 class LookView(Protocol):
-    """What is asked of a node."""
+    """The node interface for inspecting traffic, settings and cache contents."""
 
     def describe_top(self, count: int, site: str) -> dict[str, Any]:
-        """URLs and hosts that are asked for most, of all sites or one."""
+        """Return the `count` most requested URLs and hosts of a site; an empty `site` means all."""
         ...
 
     def describe_site(self, name: str) -> dict[str, Any] | None:
-        """Its hosts and origins; None where no site is called so."""
+        """Return the hosts and origins of the named site, or None if it does not exist."""
         ...
 
     async def describe_numbers(self, span: str, site: str, node: int) -> dict[str, Any]:
-        """What all nodes have answered, or one, for all sites or one."""
+        """Return traffic statistics for the period `span`.
+
+        Args:
+            site: Site name; empty for all sites.
+            node: Node ID; 0 for the whole cluster.
+        """
         ...
 
     def describe_settings(self) -> dict[str, Any]:
-        """The configuration in force, and where each value comes from."""
+        """Return the active configuration values, each with its source."""
         ...
 
     async def search_objects(self, text: str, site: str) -> dict[str, Any]:
-        """The largest stored objects whose URL contains a text, of all sites or one."""
+        """Return the largest cached objects whose URL contains `text`, optionally by site."""
         ...
 
     def describe_slab_pages(self, first: int, count: int) -> dict[str, Any]:
-        """Up to `count` pages from `first` on."""
+        """Return the occupancy of up to `count` slab pages, starting at index `first`."""
         ...
 
 
 def list_site_operations(view: LookView) -> Iterator[Operation]:
-    """Numbers by site and by node, and what belongs to a site."""
+    """Yield the admin API operations for traffic analytics and site details."""
     spans = ", ".join(f"`{span}`" for span in SPANS)
 
     async def show(call: Call) -> Response:
@@ -103,8 +105,8 @@ def list_site_operations(view: LookView) -> Iterator[Operation]:
 
 
 def list_look_operations(view: LookView) -> Iterator[Operation]:
-    """The ranking, the settings, the search and the map."""
-    turn = asyncio.Lock()  # one search walks the memory at a time
+    """Yield the admin API operations for top URLs, settings, object search and slab pages."""
+    turn = asyncio.Lock()  # Only one search scans the cache at a time.
 
     rankings: dict[str, bytes] = {}
 

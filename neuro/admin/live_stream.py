@@ -1,7 +1,6 @@
-"""The live stream of the dashboard: server-sent events, one document a second for everybody.
+"""The dashboard's live stream: one server-sent event per second, shared by all subscribers.
 
-Owns the pace and the number of those who follow. Never makes the document, and never queues: who
-is slow gets the newest one next, not all that he missed.
+Events are not queued. A slow subscriber skips to the newest event.
 """
 
 from __future__ import annotations
@@ -24,19 +23,19 @@ TURN_S: Final = 1.0
 
 
 class LiveView(Protocol):
-    """What the routes ask of a node."""
+    """The node interface that the dashboard's live stream needs."""
 
     def describe_live(self) -> dict[str, Any]:
-        """What has changed since a second ago, and the status document."""
+        """Return the next live event: the latest data points and the node's status."""
         ...
 
     def describe_history(self) -> dict[str, Any]:
-        """Rates of a day."""
+        """Return time series of request rates and latencies for up to the last day."""
         ...
 
 
 class LiveFeed:
-    """One event a second, made once however many follow, and only while somebody does."""
+    """Broadcaster that builds one event per second for all subscribers, and none while idle."""
 
     def __init__(self, view: LiveView) -> None:
         self._view = view
@@ -44,7 +43,7 @@ class LiveFeed:
         self.followers = 0
 
     async def follow(self) -> AsyncGenerator[str, None]:
-        """Events without end; the first at once."""
+        """Yield server-sent events indefinitely: one immediately, then one per second."""
         self.followers += 1
         try:
             yield self._make()
@@ -70,7 +69,10 @@ class LiveFeed:
 
 
 def list_live_operations(view: LiveView) -> Iterator[Operation]:
-    """The stream and the history: bare figures, as the status document, so anybody may look."""
+    """Yield the admin API operations for the live stream and the metrics history.
+
+    Both expose only aggregate statistics, so they need no authorization.
+    """
     feed = LiveFeed(view)
 
     async def follow(_: Call) -> Response:

@@ -1,7 +1,4 @@
-"""Changes of the group: who leads, who belongs to it, who gets no traffic.
-
-Owns paths, who may, and status codes. Never: whether a change is safe.
-"""
+"""Admin endpoints for cluster changes: leadership transfer, member removal and draining."""
 
 from __future__ import annotations
 
@@ -25,23 +22,23 @@ _UNSURE = ("not_leader", "cluster_unreachable", "request_timeout")
 
 
 class MembersView(Protocol):
-    """What is asked of a node; each raises GroupRefused."""
+    """The node interface for cluster changes. Any method can raise `ClusterChangeRejected`."""
 
     async def transfer_leadership(self, node: int, *, by: str) -> dict[str, Any]:
-        """Another member leads."""
+        """Transfer Raft leadership to member `node`. `by` identifies the caller for the log."""
         ...
 
     async def remove_member(self, node: int, *, by: str) -> dict[str, Any]:
-        """A member leaves for good."""
+        """Remove member `node` from the cluster permanently, and return the remaining members."""
         ...
 
     async def drain(self, *, is_drained: bool, by: str) -> dict[str, Any]:
-        """The node is taken out of rotation, or put back; its readiness."""
+        """Take this node out of rotation or put it back, and return its readiness."""
         ...
 
 
 def list_members_operations(view: MembersView) -> Iterator[Operation]:
-    """Only for whoever runs the nodes: a token for purges is not enough."""
+    """Yield the admin API operations that change the cluster. They require the admin token."""
 
     async def drain(call: Call) -> Response:
         is_drained = call.document.get("drained")

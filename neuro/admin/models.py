@@ -1,7 +1,4 @@
-"""Trained models: which there are, which the group uses, and a new one.
-
-Owns their paths, who may, and status codes. Never: the answers.
-"""
+"""Admin endpoints to list, upload, activate and roll back trained prediction models."""
 
 from __future__ import annotations
 
@@ -29,26 +26,26 @@ _REFUSALS: Final = {
 
 
 class ModelsView(Protocol):
-    """What the routes ask of a node; ModelInvalid says what is wrong with a question."""
+    """The node interface for trained prediction models. Invalid input raises `ModelInvalid`."""
 
     async def describe(self) -> dict[str, Any]:
-        """All models."""
+        """Return the list of the cluster's trained models."""
         ...
 
     async def show(self, start: str) -> dict[str, Any]:
-        """One, by the start of its name; with nothing the one in use."""
+        """Return the model whose ID starts with `id_prefix`; empty means the active model."""
         ...
 
     async def add(self, data: bytes, *, is_for_use: bool) -> dict[str, Any]:
-        """Gives a model to the group."""
+        """Upload a model file to the cluster, and activate it if `should_activate` is set."""
         ...
 
     async def put_in_use(self, start: str) -> dict[str, Any]:
-        """Every node uses it from now on, or none."""
+        """Activate the model with this ID prefix on all nodes; empty deactivates it."""
         ...
 
     async def roll_back(self) -> dict[str, Any]:
-        """Back to what was in use before."""
+        """Reactivate the previously active model."""
         ...
 
 
@@ -56,7 +53,7 @@ Ask = Callable[[ModelsView, Call], Awaitable[dict[str, Any]]]
 
 
 def list_model_operations(find_view: Callable[[], ModelsView | None]) -> Iterator[Operation]:
-    """All of them; without a view the node predicts nothing."""
+    """Yield the admin API operations for models. `get_view` returns None if prediction is off."""
     yield Operation(
         path=PATH,
         text="List the trained prediction models of the cluster, newest first",
@@ -145,7 +142,7 @@ def _answer(
 
 
 def _read_name(document: dict[str, Any]) -> str:
-    """The start of a model's name; anything else is the start of none."""
+    """Return the model ID prefix in a request body, or a non-matching one if it is invalid."""
     name = document.get("model")
     return name if isinstance(name, str) else "?"
 

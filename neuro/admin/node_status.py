@@ -1,7 +1,4 @@
-"""The node as a whole: whether it is well, its figures, its configuration.
-
-Owns paths and status codes. Never: what is well.
-"""
+"""Admin endpoints for health checks, metrics, node status and configuration reloads."""
 
 from __future__ import annotations
 
@@ -20,39 +17,39 @@ if TYPE_CHECKING:
 
 
 class HealthView(Protocol):
-    """What is asked of a node."""
+    """The node interface for health checks, metrics, status and configuration."""
 
     def find_unready_reasons(self) -> Sequence[str]:
-        """Why no traffic should come; empty when it should."""
+        """Return the reasons why the node should not receive traffic; empty if it is ready."""
         ...
 
     def find_warnings(self) -> Sequence[str]:
-        """What is missing of the group although traffic may come."""
+        """Return the codes of cluster problems that do not affect this node's readiness."""
         ...
 
     def find_store_reasons(self) -> Sequence[str] | None:
-        """Why clients of the store should go elsewhere; None where no store runs."""
+        """Return the reasons why this node's KV store is not ready, or None if it is disabled."""
         ...
 
     def describe(self) -> dict[str, Any]:
-        """The body of `/api/v1/status`."""
+        """Return the node's status document, served at `/api/v1/status`."""
         ...
 
     def render_metrics(self) -> bytes:
-        """The body of `/metrics`."""
+        """Return the node's metrics in Prometheus text format, served at `/metrics`."""
         ...
 
     def describe_config(self) -> dict[str, str]:
-        """The configuration in force, by path."""
+        """Return the active configuration as a map from dotted key to value."""
         ...
 
     async def reload(self, *, by: str, is_dry_run: bool) -> dict[str, Any]:
-        """Reads the configuration again; the body of the answer."""
+        """Reload the configuration file, and return a report of the changes and errors."""
         ...
 
 
 def list_health_operations(view: HealthView) -> Iterator[Operation]:
-    """For probes and scrapers; none needs a token."""
+    """Yield the unauthenticated operations for liveness, readiness and Prometheus metrics."""
 
     async def tell_health(_: Call) -> Response:
         return PlainTextResponse("ok\n")
@@ -99,7 +96,7 @@ def list_health_operations(view: HealthView) -> Iterator[Operation]:
 
 
 def list_node_operations(view: HealthView) -> Iterator[Operation]:
-    """The status document and the configuration."""
+    """Yield the admin API operations for node status and for reading and reloading its config."""
 
     async def show_status(_: Call) -> Response:
         return JSONResponse(view.describe())

@@ -1,6 +1,6 @@
-"""Whether origins suffer, and what became of those who stood in their lines.
+"""Admin endpoint for the state of overload protection.
 
-Owns the path. It names no URL of a page and no client, so anybody who reaches the port may read it.
+The response contains no request URLs or client addresses, so it needs no authorization.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ if TYPE_CHECKING:
 
 
 class LineView(Protocol):
-    """What is asked of a node."""
+    """The node interface that the overload protection endpoint needs."""
 
     def describe_lines(self) -> dict[str, Any]:
-        """The line of each origin."""
+        """Return the overload protection state and counters of each origin."""
         ...
 
 
 def list_line_operations(view: LineView) -> Iterator[Operation]:
-    """To look; what a line does is set in the configuration."""
+    """Yield the read-only admin API operation that reports overload protection state."""
 
     async def show(_: Call) -> Response:
         return JSONResponse(view.describe_lines())

@@ -1,7 +1,7 @@
-"""What a node decides for itself, and what an operator has set.
+"""Admin endpoints for automatic tuning: knobs, the active policy and learned policy weights.
 
-Owns their paths, who may, and status codes. The state names no page and no client, so that anybody
-who reaches the port may read it; to change it takes a token.
+The tuning state contains no URLs or client addresses, so reading it needs no authorization. Changes
+require the admin token.
 """
 
 from __future__ import annotations
@@ -23,27 +23,27 @@ PATH: Final = "/api/v1/policy"
 
 
 class PolicyView(Protocol):
-    """What is asked of a node."""
+    """The node interface for tuning knobs and learned policies."""
 
     def describe_policy(self) -> dict[str, Any]:
-        """What matters to the operator, how things stand, and who has set what."""
+        """Return the tuning state: goal, active policy, and each knob's value and source."""
         ...
 
     def change_policy(self, document: Any, *, by: str) -> dict[str, Any]:
-        """An operator turns knobs; the new state."""
+        """Set or reset the knobs in a `KnobRequest`, and return the new tuning state."""
         ...
 
     def show_adviser(self) -> dict[str, Any]:
-        """The file that training goes on from."""
+        """Return the weights file of the learned policy that fine-tuning starts from."""
         ...
 
     async def take_adviser(self, data: bytes, *, by: str) -> dict[str, Any]:
-        """A trained adviser is tried from now on; the new state."""
+        """Install uploaded policy weights for a switchback test; return the tuning state."""
         ...
 
 
 def list_policy_operations(view: PolicyView) -> Iterator[Operation]:
-    """To look, and to turn knobs."""
+    """Yield the admin API operations that read the tuning state and set knobs or weights."""
 
     async def show(_: Call) -> Response:
         return JSONResponse(view.describe_policy())
@@ -97,7 +97,7 @@ def _list_adviser_operations(view: PolicyView) -> Iterator[Operation]:
         path=path,
         text="Download the policy weights that fine-tuning starts from",
         run=show,
-        access=Access.OPERATE,  # who may not give it back learns so before minutes of training
+        access=Access.OPERATE,  # Fail before training, not at the upload.
         what="policy weight downloads",
         form=WeightsFile,
         refusals=configured,

@@ -1,7 +1,4 @@
-"""What clients will ask for: what is learned from, and what is fetched ahead.
-
-Owns paths, who may, and status codes. Never: the answers.
-"""
+"""Admin endpoints for prefetch results, predictions, access patterns and deleting learned data."""
 
 from __future__ import annotations
 
@@ -27,40 +24,42 @@ if TYPE_CHECKING:
 CODE: Final = "prediction_invalid"
 PATTERNS_DEFAULT: Final = 20
 PATTERNS_MAX: Final = 1_000
-"""Sessions in one answer: some megabytes of JSON at worst."""
+"""Maximum sessions per response: at most a few megabytes of JSON."""
 PATTERNS_SKIP_MAX: Final = 1_000_000
-"""More than nodes keep."""
+"""Upper bound of the `skip` parameter, larger than the number of sessions that nodes store."""
 _OFF: Final = (
     "next-request prediction is disabled on this node; see docs/guides/prefetch/prediction.md"
 )
 
 
 class PredictionView(Protocol):
-    """What is asked of a node."""
+    """The node interface for request prediction and prefetching."""
 
     async def describe_patterns(self, count: int, skip: int) -> dict[str, Any] | None:
-        """The newest sessions that are kept; None where none are."""
+        """Return `count` recorded sessions after skipping the `skip` newest; None if none are
+        stored.
+        """
         ...
 
     def describe_prediction(self) -> dict[str, Any]:
-        """What is fetched ahead, and what came of it."""
+        """Return prefetch results and the remaining prefetch budgets."""
         ...
 
     async def foresee(self, document: Any) -> dict[str, Any] | None:
-        """Where visitors of a URL go next; None where nothing is learned."""
+        """Return the URLs that clients request after a given URL, or None if prediction is off."""
         ...
 
     async def forget_urls(self, prefix: str) -> dict[str, Any] | None:
-        """Forgets what was learned about URLs; None where nothing is."""
+        """Delete what was learned about URLs under `prefix`; None if prediction is off."""
         ...
 
     async def forget_client(self, address: str) -> dict[str, Any] | None:
-        """Forgets what a client has asked for; None where nothing is learned."""
+        """Delete the recorded requests of a client IP address; return None if prediction is off."""
         ...
 
 
 def list_prediction_operations(view: PredictionView) -> Iterator[Operation]:
-    """What is learned, what is done with it, and how it is forgotten."""
+    """Yield the admin API operations that inspect predictions and delete learned data."""
 
     async def show_patterns(call: Call) -> Response:
         found = await view.describe_patterns(call.values["count"], call.values["skip"])

@@ -1,7 +1,4 @@
-"""The purge, for whoever has a token or a session made from one.
-
-Owns status codes. Never: what a purge means.
-"""
+"""Admin endpoint for purging cached objects. It requires a token or a dashboard session."""
 
 from __future__ import annotations
 
@@ -21,15 +18,15 @@ if TYPE_CHECKING:
 
 
 class PurgeView(Protocol):
-    """What is asked of a node."""
+    """The node interface that the purge endpoint needs."""
 
     async def purge(self, document: Any, *, by: str) -> dict[str, Any]:
-        """Purges what the document names; the body of the answer."""
+        """Execute a `PurgeRequest` and return a `PurgeReport`. `by` identifies the caller."""
         ...
 
 
 def list_purge_operations(view: PurgeView) -> Iterator[Operation]:
-    """The purge; without one of the tokens nobody may."""
+    """Yield the admin API operation that purges objects, which requires a purge or admin token."""
 
     async def purge(call: Call) -> Response:
         try:

@@ -1,6 +1,6 @@
-"""The admin port's socket and its HTTP server, inside the node's own event loop.
+"""The admin port's listening socket and HTTP server (uvicorn), run on the node's event loop.
 
-Owns binding and the life of uvicorn. Never touches signals: the node decides when it stops.
+uvicorn's signal handling is disabled, because the node controls shutdown.
 """
 
 from __future__ import annotations
@@ -27,22 +27,29 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.admin")
 
-STOP_TIMEOUT_S = 1  # answers are made from memory; whoever reads slower than this is cut
+STOP_TIMEOUT_S = 1  # Responses come from memory; slower readers are disconnected.
 KEEP_ALIVE_S = 20
-"""Dashboards and scrapers ask every few seconds; another connection each time would cost more."""
+"""Idle timeout. Dashboards and scrapers poll every few seconds and should reuse their connections.
+"""
 HEAD_S = 20
-"""For a request's head; uvicorn itself would wait for ever, and the node has only so many files."""
+"""Timeout for reading request headers. uvicorn has none, and file descriptors are limited."""
 _BACKLOG = 32
-"""All that wait come in at once, and each takes a file before those who are too many can go."""
-_CONNECTIONS_MAX = 256  # operators and scrapers, not clients
+"""Kept small: pending connections are accepted in a burst, and each uses a file descriptor before
+the excess can be closed.
+"""
+_CONNECTIONS_MAX = 256  # Only operators and scrapers connect here.
 _PROXIES = ["127.0.0.1", "::1"]
-"""Who asks through a proxy on this machine is not on it. An environment does not decide that."""
+"""Proxies whose `X-Forwarded-For` is trusted, so that requests through a local reverse proxy do not
+count as local. Set explicitly so that no environment variable overrides it.
+"""
 NO_TOKENS = Tokens()
 
 
 class _Protocol(H11Protocol):
-    """Cuts whoever begins a request and does not finish its head, or begins none; and who has been
-    silent longest, where there are too many."""
+    """uvicorn's HTTP/1.1 protocol with a request header timeout and a connection limit.
+
+    At the limit, the connection that has been idle longest is closed.
+    """
 
     _deadline: asyncio.TimerHandle | None = None
     _heard_s = 0.0
@@ -59,7 +66,7 @@ class _Protocol(H11Protocol):
 
     @property
     def is_idle(self) -> bool:
-        """Whether no answer is being made for it."""
+        """Whether the connection has no response in progress."""
         return self.cycle is None or self.cycle.response_complete  # type: ignore[redundant-expr]
 
     def data_received(self, data: bytes) -> None:
@@ -91,12 +98,12 @@ class _QuietServer(uvicorn.Server):
 
     @contextlib.contextmanager
     def capture_signals(self) -> Generator[None, None, None]:
-        """Leaves the process's signal handlers as they are."""
+        """Leave the process's signal handlers unchanged."""
         yield
 
 
 class AdminServer:
-    """The admin port. `bind` before `start`, so that address errors come early."""
+    """The HTTP server of the admin port. Call `bind` before `start` to fail early."""
 
     def __init__(
         self,
@@ -104,7 +111,7 @@ class AdminServer:
         tokens: Tokens = NO_TOKENS,
         find_names: Callable[[], Container[str]] = tuple,
     ) -> None:
-        """`find_names` gives the lower-case host names by which the port may be asked."""
+        """Create the server. `get_allowed_hosts` returns the lowercase host names it accepts."""
         self._view = view
         self._tokens = tokens
         self._find_names = find_names
@@ -114,10 +121,10 @@ class AdminServer:
         self._discovery: asyncio.Server | None = None
 
     def bind(self, address: Address) -> Address:
-        """Binds and gives the address with the real port.
+        """Bind the listening socket, and return its address with the actual port.
 
         Raises:
-            OSError: the address is taken or not ours.
+            OSError: The address is in use or does not belong to this host.
         """
         family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
         listener = socket.socket(family, socket.SOCK_STREAM)
@@ -133,7 +140,7 @@ class AdminServer:
         return Address(address.host, listener.getsockname()[1])
 
     async def start(self) -> None:
-        """Begins to answer."""
+        """Start serving on the bound socket, and return once the server accepts connections."""
         listener = self._socket
         if listener is None:
             raise RuntimeError("AdminServer.start() was called before bind()")
@@ -187,7 +194,7 @@ class AdminServer:
             )
 
     async def stop(self) -> None:
-        """Finishes answers that are being made, for up to STOP_TIMEOUT_S. Idempotent."""
+        """Stop the server, waiting up to `STOP_TIMEOUT_S` for responses in progress. Idempotent."""
         if self._discovery is not None:
             self._discovery.close()
         if self._server is not None and self._task is not None:

@@ -1,6 +1,7 @@
-"""How a browser gets a session: a code for a token, a cookie and a proof for the code.
+"""Admin endpoints for dashboard login.
 
-Owns status codes and the cookie. Never: how long anything lasts (neuro.admin.session_store).
+A token holder creates a single-use login code. The browser exchanges the code for a session cookie
+and a proof value. Sessions and their lifetimes are managed by `neuro.admin.session_store`.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _HINT: Final = (
 
 
 def list_session_operations(tokens: Tokens) -> Iterator[Operation]:
-    """For codes, and for sessions."""
+    """Yield the admin API operations that create login codes and open and inspect sessions."""
 
     async def make_code(call: Call) -> Response:
         is_read_only = call.document.get("read_only") is True
@@ -40,7 +41,7 @@ def list_session_operations(tokens: Tokens) -> Iterator[Operation]:
         return JSONResponse({"code": code, "valid_s": CODE_LIFE_S, "read_only": is_read_only})
 
     async def show(call: Call) -> Response:
-        """What whoever asks may do, so that a page need not try."""
+        """Report the caller's permissions, so that the dashboard can hide unavailable actions."""
         session = find_session(call.request)
         return JSONResponse(
             {
@@ -102,7 +103,7 @@ async def _open(call: Call) -> Response:
         sessions.cookie_name,
         cookie,
         max_age=int(SESSION_LIFE_S),
-        path=None,  # that of the API, also where a proxy has put it below another one
+        path=None,  # Defaults to the API's path, even under a proxy's path prefix.
         httponly=True,
         samesite="strict",
         secure=request.url.scheme == "https",

@@ -1,7 +1,7 @@
-"""The files of the dashboard, as the build left them below `static`.
+"""Routes that serve the built dashboard from the `static` directory.
 
-Owns their media types, their compressed forms and how long a browser may keep them. Never makes
-one: web/ has the sources, build/dashboard.py the build. A name with a hash in it never changes.
+The sources are in web/, and build/dashboard.py builds them. Asset names contain a content hash, so
+browsers may cache them indefinitely. Precompressed gzip files are served when accepted.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ The node's status is also available <a href="api/v1/status">as JSON</a>."""
 
 
 def make_pages() -> list[Route]:
-    """The routes of the page and its assets, which are read once, when they are whole."""
+    """Return the routes for the dashboard's HTML page and assets.
+
+    The files are read into memory once, as soon as a complete build exists.
+    """
     files = _read_files()
 
     async def get_file(request: Request) -> Response:

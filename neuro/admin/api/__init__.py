@@ -1,5 +1,6 @@
-"""The JSON API of the admin port as data: what each operation takes and gives, in one place.
+"""Declarative framework for the admin API.
 
-An `Operation` both answers requests and describes itself; the OpenAPI document, the reference page
-and the dashboard's types are made from it.
+An `operation.Operation` declares one endpoint: its path, permissions, parameters, body and response
+types, and handler. The routes, the OpenAPI document (`openapi`), the API reference and the
+dashboard's TypeScript types are all generated from these declarations.
 """

@@ -1,6 +1,5 @@
-"""The OpenAPI document, made from the operations that serve.
+"""Generation of the admin API's OpenAPI document from its `Operation` declarations.
 
-Owns how one is described. Never describes what another module does: it reads `Operation`.
 Source: OpenAPI 3.1.1.
 """
 
@@ -69,7 +68,7 @@ Schema = dict[str, Any]
 
 
 def describe_itself(operations: Sequence[Operation]) -> Operation:
-    """The operation that gives the document about all, itself included."""
+    """Return the operation that serves the OpenAPI document for `operations` and itself."""
 
     async def show(_: Call) -> Response:
         return JSONResponse(make_document([*operations, itself]))
@@ -84,7 +83,7 @@ def describe_itself(operations: Sequence[Operation]) -> Operation:
 
 
 def make_document(operations: Sequence[Operation]) -> dict[str, Any]:
-    """The whole description, for JSON."""
+    """Build the OpenAPI document for `operations` as a JSON-serializable dictionary."""
     schemas: dict[str, Schema] = {}
     paths: dict[str, dict[str, Any]] = {}
     for operation in operations:
@@ -104,7 +103,10 @@ def make_document(operations: Sequence[Operation]) -> dict[str, Any]:
 
 
 def list_refusals(operation: Operation) -> Iterator[tuple[int, str]]:
-    """The operation's own statuses with a `Error`, and when each is given; one may come twice."""
+    """Yield the HTTP status and description of each error that an operation can return.
+
+    A status can appear more than once. The errors that all operations share are not included.
+    """
     if operation.parameters or operation.body:
         yield 400, "Invalid parameter or request body"
     if operation.access in (Access.LOOK, Access.CHANGE, Access.OPERATE):
@@ -149,7 +151,7 @@ def _describe_body(operation: Operation, schemas: dict[str, Schema]) -> dict[str
 
 
 def name_operation(operation: Operation) -> str:
-    """A name for generated clients: `post_session_code`."""
+    """Return the OpenAPI `operationId` of an operation, such as `post_session_code`."""
     path = operation.path.removeprefix("/api/v1").removesuffix(".json")
     return operation.method.lower() + path.replace("/", "_")
 
@@ -172,16 +174,19 @@ def _describe_parameter(parameter: Parameter) -> dict[str, Any]:
     return {"name": parameter.name, "in": "query", "description": parameter.text, "schema": schema}
 
 
-# -- JSON Schema from type annotations: what a document looks like, told by the code that names it.
-# A text in `Annotated[int, "seconds"]` describes a member. Source: JSON Schema 2020-12, which
-# OpenAPI 3.1 uses as it is.
+# -- JSON Schema from type annotations. The string in `Annotated[int, "seconds"]` describes a field.
+# Source: JSON Schema 2020-12, which OpenAPI 3.1 uses unchanged.
 
 
 def make_schema(form: Any, known: dict[str, Schema]) -> Schema:
-    """The schema of a type; those of typed dictionaries are put into `known` by name.
+    """Convert a Python type annotation to a JSON Schema.
+
+    Args:
+        annotation: The type to convert.
+        known: Named schemas. Each `TypedDict` is added here and referenced with `$ref`.
 
     Raises:
-        TypeError: the type has no JSON schema.
+        TypeError: The type has no JSON Schema equivalent.
     """
     if form is Any:
         return {}
@@ -189,7 +194,7 @@ def make_schema(form: Any, known: dict[str, Schema]) -> Schema:
         return {"type": _SCALARS[form]}
     if is_typeddict(form):
         if form.__name__ not in known:
-            known[form.__name__] = {}  # it may contain itself
+            known[form.__name__] = {}  # Placeholder for recursive types.
             known[form.__name__] = _describe_form(form, known)
         return {"$ref": PLACE + form.__name__}
     origin, parts = get_origin(form), get_args(form)
@@ -218,7 +223,7 @@ def _describe_form(form: Any, known: dict[str, Schema]) -> Schema:
         "type": "object",
         "description": (form.__doc__ or "").partition("\n\n")[0].replace("\n", " "),
         "properties": {name: make_schema(member, known) for name, member in members.items()},
-        # `__required_keys__` does not see through annotations that are texts.
+        # `__required_keys__` is wrong when annotations are stored as strings.
         "required": [
             name
             for name, member in members.items()
@@ -228,7 +233,7 @@ def _describe_form(form: Any, known: dict[str, Schema]) -> Schema:
 
 
 def _unite(schemas: list[Schema]) -> Schema:
-    """`int | None` is one schema with two types; anything larger is a choice."""
+    """Return the schema of a union: a list of types if all are scalars, otherwise `anyOf`."""
     if all(list(schema) == ["type"] for schema in schemas):
         return {"type": [schema["type"] for schema in schemas]}
     return {"anyOf": schemas}

@@ -1,7 +1,7 @@
-"""One operation of the admin port: who may, what it takes, what it answers, and what it does.
+"""Declaration of admin API endpoints, and the request handling that they share.
 
-Owns the checks that are alike for all: permission, parameters, the bound and the form of a body.
-Never knows what an operation is about. Whatever is refused here is described here, too.
+Before an operation's handler runs, this module checks permissions, validates the query parameters,
+and reads and parses the body within a size limit.
 """
 
 from __future__ import annotations
@@ -29,8 +29,9 @@ EVENTS: Final = "text/event-stream"
 BODY_BYTES_MAX: Final = 65_536
 DISCARDED_BYTES_MAX: Final = 64 << 20
 DISCARD_S: Final = 10.0
-"""Whoever is refused while he sends would lose the answer with the connection (RFC 9112, section
-9.6), so what he sends is read and forgotten, up to here."""
+"""Time limit for draining the body of a rejected request. Closing the connection while the client
+is still sending could make it lose the error response (RFC 9112, section 9.6).
+"""
 _DIGITS_MAX: Final = 9
 _SHOWN_LENGTH_MAX: Final = 80
 _TYPE_NAMES: Final = {
@@ -66,7 +67,7 @@ def show_value(value: object) -> str:
 
 
 class _Unreadable(Exception):
-    """A parameter or a body of another form."""
+    """An invalid query parameter or request body."""
 
     def __init__(self, text: str, status: int = 400) -> None:
         super().__init__(text)
@@ -74,7 +75,7 @@ class _Unreadable(Exception):
 
 
 class Access(Enum):
-    """Who may; the value is for people."""
+    """The permission level that an admin API operation requires. The value is its display name."""
 
     ANYBODY = "public"
     LOOK = "read"
@@ -85,21 +86,21 @@ class Access(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Parameter:
-    """Of the query: a flag, a whole number or a text, as its default is."""
+    """A query parameter of an admin API operation. Its type is that of `default`."""
 
     name: str
     text: str
     default: bool | int | str
     minimum: int = 0
     maximum: int = 0
-    """Of a number its value, of a text its length."""
+    """Largest value of an integer, or maximum length of a string."""
     choices: tuple[str, ...] = ()
 
     def read(self, text: str | None) -> bool | int | str:
-        """The value.
+        """Parse and validate the parameter's value from the query string; None gives the default.
 
         Raises:
-            _Unreadable: with what is allowed.
+            _InvalidRequest: The value is invalid. The message says what is allowed.
         """
         if text is None:
             return self.default
@@ -126,7 +127,7 @@ class Parameter:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A request that passed all checks."""
+    """An authorized admin API request, with its parsed query parameters and body."""
 
     request: Request
     values: Mapping[str, Any]
@@ -134,17 +135,17 @@ class Call:
 
     @property
     def actor(self) -> str:
-        """Who asks, for the log."""
+        """The caller's identity for the audit log, such as `admin 127.0.0.1`."""
         peer = self.request.client.host if self.request.client is not None else ""
         return f"admin {peer}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Operation:
-    """A path with one method.
+    """One admin API endpoint: an HTTP method and path, with its handler and documentation.
 
-    `form` is the type of the answer's document; `refusals` says for each further status when it is
-    given, each with a `Error`.
+    `response_type` is the type of a successful response body. `errors` maps each additional HTTP
+    status to the condition that causes it; these responses have an `Error` body.
     """
 
     path: str
@@ -153,22 +154,22 @@ class Operation:
     method: str = "GET"
     access: Access = Access.ANYBODY
     what: str = "these requests"
-    """In the refusal: "purges need ..."."""
+    """Plural noun for these requests in authorization errors, such as "purges"."""
     code: str = "invalid"
-    """Of refused parameters and bodies, for programs."""
+    """Machine-readable error code for an invalid parameter or body."""
     parameters: tuple[Parameter, ...] = ()
     body: Any = None
-    """The type of the document that is taken, or `bytes`."""
+    """Type of the JSON request body, `bytes` for a raw body, or None for no body."""
     body_bytes_max: int = BODY_BYTES_MAX
     form: Any = None
     status: int = 200
     media_type: str = "application/json"
     others: Mapping[int, Any] = field(default_factory=dict)
-    """Types of documents with another status that are no faults."""
+    """Body types by HTTP status, for other responses whose body is not an `Error`."""
     refusals: Mapping[int, str] = field(default_factory=dict)
 
     def refuse(self, request: Request, tokens: Tokens) -> Response | None:
-        """The refusal of whoever may not; None: he may."""
+        """Check the caller's permissions; return an error response, or None if authorized."""
         if self.access is Access.LOOK:
             return refuse_look(request, tokens)
         if self.access in (Access.CHANGE, Access.OPERATE):
@@ -178,7 +179,7 @@ class Operation:
 
 
 def make_routes(operations: Iterable[Operation], tokens: Tokens) -> list[Route]:
-    """Serves them; what has one path in common is one route, so that it knows its methods."""
+    """Build one Starlette route per path, which dispatches to the operations by HTTP method."""
     by_path: dict[str, dict[str, Operation]] = {}
     for operation in operations:
         by_path.setdefault(operation.path, {})[operation.method] = operation
@@ -207,7 +208,7 @@ def _make_route(path: str, by_method: Mapping[str, Operation], tokens: Tokens) -
 
 
 async def _read_document(request: Request, operation: Operation) -> dict[str, Any] | bytes:
-    """The object in the body, an empty one for an empty body; or its bytes, if those are meant."""
+    """Read the request body as a JSON object (empty if there is no body), or as raw bytes."""
     body = await _read_body(request, operation.body_bytes_max)
     if body is None:
         raise _Unreadable(
@@ -217,7 +218,7 @@ async def _read_document(request: Request, operation: Operation) -> dict[str, An
         return body
     try:
         document = json.loads(body or b"{}")
-        if b"\\u" in body:  # half of a surrogate pair is JSON, but no Unicode
+        if b"\\u" in body:  # A lone surrogate is valid JSON but not valid Unicode.
             json.dumps(document, ensure_ascii=False).encode("utf-8")
     except (ValueError, RecursionError) as error:
         raise _Unreadable(f"invalid request body: not valid JSON ({error})") from None
@@ -229,7 +230,7 @@ async def _read_document(request: Request, operation: Operation) -> dict[str, An
 
 
 async def _read_body(request: Request, bytes_max: int) -> bytes | None:
-    """All of it; None: it is longer."""
+    """Read the complete request body, or return None if it exceeds `bytes_max`."""
     body = bytearray()
     pieces = request.stream()
     async for piece in pieces:
