@@ -1,23 +1,29 @@
-"""The life of a request as decisions without I/O: plans in, effects out. Built on neuro.http.
+"""HTTP caching decisions without I/O, built on the RFC rules in `neuro.http`.
 
-How the edge uses it:
+The functions take a request, a cached response and the time, and return a plan that `neuro.proxy`
+executes. `key` builds cache keys, `cache_policy` holds a site's settings, `entry_meta` is the
+stored metadata, and `purge_rule` and `recent_purges` match purges. `slices` handles large objects.
 
-1. `CacheRequest(method, key, fields, has_body)`; look `key` up, read it with
-   `StoredResponse.from_object(view)`. If `stored.meta.is_marker`, look up
-   `variant_keys_for(request, marker)` too; a variant that is not there: pass the marker itself.
-2. `plan_request(request, stored, now_s, policy, is_uncacheable=table.is_uncacheable(...))` gives
-   `Serve` (answer with `reply`; start `refresh` in the background if there is one), `Revalidate`,
-   `Fetch` (send `method` and `fields`, after neuro.http.proxying.forwarding), `PassThrough`,
-   `Refuse`.
-3. `CollapseTable.join(request.key, id, now_ms)` before a plan with `may_collapse`: LEADER,
-   FOLLOWER (waits for a `Wake`), ALONE. A woken follower with USE plans again on what is stored.
-4. `plan_response(request, OriginResponse(...), plan, sent_s, received_s, policy, marker, nonce)`
-   gives `StorePlan` (drop `delete`, fill at `key`, then store `marker`), `StreamOnly`, `Freshen`
-   (write NOTHING, TIMES or FIELDS), or `Serve` (stale instead of an error). Drop every `delete`.
-   `may_share` True: `table.share(...)`; else, and for StreamOnly: `table.release(...)`.
-5. No response at all: `on_origin_failure(request, stored, now_s, policy, is_timeout=...)`.
-6. Answer from what is stored or filling: `build_reply(request, plan.as_stored(), now_s, status)`;
-   the leader itself: `build_first_reply(request, client_head, plan.as_stored(), now_s, status)`.
+A request goes through these steps:
+
+1. Build a `CacheRequest`, look up its key, and parse the object with `StoredResponse.from_object`.
+   If it is a Vary marker, also look up `variant_keys_for(request, marker)`. If no variant exists,
+   continue with the marker.
+
+2. `plan_request` returns `Serve` (possibly with a background revalidation), `Revalidate`, `Fetch`,
+   `PassThrough` or `Refuse`.
+
+3. If the plan allows request collapsing, call `CollapseTable.join`. The leader fetches, and the
+   other requests wait for a `Wake` and then plan again from the cache.
+
+4. `plan_response` turns the origin's response into a `StorePlan` (store it), `StreamOnly` (do not
+   store it), `Freshen` (update the cached response) or `Serve` (serve stale instead of an error).
+   Delete the keys in the plan's `delete`. Then call `CollapseTable.share` if the response can be
+   shared, and `CollapseTable.release` otherwise.
+
+5. If the origin does not respond, call `on_origin_failure`.
+
+6. Build the client's response with `build_reply`, or with `build_first_reply` for the leader.
 """
 
 from neuro.cache.cache_policy import SharedCachePolicy

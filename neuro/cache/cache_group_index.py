@@ -1,9 +1,8 @@
-"""Which stored keys are in which cache group, so that an invalidation finds them.
+"""In-memory index from cache groups (RFC 9875) to cache keys, used for group invalidation.
 
-Owns a bounded table in memory; it holds primary keys, because to drop the primary key of a response
-is to drop all its variants. Never the truth about what is stored: a key that has gone since costs
-one delete that finds nothing. Where a bound is reached the oldest groups are forgotten, which RFC
-9875 section 2.2.1 leaves to the cache; their responses live on until they are stale.
+The index holds primary keys, because deleting a primary key removes all its variants. It may list
+keys that are no longer cached, which costs one unnecessary delete each. When it is full, the oldest
+groups are dropped, as RFC 9875 section 2.2.1 allows; their responses stay cached until they expire.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ GROUPS_MAX: Final = 65_536
 KEYS_PER_GROUP_MAX: Final = 65_536
 
 Group = tuple[bytes, bytes]
-"""Origin and name."""
+"""A cache group's origin and name."""
 
 
 class GroupIndex:
-    """Keys by group. Adding is O(1) for each group; taking a group is linear in its keys."""
+    """Bounded map from cache group to primary cache keys, with O(1) insertion per group."""
 
     def __init__(
         self, *, groups_max: int = GROUPS_MAX, keys_per_group_max: int = KEYS_PER_GROUP_MAX
@@ -35,7 +34,7 @@ class GroupIndex:
         return len(self._keys)
 
     def add(self, key: bytes, groups: Iterable[Group]) -> None:
-        """Notes that the response at a primary key is in these groups."""
+        """Record that the response with primary key `key` belongs to the given cache groups."""
         for group in groups:
             keys = self._keys.setdefault(group, {})
             self._keys.move_to_end(group)
@@ -47,7 +46,7 @@ class GroupIndex:
                 self._keys.popitem(last=False)
 
     def take(self, groups: Iterable[Group]) -> list[bytes]:
-        """The keys in any of these groups, which are forgotten."""
+        """Remove the given cache groups from the index, and return the keys that they contained."""
         found: dict[bytes, None] = {}
         for group in groups:
             found.update(self._keys.pop(group, {}))

@@ -1,7 +1,7 @@
-"""What an operator decides where RFC 9111 leaves a choice, and the limits of a shared cache.
+"""Per-site cache settings: the choices that RFC 9111 leaves open, and size limits.
 
-Owns values only. Never reads configuration: neuro.config fills this in. Defaults are the careful
-ones, so that a cache without a configuration file never leaks and never guesses.
+The values are filled in from the configuration. The defaults are conservative, so that an
+unconfigured cache does not leak private responses.
 """
 
 from __future__ import annotations
@@ -16,60 +16,61 @@ from neuro.http.proxying.implicit_vary import ASKING_NAMES
 
 @dataclass(frozen=True, slots=True)
 class SharedCachePolicy:
-    """The choices and limits of one site; times in seconds, sizes in bytes."""
+    """The caching options and limits of one site. Times are in seconds and sizes in bytes."""
 
-    # Lifetime of responses that state none; 0: such responses are validated before every reuse.
+    # TTL of responses without explicit freshness. With 0, they are revalidated before every reuse.
     default_ttl_s: int = 0
-    # Lifetime of error responses (4xx, 5xx) that state none; 0: never without explicit freshness.
+    # TTL of error responses (4xx, 5xx) without explicit freshness. With 0, they are not cached.
     negative_ttl_s: int = 0
-    # Guessing from Last-Modified (RFC 9111 section 4.2.2); None: off. Requests with a cookie that
-    # may mean a person never lead to a guess: what was made for one user carries a date as well.
+    # Heuristic freshness from Last-Modified (RFC 9111 section 4.2.2); None disables it. It never
+    # applies to requests with a session cookie, because personalized responses also carry that
+    # header.
     heuristic: HeuristicRule | None = DEFAULT_HEURISTIC
-    # Requests a second for a key, 0 where that is unknown; a guess then follows them.
+    # Returns a key's requests per second, or 0 if unknown, to adapt the heuristic TTL.
     find_rate: Callable[[bytes], float] | None = None
     # Larger bodies are streamed, not stored.
     object_bytes_max: int = 100 * 2**20
-    # Size of the slices in which larger bodies, and those first asked for in ranges, are kept; 0:
-    # none are.
+    # Slice size for larger bodies and for those first requested by range; 0 disables slicing.
     slice_bytes: int = 0
-    # Cache-Control of requests; ignored by default, or any client could make the origin work.
+    # Whether to honor Cache-Control in requests. Off by default, or any client could force misses.
     respects_request_directives: bool = False
-    # Stored responses with Vary for one URL; the oldest goes. Bounds a flood of field values.
+    # Maximum variants per URL; the oldest is evicted. Limits a flood of distinct header values.
     variants_max: int = 1_024
-    # Field names in one Vary; more make the response uncacheable.
+    # Maximum header names in Vary. A response with more is uncacheable.
     vary_names_max: int = 8
-    # Responses with Set-Cookie are not stored, unless the operator says so.
+    # Whether responses with Set-Cookie are stored.
     stores_set_cookie: bool = False
-    # 400 with explicit freshness; it may blame fields of one request that are not in the key.
+    # Whether to store a 400 with explicit freshness, which an unkeyed header may have caused.
     stores_bad_request: bool = False
-    # A 304 with another strong validator than the stored one renews the stored response; RFC 9111
-    # section 4.3.4 forbids it, and deployed caches do it.
+    # Whether a 304 with a different strong validator revalidates the stored response. RFC 9111
+    # section 4.3.4 forbids this, but deployed caches do it.
     renews_on_other_etag: bool = False
-    # Joins parts of a response that have no strong validator, as long as they are fresh; RFC 9110
-    # section 15.3.7.3 asks for one.
+    # Whether to combine fresh partial responses that lack the strong validator required by RFC 9110
+    # section 15.3.7.3.
     combines_without_validator: bool = False
-    # Serves a response in the language that a request likes best although other languages were
-    # asked for when it was stored (RFC 9110 section 12.5.4); only where Content-Language names it.
+    # Whether to serve a variant whose Content-Language is the request's preferred language, even if
+    # it was stored for a different Accept-Language value (RFC 9110 section 12.5.4).
     selects_language: bool = True
-    # Does not store what the end of its path and its Content-Type name differently.
+    # Whether to skip storing a response whose Content-Type contradicts the path's extension (web
+    # cache deception).
     refuses_deceptive_types: bool = False
-    # Keep responses without a lifetime but with a validator, to save transfers by revalidation.
+    # Whether to store responses with a validator but no TTL, so that revalidation saves a transfer.
     stores_for_validation: bool = True
-    # Stale answers when the origin cannot be reached and forbids nothing (RFC 9111 section 4.2.4);
-    # 0: only stale-if-error.
+    # How long to serve stale while the origin is unreachable, unless the response forbids it (RFC
+    # 9111 section 4.2.4). With 0, only stale-if-error applies.
     stale_when_disconnected_s: int = 86_400
-    # s-maxage implies proxy-revalidate (RFC 9111 section 5.2.2.10); False lets
-    # stale-while-revalidate and stale-if-error win over it, as some hosted CDNs do.
+    # s-maxage implies proxy-revalidate (RFC 9111 section 5.2.2.10). If False,
+    # stale-while-revalidate and stale-if-error override it, as in some hosted CDNs.
     s_maxage_forbids_stale: bool = True
-    # Request fields that select among the responses of every URL, whatever Vary says; and names in
-    # Vary that they stand for. Lower case.
+    # Request headers that select a variant of every URL regardless of Vary, and the Vary names that
+    # they replace. Lowercase.
     selecting_names: tuple[bytes, ...] = ()
     handled_vary: frozenset[bytes] = frozenset()
-    # Request fields by which those answers differ that are not the page; names in lower case.
+    # Lowercase request headers that mark XHR, JSON or prefetch requests (implicit Vary).
     asking_names: frozenset[bytes] = ASKING_NAMES
-    # Request fields that the site's rules change on the way to the origin. Lower case.
+    # Lowercase request headers that the site's rules modify before forwarding to the origin.
     edited_names: Container[bytes] = frozenset()
-    # What nodes call the rules that shape what is stored; none: no rule is set.
+    # Hash of the site rules that affect stored responses, compared between nodes; empty if none.
     rules_digest: bytes = b""
-    # Targeted cache control (RFC 9213), first match wins.
+    # Targeted cache control headers (RFC 9213). The first one present is used.
     targets: tuple[bytes, ...] = DEFAULT_TARGETS

@@ -1,7 +1,7 @@
-"""What is remembered beside a stored response: facts that later decisions need.
+"""Metadata stored with each cached response, and its msgpack encoding.
 
-Owns the msgpack form of an object's meta. Never holds field lines or bodies. Versioned and bounded:
-an object of another version, or a damaged one, is a miss and not a guess.
+The metadata holds what later caching decisions need, but no headers or body. The format is
+versioned and size-limited. An object with corrupt metadata or another version is treated as a miss.
 """
 
 from __future__ import annotations
@@ -22,13 +22,15 @@ _PACKER: Final = msgpack.Packer(use_bin_type=True)
 
 
 class EntryMalformed(NeuroCacheError):
-    """Meta bytes that are not a known EntryMeta; treat the object as absent."""
+    """The metadata of a cached object cannot be encoded or decoded. Treat the object as a miss."""
 
     code = "entry_malformed"
 
 
 class Template(NamedTuple):
-    """A meta without its times, and without what says which variant it is, or which there are."""
+    """Encoded object metadata with gaps for the timestamps and variant data that the engine fills
+    in.
+    """
 
     start: bytes
     middle: bytes
@@ -37,12 +39,12 @@ class Template(NamedTuple):
 
 @record(frozen=True, slots=True)
 class EntryMeta:
-    """Facts of a stored response or of a Vary marker.
+    """Metadata of a cached response, or of the Vary marker that lists a URL's variants.
 
-    `vary_names` and `vary_values` are the selecting fields (sorted, lower case) and the request's
-    normalised values. A marker lists the names and, in `variants`, the suffixes of the variant keys
-    that exist, oldest first; `nonce` is part of these keys, so that to forget the marker is to
-    forget every variant.
+    `vary_names` are the sorted, lowercase names of the headers that select a variant, and
+    `vary_values` are the request's normalized values. A marker lists the key suffixes of the
+    existing variants in `variants`, oldest first. Its `nonce` is part of each variant key, so
+    deleting the marker invalidates all variants.
     """
 
     request_time_s: int = 0
@@ -57,25 +59,25 @@ class EntryMeta:
     vary_values: tuple[bytes | None, ...] = ()
     variants: tuple[bytes, ...] = field(default=())
     content_hash: bytes = b""
-    # Surrogate-Control as it came; it is not among the stored fields, which go to clients.
+    # The origin's Surrogate-Control, kept here because the stored headers are sent to clients.
     surrogate_control: bytes = b""
-    # Of a stored 206: where its body begins in the representation, and how long that is.
+    # For a stored 206: the offset of its body in the representation, and the representation's size.
     part_offset: int = 0
     complete_length: int = 0
-    # Of a manifest (neuro.cache.slices.manifest): the size of its slices, the number in their keys.
+    # For a slice manifest (neuro.cache.slices.manifest): the slice size and the slice keys' nonce.
     slice_bytes: int = 0
     slice_nonce: int = 0
     groups: tuple[bytes, ...] = ()
-    # Surrogate keys, by which the slab finds the response: see zig/src/slab/purge.zig.
+    # Surrogate keys, which the slab matches against purges; see zig/src/slab/purge.zig.
     tags: tuple[bytes, ...] = ()
-    # Of the site's rules when it was stored, by which other nodes see whether it is for them, too.
+    # Hash of the site's rules at storage time. Peers use the object only if their rules match.
     rules_digest: bytes = b""
 
     def to_bytes(self) -> bytes:
-        """The msgpack form.
+        """Encode the metadata as msgpack.
 
         Raises:
-            EntryMalformed: it would exceed META_BYTES_MAX.
+            EntryMalformed: The result would exceed `META_BYTES_MAX`.
         """
         packed: bytes = _PACKER.pack(self._to_list())
         if len(packed) > META_BYTES_MAX:
@@ -85,7 +87,7 @@ class EntryMeta:
         return packed
 
     def to_template(self) -> Template:
-        """For the engine, which fills it in: zig/src/fastpath/entry_meta.zig."""
+        """Encode the metadata as a template for zig/src/fastpath/entry_meta.zig to complete."""
         items = [_PACKER.pack(item) for item in self._to_list()]
         end = items[_VARIANTS_AT + self.is_marker :]
         start = _PACKER.pack_array_header(len(items)) + items[0]
@@ -112,17 +114,17 @@ class EntryMeta:
             self.slice_bytes,
             self.slice_nonce,
             list(self.groups),
-            # Left out where there is none, which is also what earlier builds can read.
+            # Omitted if empty, which is also the format that earlier builds can read.
             *([self.rules_digest] if self.rules_digest else []),
-            _pack_tags(self.tags),  # the last bytes of the meta
+            _pack_tags(self.tags),  # Must be the last bytes of the metadata.
         ]
 
     @classmethod
     def from_bytes(cls, data: bytes) -> EntryMeta:
-        """Reads the msgpack form.
+        """Decode object metadata from msgpack.
 
         Raises:
-            EntryMalformed: other version, wrong types, damaged or too large.
+            EntryMalformed: The data is corrupt, too large, or has another version or wrong types.
         """
         if len(data) > META_BYTES_MAX:
             raise EntryMalformed(
@@ -176,7 +178,7 @@ _TYPES: Final = (
 
 
 def _pack_tags(tags: tuple[bytes, ...]) -> bytes:
-    """Each tag with a NUL behind it, then their length in two bytes; nothing without tags."""
+    """Encode tags as NUL-terminated strings and their total length in 2 bytes; empty if none."""
     block = b"".join(tag + b"\0" for tag in tags)
     return block + len(block).to_bytes(2, "little") if block else b""
 

@@ -1,8 +1,9 @@
-"""Cache keys: which requests share a stored response.
+"""Cache keys, which determine the requests that share a cached response.
 
-Owns the form of keys as the engine makes them, the query rules of a site, and the form of variant
-keys. Removes dot segments, but never decodes a target: the origin receives the bytes of the key
-(docs/development/decisions/0010). A key is only ever hashed and compared, never a file name.
+This module defines primary keys (identical to those that the engine builds), per-site query string
+rules and variant keys. Dot segments are removed, but a target is never percent-decoded: the origin
+receives the same bytes as the key contains (docs/development/decisions/0010). Keys are only hashed
+and compared, never used as file names.
 """
 
 from __future__ import annotations
@@ -16,18 +17,18 @@ from neuro.http.dot_segments import remove_dot_segments
 
 SITE_PREFIX: Final = b"http://"
 SITE_PREFIXES: Final = (SITE_PREFIX, b"https://")
-"""A page has a key for each scheme: an application may send the clients of one to the other."""
+"""Each scheme has its own key, because an origin may redirect one scheme to the other."""
 OBJECT_PREFIX: Final = b"cache:"
 OBJECT_PATH: Final = b"/cache/"
 """Path prefix of the object API, on hosts that have no site or are listed in `objects.hosts`."""
 KEY_BYTES_MAX: Final = 16_384
 PARAMETERS_MAX: Final = 128
-"""A query with more of them stays as it came, so that nobody buys sorting with a long URL."""
+"""A query with more parameters is not normalized, which bounds the cost of sorting."""
 _OTHERWISE: Final = b"#"
-"""At the end of the key of whoever asks for another answer than the page, and in no target."""
-# No site or object key starts so, hence no client can ask for a variant by its key.
+"""Key suffix for XHR, JSON and prefetch requests (implicit Vary). No request target contains it."""
+# No site or object key has this prefix, so a client cannot request a variant key directly.
 _VARIANT_PREFIX: Final = b"vary:"
-# No field has such a name.
+# A pseudo-header name that cannot collide with a real header.
 _FLIGHT_NAME: Final = b":flight"
 _DIGEST_BYTES: Final = 16
 
@@ -36,11 +37,11 @@ PLACE: Final = b"/cache/.nodes/"
 
 @dataclass(frozen=True, slots=True)
 class QueryRules:
-    """Which parameters of a query are part of the key, and whether the scheme is; a name may end
-    with `*`.
+    """Rules for which query parameters, and whether the scheme, are part of the cache key.
 
-    The twin of `Site.appendTarget` in zig/src/rules/sites.zig: one request, one key, whichever
-    side makes it. Parameters are split at `&` only and compared byte for byte.
+    A name in `allow` or `deny` may end with `*`. Parameters are split only at `&` and compared byte
+    for byte. Mirrored in `Site.appendTarget` in zig/src/rules/sites.zig; both must produce the same
+    key.
     """
 
     counts_scheme: bool = True
@@ -51,11 +52,11 @@ class QueryRules:
 
     @property
     def is_plain(self) -> bool:
-        """Whether every target is its own normal form."""
+        """Whether these rules leave every query string unchanged."""
         return self.keeps_query and self.allow is None and not self.deny and not self.sorts
 
     def normalise(self, target: bytes) -> bytes:
-        """The target with what does not count left out, which is also what the origin is sent."""
+        """Filter and sort the query of a request target. The origin also receives this result."""
         path, mark, query = target.partition(b"?")
         if self.is_plain or not mark:
             return target
@@ -69,7 +70,7 @@ class QueryRules:
         return path + b"?" + b"&".join(kept) if kept else path
 
     def account(self, target: bytes) -> list[tuple[bytes, bool]]:
-        """Each parameter of a target's query, as it came, and whether it counts."""
+        """Return each query parameter of `target` and whether it is part of the cache key."""
         parts = [part for part in target.partition(b"?")[2].split(b"&") if part]
         kept = self.normalise(target).partition(b"?")[2].split(b"&")
         return [(part, part in kept) for part in parts]
@@ -101,10 +102,13 @@ def site_key(
     scheme: bytes = b"http",
     is_otherwise: bool = False,
 ) -> bytes:
-    """The primary key of a site's request; the authority is normalised by the parser.
+    """Build the primary cache key of a request for a site.
 
     Args:
-        is_otherwise: whether it asks for another answer than the page (neuro.http.proxying.implicit_vary).
+        authority: Host and optional port, already normalized by the HTTP parser.
+        target: Path and query.
+        has_implicit_vary: Whether this is an XHR, JSON or prefetch request, which gets a separate
+            key (`neuro.http.proxying.implicit_vary`).
     """
     if not query.counts_scheme:
         scheme = b"http"
@@ -121,22 +125,22 @@ def normalize_prefix(prefix: bytes) -> bytes:
 
 
 def is_otherwise(key: bytes) -> bool:
-    """Whether a primary key is of those who ask for another answer than the page."""
+    """Whether a primary key is the separate one for XHR, JSON and prefetch requests."""
     return key.endswith(_OTHERWISE)
 
 
 def url_of(key: bytes) -> bytes:
-    """The URL of a primary key, however it was asked for."""
+    """Return the URL of a primary cache key, without any implicit Vary suffix."""
     return key.removesuffix(_OTHERWISE)
 
 
 def target_of_key(key: bytes, authority: bytes) -> bytes:
-    """The target that a site's primary key was made of, with its query rules applied."""
+    """Extract the normalized path and query from a site's primary cache key."""
     return url_of(key)[key.index(b"://") + 3 + len(authority) :]
 
 
 def both_schemes(start: bytes) -> tuple[bytes, ...]:
-    """The start of a primary key, for each scheme: who purges pages means them for all clients."""
+    """Expand a cache key prefix to its HTTP and HTTPS forms, so that a purge covers both."""
     scheme, separator, rest = start.partition(b"://")
     if scheme + separator not in SITE_PREFIXES:
         return (start,)
@@ -144,19 +148,21 @@ def both_schemes(start: bytes) -> tuple[bytes, ...]:
 
 
 def all_keys(url: bytes) -> tuple[bytes, ...]:
-    """The primary keys of a URL, by which scheme and how ever it is asked for: who changes or
-    purges a page means all of them. An object has one."""
+    """Return every primary cache key of a URL: both schemes, with and without implicit Vary.
+
+    Purges and invalidations must cover all of them. An object API key is returned unchanged.
+    """
     schemes = both_schemes(url)
     return schemes if len(schemes) == 1 else (*schemes, *(key + _OTHERWISE for key in schemes))
 
 
 def object_key(path: bytes) -> bytes:
-    """The key of the object API; the query, if any, is not part of it."""
+    """Build the cache key for an object API path, ignoring any query string."""
     return OBJECT_PREFIX + path.partition(b"?")[0]
 
 
 def target_uri_keys(uri: bytes) -> tuple[bytes, ...]:
-    """The primary keys of an absolute http or https URI; none for other schemes."""
+    """Return all primary cache keys of an absolute HTTP or HTTPS URI; empty for other schemes."""
     scheme, separator, rest = uri.partition(b"://")
     if not separator or scheme.lower() not in (b"http", b"https") or not rest:
         return ()
@@ -164,9 +170,9 @@ def target_uri_keys(uri: bytes) -> tuple[bytes, ...]:
 
 
 def primary_of(key: bytes) -> bytes:
-    """The primary key of a stored key, which for a variant is its end.
+    """Extract the primary cache key from a variant key; return any other key unchanged.
 
-    The twin of `primaryOf` in zig/src/slab/purge.zig.
+    Mirrored in `primaryOf` in zig/src/slab/purge.zig.
     """
     if not key.startswith(_VARIANT_PREFIX):
         return key
@@ -186,7 +192,10 @@ def primary_of(key: bytes) -> bytes:
 
 
 def variant_suffix(names: tuple[bytes, ...], values: SelectingValues) -> bytes:
-    """Names and values with their lengths before them, so that no value imitates a separator."""
+    """Encode the header names and values that select a variant, as part of its cache key.
+
+    Each item is length-prefixed, so that no value can imitate a separator.
+    """
     parts: list[bytes] = []
     for name, value in zip(names, values, strict=True):
         parts.append(b"%d:%b" % (len(name), name))
@@ -195,9 +204,9 @@ def variant_suffix(names: tuple[bytes, ...], values: SelectingValues) -> bytes:
 
 
 def flight_key(primary: bytes, names: tuple[bytes, ...], values: SelectingValues) -> bytes:
-    """The key of requests that are on their way with these values; nothing is stored there.
+    """Build the request collapsing key for one variant of a URL. Nothing is stored under it.
 
-    They are digested, because clients choose their length and some keys are remembered.
+    The header values are hashed, because clients control their length and some keys are retained.
     """
     digest = hashlib.blake2b(variant_suffix(names, values), digest_size=_DIGEST_BYTES).digest()
     suffix = variant_suffix((_FLIGHT_NAME,), (digest,))
@@ -205,18 +214,18 @@ def flight_key(primary: bytes, names: tuple[bytes, ...], values: SelectingValues
 
 
 def variant_key(primary: bytes, nonce: int, suffix: bytes) -> bytes | None:
-    """The key of a variant, or None when it would be longer than a key may be."""
+    """Build the cache key of a variant, or return None if it would exceed `KEY_BYTES_MAX`."""
     key = b"%b%d:%b%d:%b" % (_VARIANT_PREFIX, nonce, suffix, len(primary), primary)
     return key if len(key) <= KEY_BYTES_MAX else None
 
 
 def nonce_of(key: bytes, name: bytes) -> int | None:
-    """The nonce in the key of a variant that this name selects first; None of any other key."""
+    """Return the nonce of a variant key whose first selecting header is `name`; otherwise None."""
     nonce, _, suffix = key.removeprefix(_VARIANT_PREFIX).partition(b":")
     is_meant = key.startswith(_VARIANT_PREFIX) and suffix.startswith(b"%d:%b" % (len(name), name))
     return int(nonce) if is_meant else None
 
 
 def is_of_nodes(key: bytes) -> bool:
-    """Whether an object's key is one that only nodes may ask for."""
+    """Whether an object API key is in the internal namespace that only nodes may access."""
     return key.startswith(object_key(PLACE))

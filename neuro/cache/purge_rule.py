@@ -1,8 +1,7 @@
-"""Purges: what an operator names, as one ordered message, and whom it strikes.
+"""Purge selectors, the serialized purge message, and matching against cached objects.
 
-Owns the forms of selectors, the message that a log keeps in order (here a file, later the
-replicated log), and the question whether a response is meant. Never: a pattern language; a
-selector means the bytes it says. Never I/O.
+A purge is one message in an ordered log, either a local file or the replicated log. Selectors are
+compared byte for byte; there is no pattern language. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -31,13 +30,13 @@ _GENERATION_HALF: Final = 1 << 31
 
 
 class PurgeInvalid(NeuroCacheError):
-    """A purge that cannot be carried out as it is written; nothing of it was done."""
+    """A purge request or message is invalid. Nothing was purged."""
 
     code = "purge_invalid"
 
 
 class Kind(StrEnum):
-    """What a selector names."""
+    """The type of a purge selector: exact URL, URL prefix, host, tag or everything."""
 
     URL = "url"
     PREFIX = "prefix"
@@ -48,14 +47,17 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Selector:
-    """One thing to purge; `text` is a primary key (url), the start of one (prefix), both as those
-    of http, an authority (host), a tag, or empty (all). `parse_selector` knows the forms."""
+    """One criterion that selects cached objects for a purge. Create it with `parse_selector`.
+
+    Depending on `kind`, `text` is a primary key or key prefix (both with the `http` scheme), an
+    authority, a tag, or empty.
+    """
 
     kind: Kind
     text: bytes
 
     def matches(self, primary_key: bytes, tags: tuple[bytes, ...]) -> bool:
-        """Whether a response with this primary key and these tags is meant."""
+        """Whether this selector matches a cached response with the given primary key and tags."""
         if self.kind is Kind.URL:
             return primary_key in self.urls()
         if self.kind is Kind.TAG:
@@ -63,25 +65,25 @@ class Selector:
         return primary_key.startswith(self.prefixes())
 
     def urls(self) -> tuple[bytes, ...]:
-        """The primary keys that are meant; none but for a URL."""
+        """Return the exact primary keys that a URL selector matches; empty for other kinds."""
         return all_keys(self.text) if self.kind is Kind.URL else ()
 
     def prefixes(self) -> tuple[bytes, ...]:
-        """The starts of primary keys that are meant; none for a URL and a tag."""
+        """Return the primary key prefixes that this selector matches; empty for a URL or tag."""
         if self.kind is Kind.ALL:
             return SITE_PREFIXES
         if self.kind is Kind.HOST:
-            # A host without a port is meant on every port.
+            # A host without a port matches every port.
             ends = (b"/", b"?") if _has_port(self.text) else (b"/", b"?", b":")
             return tuple(prefix + self.text + end for prefix in SITE_PREFIXES for end in ends)
         return both_schemes(self.text) if self.kind is Kind.PREFIX else ()
 
 
 def parse_selector(kind: str, text: str) -> Selector:
-    """A selector from what an operator wrote.
+    """Parse and normalize a purge selector from operator input.
 
     Raises:
-        PurgeInvalid: no such kind, or not of its form.
+        PurgeInvalid: `kind` is unknown, or `text` is not valid for it.
     """
     try:
         parsed = Kind(kind)
@@ -108,7 +110,7 @@ def parse_selector(kind: str, text: str) -> Selector:
 
 
 def _site_key(url: str) -> bytes:
-    """The primary key of a URL, byte for byte but for its authority, which is normalised."""
+    """Convert a URL to a primary key, normalizing only its scheme and authority."""
     scheme, separator, rest = url.partition("://")
     if not separator or scheme.lower() not in _DEFAULT_PORTS:
         raise PurgeInvalid(f"invalid URL `{url[:80]}`: it must start with `http://` or `https://`")
@@ -126,7 +128,7 @@ def _site_key(url: str) -> bytes:
 
 
 def _authority(written: str, url: str, *, is_bare: bool) -> bytes:
-    """In lower case, without a trailing dot and without the scheme's default port.
+    """Return a URL's authority in lowercase, without a trailing dot or the default port.
 
     Source: docs/development/decisions/0010.
     """
@@ -150,10 +152,11 @@ def _has_port(authority: bytes) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Purge:
-    """One purge: everything it names at once, hard (gone) or soft (stale).
+    """One purge: a set of selectors that are applied together.
 
-    `sequence` orders purges, from 1; `at_s` is when it was asked for in wall seconds; `actor` says
-    who asked, for the audit log. `to_bytes` is the message that a log carries.
+    A hard purge removes the matching objects, and a soft purge marks them stale. `sequence` orders
+    purges, starting at 1. `at_s` is the Unix time of the request, and `actor` identifies the
+    requester for the audit log.
     """
 
     sequence: int
@@ -163,14 +166,14 @@ class Purge:
     selectors: tuple[Selector, ...]
 
     def matches(self, primary_key: bytes, tags: tuple[bytes, ...]) -> bool:
-        """Whether a response with this primary key and these tags is meant."""
+        """Whether any selector matches a cached response with the given primary key and tags."""
         return any(selector.matches(primary_key, tags) for selector in self.selectors)
 
     def to_bytes(self) -> bytes:
-        """The message: msgpack of version, sequence, time, softness, actor, selectors.
+        """Encode the purge as a msgpack message for the purge log.
 
         Raises:
-            PurgeInvalid: it would be larger than MESSAGE_BYTES_MAX.
+            PurgeInvalid: The message would exceed `MESSAGE_BYTES_MAX`.
         """
         packed: bytes = msgpack.packb(
             [
@@ -183,7 +186,7 @@ class Purge:
             ],
             use_bin_type=True,
         )
-        # Each log that it passes through gives it a number of its own, of up to 9 bytes.
+        # Each log assigns its own sequence number, which can take up to 9 bytes.
         if len(packed) - len(msgpack.packb(self.sequence)) > MESSAGE_BYTES_MAX - 9:
             raise PurgeInvalid(
                 f"purge too large: the limit is {MESSAGE_BYTES_MAX} bytes; split it into several "
@@ -193,10 +196,10 @@ class Purge:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Purge:
-        """Reads the message.
+        """Decode a purge from its msgpack message.
 
         Raises:
-            PurgeInvalid: another version, or damaged.
+            PurgeInvalid: The message is corrupt or has another version.
         """
         try:
             values = msgpack.unpackb(
@@ -230,12 +233,14 @@ def _read_selectors(values: list[Any]) -> tuple[Selector, ...]:
     return tuple(selectors)
 
 
-# -- Purges as the slab wants them: sorted rules over one text.
+# -- The slab's representation of purges: sorted rules that point into one text buffer.
 
 
 @dataclass(frozen=True, slots=True)
 class PackedRules:
-    """Arguments of `purge_enforce` and `purge_sweep`; with no rule, nothing is struck."""
+    """Purge rules encoded for the slab's `purge_enforce` and `purge_sweep`. Empty rules match
+    nothing.
+    """
 
     text: bytes
     rules: bytes
@@ -244,7 +249,11 @@ class PackedRules:
 
 
 def pack_rules(purges: Iterable[tuple[Purge, int]]) -> PackedRules:
-    """Rules of purges, each with the generation up to which it reaches."""
+    """Encode purges as the sorted key, prefix and tag rules that the slab matches objects against.
+
+    Args:
+        purges: Each purge with the newest object generation that it applies to.
+    """
     keys: dict[bytes, list[int]] = {}
     prefixes: dict[bytes, list[int]] = {}
     tags: dict[bytes, list[int]] = {}
@@ -276,12 +285,12 @@ def _reach(table: dict[bytes, list[int]], text: bytes, generation: int, *, is_so
 
 
 def _is_later(generation: int, other: int) -> bool:
-    """Generations are 32 bits that wrap around; 0 is none."""
+    """Whether `generation` is newer than `other`, in wrapping 32-bit arithmetic; 0 means none."""
     return other == 0 or 0 < (generation - other) % (1 << 32) < _GENERATION_HALF
 
 
 def _parents(ordered: list[bytes]) -> list[int]:
-    """For each text the position, from 1, of the longest other one that it begins with; 0: none."""
+    """Return for each sorted entry the 1-based index of its longest proper prefix, or 0 if none."""
     parents: list[int] = []
     open_positions: list[int] = []
     for text in ordered:

@@ -1,8 +1,7 @@
-"""Purges of late: what was asked of an origin before a purge must not be stored after it.
+"""Bounded history of recent purges, which keeps in-flight fetches from storing purged content.
 
-Owns a bounded memory of purges in the order in which they came into force, and the marks by which a
-fetch says since when it has been under way. Never forgets to the unsafe side: a fetch that is older
-than the memory counts as purged.
+A fetch records the current mark (a purge counter) when it starts, and checks for matching purges
+since then before it stores the response. A fetch that is older than the history counts as purged.
 """
 
 from __future__ import annotations
@@ -16,11 +15,11 @@ if TYPE_CHECKING:
     from neuro.cache.purge_rule import Selector
 
 SELECTORS_MAX: Final = 16_384
-"""Selectors remembered in all: more than an operator sends while the slowest origin answers."""
+"""Total selectors retained: more than an operator sends during the slowest origin fetch."""
 
 
 class PurgeWindow:
-    """Purges by mark: number n is the mark that `mark` gives after the n-th purge."""
+    """History of recently applied purges, indexed by `mark`, the number of purges so far."""
 
     def __init__(self, *, selectors_max: int = SELECTORS_MAX) -> None:
         self._purges: deque[tuple[Selector, ...]] = deque()
@@ -28,28 +27,28 @@ class PurgeWindow:
         self._selector_count = 0
         self.mark = 0
         self.on_mark: Callable[[int], object] = lambda _mark: None
-        """Is told of each new one, before anything is done about its purge."""
+        """Called with each new mark, before its purge is applied."""
         self._pending: deque[int] = deque()
         self.on_pending: Callable[[bool], object] = lambda _is_so: None
 
     @property
     def settled_mark(self) -> int:
-        """For what is found in the slab now: purges after it may not have struck there yet."""
+        """The latest mark up to which all purges are known to be applied to the slab."""
         return self._pending[0] if self._pending else self.mark
 
     def begin_pending(self) -> None:
-        """The next purge strikes in the slab only when it is on the disk."""
+        """Record that the next purge applies to the slab only after it is written to disk."""
         self._pending.append(self.mark)
         self.on_pending(True)
 
     def end_pending(self, count: int) -> None:
-        """So many of those, the oldest, strike now, or never will."""
+        """Record that the `count` oldest pending purges have been applied or abandoned."""
         for _ in range(count):
             self._pending.popleft()
         self.on_pending(bool(self._pending))
 
     def add(self, selectors: tuple[Selector, ...]) -> None:
-        """A purge comes into force."""
+        """Record the selectors of a purge that takes effect now, and advance the mark."""
         self.mark += 1
         self.on_mark(self.mark)
         self._purges.append(selectors)
@@ -58,7 +57,10 @@ class PurgeWindow:
             self._selector_count -= len(self._purges.popleft())
 
     def is_struck(self, since: int, primary_key: bytes, tags: tuple[bytes, ...]) -> bool:
-        """Whether a purge since that mark means a response with this key and these tags."""
+        """Whether a purge after mark `since` matches a response with this key and these tags.
+
+        Also true if the history no longer reaches back to `since`.
+        """
         count = self.mark - since
         if count == 0:
             return False

@@ -1,11 +1,10 @@
-"""Rendezvous hashing: which of several names is responsible for a key, without a table.
+"""Weighted rendezvous (highest random weight) hashing, which assigns keys to nodes or origins.
 
-Owns the arithmetic. Never knows what a name stands for, or whether it works: the caller leaves out
-what does not. Every caller with the same names gets the same answer, and a name that comes or goes
-moves only the keys that it gets or had.
+Callers with the same set of names get the same result. Adding or removing a name moves only the
+keys that it gains or owned. The caller must exclude unhealthy names.
 
 Source: Thaler and Ravishankar, "Using name-based mappings to increase hit rates", IEEE/ACM
-Transactions on Networking 6 (1998); weights by the logarithm method.
+Transactions on Networking 6 (1998). Weights use the logarithmic method.
 """
 
 from __future__ import annotations
@@ -19,15 +18,15 @@ if TYPE_CHECKING:
 
 _HASH_BITS: Final = 64
 _NAME_BYTES_MAX: Final = 64
-"""What BLAKE2b takes as its key."""
+"""Maximum key length of BLAKE2b."""
 
 
 def score(name: bytes, key: bytes, weight: int = 1) -> float:
-    """How much a key wants to be with a name: the highest score wins.
+    """Compute the rendezvous hash score of a key for one candidate. The highest score owns the key.
 
     Args:
-        name: only its first 64 bytes count.
-        weight: the share of keys, relative to other names; 1 or more.
+        name: The candidate's identifier. Only its first 64 bytes are used.
+        weight: The candidate's share of keys relative to the others; at least 1.
     """
     digest = hashlib.blake2b(key, digest_size=_HASH_BITS // 8, key=name[:_NAME_BYTES_MAX])
     share = (int.from_bytes(digest.digest(), "big") + 0.5) / (1 << _HASH_BITS)
@@ -35,5 +34,5 @@ def score(name: bytes, key: bytes, weight: int = 1) -> float:
 
 
 def rank_nodes(key: bytes, nodes: Iterable[int]) -> list[int]:
-    """Node ids in the order in which they are responsible for a key; the first is its owner."""
+    """Sort node IDs by their rendezvous hash score for `key`. The first node owns the key."""
     return sorted(nodes, key=lambda node: (-score(b"%d" % node, key), node))

@@ -1,8 +1,7 @@
-"""Which URLs are nobody else's business: not told to other nodes, not learned, not fetched ahead.
+"""Heuristic detection of URLs that contain secrets or personal identifiers.
 
-Owns the signs of a secret or of one person in a URL, for all who learn from clients or ask in their
-place. They err on the side of silence: a URL that is left out costs a prediction, one that is told
-cannot be taken back. Never a network, never a request.
+Such URLs are not shared with other nodes, learned from or prefetched. The heuristics prefer false
+positives: excluding a URL costs one prediction, but a leak cannot be undone.
 """
 
 from __future__ import annotations
@@ -15,11 +14,11 @@ from urllib.parse import unquote_to_bytes
 from neuro.cache.key import SITE_PREFIXES, is_otherwise
 
 URL_BYTES_MAX: Final = 512
-"""Longer ones carry somebody's state rather than name a page."""
+"""Longer URLs usually carry per-user state."""
 _TOKEN_BYTES_MIN: Final = 20
-"""100 random bits in base 32; what is shorter can be guessed."""
+"""Shortest token: 100 random bits in base 32. Anything shorter can be guessed."""
 _PIECE_BYTES_MIN: Final = 10
-"""The last part of a UUID has 12, and no word of a language mixes digits into so many letters."""
+"""Shortest run of mixed letters and digits that looks random. The last part of a UUID has 12."""
 
 _SECRET_NAMES: Final = re.compile(
     rb"(?:^|[-_.\[])(?:"
@@ -30,27 +29,30 @@ _SECRET_NAMES: Final = re.compile(
     rb")(?:$|[-_.\]])|apikey|clid$|policy|sessid|token$",
     re.IGNORECASE,
 )
-"""Names of parameters whose values are secrets or persons, alone or as a word of a longer name."""
+"""Query parameter names, or words within them, that indicate a secret or personal value."""
 _MARKS: Final = re.compile(rb";|[^/@]@[^/@]*\.[A-Za-z]{2,}|eyJ[A-Za-z0-9_-]{8}")
-"""Path parameters such as `;jsessionid=`, mail addresses, and the start of every JWT."""
+"""Matches path parameters such as `;jsessionid=`, email addresses, and the start of a JWT."""
 _PIECES: Final = re.compile(rb"[A-Za-z0-9+=]{%d,}" % _PIECE_BYTES_MIN)
 _BUILT: Final = (b".css", b".js", b".mjs", b".wasm", b".woff", b".woff2", b".ttf")
-"""Parts of the site itself, which builds name by their content: the same for everybody."""
+"""Extensions of static assets, whose names often contain a content hash that is not a secret."""
 
 HIDDEN: Final = b"REDACTED"
-"""The word of OpenTelemetry's conventions for `url.query`."""
+"""Replacement for sensitive values, as in OpenTelemetry's conventions for `url.query`."""
 
 
 def find_secret(url: bytes, excluded: tuple[str, ...] = ()) -> str:
-    """Why a primary key must not be told, in a word; empty: it may be.
+    """Check whether a primary cache key is too sensitive to share, learn from or prefetch.
 
     Args:
-        excluded: The operator's patterns for authority and target, with `*` and `?`.
+        excluded: Glob patterns (`*` and `?`) from the operator, matched against host and target.
+
+    Returns:
+        A short reason such as `token` or `parameter`, or an empty string if the URL is safe.
     """
     if not url.startswith(SITE_PREFIXES):
         return "object"
     if is_otherwise(url):
-        return "implicit_vary"  # data, or a part of a page: no visitor has opened it
+        return "implicit_vary"  # Data or a page fragment, not a navigation.
     if len(url) > URL_BYTES_MAX:
         return "long"
     named = url.partition(b"://")[2]
@@ -71,7 +73,7 @@ def find_secret(url: bytes, excluded: tuple[str, ...] = ()) -> str:
 
 
 def hide_values(query: bytes) -> bytes:
-    """A query as other programs may see it: secrets and persons have no values."""
+    """Redact the values of query parameters that look secret or personal."""
     return b"&".join(map(_hide_value, query.split(b"&")))
 
 
@@ -82,7 +84,7 @@ def _hide_value(part: bytes) -> bytes:
 
 
 def _is_secret(text: bytes) -> bool:
-    """Marked as one, or long and with a piece that mixes letters and digits: drawn, not written."""
+    """Whether `text` has a known secret pattern, or is long and looks randomly generated."""
     if _MARKS.search(text):
         return True
     if len(text) < _TOKEN_BYTES_MIN or text.endswith(_BUILT):

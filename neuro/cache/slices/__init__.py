@@ -1,1 +1,5 @@
-"""Large objects: a manifest and slices, and the parts that an answer needs of them."""
+"""Caching of large objects as a manifest plus fixed-size slices.
+
+`manifest` describes a sliced object, `planner` decides which slices a request needs, and
+`partial_content` handles stored 206 responses. The I/O is in `neuro.proxy.slices`.
+"""
